@@ -27,6 +27,7 @@ SWITCHES = {"foreground", "check", "clear", "version", "help"}
 
 
 def main(argv: Sequence[str] | None = None) -> int:
+    """Parse the command line, run what it asks for, and turn any refusal into a message and an OCF exit status."""
     if not __debug__:
         print("food does not run under python -O: its assertions guard the data", file=sys.stderr)
         return EXIT_GENERIC
@@ -54,6 +55,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def run(given: dict[str, str], switches: set[str]) -> int:
+    """Run `--clear`, `--check` or the guardian itself with the parameters `given`, and return the exit status."""
     os.umask(0o022)  # Pacemaker's umask is stricter; modes that matter are set explicitly
     if "clear" in switches:
         # A stop must work with any parameters, so resolve only the ones that the cleanup needs.

@@ -33,7 +33,7 @@ class Adoption:
 
         Otherwise Pacemaker could keep promoting this node based on the stale score.
         """
-        if not self._files.has("adopted"):
+        if not self._files.has("adopted"):  # a guardian that exits cleanly removes this file
             return
         self._log("warning", "the previous guardian was killed: deleting this node's promotion score and attributes")
         pid = os.fork()  # the cleanup has its own signal handlers and child processes

@@ -35,10 +35,10 @@ class ChildTask:
         if pid == 0:
             try:
                 signal.set_wakeup_fd(-1)
-                os.dup2(write_end, 0)
+                os.dup2(write_end, 0)  # the lowest number, so that one call can close all other descriptors
                 if stdout >= 0:
                     os.dup2(stdout, 1)
-                close_descriptors(2 if stdout >= 0 else 1)
+                close_descriptors(first=2 if stdout >= 0 else 1)
                 os.write(0, work().encode()[:RESULT_BYTES_MAX])
             finally:
                 os._exit(0)  # the child must never return into the guardian's loop

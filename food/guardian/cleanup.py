@@ -28,15 +28,18 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "", *,
     """
     poller = select.poll()
     signals = SignalPipe(poller)
+    # Tools that the killed guardian had started hold this lock.
     orphans_exited = locks.wait_until_free(files.file(locks.TOOLS_LOCK), ORPHANS_LIMIT_S)
-    ticket = None
+    ticket = None  # names the resource and the node, if systemd started the daemon
     with contextlib.suppress(ValueError):
         ticket = files.read_ticket("adopted")
     resource, ticket_node = ticket or (identity, "")
     files.load_attribute_names(prefixes(identity, resource))
 
     now = time.monotonic()
-    reconciler = Reconciler(now, 0, Instance(resource, node or ticket_node or os.uname().nodename))
+    # A reconciler that is stopping, and whose daemon has exited, runs exactly the deletions that are needed.
+    instance = Instance(resource, node or ticket_node or os.uname().nodename)
+    reconciler = Reconciler(now, watchdog_ms=0, instance=instance)
     reconciler.attributes.restore_names(files.attributes)
     reconciler.stop(now, TIMEOUT_FRACTION * action_timeout_s())
     reconciler.daemon_died("", now)
@@ -47,7 +50,8 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "", *,
                 return False
             while not tools.is_full() and (job := reconciler.next_job(now)):
                 tools.start(job, now)
-            poller.poll(max(0, min(reconciler.wake_at(now), tools.read_at(now)) - now) * 1000 + 1)
+            wake_at = min(reconciler.wake_at(now), tools.read_at(now))
+            poller.poll(max(0, wake_at - now) * 1000 + 1)
             now = time.monotonic()
             tools.read()
             for pid, status in reap_children():

@@ -11,6 +11,7 @@ import signal
 from collections.abc import Callable, Sequence
 
 from food.guardian.controllers.base import Job
+from food.guardian.pacemaker import EXIT_NOT_FOUND
 from food.guardian.processes import close_descriptors, environment
 from food.guardian.reconciler import Reconciler
 
@@ -23,7 +24,6 @@ WAKEUPS_MAX = 64  # how often one tool's output may wake the loop
 THROTTLED_READ_S = 0.02  # the interval at which it is read after that
 LOCK_DESCRIPTOR = 3
 EXIT_FAILED = 1
-EXIT_NOT_FOUND = 127
 
 
 class CliProcess:
@@ -45,19 +45,11 @@ class CliProcess:
         self.overflowed = False  # it was killed because it printed too much
         self._output, self._error_tail, self._wakeups_left = bytearray(), b"", WAKEUPS_MAX
         self._poller = poller
-        pipes: list[int] = []
-        try:
-            pipes += _pipe()
-            pipes += _pipe()
-            self.pid = _spawn(argv, pipes[1], pipes[3], lock)
-        except OSError:
-            for descriptor in pipes[::2]:
-                os.close(descriptor)
-            raise
-        finally:
-            for descriptor in pipes[1::2]:
-                os.close(descriptor)
-        self._stdout, self._stderr = pipes[::2]  # -1 once closed
+        with contextlib.ExitStack() as write_ends, contextlib.ExitStack() as read_ends:
+            self._stdout, tool_stdout = _pipe(read_ends, write_ends)
+            self._stderr, tool_stderr = _pipe(read_ends, write_ends)
+            self.pid = _spawn(argv, tool_stdout, tool_stderr, lock)
+            read_ends.pop_all()  # the tool runs, so keep these open; each becomes -1 once it is closed
         poller.register(self._stdout, select.POLLIN)
         poller.register(self._stderr, select.POLLIN)
 
@@ -81,7 +73,7 @@ class CliProcess:
             self.close()
         if (output or errors) and self._wakeups_left:
             self._wakeups_left -= 1
-            if self.is_throttled:
+            if self.is_throttled:  # from now on, the pipes are read on a timer
                 self._unregister(self._stdout)
                 self._unregister(self._stderr)
         return bool(output or errors)
@@ -139,6 +131,7 @@ def _spawn(argv: Sequence[str], stdout: int, stderr: int, lock: int) -> int:
         with contextlib.suppress(OSError):  # the child has been quicker
             os.setpgid(pid, pid)
         return pid
+    # The rest runs in the child.
     status, why = EXIT_NOT_FOUND, os.strerror(errno.ENOENT)
     try:
         signal.set_wakeup_fd(-1)
@@ -146,7 +139,7 @@ def _spawn(argv: Sequence[str], stdout: int, stderr: int, lock: int) -> int:
         for source, target in ((stdout, 1), (stderr, 2), (lock, LOCK_DESCRIPTOR)):
             if source >= 0:
                 os.dup2(source, target)
-        close_descriptors(LOCK_DESCRIPTOR + (lock >= 0))
+        close_descriptors(first=LOCK_DESCRIPTOR + 1 if lock >= 0 else LOCK_DESCRIPTOR)
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Python ignores it, and the tool would inherit that
@@ -163,9 +156,11 @@ def _spawn(argv: Sequence[str], stdout: int, stderr: int, lock: int) -> int:
         os._exit(EXIT_FAILED)  # the child must never return into the guardian's loop
 
 
-def _pipe() -> tuple[int, int]:
-    """Create a non-inheritable pipe and return (non-blocking read end, write end)."""
+def _pipe(read_ends: contextlib.ExitStack, write_ends: contextlib.ExitStack) -> tuple[int, int]:
+    """Create a non-inheritable pipe and return (non-blocking read end, write end). Each stack will close its end."""
     read_end, write_end = os.pipe()
+    read_ends.callback(os.close, read_end)
+    write_ends.callback(os.close, write_end)
     os.set_blocking(read_end, False)
     return read_end, write_end
 

@@ -72,6 +72,7 @@ class DaemonLink:
                 self._log("error", f"invalid packet from the daemon ({error!r}): {packet[:200]!r}")
 
     def handle_packet(self, packet: bytes, now: float) -> None:
+        """Parse one JSON packet from the daemon, and act on each field that it has. Raises if it is malformed."""
         if len(packet) > PACKET_BYTES_MAX:
             raise ValueError(f"the packet exceeds the limit of {PACKET_BYTES_MAX} bytes")
         message: ToGuardian = json.loads(packet)
@@ -79,8 +80,8 @@ class DaemonLink:
             self._reconciler.watchdog.on_heartbeat(now)
             if self._external:
                 notify_systemd()
-        if "voters" in message:
-            voters, away = ([*map(str, nodes)] for nodes in (message["voters"], message["away"]))
+        if "voters" in message:  # the membership has changed
+            voters, away = [*map(str, message["voters"])], [*map(str, message["away"])]
             if not isinstance(message["needed"], int):
                 raise ValueError("the field 'needed' in the daemon's packet must be an integer")
             self._reconciler.members_changed(voters, message["needed"], away)
@@ -88,13 +89,14 @@ class DaemonLink:
             self._reconciler.role_changed(str(message["role"]), now)
         if "exiting" in message:
             self._reconciler.on_daemon_exiting(str(message["exiting"]))
-        if "had_store" in message:
+        if "had_store" in message:  # this node holds data of a bootstrapped cluster
             self._bootstrap_record.had_store = True
         if "reload" in message:
             self._reload(dict(message["reload"]))
+        # Each monitor action passes on the resource's parameters, too.
         if "monitored" in message and self._would_change(dict(message["monitored"])):
             self._reload(dict(message["monitored"]))
-        if "order" in message:
+        if "order" in message:  # the ID of a request that expects a reply
             self.handle_request(message, now)
 
     def handle_request(self, message: ToGuardian, now: float) -> None:
@@ -112,12 +114,11 @@ class DaemonLink:
                 raise ValueError("the field 'score' in the daemon's packet must be null or a valid Pacemaker score")
             self._reconciler.request_score(request_id, score, why, bool(message.get("if_replaceable")), now)
         elif "attributes" in message:
-            self._request_attributes(request_id, message["attributes"], message.get("will") or {})
+            self._request_attributes(request_id, message["attributes"], exit_attributes=message.get("will") or {})
             self.persist_attribute_names(now)
         elif "look" in message:
-            self._reconciler.request_peer_check(
-                request_id, escape_control_chars(str(message["look"])), message.get("began")
-            )
+            peer = escape_control_chars(str(message["look"]))
+            self._reconciler.request_peer_check(request_id, peer, message.get("began"))
         elif "survey" in message:
             self._reconciler.request_cluster_status(request_id)
         elif "fail" in message:
@@ -132,6 +133,7 @@ class DaemonLink:
             raise ValueError("the daemon's packet contains a request of an unknown type")
 
     def _request_attributes(self, request_id: int, attributes: object, exit_attributes: object) -> None:
+        """Validate and escape the node attributes that the daemon requests, add the last failure, and pass them on."""
         if not isinstance(attributes, dict) or not isinstance(exit_attributes, dict):
             raise ValueError("the fields 'attributes' and 'will' in the daemon's packet must be JSON objects")
         values = {
@@ -141,8 +143,8 @@ class DaemonLink:
         exit_values = {
             escape_control_chars(name): escape_control_chars(str(value)) for name, value in exit_attributes.items()
         }
-        names = values | exit_values
-        if not all(name.startswith(prefixes(self._identity, self._instance.resource)) for name in names):
+        own_prefixes = prefixes(self._identity, self._instance.resource)
+        if not all(name.startswith(own_prefixes) for name in (*values, *exit_values)):
             raise ValueError("the daemon asked to set a node attribute whose name lacks the resource's name as prefix")
         if values and (failure := self._files.last_failure):
             values[f"{self._instance.resource}-last-failure"] = escape_control_chars(failure)
@@ -200,10 +202,8 @@ class DaemonLink:
             return
         if conditions != self._conditions:
             self._conditions = conditions
-            texts, codes = (
-                [condition.text for condition in conditions],
-                [str(condition.code) for condition in conditions],
-            )
+            texts = [condition.text for condition in conditions]
+            codes = [str(condition.code) for condition in conditions]
             self._daemon.send({"complaints": texts, "complaint_codes": codes})
         if expiries != self._expiries:
             self._expiries = expiries
@@ -227,9 +227,8 @@ class DaemonLink:
         outbox = self._reconciler.outbox
         for request_id, error in outbox.replies:
             self._daemon.send({"done": request_id, "error": error})
-        # Report a pause before any peer check, whose proof may be newer than writes that the peer made during the
-        # pause.
-        if self.addresses:
+        # Report a pause before any peer check, whose proof may be newer than the peer's writes during the pause.
+        if self.addresses:  # the hello packet has been sent
             threshold_s = self._reconciler.peer_checks.pause_threshold_s
             if longest_s := self._pauses.take_reportable(paused_s, threshold_s, check_ended=any(outbox.peer_checks)):
                 self._daemon.send({"paused_s": longest_s})

@@ -96,7 +96,8 @@ class DaemonProcess:
         self._stderr, stderr_write_end = os.pipe()
         os.set_blocking(self._stderr, False)
         argv = [*argv, "--guardian-fd", str(daemon_end.fileno()), "--lock-fd", str(lock)]
-        self.pid = start_daemon(argv, owner, daemon_end.fileno(), lock, 2 if foreground else stderr_write_end)
+        stderr = 2 if foreground else stderr_write_end  # in the foreground, the daemon shares the guardian's
+        self.pid = start_daemon(argv, owner, daemon_end.fileno(), lock, stderr)
         daemon_end.close()
         os.close(lock)
         os.close(stderr_write_end)

@@ -50,11 +50,11 @@ class GatewayProcess:
             if is_stalled:
                 self._last_error = "it stalled"
             if is_stalled or argv != self._argv:
-                os.kill(self.pid, signal.SIGKILL)
+                os.kill(self.pid, signal.SIGKILL)  # it is started again after `on_exit`
             elif self._backoff.failures and now - self._started_at > STEADY_S:
-                self._backoff.on_success()
+                self._backoff.on_success()  # it has recovered from an earlier exit
             elif not self._backoff.failures and now > self._warning_until:
-                self.condition = None
+                self.condition = None  # it is healthy, and its last warning has expired
         elif argv and (argv != self._argv or now >= self._backoff.retry_at):
             self._start(argv, now)
         elif not argv:
@@ -87,7 +87,7 @@ class GatewayProcess:
         os.close(self._stderr)
         self.pid = 0
         if desired_argv == self._argv:
-            self._failed(describe_exit_status(status) + (f": {self._last_error}" if self._last_error else ""), now)
+            self._failed(describe_exit_status(status, self._last_error), now)
 
     def _failed(self, why: str, now: float) -> None:
         self._backoff.on_failure(now, why)
@@ -99,7 +99,8 @@ class GatewayProcess:
             lines = os.read(self._stderr, ERRORS_BYTES_MAX).decode(errors="replace").splitlines()
             if "" in lines:
                 self._heartbeat_deadline = now + HEARTBEAT_TIMEOUT_S
-            for line in [*filter(None, map(str.strip, lines))][-STDERR_LINES_PER_ITERATION:]:
+            messages = [line.strip() for line in lines if line.strip()]
+            for line in messages[-STDERR_LINES_PER_ITERATION:]:
                 if line.startswith(EXPIRES_PREFIX):
                     with contextlib.suppress(ValueError):
                         self.expiries = json.loads(line.removeprefix(EXPIRES_PREFIX))

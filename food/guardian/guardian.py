@@ -44,7 +44,7 @@ from food.guardian.processes import (
 )
 from food.guardian.reconciler import Reconciler
 from food.guardian.reload import Reload, ReloadResult
-from food.guardian.run_directory import RunDirectory
+from food.guardian.run_directory import SOCKETS, RunDirectory
 from food.guardian.startup.bootstrap_record import BootstrapRecord
 from food.guardian.startup.last_good import LastGoodParameters
 from food.guardian.startup.preflight import (
@@ -65,7 +65,7 @@ from food.guardian.startup.store_location import location_file, record_location
 from food.guardian.startup.validation import check_start, gateway_options
 from food.shared.security.encryption_keys import INSECURE
 
-LATE_WAKEUP_S = 0.2
+LATE_WAKEUP_S = 0.2  # a loop that wakes this much too late was paused, probably together with its children
 UNIT_START_S = 600.0  # TimeoutStartSec in deploy/food@.service
 DAEMON_EXIT_POLL_S = 0.005  # interval of polling whether a killed guardian's daemon has exited
 DAEMON_EXIT_S_MAX = 1.0  # after this long, it is enough that the daemon has received SIGKILL
@@ -89,12 +89,13 @@ class Guardian:
         self.parameter_conditions = [Code.SETTING_REPLACED(detail=text) for text in choice.refused]
         self.foreground = foreground
         self.identity = str(self.parameters["id"])
-        self.external = bool(self.parameters["external"])
+        self.external = bool(self.parameters["external"])  # systemd started this guardian, not Pacemaker
         self.owner = check_start(self.parameters)
         self.daemon_lock: os.stat_result | None = None  # the file that the daemon holds, until it is found missing
         self.stop_requested = False
-        self.journal: QueuedLogger | None = None
+        self.journal: QueuedLogger | None = None  # the log, once `prepare` has opened it
         self.files = RunDirectory(str(self.parameters["run_dir"]))
+        # With `external`, the resource's name is unknown until a resource adopts the daemon.
         self.instance = Instance("" if self.external else self.identity, str(self.parameters["node"] or ""))
         self.bootstrap_record = BootstrapRecord(location_file(self.identity, self.files.path), self.files.path)
         self.crash_reporter = CrashReporter()
@@ -151,7 +152,7 @@ class Guardian:
         This also records the data directory's location. If systemd started the guardian, it deletes the promotion score
         and attributes that a killed predecessor left in Pacemaker.
         """
-        if self.owner.uid is not None:
+        if self.owner.uid is not None:  # this process runs as root
             parent = os.path.dirname(self.files.path)
             with refuse_on_os_error(parent):
                 os.makedirs(parent, 0o755, exist_ok=True)
@@ -214,7 +215,7 @@ class Guardian:
         finally:
             self.pending_reload.cancel()
             self.cli_runner.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
-        for name in ("moving", "control.sock", "monitor.sock", "client.sock", "gateway.sock"):
+        for name in ("moving", *SOCKETS):
             self.files.remove(name)
         if self.reconciler.is_cleared(time.monotonic()) and not self.adoption.cleanup_pending:
             self.files.remove("attributes")
@@ -237,7 +238,8 @@ class Guardian:
         lock = acquire_lock(self.files.file(locks.DAEMON_LOCK), refusal)
         self.daemon_lock = os.fstat(lock)
         self.daemon.start(self.daemon_command(), self.owner, lock, foreground=self.foreground)
-        if not self.external and not self.files.attributes:  # if names were loaded, the file exists already
+        # The file `attributes` tells a stop that there may be state to clear. If names were loaded, it exists already.
+        if not self.external and not self.files.attributes:
             with refuse_on_os_error(self.files.path):
                 self.files.write_attribute_names()
         self.log("info", f"started the daemon as process {self.daemon.pid}, user {self.owner.name}")
@@ -253,24 +255,20 @@ class Guardian:
 
     def gateway_command(self) -> list[str]:
         """Return the gateway's command line, or [] if no gateway is configured or the daemon is not up."""
-        addresses, parameters = dict(self.link.addresses), self.parameters
-        own_addresses = addresses.pop(self.instance.node, "")
+        parameters = self.parameters
+        peers = dict(self.link.addresses)  # comma-separated addresses by node
+        own_addresses = peers.pop(self.instance.node, "")
         is_configured = parameters["etcd_port"] or parameters["metrics_port"]
         if not is_configured or not own_addresses or not self.daemon.pid or self.reconciler.phase != "up":
             return []
         client_port = int(parameters["port"] or 0) + 2
-        peer_addresses = [address for links in addresses.values() for address in links.split(",")]
-        peer_endpoints = [
-            f"[{address}]:{client_port}" if ":" in address else f"{address}:{client_port}" for address in peer_addresses
-        ]
-        command = [*package_command("food.gateway"), "--beats"]
-        command += ["--daemons", ",".join([self.files.file("client.sock"), *peer_endpoints])]
-        command += ["--addresses", ",".join(filter(None, [own_addresses, str(parameters["client_addresses"] or "")]))]
-        return [
-            *command,
-            *gateway_options(parameters),
-            *(["--plaintext"] if parameters["plaintext"] == INSECURE else []),
-        ]
+        daemons = [self.files.file("client.sock")]
+        for links in peers.values():
+            daemons += [f"[{ip}]:{client_port}" if ":" in ip else f"{ip}:{client_port}" for ip in links.split(",")]
+        listen_addresses = filter(None, [own_addresses, str(parameters["client_addresses"] or "")])
+        command = [*package_command("food.gateway"), "--beats", "--daemons", ",".join(daemons)]
+        command += ["--addresses", ",".join(listen_addresses), *gateway_options(parameters)]
+        return [*command, "--plaintext"] if parameters["plaintext"] == INSECURE else command
 
     def detach(self) -> None:
         """Redirect the standard streams to /dev/null, unless running in the foreground.
@@ -287,13 +285,15 @@ class Guardian:
     # The loop
 
     def loop(self) -> None:
+        """Wait for input or a timer, process the input and act on it, until the guardian may exit."""
         now = time.monotonic()
         self.act(now)
         while not self.reconciler.stopped(now):
             # A long sleep must not look like a pause of the machine.
             pause_check_at = now + self.reconciler.peer_checks.pause_threshold_s / 4
             tools_at = min(self.cli_runner.wake_at(), self.cli_runner.read_at(now))
-            timeout_ms = max(0, min(self.reconciler.wake_at(now), tools_at, pause_check_at) - now) * 1000 + 1
+            wake_at = min(self.reconciler.wake_at(now), tools_at, pause_check_at)
+            timeout_ms = max(0, wake_at - now) * 1000 + 1
             self.poller.poll(timeout_ms)
             late_s = time.monotonic() - now - timeout_ms / 1000
             now = time.monotonic()
@@ -312,12 +312,10 @@ class Guardian:
         if self.stop_requested:
             return
         if not self.files.is_same(locks.GUARDIAN_LOCK, os.fstat(self.lock)):
-            self.log(
-                "error",
-                f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}: stopping food, so that it can be restarted",
-            )
+            reason = f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}"
+            self.log("error", f"{reason}: stopping food, so that it can be restarted")
             self.stop(now)
-            self.files.write_reason(f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}")
+            self.files.write_reason(reason)
         elif self.daemon.pid and self.daemon_lock and not self.files.is_same(locks.DAEMON_LOCK, self.daemon_lock):
             self.daemon_lock = None
             self.reconciler.on_daemon_exiting(f"somebody removed {self.files.file(locks.DAEMON_LOCK)}")
@@ -334,25 +332,30 @@ class Guardian:
         if self.signals.termination_requested():
             self.stop(now)
         for pid, status in reap_children():
-            if pid == self.daemon.pid:
-                self.daemon_died(status, now)
-            elif pid == self.gateway.pid:
-                self.gateway.on_exit(status, self.gateway_command(), now)
-            elif error := self.last_good.on_child_exit(pid, now):
-                self.log("warning", error)
-            elif (conditions := self.start_check.on_child_exit(pid)) is not None:
-                self.report_invalid_parameters(conditions)
-            elif reload_result := self.pending_reload.on_child_exit(pid):
-                self.apply_reload(reload_result)
-            elif self.bootstrap_record.on_child_exit(pid, now) or (self.journal and self.journal.on_child_exit(pid)):
-                continue
-            elif pid == self.crash_reporter.pid:
-                self.crash_reporter.on_exit()
-                self.log(
-                    "warning", f"food's crash reporter process exited ({describe_exit_status(status)}): restarting it"
-                )
-            else:
-                self.cli_runner.on_child_exit(pid, status, now)
+            self.on_child_exit(pid, status, now)
+
+    def on_child_exit(self, pid: int, status: int, now: float) -> None:
+        """Pass a child's exit to the component that started it.
+
+        Components that fork short tasks recognize their own child, and return a false value for any other PID.
+        """
+        if pid == self.daemon.pid:
+            self.daemon_died(status, now)
+        elif pid == self.gateway.pid:
+            self.gateway.on_exit(status, self.gateway_command(), now)
+        elif write_error := self.last_good.on_child_exit(pid, now):
+            self.log("warning", write_error)
+        elif (conditions := self.start_check.on_child_exit(pid)) is not None:
+            self.report_invalid_parameters(conditions)
+        elif reload_result := self.pending_reload.on_child_exit(pid):
+            self.apply_reload(reload_result)
+        elif self.bootstrap_record.on_child_exit(pid, now) or (self.journal and self.journal.on_child_exit(pid)):
+            pass  # they have handled it
+        elif pid == self.crash_reporter.pid:
+            self.crash_reporter.on_exit()
+            self.log("warning", f"food's crash reporter process exited ({describe_exit_status(status)}): restarting it")
+        else:
+            self.cli_runner.on_child_exit(pid, status, now)
 
     def act(self, now: float) -> None:
         """Carry out the reconciler's decisions: update the daemon, supervise the children and run the due jobs."""
@@ -368,14 +371,15 @@ class Guardian:
             self.start_check.begin_if_due(self.arguments, self.parameters, self.link.keys, now)
         if self.reconciler.must_kill(now):
             if self.reconciler.phase == "up" and self.reconciler.role == "primary" and self.reconciler.adopted:
-                self.files.write_moving(now)  # before the exit, which a hanging disk may delay
+                # Tell the agent that a failover begins. Do not wait for the exit, which a hanging disk may delay.
+                self.files.write_moving(now)
             self.daemon.signal(signal.SIGKILL)
-        if self.reconciler.awaits_role_move() and self.files.has("demoted"):
+        if self.reconciler.awaits_role_move() and self.files.has("demoted"):  # the agent creates that file
             self.log("notice", "Pacemaker has demoted food on this node after food's daemon died")
             self.reconciler.role_moved(now)
         if self.reconciler.release_completed(now):
             self.adoption.release()
-            self.reload({})
+            self.reload(agent_parameters={})  # the resource's parameters no longer apply
             self.daemon.send({"adopted": None})
         self.reconciler.exit_if_due(now)
         self.cli_runner.cancel(lambda job: self.reconciler.is_obsolete(job, now))
@@ -400,13 +404,13 @@ class Guardian:
         This also tells the daemon if the machine was paused for long enough to have been fenced.
         """
         outbox = self.reconciler.outbox
-        paused_s = max(
-            self.pauses.since_last(read_clocks()), self.pauses.by_hardware_clock() if outbox.peer_checks else 0
-        )
+        paused_s = self.pauses.since_last(read_clocks())
+        if outbox.peer_checks:  # the hardware clock is slow to read, and matters only before a peer check's result
+            paused_s = max(paused_s, self.pauses.by_hardware_clock())
         self.link.send_replies(paused_s)
         for level, text in outbox.lines:
             self.log(level, text)
-        if outbox.reason and self.reconciler.daemon_alive:
+        if outbox.reason and self.reconciler.daemon_alive:  # why the daemon is not up yet
             self.files.write_reason(outbox.reason)
         if outbox.failures:
             self.files.add_failures(outbox.failures)
@@ -428,9 +432,7 @@ class Guardian:
         self.daemon.on_exit(status)
         self.link.read(now)  # the daemon's last packets carry its role and exit reason
         self.daemon.read_stderr()
-        self.recover(
-            describe_exit_status(status) + (f": {self.daemon.last_error}" if self.daemon.last_error else ""), now
-        )
+        self.recover(describe_exit_status(status, self.daemon.last_error), now)
 
     def recover(self, exit_description: str, now: float) -> None:
         """Start the recovery from the daemon's death, so that Pacemaker promotes another node and restarts this one."""
@@ -476,18 +478,18 @@ class Guardian:
 
         If systemd started the guardian, it starts another, so this only deletes the promotion score and attributes.
         """
-        guardian_state = self.serialize_state()
+        state_at_fork = self.serialize_state()
         os.close(self.cli_runner.lock)  # otherwise this process would look like an orphaned tool
         self.daemon.close()
         self.create_components()
         if self.journal:
             self.journal.reset()
-        guardian_state = wait_for_guardian_exit(guardian_socket) or guardian_state
+        guardian_state = wait_for_guardian_exit(guardian_socket) or state_at_fork
         try:
             if not self.external:
                 return self.run_until_stopped(lambda: self.inherit(guardian_state))
-            locks.write_holder(self.lock, os.getpid(), "external clearing")
-            if self.files.has("adopted"):
+            locks.write_holder(self.lock, os.getpid(), "external clearing")  # the agent then expects no daemon
+            if self.files.has("adopted"):  # a resource managed the daemon
                 self.log("error", "the guardian died: deleting this node's promotion score and attributes")
                 clear_pacemaker_state(self.files, self.identity)  # if that fails, the next guardian tries again
             return EXIT_OK
@@ -555,10 +557,8 @@ class Guardian:
         return {name: str(agent_parameters.get(name) or fallback.get(name) or "") for name in RELOADABLE}
 
     def would_change(self, agent_parameters: dict[str, object]) -> bool:
-        return any(
-            str(self.arguments.get(name) or "") != value
-            for name, value in self.reloadable_arguments(agent_parameters).items()
-        )
+        new_arguments = self.reloadable_arguments(agent_parameters)
+        return any(str(self.arguments.get(name) or "") != value for name, value in new_arguments.items())
 
     def reload(self, agent_parameters: dict[str, object]) -> None:
         """Begin to apply the reloadable parameters that the agent sent through the daemon.

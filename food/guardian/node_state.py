@@ -11,6 +11,7 @@ from food.shared.cluster.pause_threshold import CMAP_PREFIXES, pause_threshold_m
 FENCING_ENABLED, MAINTENANCE = "stonith-enabled", "maintenance-mode"
 OPTION_NAMES = (FENCING_ENABLED, NEW_NAMES[FENCING_ENABLED], MAINTENANCE)
 OCF_NOT_INSTALLED, OCF_NOT_RUNNING = "5", "7"  # an agent's exit status, as the CIB shows it
+SUCCESSFUL_STOP = ("stop", "0", "0")  # operation, rc-code and op-status
 EVENTS_MAX = 1_000  # per node, so that a peer check fits into a packet. Pacemaker keeps 500 for all nodes together
 
 
@@ -26,17 +27,15 @@ class FencingRecord:
         """Summarize the node's fence events. Raises ValueError if a timestamp is invalid."""
         from zlib import crc32
 
-        events_by_time = sorted(((_utc(event["completed"]), event) for event in events), key=lambda pair: pair[0])
-        successes = [(time, event) for time, event in events_by_time if event.get("status") == "success"][-EVENTS_MAX:]
+        by_time = sorted(((_utc(event["completed"]), event) for event in events), key=lambda pair: pair[0])
+        successes = [(time, event) for time, event in by_time if event.get("status") == "success"][-EVENTS_MAX:]
         self.succeeded = [
             crc32(repr([time, *map(event.get, ("action", "origin", "client"))]).encode()) for time, event in successes
         ]
+        last_attempt_at = max((time for time, _ in by_time), default="")
+        last_success_at = max((time for time, _ in successes), default="")
         # When the last attempt failed; empty if it succeeded, or if there was none.
-        self.failed = (
-            events_by_time[-1][0]
-            if events_by_time and (not successes or events_by_time[-1][0] > successes[-1][0])
-            else ""
-        )
+        self.failed = last_attempt_at if last_attempt_at > last_success_at else ""
 
 
 class FencingHistory:
@@ -91,6 +90,7 @@ class NodeState:
     __slots__ = ("_operations", "attributes", "id", "left", "lost", "off", "online", "options")
 
     def __init__(self, elements: list[Element]) -> None:
+        """Interpret the elements that the query `get_node_state` selects."""
         self.attributes: dict[str, str] = {}
         self._operations: dict[str, dict[str, str]] = {}
         state: dict[str, str] = {}
@@ -151,7 +151,7 @@ class NodeState:
         only while the node is online, or after it was shut down cleanly or fenced. Such a probe may be the only
         evidence in maintenance mode, where Pacemaker neither fences a node nor starts anything there.
         """
-        return self._last_operation(resource) == ("stop", "0", "0") or self._probe_status(resource) == OCF_NOT_RUNNING
+        return self._last_operation(resource) == SUCCESSFUL_STOP or self._probe_status(resource) == OCF_NOT_RUNNING
 
     def probe_found_stopped(self, resource: str) -> bool:
         """Return whether a probe found the resource stopped or not installed here, or Pacemaker skips its probe.
@@ -161,7 +161,8 @@ class NodeState:
         """
         if self._probe_status(resource) in (OCF_NOT_RUNNING, OCF_NOT_INSTALLED):
             return True
-        return self.online and not self._last_operation(resource)[0] and bool(self._operations)
+        operation, _, _ = self._last_operation(resource)
+        return self.online and not operation and bool(self._operations)
 
     def _probe_status(self, resource: str) -> str:
         """Return the OCF exit status of the resource's last operation if that was a probe, else "".
@@ -241,7 +242,8 @@ class Membership:
         return status == "left" if status else state.lost
 
     def joins(self, state: NodeState) -> int | None:
-        return self._number(f"{MEMBERS}{state.id}.join_count")
+        count = self._values.get(f"{MEMBERS}{state.id}.join_count", "")
+        return int(count) if count.isdecimal() else None
 
     def pause_threshold_s(self) -> float | None:
         """Return how many seconds this machine can be paused without the risk of having been fenced meanwhile.
@@ -251,10 +253,6 @@ class Membership:
         """
         threshold_ms = pause_threshold_ms(self._values)
         return None if threshold_ms is None else threshold_ms / 1000
-
-    def _number(self, key: str) -> int | None:
-        value = self._values.get(key, "")
-        return int(value) if value.isdecimal() else None
 
 
 def get_membership(instance: Instance, node: str) -> Argv:

@@ -77,34 +77,25 @@ def get_score(instance: Instance, node: str = "") -> Argv:
 
     `attrd_updater -Q` would query attrd instead, which may still have a value that the CIB has lost.
     """
-    return [
-        "crm_attribute",
-        f"--promotion={instance.resource}",
-        "-N",
-        node or instance.node,
-        "-l",
-        "reboot",
-        "-G",
-        "-q",
-    ]
+    return [*_promotion_tool(instance, node or instance.node, "reboot"), "-G", "-q"]
 
 
 def set_default_score(instance: Instance, node: str) -> Argv:
-    return [*_default_score_tool(instance, node), "--update=-INFINITY"]
+    return [*_promotion_tool(instance, node, "forever"), "--update=-INFINITY"]
 
 
 def get_default_score(instance: Instance, node: str) -> Argv:
-    return [*_default_score_tool(instance, node), "-G", "-q"]
+    return [*_promotion_tool(instance, node, "forever"), "-G", "-q"]
 
 
-def _default_score_tool(instance: Instance, node: str) -> Argv:
-    return ["crm_attribute", f"--promotion={instance.resource}", "-N", node, "-l", "forever"]
+def _promotion_tool(instance: Instance, node: str, lifetime: str) -> Argv:
+    return ["crm_attribute", f"--promotion={instance.resource}", "-N", node, "-l", lifetime]
 
 
 def _score_tool(instance: Instance) -> Argv:
     if instance.has_crm_master:
         return ["crm_master", "-r", instance.resource, "-N", instance.node, "-l", "reboot"]
-    return ["crm_attribute", f"--promotion={instance.resource}", "-N", instance.node, "-l", "reboot"]
+    return _promotion_tool(instance, instance.node, "reboot")
 
 
 def parse_score(status: int, output: str) -> tuple[bool, int | None]:

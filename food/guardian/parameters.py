@@ -350,8 +350,8 @@ def parse_config(text: str) -> dict[str, object]:
         if "\u00a0" in text:  # common in text copied from a web page
             remedy = "replace the no-break spaces with ordinary ones"
         raise InvalidParameter(f"the configuration file is not TOML: {error}; {remedy}") from None
-    for name in config:
-        if isinstance(config[name], dict):
+    for name, value in config.items():
+        if isinstance(value, dict):
             raise InvalidParameter(f"the configuration file has a section {name!r}: remove the section header")
         if name not in IN_CONFIG and (suggestion := name.lower().replace("-", "_")) in IN_CONFIG:
             raise InvalidParameter(
@@ -378,7 +378,7 @@ def resolve_parameters(
     resolved: dict[str, Value] = {}
     for parameter in BY_NAME.values():
         value = parameter.default
-        for source in (config, arguments):
+        for source in (config, arguments):  # the later one wins
             if source.get(parameter.name) not in (None, ""):
                 try:
                     value = parameter.check(parameter.name, source[parameter.name])

@@ -46,10 +46,8 @@ class PauseDetector:
         """
         if (offset_s := read_lead()) is None:
             return 0.0
-        gained_s, self._hardware_offset_s = (
-            0.0 if self._hardware_offset_s is None else offset_s - self._hardware_offset_s,
-            offset_s,
-        )
+        gained_s = 0.0 if self._hardware_offset_s is None else offset_s - self._hardware_offset_s
+        self._hardware_offset_s = offset_s
         return gained_s if gained_s >= HARDWARE_S_MIN else 0.0
 
     def since_last(self, clocks: Clocks) -> float:

@@ -69,15 +69,15 @@ def set_oom_score(score: int) -> None:
         file.write(str(score))
 
 
-def describe_exit_status(status: int) -> str:
-    """Describe a wait status, for example as "exit status 1" or "killed by signal 9 (SIGKILL)"."""
+def describe_exit_status(status: int, last_error: str = "") -> str:
+    """Describe a wait status, such as "exit status 1" or "killed by signal 9 (SIGKILL)", followed by any error."""
     if os.WIFSIGNALED(status):
-        signal_number = os.WTERMSIG(status)
-        try:
-            return f"killed by signal {signal_number} ({signal.Signals(signal_number).name})"
-        except ValueError:
-            return f"killed by signal {signal_number}"
-    return f"exit status {os.waitstatus_to_exitcode(status)}"
+        text = f"killed by signal {os.WTERMSIG(status)}"
+        with contextlib.suppress(ValueError):  # the signal has no name
+            text += f" ({signal.Signals(os.WTERMSIG(status)).name})"
+    else:
+        text = f"exit status {os.waitstatus_to_exitcode(status)}"
+    return f"{text}: {last_error}" if last_error else text
 
 
 def environment(source: Mapping[str, str]) -> dict[str, str]:

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator
 
 from food.guardian import node_state, pacemaker
 from food.guardian.adaptive_timeout import BASE_TIMEOUT_S, AdaptiveTimeout
-from food.guardian.controllers import cluster_status, corosync
+from food.guardian.controllers import corosync
 from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import RETRY_S_MAX, Job, JobResult, Outbox
-from food.guardian.controllers.cluster_status import ClusterStatusController
+from food.guardian.controllers.cluster_status import ClusterStatusController, get_crm_mon
 from food.guardian.controllers.corosync import NodeListController
 from food.guardian.controllers.default_score import DefaultScoreController
 from food.guardian.controllers.failure_report import FailureReportController
@@ -23,7 +23,16 @@ from food.guardian.controllers.peer_check import PeerCheckController
 from food.guardian.controllers.score import ScoreController
 from food.guardian.controllers.stall import StallController
 from food.guardian.controllers.watchdog import Watchdog
-from food.guardian.pacemaker import Argv, Instance
+from food.guardian.pacemaker import (
+    Argv,
+    Instance,
+    parse_attribute,
+    parse_change,
+    parse_deletion,
+    parse_history,
+    parse_score,
+    parse_xml,
+)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -85,16 +94,16 @@ class Reconciler:
     ) -> None:
         self._instance = instance
         self.external = external
-        self.adopted = not external
+        self.adopted = not external  # a Pacemaker resource manages the daemon
         self.phase = "starting"  # then "up", then "dead"; "stopping" can follow each of them
-        self.role = "starting"
+        self.role = "starting"  # the role that the daemon reported last
         self.daemon_alive = True
         self.reason = ""  # why the daemon died
         self._exit_reason = ""  # the exit reason that the daemon reported
-        self._killed = False
+        self._killed = False  # `must_kill` has returned True; the process may not have exited yet
         self._role_moved = False  # Pacemaker has demoted the dead primary
-        self._exit_at: float | None = None
-        self._release_request: int | None = None  # number of the daemon's release request, until the reply
+        self._exit_at: float | None = None  # with `external`: when to exit after the daemon's death
+        self._release_request: int | None = None  # ID of the daemon's release request, until the reply
         self._cleanup_deadline = 0.0  # the deadline of the stop or release
         self._running_jobs: dict[Job, float] = {}  # start time of each running job
         self.timeouts = AdaptiveTimeout()
@@ -123,46 +132,31 @@ class Reconciler:
 
     def _all_kinds(self) -> dict[str, JobKind]:
         """Return the table that defines every kind of job, by name."""
-        score, attributes, report, nodes, checks = (
-            self.score,
-            self.attributes,
-            self.failure_report,
-            self.nodes,
-            self.peer_checks,
-        )
+        score, default_score, attributes, stalls = self.score, self.default_score, self.attributes, self.stalls
+        report, nodes, on_peer_query = self.failure_report, self.nodes, self.peer_checks.on_result
         return {
-            "set_score": JobKind(SETS, pacemaker.set_score, pacemaker.parse_change, score.on_written),
-            "delete_score": JobKind(DELETES, pacemaker.delete_score, pacemaker.parse_deletion, score.on_written),
-            "get_score": JobKind(QUERIES, pacemaker.get_score, pacemaker.parse_score, score.on_checked),
-            "get_other_score": JobKind(QUERIES, pacemaker.get_score, pacemaker.parse_score, score.on_peer_score),
-            "get_other_ban": JobKind(QUERIES, cluster_status.get_crm_mon, pacemaker.parse_xml, score.on_peer_ban),
-            "get_mark": JobKind(QUERIES, pacemaker.get_score, pacemaker.parse_score, self.stalls.on_checked),
-            "get_bans": JobKind(QUERIES, cluster_status.get_crm_mon, pacemaker.parse_xml, self.stalls.on_bans_read),
-            "set_default_score": JobKind(
-                SETS, pacemaker.set_default_score, pacemaker.parse_change, self.default_score.on_written
-            ),
-            "get_default_score": JobKind(
-                QUERIES, pacemaker.get_default_score, pacemaker.parse_score, self.default_score.on_checked
-            ),
-            "set_attribute": JobKind(SETS, pacemaker.set_attribute, pacemaker.parse_change, attributes.on_written),
-            "delete_attribute": JobKind(
-                DELETES, pacemaker.delete_attribute, pacemaker.parse_deletion, attributes.on_written
-            ),
-            "get_attribute": JobKind(
-                QUERIES, pacemaker.get_attribute, pacemaker.parse_attribute, attributes.on_checked
-            ),
-            "fail": JobKind(SETS, pacemaker.fail, pacemaker.parse_change, report.on_reported),
-            "get_history": JobKind(QUERIES, pacemaker.get_history, pacemaker.parse_history, report.on_history_read),
-            "get_fencing": JobKind(QUERIES, node_state.get_fencing, node_state.parse_fencing, checks.on_result),
-            "get_node_state": JobKind(
-                QUERIES, node_state.get_node_state, node_state.parse_node_state, checks.on_result
-            ),
-            "get_membership": JobKind(
-                QUERIES, node_state.get_membership, node_state.parse_membership, checks.on_result
-            ),
-            "get_crm_mon": JobKind(
-                QUERIES, cluster_status.get_crm_mon, pacemaker.parse_xml, self.cluster_status.on_result
-            ),
+            "set_score": JobKind(SETS, pacemaker.set_score, parse_change, score.on_written),
+            "delete_score": JobKind(DELETES, pacemaker.delete_score, parse_deletion, score.on_written),
+            "get_score": JobKind(QUERIES, pacemaker.get_score, parse_score, score.on_checked),
+            "set_default_score": JobKind(SETS, pacemaker.set_default_score, parse_change, default_score.on_written),
+            "get_default_score": JobKind(QUERIES, pacemaker.get_default_score, parse_score, default_score.on_checked),
+            "set_attribute": JobKind(SETS, pacemaker.set_attribute, parse_change, attributes.on_written),
+            "delete_attribute": JobKind(DELETES, pacemaker.delete_attribute, parse_deletion, attributes.on_written),
+            "get_attribute": JobKind(QUERIES, pacemaker.get_attribute, parse_attribute, attributes.on_checked),
+            "fail": JobKind(SETS, pacemaker.fail, parse_change, report.on_reported),
+            "get_history": JobKind(QUERIES, pacemaker.get_history, parse_history, report.on_history_read),
+            "get_crm_mon": JobKind(QUERIES, get_crm_mon, parse_xml, self.cluster_status.on_result),
+            # Whether a peer could replace an isolated primary:
+            "get_other_score": JobKind(QUERIES, pacemaker.get_score, parse_score, score.on_peer_score),
+            "get_other_ban": JobKind(QUERIES, get_crm_mon, parse_xml, score.on_peer_ban),
+            # Whether the peers could replace a stalled daemon. A score shows the mark of a stall:
+            "get_mark": JobKind(QUERIES, pacemaker.get_score, parse_score, stalls.on_checked),
+            "get_bans": JobKind(QUERIES, get_crm_mon, parse_xml, stalls.on_bans_read),
+            # Whether the peer's daemon has terminated, in a two-member cluster:
+            "get_fencing": JobKind(QUERIES, node_state.get_fencing, node_state.parse_fencing, on_peer_query),
+            "get_node_state": JobKind(QUERIES, node_state.get_node_state, node_state.parse_node_state, on_peer_query),
+            "get_membership": JobKind(QUERIES, node_state.get_membership, node_state.parse_membership, on_peer_query),
+            # Corosync's node list:
             "list_nodes": JobKind(QUERIES, corosync.list_nodes, corosync.parse_nodes, nodes.on_listed),
             "get_node_names": JobKind(QUERIES, corosync.get_node_names, corosync.parse_node_names, nodes.on_names_read),
             "resolve": JobKind(QUERIES, corosync.resolve, corosync.parse_resolved, nodes.on_resolved),
@@ -269,9 +263,8 @@ class Reconciler:
         is_cleared = self.is_cleared(now)
         if not is_cleared and now < self._cleanup_deadline:
             return False
-        self.outbox.reply(
-            self._release_request, None if is_cleared else "timed out deleting the score and node attributes"
-        )
+        error = None if is_cleared else "timed out deleting the score and node attributes"
+        self.outbox.reply(self._release_request, error)
         self._release_request = None
         if is_cleared:
             self.adopted = False
@@ -322,12 +315,13 @@ class Reconciler:
         the deletion of the promotion score and the attribute writes that announce the death.
         """
         is_alive = self.daemon_alive and not self._killed
-        can_query_peers = is_alive and self.phase == "up" and self.adopted  # otherwise peers' scores cannot be queried
+        can_query_peers = is_alive and self.phase == "up" and self.adopted
         self.stalls.update(can_query_peers and self.watchdog.stalled(now), now)
         if not is_alive:
             return False
+        # A stalled daemon gets more time if the other nodes could not continue without it.
         self.watchdog.timeout_extended = can_query_peers and not self.stalls.replaceable(now)
-        if self.nodes.refusal and not self.nodes.addresses:
+        if self.nodes.refusal and not self.nodes.addresses:  # it cannot start with Corosync's node list
             self._exit_reason = self.nodes.refusal
         else:
             self.reason = self.watchdog.reason_to_kill(now, self.nodes.describe_wait())
@@ -343,8 +337,13 @@ class Reconciler:
         return True
 
     def daemon_died(self, exit_description: str, now: float) -> None:
+        """Handle the daemon's exit: schedule the deletion of its score, its exit attributes and a failure report.
+
+        During a stop, nothing remains to be done. If the daemon never came up, or no resource manages it, just stop.
+        """
         self.daemon_alive = False
-        was_releasing, self._release_request = self._release_request is not None, None
+        was_releasing = self._release_request is not None
+        self._release_request = None
         if self.phase == "stopping":
             return
         came_up = self.phase == "up"
@@ -386,12 +385,13 @@ class Reconciler:
         exceptions: while the score and attributes are being deleted for a stop, for the score of a dead or stalled
         daemon, for job kinds that delay no others (CONCURRENT_KINDS), and while the running tool is overdue.
         """
-        busy = any(job.kind not in CONCURRENT_KINDS and not self._is_overdue(job, now) for job in self._running_jobs)
+        is_busy = any(job.kind not in CONCURRENT_KINDS and not self._is_overdue(job, now) for job in self._running_jobs)
         for job in self._due_jobs(now):
-            if busy and not self.withdrawing and not self._has_priority(job) and job.kind not in CONCURRENT_KINDS:
-                return None
-            conflicting = job.kind, OPPOSITES.get(job.kind)
-            if any(other.kind in conflicting and other.name == job.name for other in self._running_jobs):
+            may_overlap = self.withdrawing or self._has_priority(job) or job.kind in CONCURRENT_KINDS
+            if is_busy and not may_overlap:
+                return None  # less urgent jobs must not overtake this one
+            conflicting_kinds = job.kind, OPPOSITES.get(job.kind)
+            if any(other.kind in conflicting_kinds and other.name == job.name for other in self._running_jobs):
                 continue
             self._running_jobs[job] = now
             for controller in self._controllers:
@@ -403,11 +403,14 @@ class Reconciler:
         return now >= self._running_jobs[job] + BASE_TIMEOUT_S
 
     def _has_priority(self, job: Job) -> bool:
-        return self.stalls.stalled if job.kind == "set_score" else job.kind == "delete_score" and not self.daemon_alive
+        """Return whether the job writes the score of a stalled daemon, or deletes that of a dead one."""
+        if job.kind == "set_score":
+            return self.stalls.stalled
+        return job.kind == "delete_score" and not self.daemon_alive
 
     def _due_jobs(self, now: float) -> Iterator[Job]:
         """Yield the due jobs of all controllers, most urgent first."""
-        if self.withdrawing:
+        if self.withdrawing:  # for a stop or release, only the deletions run
             yield from self.score.writes(now)
             yield from self.attributes.writes(now)
             return
@@ -418,11 +421,12 @@ class Reconciler:
         if self.daemon_alive and not self._killed:
             yield from self.stalls.jobs(now)
         yield from self.score.writes(now)
-        urgent = [self.attributes.urgent_writes(now), self.failure_report.jobs(now)]
         if self.role == "primary":  # its report is due late: if the exit attributes are unwritten by then, attrd hangs
-            urgent.reverse()
-        for jobs in urgent:
-            yield from jobs
+            yield from self.failure_report.jobs(now)
+            yield from self.attributes.urgent_writes(now)
+        else:
+            yield from self.attributes.urgent_writes(now)
+            yield from self.failure_report.jobs(now)
         if self.daemon_alive:
             yield from self.nodes.jobs(now)
         yield from self.score.jobs(now)
@@ -470,7 +474,8 @@ class Reconciler:
 
         Jobs that wait for a running tool need no timer, because that tool's exit wakes the loop.
         """
-        times = [now + SLEEP_S_MAX, *(started_at + BASE_TIMEOUT_S for started_at in self._running_jobs.values())]
+        times = [now + SLEEP_S_MAX]
+        times += [started_at + BASE_TIMEOUT_S for started_at in self._running_jobs.values()]  # a job becomes overdue
         for controller in self._controllers:
             times += controller.wake_times()
         if self.daemon_alive:

@@ -27,7 +27,8 @@ FAILURES_DIGITS_MAX = 9
 SAFE = os.O_NOFOLLOW | os.O_NONBLOCK  # somebody may have put a named pipe there; opening it must not wait
 WRITE = os.O_WRONLY | os.O_CREAT | SAFE
 READ = os.O_RDONLY | SAFE
-STALE_FILES = ("reason", "demoted", "moving", "control.sock", "monitor.sock", "client.sock", "gateway.sock")
+SOCKETS = ("control.sock", "monitor.sock", "client.sock", "gateway.sock")
+STALE_FILES = ("reason", "demoted", "moving", *SOCKETS)
 
 
 class RunDirectory:

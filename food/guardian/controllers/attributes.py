@@ -25,24 +25,21 @@ def prefixes(*names: str) -> tuple[str, ...]:
 class AttributeController(Controller):
     def __init__(self, outbox: Outbox) -> None:
         super().__init__(outbox)
-        self._desired: dict[str, str | None] = {}  # None: there must be no such attribute
+        self._desired: dict[str, str | None] = {}  # values by name; None: there must be no such attribute
         self.exit_attributes: dict[str, str] = {}  # attributes to write after the daemon has died
         self._urgent: dict[str, str] = {}  # the part of `_desired` that the peer may be waiting for
-        self._observed: dict[str, object] = {}
+        self._observed: dict[str, object] = {}  # what Pacemaker has, by name: a value, None, UNKNOWN or LOST
         self._backoff = Backoff("writing node attributes", outbox)
         # Names not yet recorded in the run directory; not set until then, or a stop would miss them.
         self._unrecorded: set[str] = set()
         self._persist_backoff = Backoff("recording the node attribute names", outbox)
         self._check_at = 0.0
         self._names_to_check: list[str] = []
-        self._name_being_read = ""  # the attribute being read; reset if a write to it starts meanwhile
-        self.quiet_until = 0.0
+        self._name_being_read = ""  # reset if a write to it starts meanwhile
+        self.quiet_until = 0.0  # writes and checks wait until then, because the promoted role may be moving
         self._pending_since: float | None = None  # since when writes have been pending
 
     # Requests
-
-    def has_capacity(self, names: Iterable[str]) -> bool:
-        return len({*self._desired, *names}) <= ATTRIBUTES_MAX
 
     def request(self, request_id: int, attributes: dict[str, str | None], exit_attributes: dict[str, str]) -> None:
         """Store the node attributes that the daemon wants, and reply to its request before they are written.
@@ -50,7 +47,7 @@ class AttributeController(Controller):
         A value of None deletes the attribute. `exit_attributes` are written only after the daemon has died, to tell the
         peer so. The reply is an error if there are too many attributes.
         """
-        if not self.has_capacity(attributes | exit_attributes):
+        if len(self._desired | attributes | exit_attributes) > ATTRIBUTES_MAX:
             self._outbox.reply(request_id, f"the daemon requested more than {ATTRIBUTES_MAX} node attributes")
             return
         self._desired.update(attributes)
@@ -60,7 +57,7 @@ class AttributeController(Controller):
     @property
     def names(self) -> list[str]:
         """The names of all node attributes that may be set, now or after the daemon's death."""
-        return [*{name: text for name, text in (self._desired | self.exit_attributes).items() if text is not None}]
+        return [name for name, value in (self._desired | self.exit_attributes).items() if value is not None]
 
     def on_names_persisted(self) -> None:
         self._unrecorded = set()
@@ -189,17 +186,13 @@ class AttributeController(Controller):
         self._check_at = max(self._check_at, now + QUIET_S)
 
     def on_checked(self, job: Job, result: JobResult, now: float) -> None:
+        """Compare an attribute read from the CIB with the written value, and schedule a rewrite if they differ."""
         if self._names_to_check and self._names_to_check[0] == job.name:
             self._names_to_check.pop(0)
         desired = self._desired.get(job.name)
-        if (
-            not result.succeeded
-            or desired is None
-            or self._observed.get(job.name) != desired
-            or job.name != self._name_being_read
-        ):
-            return
-        if result.value != desired:
+        is_written = desired is not None and self._observed.get(job.name) == desired
+        overlapped_write = job.name != self._name_being_read
+        if result.succeeded and is_written and not overlapped_write and result.value != desired:
             text = f"node attribute {job.name} was {desired!r}, and is {result.value!r} in the CIB: restoring it"
             self._outbox.log("warning", text)
             self._observed[job.name] = LOST

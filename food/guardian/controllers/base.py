@@ -38,10 +38,11 @@ class Job:
 
     def arguments(self) -> list[int | str]:
         """Return the job's name and value, where set, as arguments for the function that builds its command line."""
-        return [*([self.name] if self.name else []), *([self.value] if self.value is not None else [])]
+        return [argument for argument in (self.name or None, self.value) if argument is not None]
 
     def __repr__(self) -> str:
-        return f"Job({' '.join(map(str, [self.kind, *self.arguments(), *([self.why] if self.why else [])]))})"
+        words = [self.kind, *map(str, self.arguments()), *([self.why] if self.why else [])]
+        return f"Job({' '.join(words)})"
 
 
 class JobResult:
@@ -52,7 +53,7 @@ class JobResult:
     def __init__(self, succeeded: bool, value: object, status: int, error: str) -> None:
         self.succeeded = succeeded
         self.value = value
-        self.status = status
+        self.status = status  # the tool's exit status; negative if it was killed, as after a timeout
         self.error = error
 
 
@@ -62,7 +63,7 @@ class Outbox:
     __slots__ = ("failures", "lines", "peer_checks", "reason", "replies")
 
     def __init__(self) -> None:
-        self.replies: list[tuple[int, str | None]] = []  # (number of the daemon's request, error or None)
+        self.replies: list[tuple[int, str | None]] = []  # (ID of the daemon's request, error or None)
         self.lines: list[tuple[str, str]] = []  # (log level, text)
         self.peer_checks: list[PeerCheck | None] = []  # results for the daemon; None if a tool failed
         self.reason = ""  # why the daemon is not up yet, for the agent to report if its start times out
@@ -83,17 +84,6 @@ class Outbox:
 
 class Backoff:
     """Exponential backoff for a failing operation. Logs the first failure and the recovery, not every retry."""
-
-    __slots__ = (
-        "_error",
-        "_first_failure_at",
-        "_is_slow",
-        "_operation",
-        "_outbox",
-        "failures",
-        "is_persistent",
-        "retry_at",
-    )
 
     def __init__(self, operation: str, outbox: Outbox) -> None:
         self._operation = operation
@@ -134,25 +124,13 @@ class Backoff:
 class Controller:
     """Base class of controllers, which each yield the CLI jobs that maintain or query one part of the cluster.
 
+    A controller's method `jobs` yields its due jobs, most urgent first. While the daemon is being stopped or detached
+    from its resource, only the jobs from `writes` run, which the controllers of the score and the attributes have.
     The reconciler's table of job kinds names the method that handles each result.
     """
 
     def __init__(self, outbox: Outbox) -> None:
         self._outbox = outbox
-
-    def writes(self, now: float) -> Iterable[Job]:
-        """Return the due CLI jobs that write the desired state to Pacemaker.
-
-        Only these run while the daemon is being stopped or detached from its resource.
-        """
-        return ()
-
-    def jobs(self, now: float) -> Iterable[Job]:
-        """Return this controller's due CLI jobs, most urgent first.
-
-        These do not run while the daemon is being stopped or detached from its resource.
-        """
-        return ()
 
     def on_job_started(self, job: Job, now: float) -> None:
         """Handle the start of a job, which may belong to another controller."""

@@ -61,8 +61,12 @@ class ClusterStatusController(Controller):
 
 def summarize_status(elements: list[Element], instance: Instance) -> ClusterStatus:
     """Extract from crm_mon's XML the facts that decide whether Pacemaker can promote `instance`."""
-    promoted_resources, own_resource, own_ancestors = list[Fields](), Fields(), dict[str, Fields]()
-    dc, bans, busy = Fields(), list[Fields](), False
+    dc: Fields = {}
+    bans: list[Fields] = []
+    promoted_resources: list[Fields] = []  # food's promoted instances, on any node
+    own_resource: Fields = {}  # food's instance on this node
+    own_ancestors: dict[str, Fields] = {}  # that instance and the group and clone around it, by tag
+    busy = False  # an action, a fencing or a node's join is pending
     for tag, fields, ancestors in elements:
         parent, parent_fields = ancestors[-1] if ancestors else ("", {})
         if tag == "current_dc":
@@ -74,6 +78,7 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
         elif tag == "node" and parent == "nodes":
             busy = busy or "true" in (fields.get("unclean"), fields.get("pending"))
         elif tag == "node" and parent == "resource" and _plain_id(parent_fields) == instance.resource:
+            # crm_mon lists each instance as a resource element, with the node that it runs on as a child.
             if parent_fields.get("role") in PROMOTED:
                 promoted_resources.append(parent_fields)
             if fields.get("name", "").lower() == instance.node.lower():
@@ -85,13 +90,14 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
         if ban.get("resource") in enclosing_ids and ban.get("node", "").lower() == instance.node.lower()
     )
     clone = own_ancestors.get("clone", {})
+    own_ban_id = next((ban.get("id", "") for ban in own_bans if ban.get("weight") == str(-INFINITY)), "")
     return {
         "clone": _plain_id(clone) if clone.get("multi_state") == "true" else "",
         "managed": all(fields.get("managed") != "false" for fields in (own_resource, *promoted_resources)),
         "busy": busy or dc.get("present") != "true",
         "quorum": dc.get("with_quorum") == "true",
         "promoted": bool(promoted_resources),
-        "ban": next((ban.get("id", "") for ban in own_bans if ban.get("weight") == str(-INFINITY)), ""),
+        "ban": own_ban_id,
     }
 
 

@@ -95,7 +95,8 @@ def addresses_of(results: list[str], ip_version: str) -> list[str]:
     candidates = results if len(FAMILIES[ip_version]) > 1 else results[:1]
     others = (other for other in candidates if family_of(other) not in (0, family_of(address)))
     # Skip loopback and link-local addresses, to which a node's own name often resolves: peers cannot reach them.
-    return [address, *[other for other in others if not is_loopback(other) and not other.startswith("fe80:")][:1]]
+    reachable = [other for other in others if not is_loopback(other) and not other.startswith("fe80:")]
+    return [address, *reachable[:1]]
 
 
 class NodeListController(Controller):
@@ -150,17 +151,19 @@ class NodeListController(Controller):
     # Job results
 
     def on_listed(self, job: Job, result: JobResult, now: float) -> None:
+        """Handle corosync-cmapctl's node list: store it and schedule the next reading, or retry if it is unusable."""
         error = result.error
         if result.succeeded and isinstance(result.value, list):
             self._set_nodes(result.value, now)
             error = ""
-            if not self.addresses and not self._unresolved_hosts() and not self._awaits_names():
+            awaits_lookups = self._unresolved_hosts() or self._awaits_names()
+            if not self.addresses and not awaits_lookups:
                 error = f"no usable node list from Corosync for node {self._instance.node or 'unknown'}"
         self.error = error
         if error:
             self._backoff.on_failure(now, error)
             if not self.addresses and not self.refusal:
-                self._outbox.reason = error
+                self._outbox.reason = error  # why the daemon is not up yet
         else:
             self._read_at = now + READ_AGAIN_S
             self._backoff.on_success()
@@ -175,17 +178,20 @@ class NodeListController(Controller):
             self._outbox.reason = NAMES_UNKNOWN
 
     def on_resolved(self, job: Job, result: JobResult, now: float) -> None:
-        host = job.name
+        """Handle getent's result for a host name: choose its addresses, or arrange another lookup."""
+        host, asked_for_one_family = job.name, job.value is not None
         results = self._wrong_family.pop(host, []) + (str(result.value).split() if result.succeeded else [])
-        previous = self._resolved_before.get(host, [])
         # Keep the previous choice, because a name server may reorder the addresses or add some.
-        if addresses := previous if previous and previous[0] in results else addresses_of(results, self._ip_version):
+        addresses = self._resolved_before.get(host, [])
+        if not addresses or addresses[0] not in results:
+            addresses = addresses_of(results, self._ip_version)
+        if addresses:
             self._resolved[host] = addresses
             self._update_addresses()
-        elif results and job.value is None:
-            self._wrong_family[host] = results
+        elif results and not asked_for_one_family:
+            self._wrong_family[host] = results  # `lookups` now asks for the family that Corosync needs
         else:
-            self._resolving = False
+            self._resolving = False  # until the node list is read again
             self._outbox.log("debug" if self.addresses else "warning", f"{self._resolution_error(host)}; trying again")
             if not self.addresses:
                 self._outbox.reason = self._resolution_error(host)
@@ -232,9 +238,8 @@ class NodeListController(Controller):
         # A name in the CIB may be left over from a former node, so the more reliable ones come first.
         for node in sorted(self._listed_nodes, key=lambda node: (not node.name, not node.local)):
             pacemaker_name = own_name if node.local and own_name else (self._names or {}).get(node.id, "")
-            nodes[
-                node.name or (pacemaker_name if pacemaker_name and pacemaker_name not in nodes else node.hosts[0])
-            ] = node
+            is_usable = pacemaker_name and pacemaker_name not in nodes
+            nodes[node.name or (pacemaker_name if is_usable else node.hosts[0])] = node
         return dict(sorted(nodes.items(), key=lambda item: self._listed_nodes.index(item[1])))
 
     def _unresolved_hosts(self) -> list[str]:
@@ -256,16 +261,20 @@ class NodeListController(Controller):
         return ",".join(dict.fromkeys([*(link[0] for link in links), *(link[-1] for link in links)]))
 
     def _update_addresses(self) -> None:
+        """Set `addresses` from the node list once all names and hosts are known, or `refusal` if they are invalid."""
         if self._awaits_names():
             return
         nodes = self._by_name()
-        own_name = self._instance.node = self._instance.node or next((name for name in nodes if nodes[name].local), "")
+        if not self._instance.node:  # the parameter `node` is unset
+            self._instance.node = next((name for name, node in nodes.items() if node.local), "")
+        own_name = self._instance.node
         if not own_name or not nodes or self._unresolved_hosts():
             return
         addresses = {name: self._link_addresses(node) for name, node in nodes.items()}
         if self._own_address:
             addresses[own_name] = self._own_address
-        previous_refusal, self.refusal = self.refusal, check_addresses(own_name, addresses)
+        previous_refusal = self.refusal
+        self.refusal = check_addresses(own_name, addresses)
         if not self.refusal:
             self.addresses = addresses
         elif self.refusal != previous_refusal:
@@ -281,8 +290,9 @@ def check_addresses(own_name: str, addresses: dict[str, str]) -> str:
         text = f"this node, {own_name}, is not in Corosync's node list ({', '.join(addresses)})"
         nameless = any(map(is_numeric_address, addresses))  # Pacemaker uses `uname -n` then
         return text + (f": add `name: {own_name}` to its entry in corosync.conf, on all nodes" if nameless else "")
+    has_loopback = {node: any(map(is_loopback, links.split(","))) for node, links in addresses.items()}
     for node, address in addresses.items():
-        if any(map(is_loopback, addresses[own_name].split(","))) and not any(map(is_loopback, address.split(","))):
+        if has_loopback[own_name] and not has_loopback[node]:
             return (
                 f"address is {addresses[own_name]}, which {node} ({address}) cannot reach: use a non-loopback address,"
                 " or unset it"

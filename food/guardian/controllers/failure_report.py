@@ -24,18 +24,18 @@ HISTORY_RETRY_S = 1.0
 
 
 class FailureReportController(Controller):
+    """Controller that runs `crm_resource --fail`, each time after checking that Pacemaker has not seen the failure."""
+
     def __init__(self, outbox: Outbox) -> None:
         super().__init__(outbox)
-        self.report_at: float | None = None  # when to report, None for nothing to report
+        self.report_at: float | None = None  # when the next job is due; None if there is nothing to report
         self.why = ""
-        self._pending_requests: list[int] = []  # numbers of the daemon's requests that await a reply
+        self._pending_requests: list[int] = []  # IDs of the daemon's requests that await a reply
         self._backoff = Backoff("reporting the failure", outbox)
         self._daemon_died = False
         self._canceled = False  # a stop or release has made the result of a running report irrelevant
         self._repeats = 0
-        self._cib_shows_healthy = (
-            False  # Pacemaker has operation history for this instance, but no record of this failure
-        )
+        self._cib_shows_healthy = False  # it has operation history for this instance, but no record of this failure
         self._failed_at = 0.0
         self.wall_clock_offset_s = 0.0  # offset of the wall clock from the monotonic time that is passed in
 
@@ -44,11 +44,12 @@ class FailureReportController(Controller):
     def request(self, request_id: int, why: str, now: float) -> None:
         """Schedule an immediate `crm_resource --fail` for this instance, for the daemon's request `request_id`."""
         self._pending_requests.append(request_id)
-        self._schedule_report(why, now, 0.0)
+        self._schedule_report(why, now, delay_s=0.0)
 
     def daemon_died(self, role: str, why: str, now: float) -> None:
         self._daemon_died = True
-        self._schedule_report(why, now, {"primary": ROLE_MOVE_LIMIT_S, "candidate": CANDIDATE_DELAY_S}.get(role, 0.0))
+        delay_s = {"primary": ROLE_MOVE_LIMIT_S, "candidate": CANDIDATE_DELAY_S}.get(role, 0.0)
+        self._schedule_report(why, now, delay_s)
 
     def role_moved(self, now: float) -> None:
         """Postpone `crm_resource --fail` after Pacemaker demoted the dead primary, so it can promote another node.
@@ -64,10 +65,13 @@ class FailureReportController(Controller):
         self._reply_to_all(why)
 
     def clear(self) -> None:
+        """Drop the pending report for a stop or release, and ignore the result of a running one."""
         self.report_at, self._canceled = None, True
 
     def _schedule_report(self, why: str, now: float, delay_s: float) -> None:
-        self.why, self._failed_at, self.report_at, self._canceled = why, now, now + delay_s, False
+        self.why, self._failed_at = why, now
+        self.report_at = now + delay_s
+        self._canceled = False
         self._outbox.failures += 1  # count it now, because a monitor may find the failure before it is reported
 
     def _reply_to_all(self, error: str | None) -> None:
@@ -84,19 +88,22 @@ class FailureReportController(Controller):
         Pacemaker remembers nothing until it has probed the node again. A failure that is reported in between gets the
         call ID 999999999, and so stays newer than every later start.
         """
-        if self.report_at is not None and now >= max(self.report_at, self._backoff.retry_at):
-            failure_time = int(self._failed_at + self.wall_clock_offset_s)
-            yield Job("fail", why=self.why) if self._cib_shows_healthy else Job("get_history", value=failure_time)
+        if self.report_at is None or now < max(self.report_at, self._backoff.retry_at):
+            return
+        if self._cib_shows_healthy:
+            yield Job("fail", why=self.why)
+        else:
+            yield Job("get_history", value=int(self._failed_at + self.wall_clock_offset_s))
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind == "get_history":
-            self.report_at = now + HISTORY_RETRY_S
+            self.report_at = now + HISTORY_RETRY_S  # query again, unless the result makes the report due
         elif job.kind == "fail":
             self.report_at, self._cib_shows_healthy = None, False
 
     def on_job_cancelled(self, job: Job) -> None:
         if job.kind == "fail" and self.report_at is None and not self._canceled:
-            self.report_at = 0.0
+            self.report_at = 0.0  # the tool may not have reported yet: start over at once
 
     def wake_times(self) -> Iterator[float]:
         yield self._backoff.retry_at
@@ -110,7 +117,7 @@ class FailureReportController(Controller):
             return
         if not result.succeeded:
             self._retry_after_error(result, now)
-        elif result.value:
+        elif result.value:  # the CIB shows the instance as healthy
             self.report_at, self._cib_shows_healthy = now, True
 
     def on_reported(self, job: Job, result: JobResult, now: float) -> None:
@@ -122,7 +129,7 @@ class FailureReportController(Controller):
         self._outbox.log("warning", f"resource failure reported to Pacemaker: {job.why}")
         self._backoff.on_success()
         self._reply_to_all(None)
-        if self._daemon_died:
+        if self._daemon_died:  # repeat the report until Pacemaker stops the instance
             self.report_at = now + min(REPEAT_FIRST_S * 2 ** min(self._repeats, 10), REPEAT_S_MAX)
             self._repeats += 1
 

@@ -31,7 +31,7 @@ class PeerCheckController(Controller):
         self._instance = instance
         self._external = external
         self._node = ""  # the node being checked; empty if no check is in progress
-        self._started_at: Moment | None = None
+        self._started_at: Moment | None = None  # the daemon's timestamp for the check
         # Results of the current check so far:
         self._fencing: FencingRecord | None = None
         self._state: NodeState | None = None
@@ -74,6 +74,7 @@ class PeerCheckController(Controller):
     # Job results
 
     def on_result(self, job: Job, result: JobResult, now: float) -> None:
+        """Store the result of one of the check's three queries, and queue the check's result once all are there."""
         if not self._node or job not in self._started_jobs:
             return  # the job's check has failed or was aborted
         parsed = result.value
@@ -89,7 +90,7 @@ class PeerCheckController(Controller):
             # A reload may have shortened the timeouts, so the previous threshold cannot stand in for an unknown one.
             fallback_s = min(self.pause_threshold_s, FALLBACK_PAUSE_THRESHOLD_S)
             self.pause_threshold_s = parsed.pause_threshold_s() or fallback_s
-        else:
+        else:  # the tool failed
             self._abort_check(result.error, now)
         if self._fencing and self._state and self._membership:
             self._backoff.on_success()
@@ -102,6 +103,7 @@ class PeerCheckController(Controller):
         self._node = ""
 
     def _build_result(self, state: NodeState, membership: Membership, fencing: FencingRecord) -> PeerCheck:
+        """Combine the three queries' results for the daemon. food/core/two_nodes/proof.py documents the fields."""
         resource, node = self._instance.resource, self._node
         store_attribute = state.attributes.get(f"{resource}-store", "")
         process, process_state = parse_store_attribute(store_attribute)
@@ -113,6 +115,7 @@ class PeerCheckController(Controller):
         is_external = self._external or node in self._external_nodes
         stopped = state.has_stopped(resource) and not is_external
         probed_as_stopped = state.probe_found_stopped(resource) and not is_external and not store_attribute
+        former_process, _ = parse_store_attribute(state.attributes.get(f"{resource}-ended", ""))
         return {
             "node": node,
             "process": process,
@@ -129,7 +132,7 @@ class PeerCheckController(Controller):
             "joins": membership.joins(state),
             "left": state.left,
             "maintenance": state.maintenance,
-            "former": parse_store_attribute(state.attributes.get(f"{resource}-ended", ""))[0],
+            "former": former_process,
             "began": self._started_at,
         }
 

@@ -54,9 +54,9 @@ class ScoreController(Controller):
         self.desired: object = UNKNOWN  # until the daemon's first request
         self.observed: object = UNKNOWN
         self._why = ""
-        self._pending_request: int | None = None  # number of the daemon's request that awaits a reply
+        self._pending_request: int | None = None  # ID of the daemon's request that awaits a reply
         self._backoff = Backoff("writing the promotion score", outbox)
-        self._unmarked_score: int | None = None  # the daemon's own score, while `desired` is the marked one
+        self._unmarked_score: int | None = None  # the daemon's own score, while `desired` has the stall mark
         self._written_at = 0.0
         self._check_started_at = 0.0
         self._check_at = 0.0
@@ -65,7 +65,7 @@ class ScoreController(Controller):
         self._clear_if_replaceable = False
         self._peer_query_at = 0.0
         self._peers_to_query: list[str] = []
-        # The score of the first peer in `_to_query`, while its bans are being queried.
+        # The score of the first peer in `_peers_to_query`, while its bans are being queried.
         self._peer_score: int | None = None
 
     # Requests
@@ -95,7 +95,8 @@ class ScoreController(Controller):
         """
         self._reply(None)
         self._attributes.defer_writes(now)
-        self._clear_if_replaceable, self._peer_query_at, self._peers_to_query, self._peer_score = True, now, [], None
+        self._clear_if_replaceable = True
+        self._peer_query_at, self._peers_to_query, self._peer_score = now, [], None
         self._why = why
         self._outbox.reply(request_id)
 
@@ -105,9 +106,13 @@ class ScoreController(Controller):
         This mark tells other nodes of the stall, but is too small to make Pacemaker promote another node.
         """
         if stalled and isinstance(self.desired, int) and has_stall_mark(self.desired - 1):
-            self._unmarked_score, self.desired, self._mismatches = self.desired, self.desired - 1, 0
+            self._unmarked_score = self.desired
+            self.desired -= 1
+            self._mismatches = 0
         elif not stalled and self._unmarked_score is not None:
-            self._unmarked_score, self.desired, self._mismatches = None, self._unmarked_score, 0
+            self.desired = self._unmarked_score
+            self._unmarked_score = None
+            self._mismatches = 0
 
     @property
     def persistent_error(self) -> str:
@@ -156,15 +161,15 @@ class ScoreController(Controller):
             yield Job("delete_score", why=self._why)
 
     def jobs(self, now: float) -> Iterator[Job]:
+        """Yield the next query of whether a peer could take over, if requested, and the periodic check of the score."""
         if self._clear_if_replaceable and isinstance(self.desired, int):
             if not self._peers_to_query and now >= self._peer_query_at:
-                self._peers_to_query, self._peer_query_at = self._nodes.peer_names(), now + PEER_POLL_S
-            if self._peers_to_query:
-                yield (
-                    Job("get_other_score", self._peers_to_query[0])
-                    if self._peer_score is None
-                    else Job("get_other_ban")
-                )
+                self._peers_to_query = self._nodes.peer_names()
+                self._peer_query_at = now + PEER_POLL_S
+            if self._peers_to_query and self._peer_score is None:
+                yield Job("get_other_score", self._peers_to_query[0])
+            elif self._peers_to_query:
+                yield Job("get_other_ban")
         if self.desired is not UNKNOWN and self._is_converged() and now >= self._check_at:
             yield Job("get_score")
 
@@ -186,11 +191,12 @@ class ScoreController(Controller):
     # Job results
 
     def on_written(self, job: Job, result: JobResult, now: float) -> None:
+        """Handle the result of setting or deleting the score: retry a failure, or record the value and reply."""
         if result.status == EXIT_NOT_FOUND and self._instance.has_crm_master:
             self._outbox.log("notice", "crm_master is missing: setting promotion scores with crm_attribute instead")
             self._instance.has_crm_master = False
         if not result.succeeded:
-            if self.observed is not LOST:
+            if self.observed is not LOST:  # a lost score must still be deleted before it is set
                 self.observed = UNKNOWN
             self._backoff.on_failure(now, result.error, is_slow=result.status < 0)
             if self._backoff.is_persistent:
@@ -207,10 +213,9 @@ class ScoreController(Controller):
         """Compare the score read from the CIB with the desired one, and schedule a rewrite if they differ."""
         if self.desired is UNKNOWN:
             return  # the daemon was released in the meantime
-        pause_s = max(
-            CHECK_IDLE_S if self.desired is None else CHECK_S, CHECK_PAUSE_FACTOR * (now - self._check_started_at)
-        )
-        self._check_at = now + min(pause_s, CHECK_IDLE_S)
+        interval_s = CHECK_IDLE_S if self.desired is None else CHECK_S
+        check_duration_s = now - self._check_started_at
+        self._check_at = now + min(max(interval_s, CHECK_PAUSE_FACTOR * check_duration_s), CHECK_IDLE_S)
         # Ignore a failed read, and one that overlapped a change of the score, such as a stall mark.
         if not result.succeeded or not self._is_converged() or self._check_started_at < self._written_at:
             return
@@ -219,7 +224,7 @@ class ScoreController(Controller):
             return
         is_missing = result.value is None
         if self._mismatches and not is_missing and now - self._written_at < CIB_LAG_S:
-            self._check_at = now + CHECK_FIRST_S
+            self._check_at = now + CHECK_FIRST_S  # the last correction may not have reached the CIB yet
             return
         expected = "deleted" if self.desired is None else f"set to {self.desired}"
         actual = "missing" if is_missing else result.value
@@ -250,8 +255,11 @@ class ScoreController(Controller):
         """
         if not self._clear_if_replaceable or self._peer_score is None:
             return
-        node, peer_score, self._peer_score = self._peers_to_query.pop(0), self._peer_score, None
-        if not (isinstance(result.value, list) and is_promotion_blocked(result.value, self._instance.resource, node)):
+        node, peer_score = self._peers_to_query.pop(0), self._peer_score
+        self._peer_score = None
+        elements = result.value
+        is_blocked = isinstance(elements, list) and is_promotion_blocked(elements, self._instance.resource, node)
+        if not is_blocked:
             self._outbox.log(
                 "warning", f"promotion score deleted, {node} can take over (score {peer_score}); reason: {self._why}"
             )

@@ -38,7 +38,7 @@ class StallController(Controller):
         self._watchdog = watchdog
         self._voters: list[str] = []  # the nodes of the other voting members
         self._voters_needed = 1  # how many of them are needed to continue without this node
-        self.is_primary = False  # the daemon is the primary
+        self.is_primary = False
         self.stalled = False
         self._reset_queries(0.0)
 
@@ -73,11 +73,9 @@ class StallController(Controller):
     def replaceable(self, now: float) -> bool:
         """Return whether the kill of the stalled daemon is due and enough other nodes could continue without it."""
         due_at = self._kill_due_at()
-        return (
-            now >= due_at
-            and self._enough_running_at > self._too_few_running_at
-            and self._enough_running_at >= due_at - FRESH_S
-        )
+        enough_are_running = self._enough_running_at > self._too_few_running_at
+        is_fresh = self._enough_running_at >= due_at - FRESH_S
+        return now >= due_at and enough_are_running and is_fresh
 
     def _kill_due_at(self) -> float:
         return max(self._watchdog.limit_at(), self._too_few_running_at + RESUME_GRACE_S)
@@ -90,12 +88,9 @@ class StallController(Controller):
         A primary reads the bans first. Then this node's promotion score is read until the CIB shows it marked as
         stalled, and then each peer's score.
         """
-        if (
-            not self.stalled
-            or self._running_query
-            or now < self._query_at
-            or self._watchdog.limit_ms >= EXTENDED_TIMEOUT_S * 1000
-        ):
+        if self._watchdog.limit_ms >= EXTENDED_TIMEOUT_S * 1000:
+            return  # the answer could not postpone the kill
+        if not self.stalled or self._running_query or now < self._query_at:
             return
         voters = self._listed_voters()
         if len(voters) < self._voters_needed or self._promotion_blocked:
@@ -103,10 +98,10 @@ class StallController(Controller):
         elif self.is_primary and self._promotion_blocked is None:
             yield Job("get_bans")
         elif has_stall_mark(self._score.desired) and not self._mark_in_cib:
-            if self._score.observed == self._score.desired:
+            if self._score.observed == self._score.desired:  # the marked score has been written
                 yield Job("get_mark", self._instance.node)
         else:
-            if not self._peers_to_query:
+            if not self._peers_to_query:  # begin a new round
                 self._peers_to_query, self._running_peers, self._round_started_at = voters, 0, now
             yield Job("get_mark", self._peers_to_query[0])
 
@@ -152,7 +147,8 @@ class StallController(Controller):
             self._query_at = now if self._mark_in_cib else now + QUERY_INTERVAL_S
             return
         self._peers_to_query.pop(0)
-        self._running_peers += can_take_over(score)
+        if can_take_over(score):
+            self._running_peers += 1
         if self._running_peers >= self._voters_needed:
             self._enough_running_at = self._round_started_at
             self._peers_to_query, self._query_at = [], self._round_started_at + QUERY_INTERVAL_S

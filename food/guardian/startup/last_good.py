@@ -71,14 +71,16 @@ class LastGoodParameters:
 
         Raises InvalidParameter, KeyMissing or KeyUnusable for an error that no last good value can replace.
         """
-        previous_config, config_error = self._config, self._read_config(given)
+        previous_config = self._config
+        config_error = self._read_config(given)
         if config_error is None:
             return self.choose(given)
+        # The file is invalid, and its last good content stands in for it.
         try:
             choice = self.choose(given)
         except ValueError:
             raise config_error from None
-        if not has_files(str(choice.parameters["data_dir"])):
+        if not has_files(str(choice.parameters["data_dir"])):  # never start empty: the file may name another directory
             raise config_error
         drops_plaintext = previous_config.get("plaintext") == INSECURE and choice.parameters["plaintext"] != INSECURE
         suffix = " with plaintext=no" if drops_plaintext else ""
@@ -114,7 +116,7 @@ class LastGoodParameters:
         parameters = resolve_with_config(given, self._config, replace)
         try:
             secret = read_secret(parameters)
-        except ValueError as error:
+        except ValueError as error:  # try the last good key file
             errors["key_file"] = error
             parameters["key_file"] = self._last_good_values.get("key_file", parameters["key_file"])
             try:

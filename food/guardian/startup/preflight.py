@@ -97,12 +97,10 @@ def read_config_file(path: str | None) -> dict[str, object]:
 
 def read_secret(resolved: Mapping[str, parameters.Value]) -> Secret | None:
     """Read the cluster's secret, or return None if encryption is disabled. Raises KeyMissing or KeyUnusable."""
+    if resolved["plaintext"] == encryption_keys.INSECURE:
+        return None
     path = resolved["key_file"]
-    return (
-        None
-        if resolved["plaintext"] == encryption_keys.INSECURE
-        else encryption_keys.read_secret(str(path) if path else None)
-    )
+    return encryption_keys.read_secret(str(path) if path else None)
 
 
 def keys_packet(secret: Secret | None, resource: str) -> dict[str, str] | None:
@@ -132,7 +130,7 @@ def check_directory(path: str, owner: Owner) -> None:
     """
     with refuse_on_os_error(path), contextlib.suppress(FileNotFoundError):
         if os.path.lexists(path) and not os.path.isdir(path):
-            raise FileExistsError
+            raise FileExistsError  # refused as "not a directory"
         file_status = os.stat(path)
         if owner.uid is not None and file_status.st_uid != owner.uid:
             names = {*os.listdir(path)} - {"lost+found"}

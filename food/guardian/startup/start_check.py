@@ -61,6 +61,7 @@ class StartCheck:
     def _conditions(
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None
     ) -> list[Condition]:
+        """Return what would fail or differ if food restarted with `given`, compared with what is running."""
         try:
             choice = self._last_good.load_and_choose(given)
         except ValueError as error:
@@ -72,6 +73,7 @@ class StartCheck:
                 choice.refused.append(shortened(error))
         conditions = [Code.SETTING_REPLACED(detail=text) for text in choice.refused]
         new_keys = keys_packet(choice.secret, str(running["id"]))
+        # "source" is the secret's file, and "name" identifies its content.
         if new_keys and keys and new_keys["source"] == keys["source"] and new_keys["name"] != keys["name"]:
             conditions.append(Code.SECRET_CHANGED(file=keys["source"]))
         # With a misspelled data_dir, for example, all nodes would begin with an empty store after a power loss.
@@ -83,7 +85,10 @@ class StartCheck:
 
 def _backup_conditions(running: Mapping[str, Value]) -> list[Condition]:
     status = read_backup_status(BACKUP_STATUS_FILE.format(running["id"]))
-    return [Code.BACKUP_FAILED(detail=status[0])] if status and time.time() >= status[1] else []
+    if status is None:
+        return []
+    warning, applies_from_s = status
+    return [Code.BACKUP_FAILED(detail=warning)] if time.time() >= applies_from_s else []
 
 
 def _pack(conditions: list[Condition]) -> str:

@@ -35,7 +35,7 @@ def check_location(record_path: str, data_dir: str) -> None:
     """Raise InvalidParameter if the record file `record_path` shows that the store used last is not in `data_dir`."""
     record = read(record_path)
     former_dir, mount = str(record.get("data_dir", data_dir)), str(record.get("mount", "/"))
-    former_mtime, current_mtime = _store_mtime(former_dir), _store_mtime(data_dir)
+    former_mtime, current_mtime = _store_mtime(former_dir), _store_mtime(data_dir)  # 0 if there is no store
     alternative = f"to start without that store, remove {record_path}"
     if not record and not current_mtime and os.path.lexists(record_path):
         raise InvalidParameter(
