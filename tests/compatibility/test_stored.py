@@ -161,7 +161,7 @@ def test_released_bootstrap_record_is_read(tmp_path):
 def test_released_location_record_prevents_a_new_store_elsewhere(tmp_path, monkeypatch):
     note = str(shutil.copyfile(SECOND / "food.place", tmp_path / "food.place"))
     assert last_good.read(note)["data_dir"] == "/var/lib/food/food"
-    monkeypatch.setattr(store_location, "_written_at", lambda directory: 1e9 * (directory == "/var/lib/food/food"))
+    monkeypatch.setattr(store_location, "_store_mtime", lambda directory: 1e9 * (directory == "/var/lib/food/food"))
     store_location.check_location(note, "/var/lib/food/food")
     with pytest.raises(InvalidParameter, match="the most recently used store is in /var/lib/food/food"):
         store_location.check_location(note, str(tmp_path))
