@@ -34,6 +34,7 @@ try:
     from food.daemon.storage.errors import NO_MEMORY, StoreBroken, StoreCorrupt
     from food.daemon.storage.low_memory_start import start_marker
     from food.shared.host.blake2b_check import blake2b_error
+    from food.shared.logger import error_location
 except ImportError as error:
     print(f"ImportError: {error}", file=sys.stderr)  # the guardian reports this line as the exit reason
     sys.exit(EXIT_INSTALLED)
@@ -130,19 +131,11 @@ def serve(pipe: GuardianPipe) -> str | None:
     except ImportError as error:
         return f"{sys.executable} cannot import a module: {error}: reinstall the package that provides it"
     except AssertionError as error:
-        return f"internal assertion failed, please report it: {error or 'no text'} ({_raise_location(error)})"
+        return f"internal assertion failed, please report it: {error or 'no text'} ({error_location(error)})"
     except GuardianExited:
         raise
     except Exception as error:
-        return f"unexpected error, please report it: {type(error).__name__}: {error} ({_raise_location(error)})"
-
-
-def _raise_location(error: BaseException) -> str:
-    """Return "file:line" for the place where the exception was raised."""
-    trace = error.__traceback__
-    while trace and trace.tb_next:
-        trace = trace.tb_next
-    return f"{Path(trace.tb_frame.f_code.co_filename).name}:{trace.tb_lineno}" if trace else "unknown place"
+        return f"unexpected error, please report it: {type(error).__name__}: {error} ({error_location(error)})"
 
 
 if __name__ == "__main__":

@@ -63,6 +63,7 @@ from food.guardian.startup.preflight import (
 from food.guardian.startup.start_check import StartCheck
 from food.guardian.startup.store_location import location_file, record_location
 from food.guardian.startup.validation import check_start, gateway_options
+from food.shared.logger import error_location
 from food.shared.security.encryption_keys import INSECURE
 
 LATE_WAKEUP_S = 0.2  # a loop that wakes this much too late was paused, probably together with its children
@@ -590,11 +591,3 @@ class Guardian:
             if condition not in self.parameter_conditions:
                 self.log("error", condition.text)
         self.parameter_conditions = conditions
-
-
-def error_location(error: BaseException) -> str:
-    """Return "file:line" of the place where the exception was raised."""
-    trace = error.__traceback__
-    while trace and trace.tb_next:
-        trace = trace.tb_next
-    return f"{os.path.basename(trace.tb_frame.f_code.co_filename)}:{trace.tb_lineno}" if trace else "unknown place"

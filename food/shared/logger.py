@@ -127,3 +127,11 @@ class Logger:
 def escape_control_chars(text: str) -> str:
     """Escape control characters, so that text quoted from other programs cannot control a terminal."""
     return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
+
+
+def error_location(error: BaseException) -> str:
+    """Return "file:line" of the place where the exception was raised."""
+    trace = error.__traceback__
+    while trace and trace.tb_next:
+        trace = trace.tb_next
+    return f"{os.path.basename(trace.tb_frame.f_code.co_filename)}:{trace.tb_lineno}" if trace else "unknown place"
