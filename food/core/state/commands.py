@@ -111,6 +111,15 @@ class NeedsVersion(InvalidCommand):
         self.version = version
 
 
+def refused(reason: Reason, text: str) -> InvalidCommand:
+    return InvalidCommand("refused", text, reason)
+
+
+def has_types(values: Any, types: list[type]) -> bool:
+    """Return whether `values` is a list whose items have exactly these types."""
+    return type(values) is list and [*map(type, values)] == types
+
+
 def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
     """Decode a command into (session, seq, done, op, args). Raise InvalidCommand if it is malformed.
 

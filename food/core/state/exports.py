@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from food.core.state.leases import count_leased_keys
 from food.core.state.machine import Result, State
 from food.core.state.rows import NUMBERS_OF_ROW, VALUE_AT, Row
 
@@ -176,7 +177,7 @@ class Exports:
         self._begun += 1
         name = f"{self._incarnation} {self._begun}"
         export = self._exports[name] = Export(state, initial, self._now_ms)
-        hidden = 0 if initial else sum(len(lease.keys) for lease in state.leases.values())
+        hidden = 0 if initial else count_leased_keys(state.leases)
         reply = [name, state.revision, export.view.size[1] - hidden]
         if initial == WHOLE:
             reply.append([[number, lease.ttl_ms] for number, lease in state.leases.items()])

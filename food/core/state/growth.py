@@ -14,6 +14,7 @@ import msgpack
 
 from food.core.state import imports, replacement
 from food.core.state.machine import State
+from food.core.state.rows import keys_in
 from food.core.state.transaction import span
 
 KEY_BYTES = 320  # memory overhead per key, besides the key and its value
@@ -129,7 +130,7 @@ def _freed(state: State, ops: Sequence[Any]) -> Iterator[tuple[bytes, int]]:
     """
     for name, *args in ops:
         if name == "del":
-            for key in state.keys.irange(*span(args), inclusive=(True, False)):
+            for key in keys_in(state, *span(args)):
                 yield key, KEY_BYTES + len(key) + state.rows[key].size
         elif name == "put" and args[1] is not None and (change := of_put(state, args[0], len(args[1]))) < 0:
             yield args[0], -change

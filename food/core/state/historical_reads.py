@@ -6,14 +6,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, Protocol
 
-from sortedcontainers import SortedList
-
 from food.core.state.change_block import KeyIndex, index_range
 from food.core.state.commands import SCAN_MAX
 from food.core.state.imports import Import
 from food.core.state.recent_changes import RecentChanges
 from food.core.state.result import Result
-from food.core.state.rows import Row
+from food.core.state.rows import Keys, Row, keys_in
 from food.shared.wire.queries import Page
 
 CORRECTIONS_MAX = 20_000  # for one page: about 10 ms
@@ -22,19 +20,14 @@ PAGE_KEYS_MIN = 500  # minimum of current keys examined per page, because most m
 NOT_SORTED_YET = Result("busy", {"text": "this node is still indexing its history to read that revision: try again"})
 
 
-class State(Protocol):
+class State(Keys, Protocol):
     """The part of the replicated state that historical reads use."""
 
     revision: int
     compacted: int
     work: int
-    rows: dict[bytes, Row]
-    keys: SortedList
     recent: RecentChanges
     imported: Import
-
-    def count(self, start: bytes, end: bytes | None) -> int:
-        """Return the number of keys in [start, end)."""
 
     def page_of(
         self, keys: Iterator[bytes], rows: Mapping[bytes, Row], limit: int, keys_only: bool
@@ -42,19 +35,12 @@ class State(Protocol):
         """Return one page of rows for `keys`, and the next page's first key if there are more."""
 
 
-def present_keys(state: State, start: bytes, end: bytes | None) -> Iterator[bytes]:
-    if end == start + b"\0":  # one key needs no search
-        return iter([start] if start in state.rows else [])
-    found: Iterator[bytes] = state.keys.irange(start, end, inclusive=(True, False))
-    return found
-
-
 def rows_at(state: State, revision: int, start: bytes, end: bytes | None, limit: int, keys_only: bool) -> Result:
     """Return one page of a key range at `revision`, with that revision so that later pages can use it too.
 
     If much has changed since, the page may end early, even before it has found a key.
     """
-    present = present_keys(state, start, end)
+    present = keys_in(state, start, end)
     if revision == state.revision:
         page: Page = *state.page_of(present, state.rows, limit, keys_only), revision
         return Result(0, page)

@@ -25,7 +25,6 @@ from itertools import islice
 from typing import Any, NamedTuple, Protocol
 
 import msgpack
-from sortedcontainers import SortedList
 
 from food.conditions.refusals import Reason
 from food.core.state.access import AccessControl
@@ -40,10 +39,12 @@ from food.core.state.commands import (
     NeedsVersion,
     check_key,
     check_value,
+    has_types,
+    refused,
 )
 from food.core.state.leases import LEASES_MAX, Lease
 from food.core.state.result import Result
-from food.core.state.rows import HASH_BYTES, Row
+from food.core.state.rows import HASH_BYTES, Keys, Row, keys_in
 from food.core.state.transaction import CHANGED_KEYS_MAX, LEASE_KEYS_MAX
 from food.core.state.users import Table
 from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
@@ -147,18 +148,17 @@ NO_IMPORT = Import()
 
 def _is_like(fields: Any, example: Sequence[Any]) -> bool:
     """Return whether `fields` is a list of values of the same types as those of `example`, with no negative number."""
-    has_types = type(fields) is list and [*map(type, fields)] == [*map(type, example)]
-    return has_types and all(is_uint63(field) for field in fields if type(field) is int)
+    return has_types(fields, [*map(type, example)]) and all(is_uint63(field) for field in fields if type(field) is int)
 
 
-class State(Protocol):
-    """The part of the replicated state that imports use."""
+class State(Keys, Protocol):
+    """The part of the replicated state that imports and replacements use."""
 
     revision: int
     compacted: int
     log_version: int
-    rows: dict[bytes, Row]
-    keys: SortedList
+    work: int
+    leased_bytes: int
     leases: dict[int, Lease]
     access: AccessControl
     imported: Import
@@ -228,16 +228,19 @@ def _check_items(leases: bytes, rows: bytes) -> None:
         text = f"an imported lease must be [ID, ttl_ms], with a nonzero ID and a TTL of {TTL_MS_MIN} to {TTL_MS_MAX} ms"
         raise InvalidCommand("bad_request", text)
     for row in unpack_list(ROWS, rows):
-        if type(row) is not list or [*map(type, row)] != ROW_TYPES:
-            raise InvalidCommand(
-                "bad_request", "an imported row must be [key, value, revision, created, version, lease]"
-            )
-        key, value, revision, created, version, number = row
-        check_key(key)
-        check_value(value)
+        check_row(row, ROW_TYPES, "an imported row must be [key, value, revision, created, version, lease]")
+        key, _, revision, created, version, number = row
         if not (0 < created <= revision and version > 0 and is_uint63(version) and is_int64(number)):
             text = f"imported key {key!r:.80} needs 0 < created <= revision, a positive version and a 64-bit lease"
             raise InvalidCommand("bad_request", text)
+
+
+def check_row(row: Any, types: list[type], malformed_text: str) -> None:
+    """Raise InvalidCommand unless `row` is [key, value, …] with these `types`, and a valid key and value."""
+    if not has_types(row, types):
+        raise InvalidCommand("bad_request", malformed_text)
+    check_key(row[0])
+    check_value(row[1])
 
 
 def unpack_list(op: str, packed: bytes) -> list[Any]:
@@ -287,12 +290,12 @@ def _begin(state: State, announced: Import) -> int:
     if former.phase:
         _require_filling(state, announced.name)
         if (announced.keys, announced.leases, announced.size) != (former.keys, former.leases, former.size):
-            raise _refusal(Reason.OTHER_IMPORT, "this import was begun with other keys: run foodctl restore --give-up")
+            raise refused(Reason.OTHER_IMPORT, "this import was begun with other keys: run foodctl restore --give-up")
         announced = announced._replace(revision=max(announced.revision, former.revision))  # loaded rows are older
     else:
         _require_empty(state, announced.name)
     if announced.users and state.access.table.is_customized:
-        raise _refusal(Reason.HAS_USERS, "the cluster has users or roles of its own: restore with --no-users")
+        raise refused(Reason.HAS_USERS, "the cluster has users or roles of its own: restore with --no-users")
     if not former.phase:
         state.begin_history(state.revision)  # earlier changes would be inconsistent with the imported rows
         state.mark_emptied()
@@ -334,7 +337,7 @@ def _end(state: State, index: int, name: str) -> int:
     announced = state.imported
     if (len(state.rows), len(state.leases), state.bytes) != (announced.keys, announced.leases, announced.size):
         text = f"the import has {len(state.rows)} of {announced.keys} keys, and {len(state.leases)} of"
-        raise _refusal(Reason.INCOMPLETE, f"{text} {announced.leases} leases: run foodctl restore again")
+        raise refused(Reason.INCOMPLETE, f"{text} {announced.leases} leases: run foodctl restore again")
     if announced.users:
         assert not state.access.table.is_customized, "users were changed during an import that brings its own"
         state.change_users(index, "load", [announced.users])
@@ -356,7 +359,7 @@ def _abort(state: State) -> int:
     """Delete one batch of an aborted import's keys, and return how many remain. At 0, the abort is complete."""
     if not state.imported.phase:
         raise _no_import_error()
-    for key in [*islice(state.keys.irange(b"", None, inclusive=(True, False)), CHANGED_KEYS_MAX)]:
+    for key in [*islice(keys_in(state, b"", None), CHANGED_KEYS_MAX)]:
         state.load_row(key, None)
     if left := len(state.rows):
         state.record_import(state.imported._replace(phase=ABORTING, users=b""))
@@ -374,9 +377,7 @@ def _require_empty(state: State, name: str) -> None:
         before = "; this snapshot was imported before" if name == state.imported.name else ""
         text = f"the cluster has {len(state.rows)} keys and {len(state.leases)} leases{before}"
         remedy = "" if state.rows else "; see foodctl lease list, and revoke them"  # an interrupted restore leaves one
-        raise _refusal(
-            Reason.NOT_EMPTY, f"{text}: an etcd snapshot is restored only into a cluster without any{remedy}"
-        )
+        raise refused(Reason.NOT_EMPTY, f"{text}: an etcd snapshot is restored only into a cluster without any{remedy}")
 
 
 def _require_unfinished(state: State, name: str) -> None:
@@ -385,7 +386,7 @@ def _require_unfinished(state: State, name: str) -> None:
     An importer whose last reply was lost thus learns that it succeeded.
     """
     if not state.imported.phase and (name, state.revision) == (state.imported.name, state.imported.revision):
-        raise _refusal(Reason.IMPORTED, "this snapshot has been imported completely, and no key has changed since")
+        raise refused(Reason.IMPORTED, "this snapshot has been imported completely, and no key has changed since")
 
 
 def _require_filling(state: State, name: str) -> None:
@@ -393,15 +394,11 @@ def _require_filling(state: State, name: str) -> None:
     if not state.imported.phase:
         raise _no_import_error()
     if state.imported.phase == ABORTING:
-        raise _refusal(Reason.GIVING_UP, "an import is being given up: finish that with foodctl restore --give-up")
+        raise refused(Reason.GIVING_UP, "an import is being given up: finish that with foodctl restore --give-up")
     if name != state.imported.name:
         text = "the import of another snapshot, or with another --without, is unfinished"
-        raise _refusal(Reason.OTHER_IMPORT, f"{text}: run that command again, or foodctl restore --give-up")
+        raise refused(Reason.OTHER_IMPORT, f"{text}: run that command again, or foodctl restore --give-up")
 
 
 def _no_import_error() -> InvalidCommand:
-    return _refusal(Reason.NO_IMPORT, "no import is under way")
-
-
-def _refusal(reason: Reason, text: str) -> InvalidCommand:
-    return InvalidCommand("refused", text, reason)
+    return refused(Reason.NO_IMPORT, "no import is under way")

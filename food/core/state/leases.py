@@ -43,6 +43,10 @@ class Lease:
         return int.from_bytes(digest, "big")
 
 
+def count_leased_keys(leases: Mapping[int, Lease]) -> int:
+    return sum(len(lease.keys) for lease in leases.values())
+
+
 def record_of(number: int) -> int:
     """Return the number of the storage record that holds the lease with ID `number`.
 

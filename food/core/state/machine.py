@@ -488,7 +488,7 @@ class State:
             self._has_written = False
         return self.revision
 
-    # --- For imports.py, whose `State` protocol documents these methods, and replacement.py ---
+    # --- For imports.py and replacement.py. `imports.State` documents these methods. ---
 
     def record_import(self, imported: Import) -> None:
         self.hash ^= self.imported.hash ^ imported.hash
@@ -624,8 +624,8 @@ class State:
                 return Result(0, self.access.table.to_wire())
             case "together", [*several] if len(several) <= BATCHED_QUERIES_MAX and all(map(_is_single, several)):
                 results = [self.query(query[0], query[1:]) for query in several]
-                refused = next((result for result in results if result.status != 0), None)
-                return refused or Result(0, [result.value for result in results])
+                refusal = next((result for result in results if result.status != 0), None)
+                return refusal or Result(0, [result.value for result in results])
             case "range", [bytes(prefix), int(limit)]:  # for legacy clients, which are not told about truncation
                 end = prefix.ljust(KEY_BYTES_MAX + 1, b"\xff")  # after all keys with that prefix
                 return Result(0, [row[:3] for row in self.page(prefix, end, limit, False)[0]])

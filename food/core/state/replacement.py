@@ -26,22 +26,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import islice
-from typing import Any, Protocol
+from typing import Any
 
 import msgpack
 
 from food.conditions.refusals import Reason
 from food.core.state import imports
-from food.core.state.commands import (
-    REPLACE_OPS,
-    REPLACE_VERSION,
-    InvalidCommand,
-    NeedsVersion,
-    check_key,
-    check_value,
-)
-from food.core.state.imports import BLOCKED, CLEARING, INACTIVE, LOADING, NAME_CHARS_MAX, Replacement
-from food.core.state.rows import Row
+from food.core.state.commands import REPLACE_OPS, REPLACE_VERSION, InvalidCommand, NeedsVersion, refused
+from food.core.state.imports import BLOCKED, CLEARING, INACTIVE, LOADING, NAME_CHARS_MAX, Replacement, State
+from food.core.state.leases import count_leased_keys
+from food.core.state.rows import Row, keys_in
 from food.core.state.transaction import CHANGED_KEYS_MAX
 from food.shared.wire.queries import ReplacementStatus
 from food.shared.wire.restore_leases import RESTORE_LEASES
@@ -51,21 +45,10 @@ PHASE_OF = {GIVE_UP: BLOCKED, SAVED: BLOCKED, CLEAR: CLEARING, ROWS: LOADING, EN
 LOCATION_BYTES_MAX = 4_500  # a host name and a path
 
 
-class State(imports.State, Protocol):
-    """The part of the replicated state that replacements use."""
-
-    work: int
-    leased_bytes: int
-
-
-def leased_keys(state: State) -> int:
-    return sum(len(lease.keys) for lease in state.leases.values())
-
-
 def replaceable(state: State) -> tuple[int, int]:
     """Return the number of keys without a lease, and the size of those keys and their values."""
     state.work += len(state.leases) // 4
-    return len(state.rows) - leased_keys(state), state.bytes - state.leased_bytes
+    return len(state.rows) - count_leased_keys(state.leases), state.bytes - state.leased_bytes
 
 
 def status(state: State) -> ReplacementStatus:
@@ -98,12 +81,13 @@ def check(state: State, op: str, args: Sequence[Any]) -> None:
     elif op == SAVED:
         _check_saved(*args[-2:])
     elif op == ROWS:
-        _check_pairs(args[-1])
+        for pair in imports.unpack_list(op, args[-1]):
+            imports.check_row(pair, [bytes, bytes], f"invalid {op} request: each item must be [key, value]")
     if state.log_version < REPLACE_VERSION:
         if op != BEGIN:
             raise _superseded_error()
         if state.imported.phase:
-            raise InvalidCommand("refused", imports.IMPORT_IN_PROGRESS.value["text"], Reason.IMPORTING)
+            raise refused(Reason.IMPORTING, imports.IMPORT_IN_PROGRESS.value["text"])
         _require_may_begin(state, *args[:2])
         raise NeedsVersion("cannot replace the keys yet", REPLACE_VERSION)
 
@@ -115,14 +99,6 @@ def _check_saved(name: str, location: bytes) -> None:
             f"invalid {SAVED} request: the saved file's name must have 1 to {NAME_CHARS_MAX} characters, and its"
             f" location 1 to {LOCATION_BYTES_MAX} bytes",
         )
-
-
-def _check_pairs(packed: bytes) -> None:
-    for pair in imports.unpack_list(ROWS, packed):
-        if type(pair) is not list or [*map(type, pair)] != [bytes, bytes]:
-            raise InvalidCommand("bad_request", f"invalid {ROWS} request: each item must be [key, value]")
-        check_key(pair[0])
-        check_value(pair[1])
 
 
 # --- While it is applied ---
@@ -171,14 +147,14 @@ def _require_may_begin(state: State, seen: int, resumes: bool) -> None:
         raise _superseded_error()
     if any(lease in state.leases for lease in RESTORE_LEASES):  # they would stay, and so would its temporary role root
         text = "a restore without --replace is unfinished: finish it, or run foodctl restore --give-up"
-        raise InvalidCommand("refused", text, Reason.NOT_EMPTY)
+        raise refused(Reason.NOT_EMPTY, text)
 
 
 def _saved(state: State, record: Replacement, revision: int, keys: int, size: int, name: str, location: bytes) -> int:
     """Record the saved copy of the current keys, which allows their deletion. Return the number of keys to delete."""
     if (revision, keys, size) != (state.revision, *replaceable(state)):
         text = f"the saved file has {keys} keys at revision {revision}, which are not the cluster's current keys"
-        raise InvalidCommand("refused", text, Reason.INCOMPLETE)
+        raise refused(Reason.INCOMPLETE, text)
     state.begin_history(state.revision)  # it would keep the deleted rows in memory
     _record(state, CLEARING, record._replace(saved_name=name, saved_at=location))
     return keys
@@ -187,7 +163,7 @@ def _saved(state: State, record: Replacement, revision: int, keys: int, size: in
 def _clear(state: State, record: Replacement) -> int:
     """Delete the keys without a lease among the next CHANGED_KEYS_MAX keys, and return how many such keys remain."""
     assert record.saved_name, "keys would be deleted although they were not saved"
-    keys = [*islice(state.keys.irange(record.cursor, None, inclusive=(True, False)), CHANGED_KEYS_MAX)]
+    keys = [*islice(keys_in(state, record.cursor, None), CHANGED_KEYS_MAX)]
     state.work += len(keys) // 4
     for key in keys:
         if not state.rows[key].lease:
@@ -203,7 +179,7 @@ def _add(state: State, record: Replacement, offset: int, pairs: Sequence[Sequenc
     keys, size = offset + len(pairs), record.loaded_size + sum(len(key) + len(value) for key, value in pairs)
     if offset != record.loaded_keys:
         text = f"the replacement has received {record.loaded_keys} keys, but this batch follows key {offset}"
-        raise InvalidCommand("refused", text, Reason.INCOMPLETE)
+        raise refused(Reason.INCOMPLETE, text)
     if keys > record.keys or size > record.size:
         raise InvalidCommand("bad_request", "the replacement has more keys or bytes than announced")
     # A client may watch from the final revision, and gets no event for these keys. So they must be older.
@@ -221,7 +197,7 @@ def _end(state: State, record: Replacement) -> int:
     """Make the loaded keys visible, and return the store's new revision."""
     if (record.loaded_keys, record.loaded_size) != (record.keys, record.size):
         text = f"the replacement has {record.loaded_keys} of {record.keys} keys: run foodctl restore again"
-        raise InvalidCommand("refused", text, Reason.INCOMPLETE)
+        raise refused(Reason.INCOMPLETE, text)
     since = imports.jump_to(state, record.revision)
     ended = record._replace(unreported=True)
     state.record_import(state.imported._replace(phase=INACTIVE, since=since, replacement=ended))
@@ -234,4 +210,4 @@ def _record(state: State, phase: int, record: Replacement) -> None:
 
 def _superseded_error() -> InvalidCommand:
     text = "another foodctl restore has begun, continued or ended a replacement of the keys meanwhile"
-    return InvalidCommand("refused", text, Reason.OTHER_IMPORT)
+    return refused(Reason.OTHER_IMPORT, text)

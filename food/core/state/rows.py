@@ -177,11 +177,27 @@ class StateMetadata(NamedTuple):
     compacted: int = 0  # older revisions cannot be read any more
 
 
-class Viewed(Protocol):
-    """The part of the replicated state that a point-in-time view (for a snapshot or an export) reads."""
+class Keys(Protocol):
+    """The keys of the replicated state, with their rows and in sorted order."""
 
     rows: dict[bytes, Row]
     keys: SortedList
+
+    def count(self, start: bytes, end: bytes | None) -> int:
+        """Return the number of keys in [start, end)."""
+
+
+def keys_in(state: Keys, start: bytes, end: bytes | None) -> Iterator[bytes]:
+    """Iterate over the state's keys in [start, end). An `end` of None is unbounded."""
+    if end == start + b"\0":  # one key needs no search
+        return iter([start] if start in state.rows else [])
+    keys: Iterator[bytes] = state.keys.irange(start, end, inclusive=(True, False))
+    return keys
+
+
+class Viewed(Keys, Protocol):
+    """The part of the replicated state that a point-in-time view (for a snapshot or an export) reads."""
+
     views: list[View]
 
     @property
@@ -190,9 +206,6 @@ class Viewed(Protocol):
 
     def pack_records(self) -> Records:
         """Return the packed sessions, leases, user table and import record, by record number."""
-
-    def count(self, start: bytes, end: bytes | None) -> int:
-        """Return the number of keys in [start, end)."""
 
 
 class View:

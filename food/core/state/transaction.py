@@ -22,8 +22,6 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, NamedTuple, Protocol
 
-from sortedcontainers import SortedList
-
 from food.conditions.refusals import Reason
 from food.core.state.commands import (
     KEY_BYTES_MAX,
@@ -34,7 +32,7 @@ from food.core.state.commands import (
     check_key,
     check_value,
 )
-from food.core.state.rows import Row
+from food.core.state.rows import Keys, keys_in
 from food.shared.wire.unpack import is_int64, is_uint63
 
 OPS_MAX = 1_000  # in all lists together
@@ -50,11 +48,9 @@ RELATIONS = {"=": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operato
 NUMBERS = ("revision", "created", "version", "lease")
 
 
-class State(Protocol):
+class State(Keys, Protocol):
     """The part of the replicated state that transactions use."""
 
-    rows: dict[bytes, Row]
-    keys: SortedList
     read_bytes: int
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
@@ -62,9 +58,6 @@ class State(Protocol):
 
     def delete(self, key: bytes) -> None:
         """Delete a key, which must exist."""
-
-    def count(self, start: bytes, end: bytes | None) -> int:
-        """Return the number of keys in [start, end)."""
 
     def page(
         self, start: bytes, end: bytes | None, limit: int, keys_only: bool, page_bytes: int = 0
@@ -336,21 +329,13 @@ def _compare_holds(state: State, compare: Sequence[Any]) -> bool:
     """
     target, relation, operand, *keys = compare
     related, found = RELATIONS[relation], False
-    for key in _keys(state, span(keys)):
+    for key in keys_in(state, *span(keys)):
         found = True
         row = state.rows[key]
         # One byte more than the operand is enough to decide. Copying thousands of large values would take seconds.
         if not related(row.value_prefix(len(operand) + 1) if target == "value" else getattr(row, target), operand):
             return False
     return found or (target != "value" and related(0, operand))
-
-
-def _keys(state: State, keys: Span) -> Iterator[bytes]:
-    first, end = keys
-    if end == first + b"\0":
-        return iter([first] if first in state.rows else [])
-    found: Iterator[bytes] = state.keys.irange(first, end, inclusive=(True, False))
-    return found
 
 
 def creations(state: State, chosen: Chosen) -> dict[bytes, bytes]:
@@ -404,7 +389,7 @@ def _check_reads(state: State, gets: Sequence[Any], put_bytes: int) -> None:
     left = READ_BYTES_MAX - len(gets) * put_bytes
     for first, *more in gets:
         end, limit, keys_only = more or (first + b"\0", 1, False)
-        for key in islice(_keys(state, (first, end)), min(limit, SCAN_MAX)):
+        for key in islice(keys_in(state, first, end), min(limit, SCAN_MAX)):
             left -= READ_ROW_BYTES + len(key) + (0 if keys_only else state.rows[key].size)
             if left < 0:
                 break
@@ -438,7 +423,7 @@ def _run(state: State, op: Sequence[Any], read_max: int) -> Any:
         return state.put(key, value, lease)
     name, *args = op
     if name == "del":
-        found = list(_keys(state, span(args)))
+        found = list(keys_in(state, *span(args)))
         for key in found:
             state.delete(key)
         return len(found)

@@ -17,7 +17,7 @@ import msgpack
 
 from food.conditions.refusals import Reason
 from food.core.state.callers import NAME_BYTES_MAX
-from food.core.state.commands import KEY_BYTES_MAX, InvalidCommand
+from food.core.state.commands import KEY_BYTES_MAX, InvalidCommand, has_types, refused
 from food.core.state.rows import HASH_BYTES
 from food.shared.wire.unpack import is_uint63, unpack_one
 
@@ -107,7 +107,7 @@ class Table:
 
     def _parse_role(self, role: Any) -> None:
         match role:
-            case [str(name), [*given]] if all(_has_types(one, [bytes, bytes, int]) for one in given):
+            case [str(name), [*given]] if all(has_types(one, [bytes, bytes, int]) for one in given):
                 self.roles[_name(name, "role")] = [_permission(*one) for one in given]
             case _:
                 raise ValueError("not a role")
@@ -117,7 +117,7 @@ class Table:
             case [str(name), bytes(password), generation, [*roles], [*keys]] if (
                 is_uint63(generation)
                 and all(type(role) is str and (role == ROOT or role in self.roles) for role in roles)
-                and _has_types(keys, [bytes] * len(keys))
+                and has_types(keys, [bytes] * len(keys))
             ):
                 found = User(_password(password), generation, sorted({*roles}), [*map(_public_key, keys)])
                 self.users[_name(name, "user")] = found
@@ -149,9 +149,9 @@ class Table:
 
     def _enable(self, index: int) -> None:
         if ROOT not in self.users:
-            raise _refusal(Reason.NO_ROOT_USER, "there is no user root: add it, and grant it the role root")
+            raise refused(Reason.NO_ROOT_USER, "there is no user root: add it, and grant it the role root")
         if ROOT not in self.users[ROOT].roles:
-            raise _refusal(Reason.NO_ROOT_ROLE, "the user root lacks the role root: grant it")
+            raise refused(Reason.NO_ROOT_ROLE, "the user root lacks the role root: grant it")
         self.enabled = True
 
     def _disable(self, index: int) -> None:
@@ -159,7 +159,7 @@ class Table:
 
     def _add_user(self, index: int, name: str, password: bytes) -> None:
         if _name(name, "user") in self.users:
-            raise _refusal(Reason.USER_EXISTS, f"the user {name!r} exists already")
+            raise refused(Reason.USER_EXISTS, f"the user {name!r} exists already")
         self.users[name] = User(_password(password), index)
 
     def _delete_user(self, index: int, name: str) -> None:
@@ -174,13 +174,13 @@ class Table:
     def _add_key(self, index: int, name: str, key: bytes) -> None:
         user = self._modifiable_user(name)
         if any(key in other.keys for other in self.users.values()):
-            raise _refusal(Reason.KEY_EXISTS, "a user has this key already")
+            raise refused(Reason.KEY_EXISTS, "a user has this key already")
         user.keys.append(_public_key(key))
 
     def _remove_key(self, index: int, name: str, key: bytes) -> None:
         user = self._user(name)
         if key not in user.keys:
-            raise _refusal(Reason.NO_SUCH_KEY, f"the user {name!r} does not have this key")
+            raise refused(Reason.NO_SUCH_KEY, f"the user {name!r} does not have this key")
         user.keys.remove(key)
 
     def _grant_role(self, index: int, name: str, role: str) -> None:
@@ -194,12 +194,12 @@ class Table:
             self._protect_root(name)
         user = self._user(name)
         if role not in user.roles:
-            raise _refusal(Reason.ROLE_NOT_GRANTED, f"the user {name!r} does not have the role {role!r:.140}")
+            raise refused(Reason.ROLE_NOT_GRANTED, f"the user {name!r} does not have the role {role!r:.140}")
         user.roles.remove(role)
 
     def _add_role(self, index: int, name: str) -> None:
         if _name(name, "role") in self.roles:
-            raise _refusal(Reason.ROLE_EXISTS, f"the role {name!r} exists already")
+            raise refused(Reason.ROLE_EXISTS, f"the role {name!r} exists already")
         self.roles[name] = []
 
     def _delete_role(self, index: int, name: str) -> None:
@@ -218,7 +218,7 @@ class Table:
     def _revoke(self, index: int, name: str, key: bytes, range_end: bytes) -> None:
         others = [other for other in self._role(name) if other[:2] != (key, range_end)]
         if others == self.roles[name]:
-            raise _refusal(Reason.PERMISSION_NOT_GRANTED, f"the role {name!r} has no permission for exactly this range")
+            raise refused(Reason.PERMISSION_NOT_GRANTED, f"the role {name!r} has no permission for exactly this range")
         self.roles[name] = others
 
     def _load(self, index: int, data: bytes) -> None:
@@ -232,26 +232,24 @@ class Table:
 
     def _user(self, name: str) -> User:
         if name not in self.users:
-            raise _refusal(Reason.NO_SUCH_USER, f"there is no user {name!r:.140}")
+            raise refused(Reason.NO_SUCH_USER, f"there is no user {name!r:.140}")
         return self.users[name]
 
     def _modifiable_user(self, name: str) -> User:
         """Return the named user. Raise InvalidCommand if it is unknown or built in."""
         if name == SHARED:
-            raise _refusal(Reason.BUILT_IN, "the user shared is built in: only its roles can be changed")
+            raise refused(Reason.BUILT_IN, "the user shared is built in: only its roles can be changed")
         return self._user(name)
 
     def _role(self, name: str) -> list[Permission]:
         if name not in self.roles:
-            raise _refusal(Reason.NO_SUCH_ROLE, f"there is no role {name!r:.140}")
+            raise refused(Reason.NO_SUCH_ROLE, f"there is no role {name!r:.140}")
         return self.roles[name]
 
     def _protect_root(self, name: str) -> None:
         """Raise InvalidCommand if `name` is "root" and authentication is enabled, which needs that user and role."""
         if self.enabled and name == ROOT:
-            raise _refusal(
-                Reason.ROOT_NEEDED, "the user root and its role are needed while users are on: turn them off"
-            )
+            raise refused(Reason.ROOT_NEEDED, "the user root and its role are needed while users are on: turn them off")
 
 
 def hash_of(packed: bytes | None) -> int:
@@ -263,17 +261,9 @@ def check(change: str, args: Sequence[Any]) -> None:
     """Raise InvalidCommand if a change of users or roles is unknown or has the wrong argument types."""
     if change not in CHANGES:
         raise InvalidCommand("bad_request", f"unknown change of users or roles: expected one of {', '.join(CHANGES)}")
-    if not _has_types(args, CHANGES[change]):
+    if not has_types(args, CHANGES[change]):
         expected = ", ".join(kind.__name__ for kind in CHANGES[change]) or "no arguments"
         raise InvalidCommand("bad_request", f"invalid arguments for the auth command {change}: expected {expected}")
-
-
-def _has_types(values: Any, types: list[type]) -> bool:
-    return type(values) is list and [*map(type, values)] == types
-
-
-def _refusal(reason: Reason, text: str) -> InvalidCommand:
-    return InvalidCommand("refused", text, reason)
 
 
 def _name(name: str, what: str) -> str:
