@@ -17,9 +17,10 @@ from food.core.raft.messages import COMMAND, MEMBERS, VERSION, Entry, Epoch, Mem
 from food.core.raft.replica_state import LOST_REVISIONS, LogTooNew
 from food.core.requests.restore_guard import is_grant_outstanding
 from food.core.state.commands import LOG_VERSION
+from food.core.state.leases import count_leased_keys
 from food.core.state.machine import State
-from food.core.state.rows import Row, StateBuilder, StateMetadata
-from food.daemon.storage.database import Database, verify
+from food.core.state.rows import Row, StateBuilder
+from food.daemon.storage.database import Database
 from food.daemon.storage.errors import StoreBroken, classify
 from food.daemon.storage.segments import Segments
 from food.daemon.storage.store import FORMAT, FORMATS_READ, Store
@@ -172,7 +173,7 @@ class Salvage(Store):
         self.revision = self._state.revision
         self.users = self._state.access.table.to_wire()
         self.has_restore_grant = is_grant_outstanding(self._state)
-        self.leased_keys = sum(len(lease.keys) for lease in self._state.leases.values())
+        self.leased_keys = count_leased_keys(self._state.leases)
 
     def _read_state(self) -> None:
         found = self._get("format")
@@ -190,11 +191,7 @@ class Salvage(Store):
                     builder.leased.setdefault(row.lease, set()).add(key)
                     builder.leased_bytes += len(key) + row.size
         self.rows.drop_deleted()
-        for number, data, checksum in self._db.rows("SELECT id, data, sum FROM sessions"):
-            verify(number, data, checksum, f"session or lease {number}")
-            builder.records[number] = data
-        applied, revision, state_hash, *newer = self._get("state")
-        self._state.restore(applied, StateMetadata(revision, int(state_hash, 16), *newer), builder)
+        self._restore_state(self._state, builder)
         self._state.use(self.rows)
         _require_version(self._state.log_version)
 

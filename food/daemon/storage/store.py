@@ -30,7 +30,7 @@ from food.core.raft.snapshot import SnapshotHeader
 from food.core.state import growth
 from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION, REPLACE_VERSION
 from food.core.state.machine import IMPORT, Changes, State
-from food.core.state.rows import StateMetadata
+from food.core.state.rows import StateBuilder, StateMetadata
 from food.daemon.latency import Latency
 from food.daemon.net.wire import pack_runs, unpack_runs
 from food.daemon.storage import defragmenter, first_format
@@ -287,15 +287,18 @@ class Store:
 
     def _recover_state(self) -> State:
         state = State()
-        applied, revision, state_hash, *newer = self._get("state")
-        if newer:
-            self._raise_format_for_version(newer[0])
-        builder = self._segments.recover()
+        self._restore_state(state, self._segments.recover())
+        if state.log_version > 1:
+            self._raise_format_for_version(state.log_version)
+        return state
+
+    def _restore_state(self, state: State, builder: StateBuilder) -> None:
+        """Fill `state` with the keys in `builder`, and with the stored sessions, leases, users and metadata."""
         for number, data, stored in self._db.rows("SELECT id, data, sum FROM sessions"):
             verify(number, data, stored, _record_name(number))
             builder.records[number] = data
-        state.restore(applied, StateMetadata(revision, int(state_hash, 16), *newer), builder)
-        return state
+        applied, revision, state_hash, *version_2_fields = self._get("state")
+        state.restore(applied, StateMetadata(revision, int(state_hash, 16), *version_2_fields), builder)
 
     def load_state(self, feed_watchdog: Callable[[], None]) -> State:
         """Load the state from the snapshot that a save has just installed. Raises StoreBroken or StoreCorrupt."""
@@ -398,10 +401,11 @@ class Store:
         self._put_base(snapshot.at, snapshot.members)
 
     def _put_state(self, applied: int, numbers: StateMetadata) -> None:
-        revision, state_hash, *newer = numbers
+        fields = [applied, numbers.revision, f"{numbers.hash:x}"]
         if numbers.log_version > 1:
             self._raise_format_for_version(numbers.log_version)
-        self._put("state", [applied, revision, f"{state_hash:x}", *(newer if numbers.log_version > 1 else ())])
+            fields += [numbers.log_version, numbers.compacted]
+        self._put("state", fields)
 
     def _put_base(self, position: Position, members: MemberList) -> None:
         self._raise_format_for_members(members)
