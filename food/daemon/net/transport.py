@@ -40,6 +40,7 @@ from food.daemon.net import gateway_socket
 from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator, encrypt_listener
 from food.daemon.net.monitor_socket import MonitorSocket
 from food.daemon.net.wire import PEER_FRAME_BYTES_MAX
+from food.shared.host import memory
 from food.shared.net.keepalive import enable_keepalive
 from food.shared.security.curve import FAILED_AUTH, FAILED_PROTOCOL, SocketMonitor, encrypt_connection, public_key_of
 from food.shared.security.encryption_keys import ClientKeys, DaemonKeys
@@ -53,7 +54,6 @@ CLIENT_QUEUE_MAX = 50_000  # replies; reply_backlog.py also limits them in bytes
 # ZeroMQ cannot limit queued requests and published entries in bytes. So a connection queues as many maximum-size
 # messages as fit into 1/QUEUE_PART of the memory, clamped to these bounds. The rest waits in the kernel.
 QUEUE_PART, QUEUE_MIN, QUEUE_MAX = 16, 8, 128
-CONNECTIONS_MIN, CONNECTION_BYTES = 1_500, 256 * 1024  # the client port allows one connection per this much memory
 PUBLISHED_BETWEEN_POLLS = 4
 FETCHED_QUEUE_MAX = 4  # large messages queued per peer; it fetches one at a time, so more would be duplicates
 ROUTE_PARTS_MAX, ROUTE_PART_BYTES_MAX = 16, 255  # routing frames before a message; each proxy adds one
@@ -126,7 +126,7 @@ class Transport:
         atexit.register(self._context.destroy, 0)
         self.reply_backlog = ReplyBacklog(budget.replies)
         self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, budget.memory // QUEUE_PART // FRAME_BYTES_MAX))
-        self._connections_max = max(CONNECTIONS_MIN, budget.memory // CONNECTION_BYTES)
+        self._connections_max = memory.connections_max(budget.memory)
         self._published = 0
         self._fetched: dict[str, list[zmq.MessageTracker]] = {}  # by node: large messages not yet sent
         self._local_path = str(run_dir / "client.sock")

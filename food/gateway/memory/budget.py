@@ -24,7 +24,7 @@ FREE_BYTES = 32 * 1024
 ROW_BYTES = 100  # overhead per row, on top of its key and value
 GRPC_COPIES, JSON_COPIES = 4, 6  # copies of the data in memory while a response is built and sent
 STUCK_S = 60.0  # a call that holds memory this long is disconnected when another call needs memory
-CONNECTIONS_MIN, CONNECTIONS_MAX, CONNECTION_BYTES = 1_500, 20_000, 256 * 1024
+CONNECTIONS_MAX = 20_000
 
 BUSY = RESOURCE_EXHAUSTED, "food: this node's memory for large requests and responses is in use: try again"
 TOO_LARGE = (
@@ -49,7 +49,7 @@ class Budget:
         `daemons_bytes` returns the local daemon's memory use.
         """
         self.bytes_max = max(BYTES_MIN, limits.memory // PART)
-        self.connections_max = min(CONNECTIONS_MAX, max(CONNECTIONS_MIN, limits.memory // CONNECTION_BYTES))
+        self.connections_max = min(CONNECTIONS_MAX, memory.connections_max(limits.memory))
         self.bytes = 0  # total of all shares except the one that may exceed the budget
         self._limits, self._daemons_bytes = limits, daemons_bytes
         self._shares: dict[asyncio.Task[Any], Share] = {}

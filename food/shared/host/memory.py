@@ -15,6 +15,7 @@ from food.shared.host.mountinfo import read_mounts
 PROC, MEMINFO = Path("/proc/self"), Path("/proc/meminfo")
 UNLIMITED = 2**63
 PROCESSES_MAX = 64  # measured in one process tree
+CONNECTIONS_MIN, CONNECTION_BYTES = 1_500, 256 * 1024
 # Address space without memory behind it, which RLIMIT_AS also counts: libraries, thread stacks and malloc arenas.
 UNUSED_ADDRESS_BYTES = 160 * 1024 * 1024
 # Above memory.high the kernel does not kill, but slows the process down until the watchdog does.
@@ -47,6 +48,11 @@ class Limits(NamedTuple):
         `others_bytes` is the memory of other processes, which share the machine and the cgroup, but not the rlimits.
         """
         return min(self.resident - others_bytes - used.resident, self.data - used.data, self.addresses - used.addresses)
+
+
+def connections_max(memory_bytes: int) -> int:
+    """Return how many client connections a process with this much memory accepts."""
+    return max(CONNECTIONS_MIN, memory_bytes // CONNECTION_BYTES)
 
 
 def current_usage() -> MemoryUsage:
