@@ -59,14 +59,16 @@ class Admission:
         If the result is None, the caller must append the command. Passing the check adds the write's growth to the
         size estimate that later checks use. A retry of a write that may have been executed always passes.
         """
-        if (no_space := self._local.environment.no_space) and needs_space(op, args):
+        if self._local.environment.no_space and needs_space(op, args):
             self._recount()
-            return None if self._is_repeated(command) else Result("no_space", {"text": no_space})
+            return None if self._is_repeated(command) else self._check_disk()
         new_bound = self._size_bound + growth.upper_bound(op, args)
         if new_bound <= self._quota.limit.bytes:  # far from the quota, every write ends here
             self._size_bound = self._full_at = new_bound
             return None
-        return None if new_bound == self._size_bound else self._check_near_quota(command, op, args)
+        if new_bound == self._size_bound:  # it cannot grow any state
+            return None
+        return self._check_near_quota(command, op, args)
 
     def check_import(self, args: list[Any]) -> Result | None:
         """Return a refusal if the total size that an import announces does not fit now, else None.
@@ -100,22 +102,27 @@ class Admission:
         Small writes may use the reserve, extra space above the quota. The refusal is "busy" if the answer depends on
         writes in flight. A retry of an earlier write always passes.
         """
-        state, limit = self._local.state, self._quota.limit.bytes
+        state, quota_bytes = self._local.state, self._quota.limit.bytes
         self._recount()
-        self._full_at = max(limit, min(self._full_at, self._size_bound))
-        wanted, offset_by = growth.of_command(state, op, args)
-        reserve = self._reserve_for(op, args, wanted)
-        allowed = self._full_at + reserve if reserve else limit
-        contested = not self._spent.isdisjoint([*offset_by, *(put.key for put in growth.puts(op, args))])
-        if not contested and (not wanted or self._size_bound + wanted <= allowed):
-            self._size_bound += wanted
-            if offset_by:
-                self._spent.update(offset_by)
-                self._spenders.append((self._local.log.last.index + 1, {*offset_by}))
+        self._full_at = max(quota_bytes, min(self._full_at, self._size_bound))
+        growth_bytes, freed_keys = growth.of_command(state, op, args)
+        reserve_bytes = self._reserve_for(op, args, growth_bytes)
+        size_max = self._full_at + reserve_bytes if reserve_bytes else quota_bytes
+        put_keys = [put.key for put in growth.puts(op, args)]
+        conflicts_with_pending = not self._spent.isdisjoint(freed_keys + put_keys)
+        fits = growth_bytes == 0 or self._size_bound + growth_bytes <= size_max
+        if fits and not conflicts_with_pending:
+            self._size_bound += growth_bytes
+            if freed_keys:
+                self._spent.update(freed_keys)
+                self._spenders.append((self._local.log.last.index + 1, {*freed_keys}))
             return None
         if self._is_repeated(command):
             return None
-        return UNDECIDED if contested or growth.size(state) + wanted <= allowed else self._quota.refuse(wanted)
+        fits_applied_state = growth.size(state) + growth_bytes <= size_max
+        if conflicts_with_pending or fits_applied_state:
+            return UNDECIDED
+        return self._quota.refuse(growth_bytes)
 
     def _reserve_for(self, op: str, args: list[Any], wanted: int) -> int:
         """Return how many bytes above the quota a write that grows the store by `wanted` bytes may use.
@@ -127,10 +134,11 @@ class Admission:
         if wanted > SMALL_BYTES:
             return 0
         state, reserve = self._local.state, self._quota.reserve
-        for key, value, number in growth.puts(op, args):
-            lease = state.leases.get(number or 0)
-            if growth.of_put(state, key, len(value)) > 0 and not (lease and len(lease.keys) < FEW_KEYS):
-                if not number and key not in state.rows:
+        for key, value, lease_id in growth.puts(op, args):
+            lease = state.leases.get(lease_id or 0)
+            has_small_lease = lease is not None and len(lease.keys) < FEW_KEYS
+            if growth.of_put(state, key, len(value)) > 0 and not has_small_lease:
+                if not lease_id and key not in state.rows:
                     return 0
                 reserve = self._quota.reserve // 2
         return reserve
@@ -144,10 +152,12 @@ class Admission:
         """
         local, state = self._local, self._local.state
         while self._spenders and self._spenders[0][0] <= local.commit:
-            self._spent -= self._spenders.popleft()[1]
+            _, applied_frees = self._spenders.popleft()
+            self._spent -= applied_frees
         if local.commit < self._recount_at:
             return
-        self._recount_at = local.commit + 1 + (local.log.last.index - local.commit) // 2
+        entries_in_flight = local.log.last.index - local.commit
+        self._recount_at = local.commit + 1 + entries_in_flight // 2
         self._sent, self._examined = {}, 0
         longest: dict[bytes, int] = {}
         self._size_bound = growth.size(state)
@@ -163,7 +173,8 @@ class Admission:
         Such a retry changes nothing, so it needs no space.
         """
         local = self._local
-        number, seq, *_ = parts = decode_committed(command)
+        decoded = decode_committed(command)
+        number, seq, *_ = decoded
         if not number:
             return False
         session = local.state.sessions.get(number)
@@ -172,7 +183,7 @@ class Admission:
         for index, other in self._commands_after(max(local.commit, self._examined)):
             self._sent[_write_digest(*other)] = index
         self._examined = local.log.last.index
-        return self._sent.get(_write_digest(*parts), 0) > local.commit
+        return self._sent.get(_write_digest(*decoded), 0) > local.commit
 
     def _commands_after(self, index: int) -> Iterator[tuple[int, tuple[int, int, int, str, list[Any]]]]:
         local = self._local

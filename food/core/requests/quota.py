@@ -94,7 +94,8 @@ class Quota:
         """
         local = self._local
         budget, here = local.budget, local.member.node
-        least, low_quotas = QuotaLimit(budget.default_quota, here), {here: local.environment.low_memory_quota}
+        least = QuotaLimit(budget.default_quota, here)
+        low_quotas = {here: local.environment.low_memory_quota}
         for node in self._members():
             if 0 < (quota := self._quota_of(node)) < least.bytes:
                 least = QuotaLimit(quota, node)

@@ -40,11 +40,13 @@ def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Seq
     if not is_guarded:
         return None
     rights = state.access.rights(caller)
-    if not (rights.unrestricted or (op == "revoke" and rights.sender == callers.SHARED)):
+    is_revoke_by_shared_key = op == "revoke" and rights.sender == callers.SHARED
+    if not (rights.unrestricted or is_revoke_by_shared_key):
         return DENY
     if op == "revoke" and is_grant_outstanding(state):
         # Before the first key, a restore replaces RESTORE_LEASE with its own. The other lease keeps the record.
-        return REFUSE if args[0] == RESTORE_GRANT_LEASE or state.rows else None
+        is_replacing_marker = args[0] != RESTORE_GRANT_LEASE and not state.rows
+        return None if is_replacing_marker else REFUSE
     return None
 
 

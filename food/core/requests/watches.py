@@ -95,24 +95,23 @@ class Watches:
                 result = self._local.state.imported.refusal
             case [bytes(), end] if end is None or type(end) is bytes:
                 result = self._authorize(caller, (args[0], end), self._watched(self._local.state.revision, []))
-            case [str(cluster), bytes(first), end, after, *more] if (
-                (end is None or type(end) is bytes) and is_uint63(after) and [*map(type, more)] in ([], [bool])
+            case [str(cluster), bytes(first), end, after, *options] if (
+                (end is None or type(end) is bytes) and is_uint63(after) and [*map(type, options)] in ([], [bool])
             ):
                 if refusal := self._local.check_read_access(caller, "may", ["read", first, end]):
-                    self._local.outbox.reply(request, refusal)
-                    return
-                if cluster == self._cluster and self._open < WATCHES_MAX:
-                    watch = Watch(request, (first, end), after, more == [True], now_ms, caller)
+                    result = refusal
+                elif cluster != self._cluster:
+                    text = "this revision is another cluster's: read the keys again, and watch from there"
+                    result = Result("compacted", {"text": text, "revision": 0})
+                elif self._open >= WATCHES_MAX:
+                    text = f"this node has reached its limit of {WATCHES_MAX} watches: try another node"
+                    result = Result("busy", {"text": text})
+                else:
+                    watch = Watch(request, (first, end), after, options == [True], now_ms, caller)
                     self._new.append(watch)
                     self._in_order.append(watch)
                     self._open += 1
                     return
-                if cluster == self._cluster:
-                    text = f"this node has reached its limit of {WATCHES_MAX} watches: try another node"
-                    result = Result("busy", {"text": text})
-                else:
-                    text = "this revision is another cluster's: read the keys again, and watch from there"
-                    result = Result("compacted", {"text": text, "revision": 0})
             case _:
                 text = "invalid watch request: expected [from, to] or [cluster, from, to, after, before]"
                 result = Result("bad_request", {"text": text})
@@ -133,7 +132,8 @@ class Watches:
         if not self._in_order:
             return
         self._left_bytes = self._local.budget.read_bytes_per_iteration
-        # After a snapshot, a very large change or a jump, a watch that waits may have to be told "compacted".
+        # After a snapshot, a very large change or a revision jump, the waiting watches are scanned again like new
+        # ones, because they may have to be told "compacted".
         jumped_to = state.recent.jumps[-1].end if state.recent.jumps else 0
         if self._waiting and self._seen < max(state.recent.since, jumped_to):
             for watch in chain.from_iterable(self._waiting.values()):
@@ -196,7 +196,8 @@ class Watches:
             if with_before:
                 before = change.before if changed_at > self._local.state.compacted else None
                 event = [event, before.to_wire(change.key) if before else None]
-                size += EVENT_BYTES + len(change.key) + before.size if before else 0
+                if before:
+                    size += EVENT_BYTES + len(change.key) + before.size
             events.append(event)
             size += _size(change)
             last_revision = changed_at
@@ -205,7 +206,7 @@ class Watches:
             if sum(_size(change) for change in found[: len(events)]) > REPLY_BYTES_MAX:
                 text = f"revision {last_revision} has more changes than fit in a reply: read the keys again"
                 return Result("compacted", {"text": text, "revision": last_revision})
-            events = [[event, None] for event, _ in events]
+            events = [[event, None] for event, _ in events]  # they fit without the previous rows
         return self._watched(revision, events)
 
     # --- What has changed since the revision that a new watch names ---
@@ -220,18 +221,18 @@ class Watches:
         for watch in self._new:
             if not watch.answered and (refusal := self._compacted(watch.after)):
                 self._reply(watch, refusal)
-        new, at = sorted((watch for watch in self._new if not watch.answered), key=AFTER), 0
+        queue = deque(sorted((watch for watch in self._new if not watch.answered), key=AFTER))
         self._new = []
-        while at < len(new) and scan_budget > 0 and send_budget > 0 and self._left_bytes > 0:
-            changes = self._changes_for(new[at], scan_budget)
+        while queue and scan_budget > 0 and send_budget > 0 and self._left_bytes > 0:
+            changes = self._changes_for(queue[0], scan_budget)
             scan_budget -= changes.scan_cost
-            revision = max(changes.revision, new[at].after)
-            while at < len(new) and new[at].after <= revision and send_budget > 0 and self._left_bytes > 0:
-                found = _after(changes.of(new[at].keys), new[at].after)
-                send_budget -= 1 + len(found)
-                self._advance_watch(new[at], found, revision)
-                at += 1
-        self._new += new[at:]
+            scanned_to = max(changes.revision, queue[0].after)
+            while queue and queue[0].after <= scanned_to and send_budget > 0 and self._left_bytes > 0:
+                watch = queue.popleft()
+                missed = _after(changes.of(watch.keys), watch.after)
+                send_budget -= 1 + len(missed)
+                self._advance_watch(watch, missed, scanned_to)
+        self._new += queue
 
     def _compacted(self, after: int) -> Result | None:
         """Return a "compacted" result if this node cannot list all changes after revision `after`, else None."""

@@ -107,6 +107,7 @@ class AccessControl:
         return found
 
     def _compute_rights(self, sender: bytes, name: str | None, generation: int) -> Rights:
+        """Find the user that a caller acts as, and return that user's rights. `Caller.of` describes the arguments."""
         table = self.table
         if len(sender) == users.PUBLIC_KEY_BYTES:
             if sender not in self.by_key:
@@ -124,9 +125,10 @@ class AccessControl:
             return Rights(sender, refusal=STALE_LOGIN)
         if user is None:
             return Rights(sender, refusal=_denied(Reason.PERMISSION, f"there is no user {name!r}"))
-        granted = [one for role in user.roles for one in table.roles.get(role, ())]
-        ranges = tuple(Ranges.of(one for one in granted if one.kind != other) for other in (WRITE, READ))
-        return Rights(sender, name, users.ROOT in user.roles, ranges)
+        granted = [permission for role in user.roles for permission in table.roles.get(role, ())]
+        readable = Ranges.of(permission for permission in granted if permission.kind != WRITE)
+        writable = Ranges.of(permission for permission in granted if permission.kind != READ)
+        return Rights(sender, name, unrestricted=users.ROOT in user.roles, ranges=(readable, writable))
 
     def check(self, rights: Rights, needs: Iterable[Requirement], leases: Mapping[int, Lease]) -> Refusal | None:
         """Return the refusal for the first requirement that `rights` does not meet, or None.
@@ -138,18 +140,18 @@ class AccessControl:
                 continue
             if rights.refusal:
                 return rights.refusal
-            if kind <= WRITE:
+            if kind <= WRITE:  # READ or WRITE
                 if not rights.ranges[kind].cover(first, end):
                     return _permission_denied(rights, kind, _range_text(first, end))
             elif kind == ROOT:
                 return _denied(Reason.PERMISSION, f"the user {rights.user!r} needs the role root for this")
-            elif kind != USER:
+            elif kind != USER:  # LEASE_READ or LEASE_WRITE
+                lease_id = first
                 right = READ if kind == LEASE_READ else WRITE
-                named = leases.values() if first is None else [leases[first]] if first in leases else []
-                if not all(self._covers_keys(rights.ranges[right], lease.keys) for lease in named):
-                    return _permission_denied(
-                        rights, right, "all keys of " + ("all leases" if first is None else f"lease {first}")
-                    )
+                affected = leases.values() if lease_id is None else [leases[lease_id]] if lease_id in leases else []
+                if not all(self._covers_keys(rights.ranges[right], lease.keys) for lease in affected):
+                    which = "all leases" if lease_id is None else f"lease {lease_id}"
+                    return _permission_denied(rights, right, f"all keys of {which}")
         return None
 
     def _covers_keys(self, ranges: Ranges, keys: set[bytes]) -> bool:
@@ -202,9 +204,10 @@ def _transaction_requirements(compares: Sequence[Any], *branches: Sequence[Any])
         if name == "txn":
             yield from _transaction_requirements(*args)
         elif name == "put":
-            yield WRITE, *span(args[:1])
-            if args[2]:
-                yield LEASE_WRITE, args[2], None
+            key, _, lease_id = args
+            yield WRITE, *span([key])
+            if lease_id:
+                yield LEASE_WRITE, lease_id, None
         elif name == "get":
             yield READ, *span(args[:2])
         elif name == "del":

@@ -168,6 +168,7 @@ class Exports:
         return args
 
     def _begin(self, state: State, initial: list[Any], exports_max: int) -> Result:
+        """Begin an export. If `exports_max` exist, it replaces a finished one, or else the result is "busy"."""
         if len(self._exports) >= exports_max:
             finished_name = next((name for name, export in self._exports.items() if export.finished), None)
             if finished_name is None:
@@ -177,8 +178,10 @@ class Exports:
         self._begun += 1
         name = f"{self._incarnation} {self._begun}"
         export = self._exports[name] = Export(state, initial, self._now_ms)
-        hidden = 0 if initial else count_leased_keys(state.leases)
-        reply = [name, state.revision, export.view.size[1] - hidden]
+        _, key_count = export.view.size
+        if not initial:  # a backup, which omits leased keys
+            key_count -= count_leased_keys(state.leases)
+        reply = [name, state.revision, key_count]
         if initial == WHOLE:
             reply.append([[number, lease.ttl_ms] for number, lease in state.leases.items()])
         return Result(0, reply)

@@ -74,14 +74,14 @@ def after_replacement(state: State, keys: int, data_bytes: int) -> int:
 
 def upper_bound(op: str, args: Sequence[Any]) -> int:
     """Return the most that a command can add to the size of any state. This is fast because it looks up no key."""
-    if op == "put":
+    if op == "put":  # [key, value]
         return KEY_BYTES + len(args[0]) + len(args[1])
     if op == "txn":
         most = 0
-        for part in chain(args[1], args[2]):  # `puts` inlined, which is five times as fast
+        for part in chain(args[1], args[2]):  # both branches. `puts` is inlined, which is five times as fast
             if part[0] == "txn":
                 most += upper_bound("txn", part[1:])
-            elif part[0] == "put" and part[2] is not None:
+            elif part[0] == "put" and part[2] is not None:  # ["put", key, value, lease]; None keeps the value
                 most += KEY_BYTES + len(part[1]) + len(part[2])
         return most
     if op == "grant":

@@ -15,7 +15,7 @@ from food.core.state.rows import Keys, Row, keys_in
 from food.shared.wire.queries import Page
 
 CORRECTIONS_MAX = 20_000  # for one page: about 10 ms
-SHARES = (1024, 256, 64, 16, 4, 1)  # decreasing limits on keys per index, tried until a page fits CORRECTIONS_MAX
+KEYS_PER_INDEX = (1024, 256, 64, 16, 4, 1)  # decreasing limits, tried until a page fits CORRECTIONS_MAX
 PAGE_KEYS_MIN = 500  # minimum of current keys examined per page, because most may be newer than the revision
 NOT_SORTED_YET = Result("busy", {"text": "this node is still indexing its history to read that revision: try again"})
 
@@ -40,22 +40,24 @@ def rows_at(state: State, revision: int, start: bytes, end: bytes | None, limit:
 
     If much has changed since, the page may end early, even before it has found a key.
     """
-    present = keys_in(state, start, end)
+    current_keys = keys_in(state, start, end)
     if revision == state.revision:
-        page: Page = *state.page_of(present, state.rows, limit, keys_only), revision
+        page: Page = *state.page_of(current_keys, state.rows, limit, keys_only), revision
         return Result(0, page)
     keys_max = min(SCAN_MAX, max(limit, PAGE_KEYS_MIN))
-    keys = [*islice(present, keys_max + 1)]
-    to = keys[keys_max] if len(keys) > keys_max else end
-    indexes = _indexes(state, revision, start, to)
+    keys = [*islice(current_keys, keys_max + 1)]
+    page_end = keys[keys_max] if len(keys) > keys_max else end
+    indexes = _indexes(state, revision, start, page_end)
     if isinstance(indexes, Result):
         return indexes
-    changed, to, examined = _corrections(indexes, start, to)
+    former_rows, page_end, examined = _corrections(indexes, start, page_end)
     state.work += (len(keys) + examined) // 2
-    rows = {key: state.rows[key] for key in keys if key not in changed and (to is None or key < to)}
-    rows |= {key: row for key, row in changed.items() if row}
-    found, following = state.page_of(iter(sorted(rows)), rows, limit, keys_only)
-    page = found, following or (None if to == end else to), revision
+    rows = {key: state.rows[key] for key in keys if key not in former_rows and (page_end is None or key < page_end)}
+    rows |= {key: row for key, row in former_rows.items() if row}
+    wire_rows, next_key = state.page_of(iter(sorted(rows)), rows, limit, keys_only)
+    if next_key is None and page_end != end:
+        next_key = page_end
+    page = wire_rows, next_key, revision
     return Result(0, page)
 
 
@@ -108,23 +110,18 @@ def _corrections(
     always after `start`.
     """
     positions = [index_range(index.keys, start, end) for index in indexes]
-    for share in SHARES:
+    for keys_max in KEYS_PER_INDEX:
         if sum(map(len, positions)) <= CORRECTIONS_MAX:
             break
-        cuts = [
-            index.keys[position_range[share]]
-            for index, position_range in zip(indexes, positions, strict=True)
-            if len(position_range) > share
+        first_excess_keys = [
+            index.keys[in_range[keys_max]]
+            for index, in_range in zip(indexes, positions, strict=True)
+            if len(in_range) > keys_max
         ]
-        end = min(cuts, default=end)
+        end = min(first_excess_keys, default=end)
         positions = [index_range(index.keys, start, end) for index in indexes]
-    found: dict[bytes, Row | None] = {}
-    for index, position_range in zip(reversed(indexes), reversed(positions), strict=True):  # the oldest row wins
-        found.update(
-            zip(
-                index.keys[position_range.start : position_range.stop],
-                index.rows[position_range.start : position_range.stop],
-                strict=True,
-            )
-        )
-    return found, end, sum(map(len, positions))
+    former_rows: dict[bytes, Row | None] = {}
+    for index, in_range in zip(reversed(indexes), reversed(positions), strict=True):  # the oldest row wins
+        part = slice(in_range.start, in_range.stop)
+        former_rows.update(zip(index.keys[part], index.rows[part], strict=True))
+    return former_rows, end, sum(map(len, positions))

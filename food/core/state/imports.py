@@ -47,6 +47,7 @@ from food.core.state.result import Result
 from food.core.state.rows import HASH_BYTES, Keys, Row, keys_in
 from food.core.state.transaction import CHANGED_KEYS_MAX, LEASE_KEYS_MAX
 from food.core.state.users import Table
+from food.shared.wire.queries import ROW_KEY, ROW_LEASE, ROW_REVISION, ROW_VALUE
 from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
 
 BEGIN, ROWS, END, ABORT = IMPORT_OPS
@@ -204,6 +205,7 @@ def check(state: State, op: str, args: Sequence[Any]) -> None:
 
 
 def check_announcement(name: str, keys: int, leases: int, size: int, revision: int, users: bytes) -> None:
+    """Raise InvalidCommand if the name, totals or packed users that an import announces exceed their limits."""
     if not 0 < len(name) <= NAME_CHARS_MAX or not all(map(is_uint63, (keys, leases, size))):
         raise InvalidCommand(
             "bad_request",
@@ -221,6 +223,7 @@ def check_announcement(name: str, keys: int, leases: int, size: int, revision: i
 
 
 def _check_items(leases: bytes, rows: bytes) -> None:
+    """Raise InvalidCommand unless every packed lease and row of an `import_rows` command is valid."""
     for lease in unpack_list(ROWS, leases):
         match lease:
             case [number, int(ttl_ms)] if is_int64(number) and number and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
@@ -287,7 +290,8 @@ def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
 def _begin(state: State, announced: Import) -> int:
     """Begin or resume an import, and return the number of keys that an earlier attempt has loaded."""
     former = state.imported
-    if former.phase:
+    is_resuming = former.phase != INACTIVE
+    if is_resuming:
         _require_filling(state, announced.name)
         if (announced.keys, announced.leases, announced.size) != (former.keys, former.leases, former.size):
             raise refused(Reason.OTHER_IMPORT, "this import was begun with other keys: run foodctl restore --give-up")
@@ -296,7 +300,7 @@ def _begin(state: State, announced: Import) -> int:
         _require_empty(state, announced.name)
     if announced.users and state.access.table.is_customized:
         raise refused(Reason.HAS_USERS, "the cluster has users or roles of its own: restore with --no-users")
-    if not former.phase:
+    if not is_resuming:
         state.begin_history(state.revision)  # earlier changes would be inconsistent with the imported rows
         state.mark_emptied()
     state.record_import(announced)
@@ -308,17 +312,17 @@ def _add(state: State, name: str, leases: Iterable[list[int]], rows: Iterable[li
     _require_filling(state, name)
     announced = state.imported
     new_leases = {number: ttl_ms for number, ttl_ms in leases if number not in state.leases}
-    new_rows = {row[0]: row for row in rows if row[0] not in state.rows}
+    new_rows = {row[ROW_KEY]: row for row in rows if row[ROW_KEY] not in state.rows}
     if (
         len(state.rows) + len(new_rows) > announced.keys
         or len(state.leases) + len(new_leases) > announced.leases
-        or state.bytes + sum(len(row[0]) + len(row[1]) for row in new_rows.values()) > announced.size
-        or any(row[2] >= announced.revision for row in new_rows.values())
+        or state.bytes + sum(len(key) + len(row[ROW_VALUE]) for key, row in new_rows.items()) > announced.size
+        or any(row[ROW_REVISION] >= announced.revision for row in new_rows.values())
     ):
         raise InvalidCommand(
             "bad_request", "the import has more keys, leases or bytes, or later revisions, than announced"
         )
-    for number, added in Counter(row[5] for row in new_rows.values() if row[5]).items():
+    for number, added in Counter(row[ROW_LEASE] for row in new_rows.values() if row[ROW_LEASE]).items():
         lease = state.leases.get(number)
         if lease is None and number not in new_leases:
             raise InvalidCommand("no_lease", f"lease {number} must be imported before its keys")

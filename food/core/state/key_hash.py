@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 from food.core.state import historical_reads
 from food.core.state.access import AccessControl
+from food.core.state.historical_reads import check_revision
 from food.core.state.leases import Lease
 from food.core.state.result import Result
 from food.shared.wire import queries
@@ -41,9 +42,7 @@ def query(state: State, args: list[Any]) -> Result:
             reply: queries.Hash = state.revision, of_keys, state.compacted
             return Result(0, reply)
         case [after, to] if is_uint63(after) and is_uint63(to):
-            refusal = historical_reads.check_revision(state, max(after, to)) or historical_reads.check_revision(
-                state, after
-            )
+            refusal = check_revision(state, max(after, to)) or check_revision(state, after)
             return refusal or Result(0, _changes(state, after, to))
     return Result("bad_request", {"text": "invalid hash query: expected no arguments, or two revisions"})
 

@@ -118,12 +118,8 @@ class LeaseClock:
         expired, keys = list[int](), 0
         for number, lease in self._leases.items():
             countdown = self._countdowns[number] = self._countdown(number, lease, now_ms)
-            if (
-                countdown.expires_ms <= now_ms
-                and not countdown.revoked
-                and number not in granting
-                and keys < EXPIRED_KEYS_MAX
-            ):
+            is_due = countdown.expires_ms <= now_ms and not countdown.revoked
+            if is_due and number not in granting and keys < EXPIRED_KEYS_MAX:
                 countdown.revoked = True
                 expired.append(number)
                 keys += LEASE_KEYS + len(lease.keys)

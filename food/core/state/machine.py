@@ -298,6 +298,7 @@ class State:
         return rights.unrestricted or rights.sender == NODE
 
     def _execute_as(self, rights: Rights, index: int, op: str, args: list[Any]) -> Result:
+        """Execute a command if the caller's `rights` allow it, and record the sender as a new session's owner."""
         if op == "put" and rights.ranges and rights.ranges[users.WRITE].cover(args[0], args[0] + b"\0"):
             if self.importing:
                 return self.imported.refusal
@@ -326,6 +327,7 @@ class State:
         return Result(*found) if found else None
 
     def _execute(self, index: int, op: str, args: list[Any]) -> Result:
+        """Execute a command, with fast paths for a put and a compare-and-put. A refusal changes nothing."""
         # Refuse here and not before the log: a retried write may have been executed before the import began.
         if self.importing and not imports.allows(self.imported, op):
             return self.imported.refusal
@@ -335,7 +337,8 @@ class State:
         try:
             if op == "txn" and (put := transaction.guarded_put(args)) and transaction.may_run(self, put):
                 self.work += 1
-                revision = self.put(*put[2:])
+                _, _, key, value, lease = put
+                revision = self.put(key, value, lease)
                 return new(Result, (0, [self._finish(), True, [revision]]))
             return self._execute_other(index, op, args)
         except InvalidCommand as error:
@@ -343,6 +346,7 @@ class State:
             return Result(error.code, error.fields)
 
     def _execute_other(self, index: int, op: str, args: list[Any]) -> Result:
+        """Execute a command that has no fast path in `_execute`. A refusal may also raise InvalidCommand."""
         match op, args:
             case "del", [key]:
                 if key not in self.rows:
@@ -410,6 +414,7 @@ class State:
     # --- Writes. All writes of one command share the next revision. ---
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
+        """Write a key, update the hash, sizes and leases, and return the revision that the current command gets."""
         revision, old = self.revision + 1, self.rows.get(key)
         old_hash, _, created, version, old_lease = NUMBERS_OF_ROW(old) if old else (0, 0, revision, 0, 0)
         if self.log_version < 2:
@@ -503,6 +508,7 @@ class State:
         self._emptied = True
 
     def load_row(self, key: bytes, row: Row | None) -> None:
+        """Add an imported row, or remove the key if `row` is None, without a new revision or a watch event."""
         assert self.imported.is_partial and (key in self.rows) == (row is None)
         self._record_imported(key, row)
         if row is None:
@@ -518,7 +524,7 @@ class State:
         self.bytes += growth
         if lease:
             assert not self.imported.is_replacing, "a replacement must leave the keys of leases alone"
-            self.leases[lease].keys ^= {key}
+            self.leases[lease].keys ^= {key}  # adds or removes it
             self.leased_bytes += growth
         self.work += 1 + (len(row) >> 10)
 
@@ -720,8 +726,12 @@ class State:
         Raise ValueError if the contents are inconsistent or do not match the expected hash.
         """
         records = sorted(builder.records.items())
-        times = (item for record, data in records if record < 0 for item in unpack_record(record, data).items())
-        leases = {number: Lease(ttl_ms, builder.leased.pop(number, set())) for number, ttl_ms in times}
+        leases = {
+            lease_id: Lease(ttl_ms, builder.leased.pop(lease_id, set()))
+            for number, data in records
+            if number < 0
+            for lease_id, ttl_ms in unpack_record(number, data).items()
+        }
         imported = Import.unpack(builder.records[IMPORT]) if IMPORT in builder.records else NO_IMPORT
         packed = builder.records.get(USERS)
         access_control = AccessControl(users.Table() if packed is None else users.Table.unpack(packed), packed)
@@ -739,11 +749,11 @@ class State:
         self.applied, self.access = applied, access_control
         self.imported, self.importing = imported, bool(imported.phase)
         self.revision, self.hash, self.log_version, self.compacted = numbers
-        self.rows, self.bytes, self.views, self.leases = builder.rows, builder.bytes, [], leases
-        self.leased_bytes = builder.leased_bytes
+        self.rows, self.bytes, self.leased_bytes = builder.rows, builder.bytes, builder.leased_bytes
+        self.leases, self.views = leases, []
         self.keys = SortedList(builder.rows)  # fast if the rows are in order
         sessions = ((number, Session.unpack(data)) for number, data in records if 0 < number < IMPORT)
-        self.sessions = dict(sorted(sessions, key=lambda item: (item[1].used, item[0])))
+        self.sessions = dict(sorted(sessions, key=lambda item: (item[1].used, item[0])))  # least recently used first
         self.recent = RecentChanges(self.revision)
         self._changed_rows.clear()
         self._changed_records.clear()

@@ -27,6 +27,7 @@ BLOCKS_MIN = 16  # in a full history, which is trimmed one block at a time
 DROPPED_BLOCKS_MAX = 8  # in one tick
 INDEXED_CHANGES_MAX = 10_000  # in one tick or for one reader: about 10 ms
 JUMPS_MAX = 1_000
+KEY = 1  # the position in a change
 REVISION, LAST = itemgetter(0), attrgetter("last")
 REVISION_OF_ROW = Struct(f">{HASH_BYTES}xQ").unpack_from
 
@@ -157,18 +158,19 @@ class RecentChanges:
         Return None if too much remains to be indexed. `tick` continues that work, so the caller should retry.
         """
         if not self._index(revision):
-            self._wanted = min(revision, revision if self._wanted is None else self._wanted)
+            self._wanted = revision if self._wanted is None else min(revision, self._wanted)
             return None
-        found = []
+        indexes = []
         for block in self._blocks_after(revision):
             if block.index and block.first > revision:
-                found.append(block.index)
-            else:
+                indexes.append(block.index)
+            else:  # the first or the open block: index only what this reader needs
                 later = block.changes[bisect_right(block.changes, revision, key=REVISION) :]
-                found.append(KeyIndex.of([one for one in later if start <= one[1] and (end is None or one[1] < end)]))
-                self.work += len(later) // 8 + len(found[-1].keys)
-        self.work += len(found)
-        return found
+                in_range = [change for change in later if start <= change[KEY] and (end is None or change[KEY] < end)]
+                indexes.append(KeyIndex.of(in_range))
+                self.work += len(later) // 8 + len(indexes[-1].keys)
+        self.work += len(indexes)
+        return indexes
 
     def _index(self, revision: int) -> bool:
         """Build indexes by key for the history after `revision`, and return whether that work is complete.
@@ -192,19 +194,21 @@ class RecentChanges:
 
     def take_unsaved(self, revision: int, bytes_max: int) -> UnsavedHistory:
         """Return about `bytes_max` of unsaved changes, and mark them as saved. `revision` is the state's revision."""
-        saved, changes, size = self._saved, list[PlainChange](), 0
+        saved = self._saved
+        changes, size = list[PlainChange](), 0
         since = max(self.since, self._skipped)
         while self._unsaved and size < bytes_max:
             block = self._unsaved.popleft()
             changes += block.changes[block.saved :]
             size += block.bytes
-        if self._unsaved:
+        if self._unsaved:  # more parts follow
             self._saved = since if saved is None else saved
-            return UnsavedHistory(since, saved is not None, changes, [], None)
+            return UnsavedHistory(since, follows=saved is not None, changes=changes, jumps=[], revision=None)
         changes += self._open.changes[self._open.saved :]
-        self._open.saved, self._saved = len(self._open.changes), revision
+        self._open.saved = len(self._open.changes)
+        self._saved = revision
         jumps = [jump for jump in self.jumps if jump.end > (saved or 0)]
-        return UnsavedHistory(since, saved is not None, changes, jumps, revision)
+        return UnsavedHistory(since, follows=saved is not None, changes=changes, jumps=jumps, revision=revision)
 
     def skip_unsaved(self) -> None:
         """Give up saving the backlog of changes, so that the history on disk restarts after it."""
@@ -221,23 +225,24 @@ class RecentChanges:
         those rows' revisions do not match the changes.
         """
         assert not self.size and not self.jumps, "this history has begun already"
-        blocks, jumps, since, size = list[Block](), list[RevisionJump](), None, 0
+        blocks, jumps = list[Block](), list[RevisionJump]()
+        since, size, has_enough = None, 0, False
         earlier: dict[bytes, Row | None] = {}
         for part in parts:
             since = part.since
             jumps += part.jumps
             for block in self._rebuild_blocks(part, rows, earlier):
                 size += block.bytes
-                if size + self._block_bytes > self.bytes_max or block.last < compacted:
+                if has_enough := size + self._block_bytes > self.bytes_max or block.last < compacted:
                     since = max(since, block.last)
                     break
                 blocks.append(block)
-            else:
-                continue
-            break
-        if since is None:
+            if has_enough:
+                break
+        if since is None:  # there was no part
             return
-        self._saved, self.since = self.since, max(since, compacted - 1)
+        self._saved = self.since  # still the state's revision
+        self.since = max(since, compacted - 1)
         self._full, self._full_bytes = blocks[::-1], sum(block.bytes for block in blocks)
         for jump in sorted({*jumps}):
             self.jump(*jump)
@@ -254,7 +259,9 @@ class RecentChanges:
         changes, size, block_bytes = list[PlainChange](), 0, self._block_bytes
         for revision, key, data in reversed(part.changes):  # hot loop at startup: avoid Python-level calls
             row = earlier[key] if key in earlier else rows.get(key)
-            if (REVISION_OF_ROW(row)[0] != revision) if row else not data:
+            # A put leaves a row of its revision, and a deletion needs a previous row.
+            is_consistent = REVISION_OF_ROW(row)[0] == revision if row else data
+            if not is_consistent:
                 raise ValueError(f"the saved watch history contradicts the stored keys at revision {revision}")
             if data:
                 before = Row(data)

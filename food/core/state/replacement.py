@@ -76,8 +76,8 @@ def check(state: State, op: str, args: Sequence[Any]) -> None:
     A replacement that would be refused must not raise the log version, because that prevents a downgrade.
     """
     if op == BEGIN:
-        name, keys, size, revision = args[2:]
-        imports.check_announcement(name, keys, 0, size, revision, b"")
+        _, _, name, keys, size, revision = args
+        imports.check_announcement(name, keys, leases=0, size=size, revision=revision, users=b"")
     elif op == SAVED:
         _check_saved(*args[-2:])
     elif op == ROWS:
@@ -109,19 +109,23 @@ def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
     if op == BEGIN:
         return _begin(state, index, *args)
     record = state.imported.replacement
-    if not record.attempt or (args[0], PHASE_OF[op]) != (record.attempt, state.imported.phase):
+    attempt, *args = args
+    if not record.attempt or attempt != record.attempt or PHASE_OF[op] != state.imported.phase:
         raise _superseded_error()
     if op == SAVED:
-        return _saved(state, record, *args[1:])
+        return _saved(state, record, *args)
     if op == CLEAR:
         return _clear(state, record)
     if op == ROWS:
-        return _add(state, record, args[1], msgpack.unpackb(args[2]))
+        offset, packed_pairs = args
+        return _add(state, record, offset, msgpack.unpackb(packed_pairs))
     if op == END:
         return _end(state, record)
-    assert op == REPORTED or not record.saved_name, "writes would resume on a store that has lost keys"
-    ended = record._replace(unreported=False) if op == REPORTED else Replacement(record.attempt, unreported=True)
-    _record(state, INACTIVE, ended)
+    if op == REPORTED:
+        _record(state, INACTIVE, record._replace(unreported=False))
+    else:
+        assert op == GIVE_UP and not record.saved_name, "writes would resume on a store that has lost keys"
+        _record(state, INACTIVE, Replacement(record.attempt, unreported=True))
     return state.revision
 
 
@@ -176,7 +180,8 @@ def _clear(state: State, record: Replacement) -> int:
 
 def _add(state: State, record: Replacement, offset: int, pairs: Sequence[Sequence[bytes]]) -> int:
     """Load the file's keys from number `offset` on, and return how many were skipped because they exist."""
-    keys, size = offset + len(pairs), record.loaded_size + sum(len(key) + len(value) for key, value in pairs)
+    keys = offset + len(pairs)
+    size = record.loaded_size + sum(len(key) + len(value) for key, value in pairs)
     if offset != record.loaded_keys:
         text = f"the replacement has received {record.loaded_keys} keys, but this batch follows key {offset}"
         raise refused(Reason.INCOMPLETE, text)
@@ -188,7 +193,7 @@ def _add(state: State, record: Replacement, offset: int, pairs: Sequence[Sequenc
         if key in state.rows:
             skipped += 1
         else:
-            state.load_row(key, Row.of(key, value, revision, revision, 1))
+            state.load_row(key, Row.of(key, value, revision, created=revision, version=1))
     _record(state, LOADING, record._replace(loaded_keys=keys, loaded_size=size))
     return skipped
 

@@ -134,7 +134,8 @@ def rows_to_wire(
 
     `Row.to_wire` is inlined, because a call per row would take a third of the time for a long list.
     """
-    found, size, numbers = [], 0, _META.unpack_from
+    found, size = [], 0
+    numbers = _META.unpack_from
     for key in keys:
         row = rows[key]
         revision, created, version, lease = numbers(row, HASH_BYTES)
@@ -289,22 +290,25 @@ class View:
         """
         assert self._left and not self.aborted, "there is nothing to take"
         assert bytes_max > 0 and row_bytes >= VALUE_AT, "sizes must rise from key to key"
-        keys = self._stride(min(VIEW_STRIDE_KEYS, bytes_max // max(self._mean_bytes, row_bytes) + 1))
+        expected_keys = bytes_max // max(self._mean_bytes, row_bytes) + 1
+        keys = self._stride(min(VIEW_STRIDE_KEYS, expected_keys))
         rows = [*map(self._rows.get, keys)]
-        changed = self._kept.keys() & keys if self._kept else set()
-        if changed:
-            rows = [*map(self._kept.get, keys, rows)]
-        ends: list[int] = [*accumulate(map(add, map(len, keys), map(length_hint, rows)))]  # the hint for None is 0
+        changed_keys = self._kept.keys() & keys if self._kept else set()
+        if changed_keys:
+            rows = [*map(self._kept.get, keys, rows)]  # a preserved row overrides the current one
+        sizes = map(add, map(len, keys), map(length_hint, rows))  # the hint for None is 0
+        running_sizes: list[int] = [*accumulate(sizes)]
 
-        def size_to(at: int) -> int:
-            return ends[at] + (at + 1) * (row_bytes - VALUE_AT)
+        def size_through(position: int) -> int:
+            return running_sizes[position] + (position + 1) * (row_bytes - VALUE_AT)
 
-        last = min(len(keys) - 1, bisect_left(range(len(keys)), bytes_max, key=size_to))
+        last = min(len(keys) - 1, bisect_left(range(len(keys)), bytes_max, key=size_through))
         del keys[last + 1 :], rows[last + 1 :]
-        new = [self._release(key) for key in changed if key <= keys[last]].count(None)
-        self._next, self._left = keys[last] + b"\0", self._left - len(keys) + new
-        self._mean_bytes = size_to(last) // len(keys)
-        return keys, rows, size_to(last)
+        released_rows = [self._release(key) for key in changed_keys if key <= keys[last]]
+        self._next = keys[last] + b"\0"
+        self._left -= len(keys) - released_rows.count(None)  # keys that were created later do not count
+        self._mean_bytes = size_through(last) // len(keys)
+        return keys, rows, size_through(last)
 
     def _release(self, key: bytes) -> Row | None:
         """Remove and return the old row that this view preserved when `key` changed; None if the key did not exist."""

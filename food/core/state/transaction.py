@@ -220,6 +220,7 @@ def _check_compare(compare: Any) -> None:
 
 
 def _check_op(op: Any, left: int) -> int:
+    """Validate one operation, and return how many are nested in it. A nested list may have `left` items."""
     match op:
         case ["put", bytes(key), value, lease] if lease is None or is_int64(lease):
             check_key(key)
@@ -277,10 +278,12 @@ def _written(ops: Sequence[Any]) -> Written:
                 more = Written(one.puts | other.puts, one.deletions + other.deletions)
             case _:
                 continue
-        twice = next(iter(puts & more.puts), None)
-        twice = twice or next((key for key in puts for d in more.deletions if span_contains(d, key)), None)
-        twice = twice or next((key for key in more.puts for d in deletions if span_contains(d, key)), None)
-        if twice is not None:
+        conflicts = chain(
+            puts & more.puts,
+            (key for key in puts for deleted in more.deletions if span_contains(deleted, key)),
+            (key for key in more.puts for deleted in deletions if span_contains(deleted, key)),
+        )
+        if (twice := next(conflicts, None)) is not None:
             raise InvalidCommand(
                 "bad_request", f"key {twice!r:.80} is written twice in one transaction", Reason.DUPLICATE_KEY
             )
@@ -357,7 +360,7 @@ def check_chosen(state: State, chosen: Chosen) -> None:
     """
     changed = put_bytes = 0
     refusals = []
-    leased: dict[int, int] = {}  # new keys by lease
+    leased: dict[int, int] = {}
     gets = []
     for op in chosen.steps():
         if op[0] == "put":
@@ -366,7 +369,8 @@ def check_chosen(state: State, chosen: Chosen) -> None:
                 raise InvalidCommand("no_key", f"there is no key {key!r:.80} whose value or lease could be kept")
             if lease:
                 row = state.rows.get(key)
-                leased[lease] = leased.get(lease, 0) + (row is None or row.lease != lease)
+                joins_lease = row is None or row.lease != lease
+                leased[lease] = leased.get(lease, 0) + joins_lease
                 state.check_lease(lease, leased[lease])
             changed += 1
             put_bytes += len(value or b"")
@@ -374,7 +378,7 @@ def check_chosen(state: State, chosen: Chosen) -> None:
             changed += state.count(*span(op[1:]))
         elif op[0] == "get":
             gets.append(op[1:])
-        else:
+        else:  # ["refuse", text]
             refusals.append(op[1])
     if refusals:
         raise InvalidCommand("refused", refusals[0])
@@ -415,6 +419,7 @@ def _run_all(state: State, ops: Sequence[Any], read_max: int) -> list[Any]:
 
 
 def _run(state: State, op: Sequence[Any], read_max: int) -> Any:
+    """Execute a put, del or get, and return its result. A range ends once `state.read_bytes` exceeds `read_max`."""
     if op[0] == "put":
         _, key, value, lease = op
         if value is None or lease is None:
@@ -427,7 +432,7 @@ def _run(state: State, op: Sequence[Any], read_max: int) -> Any:
         for key in found:
             state.delete(key)
         return len(found)
-    if len(args) == 1:
+    if len(args) == 1:  # a get of one key
         row = state.rows.get(args[0])
         return row.to_wire(args[0]) if row else None
     first, end, limit, keys_only = args

@@ -100,7 +100,8 @@ class Table:
                     table._parse_role(role)
                 for user in users:
                     table._parse_user(user)
-                if len({key for user in table.users.values() for key in user.keys}) < table._keys:
+                public_keys = [key for user in table.users.values() for key in user.keys]
+                if len({*public_keys}) < len(public_keys):
                     raise ValueError("not a table of users and roles: a key is there twice")
                 return table
         raise ValueError("not a table of users and roles")
@@ -124,20 +125,16 @@ class Table:
             case _:
                 raise ValueError("not a user")
 
-    @property
-    def _keys(self) -> int:
-        return sum(len(user.keys) for user in self.users.values())
-
     def with_change(self, index: int, change: str, args: Sequence[Any]) -> Table:
         """Return the table after the change in log entry `index`, or this same object if nothing changes.
 
         Raise InvalidCommand if the change is refused.
         """
-        table = Table.unpack(self.pack())
+        table = Table.unpack(self.pack())  # a deep copy
         getattr(table, f"_{change}")(index, *args)
         if table == self:
             return self
-        table.revision = self.revision + (change != "enable")
+        table.revision = self.revision if change == "enable" else self.revision + 1
         lists: list[Sized] = [table.users, table.roles, *table.roles.values()]
         lists += [part for user in table.users.values() for part in (user.roles, user.keys)]
         if len(table.pack()) > TABLE_BYTES_MAX or max(map(len, lists)) > ITEMS_MAX:

@@ -66,13 +66,12 @@ class Identities:
             return ""
 
     def _resolve(self, local: bool, peer: str, credential: bytes) -> Caller:
+        """Determine the caller from the credential if that is valid here, or else from the connection's `peer`."""
         trusted = local and _is_trusted(peer)
         if credential:
-            proof, value = (
-                credential[len(credentials.MAGIC) :][: credentials.PROOF_BYTES],
-                _decode_credential(credential),
-            )
-            if type(value) is bytes and len(value) == KEY_BYTES and local:
+            proof = credential[len(credentials.MAGIC) :][: credentials.PROOF_BYTES]
+            value = _decode_credential(credential)
+            if type(value) is bytes and len(value) == KEY_BYTES and local:  # a user's secret key
                 return self._caller_for_key(public_key_of(value))
             if trusted or compare_digest(proof, self.proof or b"none"):
                 return _caller_from_credential(value)

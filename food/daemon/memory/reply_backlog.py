@@ -87,7 +87,8 @@ class ReplyBacklog:
             if time.monotonic() - self._counted_s >= COUNT_EVERY_S:
                 self._count_all()
         fits = reader.held + self.bytes < self.bytes_max or (not reader.held and size <= MARK_BYTES)
-        self._refused |= not fits
+        if not fits:
+            self._refused = True
         return fits
 
     def is_over_limit(self, reader: ClientBacklog, times: float = 1.5) -> bool:
@@ -128,7 +129,7 @@ class ReplyBacklog:
         if not reader.marks:
             reader.moved_s = time.monotonic()
             self._backlogged.add(reader)
-        begin = reader.marks[-1].end if reader.marks else _bytes_written(reader.descriptor) or 0
+        begin = reader.marks[-1].end if reader.marks else (_bytes_written(reader.descriptor) or 0)
         reader.marks.append(Mark(tracked.tracker, reader.unmarked, begin + len(frame)))
         self.reserve(reader, reader.unmarked)
         reader.unmarked = 0

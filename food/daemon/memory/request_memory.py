@@ -36,19 +36,15 @@ class RequestMemory:
 
         `unapplied` is the total size of the commands that are in the log but not yet applied.
         """
-        self.reservations = active = [reservation for reservation in self.reservations if reservation.until_ms > now_ms]
-        reserved, limit = (
-            sum(reservation.size for reservation in active),
-            min(self._bytes_max, self.memory_left // COPIES),
-        )
-        is_alone = not reserved and unapplied <= UNAPPLIED_FREE_BYTES
-        if (
-            size > FRAME_BYTES_MAX
-            or len(active) >= RESERVATIONS_MAX
-            or not (is_alone or reserved + unapplied + size <= limit)
-        ):
+        self.reservations = [reservation for reservation in self.reservations if reservation.until_ms > now_ms]
+        if size > FRAME_BYTES_MAX or len(self.reservations) >= RESERVATIONS_MAX:
             return False
-        active.append(Reservation(client, size, now_ms + KEPT_MS))
+        reserved = sum(reservation.size for reservation in self.reservations)
+        fits = reserved + unapplied + size <= min(self._bytes_max, self.memory_left // COPIES)
+        is_alone = not reserved and unapplied <= UNAPPLIED_FREE_BYTES
+        if not (fits or is_alone):
+            return False
+        self.reservations.append(Reservation(client, size, now_ms + KEPT_MS))
         return True
 
     def on_command(self, client: object, size: int) -> None:

@@ -66,7 +66,8 @@ class Listener:
         ZeroMQ first reports a failure without naming the connection, and immediately afterward the disconnect with it.
         """
         if event == ACCEPTED:
-            self._opened[value] = (address := _address(value), self._finished)
+            address = _address(value)
+            self._opened[value] = address, self._finished
             if self._admits and not self._admits(address, len(self._opened)):
                 del self._opened[value]
                 self._hung_up.add(value)
@@ -156,6 +157,7 @@ class Authenticator:
         return own
 
     def _handle_zap_requests(self) -> None:
+        """Answer a bounded number of ZAP requests, admitting each connection whose public key may use its port."""
         for _ in range(EVENTS_PER_ITERATION):
             try:
                 frames = self.zap.recv_multipart(zmq.NOBLOCK)

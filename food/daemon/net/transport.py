@@ -288,14 +288,16 @@ class Transport:
         self._unchecked |= {self.peers, self.clients}
         for link in (link for link in links if link not in self._links):
             serves_clients = link in (*self._own_addresses, *self._client_addresses)
+            unbound = (self._publisher, self.peers) if serves_clients else (self._publisher, self.peers, self.clients)
             try:
-                for offset, socket in enumerate((self._publisher, self.peers, self.clients)[: 3 - serves_clients]):
-                    _bind_nonlocal(socket, link, self._port + offset)
+                for port, socket in enumerate(unbound, self._port):
+                    _bind_nonlocal(socket, link, port)
             except (zmq.ZMQError, OSError) as error:
-                errors.append(_bind_error(link, self._port + offset, error))
+                errors.append(_bind_error(link, port, error))
                 continue
             self._links.append(link)
-            self._own_addresses = [*dict.fromkeys([*self._own_addresses, link])]
+            if link not in self._own_addresses:
+                self._own_addresses.append(link)
             self._client_addresses.discard(link)
         return errors
 
@@ -395,7 +397,7 @@ class Transport:
         self._reconnected_ms = now_ms
         for (node, address), (dealer, events) in list(self._dealers.items()):
             dealer.getsockopt(_EVENTS)  # makes ZeroMQ free lost connections, even on an unused link
-            if list(events.take()):
+            if list(events.take()):  # only failed handshakes are monitored
                 self._disconnect(node, address)
                 self._connect(node, address)
         failed = {endpoint for _, _, endpoint in self._subscription_events.take()}
@@ -491,7 +493,7 @@ class Transport:
             return _send(socket, [*route, frame])
         if self.reply_backlog.is_over_hard_limit(reader):
             return False
-        if len(route) > 1:
+        if len(route) > 1:  # the routing frames of proxies take memory too
             reader.unmarked += sum(MESSAGE_BYTES + len(part) for part in route)
         return _send(socket, [*route, self.reply_backlog.outgoing(reader, frame)])
 
@@ -522,7 +524,8 @@ class Transport:
                 return None
             outgoing = zmq.Frame(frame, track=True, copy=False)
             waiting.append(zmq.MessageTracker(outgoing))
-        if _send(self._dealers[node, address][0], [outgoing]):
+        dealer, _ = self._dealers[node, address]
+        if _send(dealer, [outgoing]):
             return None
         other = self._working_link(node)
         if other in (None, address):
@@ -535,8 +538,8 @@ class Transport:
         self._epoll.close()
         self.gateway.close()
         self.monitor.close()
-        for connection in self._dealers.values():
-            connection[0].close(LAST_MESSAGES_MS)
+        for dealer, _ in self._dealers.values():
+            dealer.close(LAST_MESSAGES_MS)
         self._context.destroy(linger=0)
         atexit.unregister(self._context.destroy)
 

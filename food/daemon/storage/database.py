@@ -78,6 +78,7 @@ class Database:
             )
 
     def _configure(self) -> None:
+        """Set exclusive locking, a synced write-ahead log and manual checkpoints, and empty that log."""
         self.execute("PRAGMA locking_mode=EXCLUSIVE")
         # Only a new file can get the pointer map that defragmenter.py needs.
         if not self.execute("PRAGMA page_count").fetchone()[0]:
@@ -85,7 +86,7 @@ class Database:
         mode = self.execute("PRAGMA journal_mode=WAL").fetchone()[0]
         self.execute("PRAGMA synchronous=FULL")
         level = self.execute("PRAGMA synchronous").fetchone()[0]
-        if (mode, level) != ("wal", 2):
+        if (mode, level) != ("wal", 2):  # 2 is FULL
             raise StoreBroken(
                 f"{self.path}: SQLite cannot keep a write-ahead log here: put the data directory on a local file system"
                 f" (journal_mode={mode}, synchronous={level})"

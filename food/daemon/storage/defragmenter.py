@@ -50,6 +50,7 @@ def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
 
 
 def _rewrite(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
+    """Rewrite the whole file with a blocking VACUUM. Raise CannotDefragment if it is too large for that."""
     remedy = (
         "if the other members are in sync, replace this node's data as for a lost disk (handbook/guides/recovery.md)"
     )

@@ -35,9 +35,8 @@ from food.core.state.recent_changes import RevisionJump, SavedHistory, UnsavedHi
 
 PREFIX = "changes-"
 MAGIC = b"food changes 1\n"
-HEADER = struct.Struct(
-    ">15s32s?IQ"
-)  # MAGIC, the store, whether it follows a file, that one's checksum, `since` of `SavedHistory`
+# MAGIC, the store, whether it follows a file, that one's checksum, `since` of `SavedHistory`
+HEADER = struct.Struct(">15s32s?IQ")
 MARK = struct.Struct(">BQ3s8s")  # msgpack of a fixed size; the checksum follows
 CHECKSUM = struct.Struct(">I")
 FILE_BYTES = 2 * 1024 * 1024  # a new file starts at this size; old changes are deleted a file at a time
@@ -111,23 +110,25 @@ class HistoryFiles:
 
         This also registers the files as in use, and truncates the newest one after its end marker for `revision`.
         """
-        mark, wanted = self._mark(revision), 0
+        mark = self._mark(revision)
+        expected_checksum = 0  # from the header of the next newer file
         for path in paths:
             data = self._read(path)
-            if not self._files:
-                end = data.find(mark) + len(mark)
-                if end < len(mark):
+            if not self._files:  # still looking for the file with the mark
+                mark_start = data.find(mark)
+                if mark_start < 0:
                     continue
+                end = mark_start + len(mark)
                 if data[end : end + CHECKSUM.size] != CHECKSUM.pack(crc32(memoryview(data)[:end])):
                     self.warning = f"{path} is damaged"
                     return
                 data = data[: end + CHECKSUM.size]
                 os.truncate(path, len(data))
                 self._checksum = crc32(data)
-            elif not data or crc32(data) != wanted:
+            elif not data or crc32(data) != expected_checksum:
                 self.warning = f"{path} is damaged, or the file after it is missing"
                 return
-            _, _, follows, wanted, since = HEADER.unpack_from(data)
+            _, _, follows, expected_checksum, since = HEADER.unpack_from(data)
             self._files.appendleft(File(path, since, len(data)))
             yield _unpacked(since, data)
             if not follows:
@@ -174,8 +175,8 @@ class HistoryFiles:
                     self.warning = f"watch history will not survive a restart, as it cannot be written: {error}"
                 self._failing = True
                 self._discard_all()
-        last = unsaved.changes[-1][0] if unsaved.changes else 0
-        self._revision = max(self._revision, last, unsaved.revision or 0)
+        last_changed = unsaved.changes[-1][0] if unsaved.changes else 0
+        self._revision = max(self._revision, last_changed, unsaved.revision or 0)
 
     def _append(self, unsaved: UnsavedHistory) -> None:
         with contextlib.ExitStack() as opened:

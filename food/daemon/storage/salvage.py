@@ -176,6 +176,7 @@ class Salvage(Store):
         self.leased_keys = count_leased_keys(self._state.leases)
 
     def _read_state(self) -> None:
+        """Copy each key's newest row to the scratch database, and restore the rest of the state in memory."""
         found = self._get("format")
         if found not in FORMATS_READ:
             raise StoreBroken(f"{self.path} has unknown format {found}: install the version of food that wrote it")
@@ -184,7 +185,8 @@ class Salvage(Store):
         stored = Segments(self._db).newest_first() if found >= FORMAT else self._db.rows("SELECT * FROM state")
         for key, value, *numbers in stored:
             row = None if value is None else Row.of(key, value, *numbers)
-            if self.rows.add_first(key, row) and row:
+            is_newest = self.rows.add_first(key, row)
+            if is_newest and row:
                 builder.hash ^= row.hash
                 builder.bytes += len(key) + row.size
                 if row.lease:
@@ -196,6 +198,7 @@ class Salvage(Store):
         _require_version(self._state.log_version)
 
     def _apply_log(self) -> Position:
+        """Apply all stored entries, committed or not, and return the last one's position. Raises ValueError."""
         (epoch, index), packed = self._get("base")
         last = Position(Epoch(*epoch), index)
         if packed:
@@ -208,7 +211,7 @@ class Salvage(Store):
                     )
                 last = Position(entry.epoch, entry.index)
                 self._apply(entry)
-        if not index <= self._state.applied == last.index >= self._get("commit"):
+        if self._state.applied != last.index or last.index < self._get("commit"):
             raise ValueError(
                 f"the stored replication log (entries {index} to {last.index}) contradicts the applied index "
                 f"({self._state.applied}) or the commit index"

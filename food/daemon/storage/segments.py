@@ -30,6 +30,7 @@ SWEEP_BYTES_MAX, SWEEP_LOW_SPACE_BYTES_MAX = 256 * 1024, 4 * 1024 * 1024
 DROP_BYTES_MAX = 64 * 1024 * 1024
 
 StateRow = tuple[Any, ...]  # the arguments of `Row.of`, or (key, None, 0) for a deleted key
+KEY, VALUE, REVISION = range(3)  # positions in a StateRow
 
 
 class Segments:
@@ -128,15 +129,15 @@ class Segments:
         while self.needs_sweep(thorough) and budget_bytes > 0:
             query = f"SELECT number, data, sum FROM {self._table} ORDER BY number LIMIT 1"
             number, data, stored = self._db.execute(query).fetchone()
-            before = len(kept)
-            kept += [
+            current_rows = [
                 row
                 for row in _unpack(number, data, stored)
-                if (found := current.get(row[0])) and found.revision == row[2] and row[0] not in changes.rows
+                if (live := current.get(row[KEY])) and live.revision == row[REVISION] and row[KEY] not in changes.rows
             ]
+            kept += current_rows
             self._db.execute(f"DELETE FROM {self._table} WHERE number = ?", number)
             self.stored_bytes -= len(data)
-            if len(kept) == before and dropped_bytes > 0:
+            if not current_rows and dropped_bytes > 0:
                 dropped_bytes -= len(data)
             else:
                 budget_bytes -= len(data)
@@ -150,7 +151,7 @@ def _pack(rows: Iterable[StateRow]) -> Iterator[bytes]:
     size = 0
     for row in rows:
         batch.append(row)
-        size += len(row[0]) + len(row[1] or b"")
+        size += len(row[KEY]) + len(row[VALUE] or b"")
         if size >= SEGMENT_BYTES_MAX or len(batch) >= SEGMENT_ROWS_MAX:
             yield msgpack.packb(batch)
             batch, size = [], 0

@@ -83,8 +83,8 @@ class Staging:
         """Delete a bounded number of rows from one obsolete table of keys, or drop the table once it is empty."""
         if not self._discarded:
             return
-        table, size = self._discarded[0], 0
-        last = None
+        table = self._discarded[0]
+        last, size = None, 0
         query = f"SELECT number, coalesce(length(data), 0) FROM {table} LIMIT {DELETE_ROWS_MAX}"
         for number, length in self._db.execute(query).fetchall():
             last, size = number, size + length

@@ -135,6 +135,7 @@ class Store:
         return self._try_to_open(node)
 
     def _try_to_open(self, node: str) -> Recovered:
+        """Open the database and load it in one transaction. Raises StoreBroken or StoreCorrupt."""
         self._db = Database(self.path)
         self._segments, self._staging = Segments(self._db), Staging(self._db)
         try:
@@ -151,6 +152,7 @@ class Store:
             raise classify(self.path, error) from error
 
     def _load(self, node: str) -> Recovered:
+        """Create or upgrade the tables if necessary, count this start, and return the store's content."""
         if not self._db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
             self._create()
         if "remembers" in self._db.tables():
@@ -194,6 +196,7 @@ class Store:
         self._db.execute("DROP TABLE state")
 
     def _recover(self, member: Member, starts: int) -> Recovered:
+        """Read the state, the log and the metadata. Raise ValueError if they are damaged or inconsistent."""
         self._check_pages()
         promise = Epoch(*self._get("promise"))
         state = self._recover_state()
@@ -203,9 +206,7 @@ class Store:
         if not base <= applied <= commit <= log.last.index or promise.number < log.last.epoch.number:
             raise ValueError(
                 f"the database has inconsistent log positions: compacted to {base}, applied {applied},"
-                f" commit {commit}, "
-                f"last {log.last},"
-                f" promised epoch {promise}"
+                f" commit {commit}, last {log.last}, promised epoch {promise}"
             )
         meta = {name: self._get(name) for (name,) in self._db.rows("SELECT name FROM meta")}  # verifies every row
         known_starts = {name.removeprefix(SEEN): tuple(at) for name, at in meta.items() if name.startswith(SEEN)}
@@ -240,8 +241,9 @@ class Store:
             commit = max(commit, known)
             self._raise_format_for_entries(entries)
             log.append(entry for entry in entries if entry.index > base_index)
-            if (upto := min(applied, log.compaction_index(kept_bytes, log.last.index))) > log.base.index:
-                log.compact(upto)
+            compact_to = min(applied, log.compaction_index(kept_bytes, log.last.index))
+            if compact_to > log.base.index:
+                log.compact(compact_to)
         return log, commit
 
     def _saved_entries(self) -> Iterator[tuple[int, tuple[Entry, ...]]]:
@@ -337,6 +339,7 @@ class Store:
         self.saves.observe(time.monotonic() - started_s)
 
     def _write(self, save: Save) -> None:
+        """Write each part of `save` to its table, within the caller's transaction."""
         for chunk in save.staged:
             self._staging.add(chunk)
         if save.snapshot:
@@ -481,7 +484,8 @@ class Store:
         left += self.history.free_space(HISTORY_RESERVES * reserve - left)
         low = left < (reserve * RESERVE_HYSTERESIS if self._db.low_on_space else reserve)
         self._db.low_on_space = low
-        return Space(left, reserve, low, found.f_files > 0 and found.f_favail < INODES_MIN, free)  # btrfs has 0 of 0
+        few_inodes = found.f_files > 0 and found.f_favail < INODES_MIN  # btrfs has 0 of 0
+        return Space(left, reserve, low, few_inodes, free)
 
     def close(self) -> None:
         self._db.close()
@@ -498,6 +502,7 @@ class _Sample(Store):
         self._segments, self._staging = Segments(self._db), Staging(self._db)
 
     def write_and_read(self) -> None:
+        """Save a few entries and their state, load them again, and assert that nothing has changed."""
         epoch, state = Epoch(1, "sample"), State()
         members = MemberList(1, "sample", (Member("sample", "sample"),))
         entries = [Entry(1, epoch, Kind.MEMBERS, pack_members(members))]
@@ -544,7 +549,8 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
     """
     _require_sound_machine(directory)
     try:
-        target = next(path for n in range(100) if not (path := directory / f"{QUARANTINE_PREFIX}{stamp}-{n}").exists())
+        candidates = (directory / f"{QUARANTINE_PREFIX}{stamp}-{suffix}" for suffix in range(100))
+        target = next(path for path in candidates if not path.exists())
         target.mkdir(mode=0o700)
         # The database goes first, and each move is synced. A database left behind without its write-ahead log would
         # open as an older version of this store, and vote; a new database must not find the old one's journals.
