@@ -31,7 +31,7 @@ from food.core.state.machine import Result
 SMALL_BYTES = 4 * 1024  # the largest growth that may use the reserve
 FEW_KEYS = 8
 UNKNOWN = 2**63  # the size bound before the first recount
-BEAT_EVERY_ENTRIES = 64
+HEARTBEAT_EVERY_ENTRIES = 64
 UNDECIDED = Result(
     "busy", {"text": "the store is nearly full, and writes in flight may use the remaining space: try again"}
 )
@@ -44,14 +44,14 @@ class Admission:
         self._local = local
         self._quota = quota
         self._size_bound = UNKNOWN
-        self._full_at = UNKNOWN  # the size from which the reserve counts: a store may be far above its quota
-        self._recount_at = 0  # a commit index
+        self._reserve_start = UNKNOWN  # the size where the reserve begins: a store may be far above its quota
+        self._next_recount_index = 0  # a commit index
         # Keys whose deletion a pending transaction has offset against its growth, and that transaction's index. No
         # other write may count on the same space.
-        self._spent: set[bytes] = set()
-        self._spenders: deque[tuple[int, set[bytes]]] = deque()
-        self._sent: dict[bytes, int] = {}  # log index by `_write_digest`, for entries up to `_examined`
-        self._examined = 0
+        self._keys_freed_by_pending: set[bytes] = set()
+        self._pending_frees: deque[tuple[int, set[bytes]]] = deque()
+        self._index_by_digest: dict[bytes, int] = {}  # of the writes in flight; see `_write_digest`
+        self._digested_up_to_index = 0
 
     def check_write(self, command: bytes, op: str, args: list[Any]) -> Result | None:
         """Return a refusal if a validated command does not fit the quota or the disk, else None.
@@ -64,7 +64,7 @@ class Admission:
             return None if self._is_repeated(command) else self._check_disk()
         new_bound = self._size_bound + growth.upper_bound(op, args)
         if new_bound <= self._quota.limit.bytes:  # far from the quota, every write ends here
-            self._size_bound = self._full_at = new_bound
+            self._size_bound = self._reserve_start = new_bound
             return None
         if new_bound == self._size_bound:  # it cannot grow any state
             return None
@@ -90,11 +90,11 @@ class Admission:
         no_space = self._local.environment.no_space
         return Result("no_space", {"text": no_space}) if no_space else None
 
-    def _check_total(self, wanted: int) -> Result | None:
+    def _check_total(self, total_bytes: int) -> Result | None:
         limit = self._quota.limit
-        if wanted <= limit.bytes:
+        if total_bytes <= limit.bytes:
             return None
-        return Result("no_space", {"text": limit.describe_oversized_import(wanted)})
+        return Result("no_space", {"text": limit.describe_oversized_import(total_bytes)})
 
     def _check_near_quota(self, command: bytes, op: str, args: list[Any]) -> Result | None:
         """Return a refusal if a write's exact growth does not fit the quota; otherwise count it and return None.
@@ -104,18 +104,18 @@ class Admission:
         """
         state, quota_bytes = self._local.state, self._quota.limit.bytes
         self._recount()
-        self._full_at = max(quota_bytes, min(self._full_at, self._size_bound))
+        self._reserve_start = max(quota_bytes, min(self._reserve_start, self._size_bound))
         growth_bytes, freed_keys = growth.of_command(state, op, args)
         reserve_bytes = self._reserve_for(op, args, growth_bytes)
-        size_max = self._full_at + reserve_bytes if reserve_bytes else quota_bytes
+        size_max = self._reserve_start + reserve_bytes if reserve_bytes else quota_bytes
         put_keys = [put.key for put in growth.puts(op, args)]
-        conflicts_with_pending = not self._spent.isdisjoint(freed_keys + put_keys)
+        conflicts_with_pending = not self._keys_freed_by_pending.isdisjoint(freed_keys + put_keys)
         fits = growth_bytes == 0 or self._size_bound + growth_bytes <= size_max
         if fits and not conflicts_with_pending:
             self._size_bound += growth_bytes
             if freed_keys:
-                self._spent.update(freed_keys)
-                self._spenders.append((self._local.log.last.index + 1, {*freed_keys}))
+                self._keys_freed_by_pending.update(freed_keys)
+                self._pending_frees.append((self._local.log.last.index + 1, {*freed_keys}))
             return None
         if self._is_repeated(command):
             return None
@@ -124,14 +124,14 @@ class Admission:
             return UNDECIDED
         return self._quota.refuse(growth_bytes)
 
-    def _reserve_for(self, op: str, args: list[Any], wanted: int) -> int:
-        """Return how many bytes above the quota a write that grows the store by `wanted` bytes may use.
+    def _reserve_for(self, op: str, args: list[Any], growth_bytes: int) -> int:
+        """Return how many bytes above the quota a write that grows the store by `growth_bytes` may use.
 
         Applications need small writes, such as taking a lock, to fail over even when the store is full. Small writes
         may therefore use a reserve above the quota: all of it for leases with few keys, otherwise half. Large writes,
         and new keys without a lease, get 0.
         """
-        if wanted > SMALL_BYTES:
+        if growth_bytes > SMALL_BYTES:
             return 0
         state, reserve = self._local.state, self._quota.reserve
         for key, value, lease_id in growth.puts(op, args):
@@ -151,21 +151,21 @@ class Admission:
         entry is then scanned about twice.
         """
         local, state = self._local, self._local.state
-        while self._spenders and self._spenders[0][0] <= local.commit:
-            _, applied_frees = self._spenders.popleft()
-            self._spent -= applied_frees
-        if local.commit < self._recount_at:
+        while self._pending_frees and self._pending_frees[0][0] <= local.commit:
+            _, applied_frees = self._pending_frees.popleft()
+            self._keys_freed_by_pending -= applied_frees
+        if local.commit < self._next_recount_index:
             return
         entries_in_flight = local.log.last.index - local.commit
-        self._recount_at = local.commit + 1 + entries_in_flight // 2
-        self._sent, self._examined = {}, 0
-        longest: dict[bytes, int] = {}
+        self._next_recount_index = local.commit + 1 + entries_in_flight // 2
+        self._index_by_digest, self._digested_up_to_index = {}, 0
+        longest_values: dict[bytes, int] = {}
         self._size_bound = growth.size(state)
         for _, (_, _, _, op, args) in self._commands_after(local.commit):
             self._size_bound += growth.LEASE_BYTES * growth.new_leases(state, op, args)
             for key, value, _ in growth.puts(op, args):
-                longest[key] = max(longest.get(key, 0), len(value))
-        self._size_bound += sum(max(0, growth.of_put(state, key, size)) for key, size in longest.items())
+                longest_values[key] = max(longest_values.get(key, 0), len(value))
+        self._size_bound += sum(max(0, growth.of_put(state, key, length)) for key, length in longest_values.items())
 
     def _is_repeated(self, command: bytes) -> bool:
         """Return whether the command retries a write that may have been executed or is still in the log.
@@ -174,21 +174,21 @@ class Admission:
         """
         local = self._local
         decoded = decode_committed(command)
-        number, seq, *_ = decoded
-        if not number:
+        session_id, seq, *_ = decoded
+        if not session_id:
             return False
-        session = local.state.sessions.get(number)
+        session = local.state.sessions.get(session_id)
         if session is None or seq <= session.seq:  # a session that is gone may have executed it
             return True
-        for index, other in self._commands_after(max(local.commit, self._examined)):
-            self._sent[_write_digest(*other)] = index
-        self._examined = local.log.last.index
-        return self._sent.get(_write_digest(*decoded), 0) > local.commit
+        for index, in_flight in self._commands_after(max(local.commit, self._digested_up_to_index)):
+            self._index_by_digest[_write_digest(*in_flight)] = index
+        self._digested_up_to_index = local.log.last.index
+        return self._index_by_digest.get(_write_digest(*decoded), 0) > local.commit
 
     def _commands_after(self, index: int) -> Iterator[tuple[int, tuple[int, int, int, str, list[Any]]]]:
         local = self._local
         for entry in local.log.between(index, local.log.last.index):
-            if entry.index % BEAT_EVERY_ENTRIES == 0:
+            if entry.index % HEARTBEAT_EVERY_ENTRIES == 0:
                 local.feed_watchdog()
             if entry.kind == COMMAND:
                 yield entry.index, decode_committed(entry.data)

@@ -33,7 +33,7 @@ class Quota:
     def __init__(self, local: ReplicaState):
         self._local = local
         self._reported: dict[str, PeerQuota] = {}  # by node
-        self._wanted = 0
+        self._refused_bytes = 0
         self.reached = False  # the store is full, or was full and is still nearly so
         self._update_limit(0)
 
@@ -41,10 +41,11 @@ class Quota:
     def refused_bytes(self) -> int:
         """The bytes that the last write refused for the quota would have added, or 0 if it would fit by now.
 
-        It is also 0 if that write exceeds the whole quota. Backups learn the value from the primary's poll replies.
+        It is also 0 if that write exceeds the whole quota, because no deletion could free that much. Backups learn the
+        value from the primary's poll replies.
         """
-        fits = growth.size(self._local.state) + self._wanted <= self.limit.bytes
-        return 0 if fits or self._wanted > self.limit.bytes else self._wanted  # no deletion could free that much
+        fits = growth.size(self._local.state) + self._refused_bytes <= self.limit.bytes
+        return 0 if fits or self._refused_bytes > self.limit.bytes else self._refused_bytes
 
     @property
     def full(self) -> bool:
@@ -54,9 +55,9 @@ class Quota:
     def describe(self) -> str:
         return self.limit.describe_usage(growth.size(self._local.state))
 
-    def refuse(self, wanted: int) -> Result:
-        self._wanted = wanted
-        return Result("no_space", {"text": f"no space for {wanted} more bytes: {self.describe()}"})
+    def refuse(self, growth_bytes: int) -> Result:
+        self._refused_bytes = growth_bytes
+        return Result("no_space", {"text": f"no space for {growth_bytes} more bytes: {self.describe()}"})
 
     def on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
         local = self._local
@@ -72,11 +73,11 @@ class Quota:
 
     def on_primary_reply(self, reply: PollReply) -> None:
         """Copy the size of the last write refused for the quota from the primary, so that backups report "full" too."""
-        self._wanted = reply.refused_bytes
+        self._refused_bytes = reply.refused_bytes
 
     def tick(self, now_ms: int) -> None:
         self._update_limit(now_ms)
-        self._wanted = self.refused_bytes
+        self._refused_bytes = self.refused_bytes
         if self.full:
             if not self.reached:
                 self._local.outbox.log(
@@ -93,18 +94,18 @@ class Quota:
         Also recompute the reserve, the extra space above the quota that small writes may use.
         """
         local = self._local
-        budget, here = local.budget, local.member.node
-        least = QuotaLimit(budget.default_quota, here)
-        low_quotas = {here: local.environment.low_memory_quota}
+        budget, own_node = local.budget, local.member.node
+        smallest = QuotaLimit(budget.default_quota, own_node)
+        low_memory_quotas = {own_node: local.environment.low_memory_quota}
         for node in self._members():
-            if 0 < (quota := self._quota_of(node)) < least.bytes:
-                least = QuotaLimit(quota, node)
+            if 0 < (quota := self._quota_of(node)) < smallest.bytes:
+                smallest = QuotaLimit(quota, node)
             if (report := self._reported.get(node)) and now_ms - report.at_ms <= RESPONSIVE_MS:
-                low_quotas[node] = report.reply.low_memory_quota
-        self._least = least
-        self.limit = least if budget.configured_quota is None else QuotaLimit(budget.configured_quota)
-        self.reserve = min(RESERVE_BYTES_MAX, min(least.bytes, self.limit.bytes) // RESERVE_PART)
-        for node, low_quota in low_quotas.items():
+                low_memory_quotas[node] = report.reply.low_memory_quota
+        self._smallest_member = smallest
+        self.limit = smallest if budget.configured_quota is None else QuotaLimit(budget.configured_quota)
+        self.reserve = min(RESERVE_BYTES_MAX, min(smallest.bytes, self.limit.bytes) // RESERVE_PART)
+        for node, low_quota in low_memory_quotas.items():
             if low_quota is not None and low_quota < self.limit.bytes:
                 self.limit = QuotaLimit(low_quota, node, low_memory=True)
 
@@ -123,6 +124,6 @@ class Quota:
         """
         node, size = change.member.node, growth.size(self._local.state)
         quota = self._quota_of(node)
-        if change.op != "add" or change.force or not 0 < quota < min(size, self._least.bytes):
+        if change.op != "add" or change.force or not 0 < quota < min(size, self._smallest_member.bytes):
             return None
         return Result("refused", {"text": describe_undersized_member(node, quota, size)})

@@ -55,22 +55,22 @@ class ChangesByKey:
 
     def __init__(self, changes: Iterable[Change], revision: int = 0):
         self._all = [*changes]
-        self._numbers: dict[bytes, list[int]] = {}  # where in `_all`, by key
-        for number, change in enumerate(self._all):
-            self._numbers.setdefault(change.key, []).append(number)
-        self.keys = sorted(self._numbers)
+        self._positions: dict[bytes, list[int]] = {}  # where in `_all`, by key
+        for position, change in enumerate(self._all):
+            self._positions.setdefault(change.key, []).append(position)
+        self.keys = sorted(self._positions)
         self.scan_cost = 1 + len(self._all)
         self.revision = revision or (self._all[-1].revision if self._all else 0)  # nothing is missing up to here
-        self._found: dict[Span, list[Change]] = {}  # many clients watch the same keys
+        self._by_range: dict[Span, list[Change]] = {}  # many clients watch the same keys
 
     def of(self, keys: Span) -> list[Change]:
         """Return the changes to keys in the range `keys`, oldest first."""
-        if keys not in self._found:
+        if keys not in self._by_range:
             first, end = keys
             start, stop = bisect_left(self.keys, first), len(self.keys) if end is None else bisect_left(self.keys, end)
-            numbers = sorted(number for key in self.keys[start:stop] for number in self._numbers[key])
-            self._found[keys] = [self._all[number] for number in numbers]
-        return self._found[keys]
+            positions = sorted(position for key in self.keys[start:stop] for position in self._positions[key])
+            self._by_range[keys] = [self._all[position] for position in positions]
+        return self._by_range[keys]
 
 
 class Watches:
@@ -80,9 +80,9 @@ class Watches:
         self._waiting: dict[Span, dict[Watch, None]] = {}  # these have missed nothing up to the revision `_seen`
         self._seen = 0
         self._ranges: dict[Span, None] = {}  # the keys of `_waiting` that are more than one key
-        self._in_order: deque[Watch] = deque()  # both kinds, oldest first, and some that were answered already
-        self._left_bytes = 0  # the reply budget left in this iteration
-        self._open = 0  # how many were not answered yet
+        self._by_arrival: deque[Watch] = deque()  # both kinds, oldest first, and some that were answered already
+        self._reply_budget_bytes = 0  # left in this iteration
+        self._unanswered = 0
 
     def add(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         """Register a watch request, or reply immediately if it cannot wait.
@@ -103,14 +103,14 @@ class Watches:
                 elif cluster != self._cluster:
                     text = "this revision is another cluster's: read the keys again, and watch from there"
                     result = Result("compacted", {"text": text, "revision": 0})
-                elif self._open >= WATCHES_MAX:
+                elif self._unanswered >= WATCHES_MAX:
                     text = f"this node has reached its limit of {WATCHES_MAX} watches: try another node"
                     result = Result("busy", {"text": text})
                 else:
                     watch = Watch(request, (first, end), after, options == [True], now_ms, caller)
                     self._new.append(watch)
-                    self._in_order.append(watch)
-                    self._open += 1
+                    self._by_arrival.append(watch)
+                    self._unanswered += 1
                     return
             case _:
                 text = "invalid watch request: expected [from, to] or [cluster, from, to, after, before]"
@@ -120,7 +120,7 @@ class Watches:
     @property
     def budget_exhausted(self) -> bool:
         """Whether the last loop iteration reached its byte limit for watch replies, and left watches unserved."""
-        return self._left_bytes <= 0 and bool(self._new) and bool(self._in_order)
+        return self._reply_budget_bytes <= 0 and bool(self._new) and bool(self._by_arrival)
 
     def send_due_replies(self, now_ms: int, followed_ms: int) -> None:
         """Reply to the watches whose keys have changed or whose wait has timed out.
@@ -129,13 +129,13 @@ class Watches:
         timeout, all watches fail, because they could miss changes.
         """
         state = self._local.state
-        if not self._in_order:
+        if not self._by_arrival:
             return
-        self._left_bytes = self._local.budget.read_bytes_per_iteration
+        self._reply_budget_bytes = self._local.budget.read_bytes_per_iteration
         # After a snapshot, a very large change or a revision jump, the waiting watches are scanned again like new
         # ones, because they may have to be told "compacted".
-        jumped_to = state.recent.jumps[-1].end if state.recent.jumps else 0
-        if self._waiting and self._seen < max(state.recent.since, jumped_to):
+        last_jump_end = state.recent.jumps[-1].end if state.recent.jumps else 0
+        if self._waiting and self._seen < max(state.recent.since, last_jump_end):
             for watch in chain.from_iterable(self._waiting.values()):
                 watch.after = max(watch.after, self._seen)
                 self._new.append(watch)
@@ -145,10 +145,10 @@ class Watches:
         self._seen = state.revision
         self._scan_history()
         if now_ms - followed_ms > self._local.environment.isolation_ms:
-            for watch in [watch for watch in self._in_order if not watch.answered]:
+            for watch in [watch for watch in self._by_arrival if not watch.answered]:
                 self._reply(watch, NOT_FOLLOWING)
-        while self._in_order and (self._in_order[0].answered or now_ms - self._in_order[0].since_ms >= WAIT_MS):
-            self._expire(self._in_order.popleft())
+        while self._by_arrival and (self._by_arrival[0].answered or now_ms - self._by_arrival[0].since_ms >= WAIT_MS):
+            self._expire(self._by_arrival.popleft())
 
     # --- New changes, for the waiting watches ---
 
@@ -159,35 +159,35 @@ class Watches:
         """
         changes = ChangesByKey(self._local.state.recent.after(self._seen))
         for key in changes.keys:
-            if (one := (key, key + b"\0")) in self._waiting:
-                self._notify(one, changes.of(one))
+            if (single_key := (key, key + b"\0")) in self._waiting:
+                self._notify(single_key, changes.of(single_key))
         for keys in [*self._ranges]:
-            if found := changes.of(keys):
-                self._notify(keys, found)
+            if in_range := changes.of(keys):
+                self._notify(keys, in_range)
 
-    def _notify(self, keys: Span, found: list[Change]) -> None:
+    def _notify(self, keys: Span, changes: list[Change]) -> None:
         results: dict[bool, Result] = {}  # the same for all clients that watch these keys
         for watch in [*self._waiting[keys]]:
-            if self._left_bytes <= 0 and (watch.after > self._seen or watch.before not in results):
+            if self._reply_budget_bytes <= 0 and (watch.after > self._seen or watch.before not in results):
                 self._stop_waiting(watch)
                 watch.after = max(watch.after, self._seen)
                 self._new.append(watch)
             elif watch.after <= self._seen:
                 if watch.before not in results:
-                    results[watch.before] = self._result(found, self._local.state.revision, watch.before)
+                    results[watch.before] = self._result(changes, self._local.state.revision, watch.before)
                 self._reply(watch, results[watch.before])
-            elif later := _after(found, watch.after):  # the client was ahead of this node
+            elif later := _after(changes, watch.after):  # the client was ahead of this node
                 self._reply(watch, self._result(later, self._local.state.revision, watch.before))
 
-    def _result(self, found: Sequence[Change], revision: int, with_before: bool) -> Result:
-        """Build a watch reply from the changes `found`, which are complete up to `revision`.
+    def _result(self, changes: Sequence[Change], revision: int, with_before: bool) -> Result:
+        """Build a watch reply from `changes`, which are complete up to `revision`.
 
         If `with_before` is set, an event is [event, previous row]. The row is nil if there was none, if it was
         compacted, or if one revision changed so much that the reply would be too large. A long list is cut after a
         whole revision. If one revision exceeds the reply's size limit, the result is "compacted".
         """
         events, size, last_revision = list[Any](), 0, 0
-        for change in found:
+        for change in changes:
             changed_at = change.revision
             if size > EVENTS_BYTES_MAX and changed_at > last_revision:
                 revision = last_revision
@@ -201,9 +201,9 @@ class Watches:
             events.append(event)
             size += _size(change)
             last_revision = changed_at
-        self._left_bytes -= size
+        self._reply_budget_bytes -= size
         if size > REPLY_BYTES_MAX:
-            if sum(_size(change) for change in found[: len(events)]) > REPLY_BYTES_MAX:
+            if sum(_size(change) for change in changes[: len(events)]) > REPLY_BYTES_MAX:
                 text = f"revision {last_revision} has more changes than fit in a reply: read the keys again"
                 return Result("compacted", {"text": text, "revision": last_revision})
             events = [[event, None] for event, _ in events]  # they fit without the previous rows
@@ -223,11 +223,11 @@ class Watches:
                 self._reply(watch, refusal)
         queue = deque(sorted((watch for watch in self._new if not watch.answered), key=AFTER))
         self._new = []
-        while queue and scan_budget > 0 and send_budget > 0 and self._left_bytes > 0:
+        while queue and scan_budget > 0 and send_budget > 0 and self._reply_budget_bytes > 0:
             changes = self._changes_for(queue[0], scan_budget)
             scan_budget -= changes.scan_cost
             scanned_to = max(changes.revision, queue[0].after)
-            while queue and queue[0].after <= scanned_to and send_budget > 0 and self._left_bytes > 0:
+            while queue and queue[0].after <= scanned_to and send_budget > 0 and self._reply_budget_bytes > 0:
                 watch = queue.popleft()
                 missed = _after(changes.of(watch.keys), watch.after)
                 send_budget -= 1 + len(missed)
@@ -255,23 +255,23 @@ class Watches:
         The batch has changes to all keys, so that other watches can share it. It ends after a whole revision, once it
         has `changes_max` changes or enough to fill this watch's reply.
         """
-        changes, size = list[Change](), 0
+        changes, reply_bytes = list[Change](), 0
         for change in self._local.state.recent.after(watch.after):
-            is_enough = len(changes) >= changes_max or size > EVENTS_BYTES_MAX
+            is_enough = len(changes) >= changes_max or reply_bytes > EVENTS_BYTES_MAX
             if is_enough and change.revision > changes[-1].revision:
                 return ChangesByKey(changes)
             changes.append(change)
             if span_contains(watch.keys, change.key):
-                size += _size(change)
+                reply_bytes += _size(change)
         return ChangesByKey(changes, self._local.state.revision)
 
-    def _advance_watch(self, watch: Watch, found: list[Change], revision: int) -> None:
-        """Reply to a new watch with the changes `found` by a scan of the history up to `revision`.
+    def _advance_watch(self, watch: Watch, missed: list[Change], revision: int) -> None:
+        """Reply to a new watch with the `missed` changes from a scan of the history up to `revision`.
 
         If there are none, queue the watch for a further scan, or let it wait for new changes if the scan is complete.
         """
-        if found:
-            self._reply(watch, self._result(found, revision, watch.before))
+        if missed:
+            self._reply(watch, self._result(missed, revision, watch.before))
         elif revision < self._local.state.revision:
             watch.after = revision
             self._new.append(watch)
@@ -284,7 +284,7 @@ class Watches:
 
     def _reply(self, watch: Watch, result: Result) -> None:
         watch.answered = True
-        self._open -= 1
+        self._unanswered -= 1
         self._local.outbox.reply(watch.request, self._authorize(watch.caller, watch.keys, result))
         self._stop_waiting(watch)
 
@@ -327,8 +327,8 @@ class Watches:
         return members.cluster if members else ""
 
 
-def _after(found: list[Change], revision: int) -> list[Change]:
-    return found[bisect_right(found, revision, key=REVISION) :]
+def _after(changes: list[Change], revision: int) -> list[Change]:
+    return changes[bisect_right(changes, revision, key=REVISION) :]
 
 
 def _size(change: Change) -> int:

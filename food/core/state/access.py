@@ -51,8 +51,8 @@ class Ranges(NamedTuple):
     def cover(self, start: bytes, end: bytes | None) -> bool:
         """Return whether every key in [start, end) is in this set. An `end` of None is unbounded."""
         start = start or b"\0"  # the smallest valid key
-        if at := bisect_right(self.starts, start):
-            covered_end = self.ends[at - 1]
+        if position := bisect_right(self.starts, start):
+            covered_end = self.ends[position - 1]
             if covered_end is None or (end is not None and end <= covered_end):
                 return True
         return end is not None and end <= start
@@ -99,12 +99,12 @@ class AccessControl:
         return self.packed is not None
 
     def rights(self, caller: bytes) -> Rights:
-        found = self._rights.get(caller)
-        if found is None:
+        rights = self._rights.get(caller)
+        if rights is None:
             if len(self._rights) >= CACHED_MAX:
                 self._rights.clear()
-            found = self._rights[caller] = self._compute_rights(*callers.parse_caller(caller))
-        return found
+            rights = self._rights[caller] = self._compute_rights(*callers.parse_caller(caller))
+        return rights
 
     def _compute_rights(self, sender: bytes, name: str | None, generation: int) -> Rights:
         """Find the user that a caller acts as, and return that user's rights. `Caller.of` describes the arguments."""
@@ -261,8 +261,8 @@ def query_requirements(op: object, args: Sequence[Any]) -> Iterable[Requirement]
             return command_requirements("txn", args, b"")
         case "leases", [] | ["by end"]:
             return [(LEASE_READ, None, None)]
-        case "lease" | "renew", [int(number)]:
-            return [(LEASE_READ if op == "lease" else LEASE_WRITE, number, None)]
+        case "lease" | "renew", [int(lease_id)]:
+            return [(LEASE_READ if op == "lease" else LEASE_WRITE, lease_id, None)]
         case "may", ["log in"]:
             return ANY_USER
         case "auth", ["status"]:

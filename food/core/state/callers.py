@@ -47,5 +47,5 @@ def split_caller(entry: bytes) -> tuple[bytes, bytes]:
 
     The prefix is empty in entries from before log version 4, and in those that the primary itself creates.
     """
-    at = 2 + entry[1] if entry[0] == CALLER_MARKER else 0
-    return entry[:at], entry[at:]
+    prefix_bytes = 2 + entry[1] if entry[0] == CALLER_MARKER else 0
+    return entry[:prefix_bytes], entry[prefix_bytes:]

@@ -62,8 +62,10 @@ class ExportThrottle:
             BYTES_PER_WORK_UNIT * self._peak_work, min(self._tolerable_bytes, self._bytes) * KEPT_PERCENT // 100
         )
         is_slow = now_ms - self._at_ms > SLOW_READER_MS
-        wanted = min(GROWTH_MAX * CHUNK_BYTES, self._bytes // 2 if is_slow else 2 * self._bytes)
-        self._bytes = max(CHUNK_BYTES, wanted if now_ms >= self._alone_from_ms else min(wanted, self._tolerable_bytes))
+        adapted_bytes = min(GROWTH_MAX * CHUNK_BYTES, self._bytes // 2 if is_slow else 2 * self._bytes)
+        self._bytes = max(
+            CHUNK_BYTES, adapted_bytes if now_ms >= self._alone_from_ms else min(adapted_bytes, self._tolerable_bytes)
+        )
         self._peak_work, self._at_ms = 0, now_ms
         return self._bytes
 
@@ -109,10 +111,10 @@ class Export:
         skipped = 0
         while bytes_max > 0 and skipped < SKIPPED_KEYS_MAX and not self.view.exhausted:
             keys, rows, size = self.view.take(bytes_max, ROW_BYTES)
-            sent = self._to_wire(keys, rows)
-            chunk_rows += sent
-            skipped += len(keys) - len(sent)
-            bytes_max -= size if sent else 0
+            exported = self._to_wire(keys, rows)
+            chunk_rows += exported
+            skipped += len(keys) - len(exported)
+            bytes_max -= size if exported else 0
         if not self.view.exhausted:
             return chunk_rows or None
         self.view.close()
@@ -150,9 +152,9 @@ class Exports:
                 return self._begin(state, args, EXPORTS_MAX)
             case [bytes(), None | bytes()]:
                 return self._begin(state, args, EXPORTS_MAX - 1)  # a backup must not wait for applications
-            case [str(name), int(number)]:
+            case [str(name), int(chunk_number)]:
                 export = self._exports.get(name)
-                return export.chunk(number, self._now_ms) if export else EXPORT_EXPIRED
+                return export.chunk(chunk_number, self._now_ms) if export else EXPORT_EXPIRED
         text = "invalid export request: expected [], [whole], [from, to] or [name, chunk number]"
         return Result("bad_request", {"text": text})
 
@@ -167,7 +169,7 @@ class Exports:
                 return self._exports[name].initial_args if name in self._exports else [b"", b""]
         return args
 
-    def _begin(self, state: State, initial: list[Any], exports_max: int) -> Result:
+    def _begin(self, state: State, initial_args: list[Any], exports_max: int) -> Result:
         """Begin an export. If `exports_max` exist, it replaces a finished one, or else the result is "busy"."""
         if len(self._exports) >= exports_max:
             finished_name = next((name for name, export in self._exports.items() if export.finished), None)
@@ -177,13 +179,13 @@ class Exports:
             del self._exports[finished_name]
         self._begun += 1
         name = f"{self._incarnation} {self._begun}"
-        export = self._exports[name] = Export(state, initial, self._now_ms)
+        export = self._exports[name] = Export(state, initial_args, self._now_ms)
         _, key_count = export.view.size
-        if not initial:  # a backup, which omits leased keys
+        if not initial_args:  # a backup, which omits leased keys
             key_count -= count_leased_keys(state.leases)
         reply = [name, state.revision, key_count]
-        if initial == WHOLE:
-            reply.append([[number, lease.ttl_ms] for number, lease in state.leases.items()])
+        if initial_args == WHOLE:
+            reply.append([[lease_id, lease.ttl_ms] for lease_id, lease in state.leases.items()])
         return Result(0, reply)
 
     def on_iteration(self, work: int) -> None:

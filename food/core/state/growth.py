@@ -56,7 +56,7 @@ def puts(op: str, args: Sequence[Any]) -> Iterator[Put]:
 def new_leases(state: State, op: str, args: Sequence[Any]) -> int:
     """Return the number of leases that a validated command may add."""
     if op == imports.ROWS:
-        return sum(number not in state.leases for number, _ in msgpack.unpackb(args[1]))
+        return sum(lease_id not in state.leases for lease_id, _ in msgpack.unpackb(args[1]))
     return op == "grant"
 
 
@@ -77,17 +77,17 @@ def upper_bound(op: str, args: Sequence[Any]) -> int:
     if op == "put":  # [key, value]
         return KEY_BYTES + len(args[0]) + len(args[1])
     if op == "txn":
-        most = 0
-        for part in chain(args[1], args[2]):  # both branches. `puts` is inlined, which is five times as fast
-            if part[0] == "txn":
-                most += upper_bound("txn", part[1:])
-            elif part[0] == "put" and part[2] is not None:  # ["put", key, value, lease]; None keeps the value
-                most += KEY_BYTES + len(part[1]) + len(part[2])
-        return most
+        bound = 0
+        for step in chain(args[1], args[2]):  # both branches. `puts` is inlined, which is five times as fast
+            if step[0] == "txn":
+                bound += upper_bound("txn", step[1:])
+            elif step[0] == "put" and step[2] is not None:  # ["put", key, value, lease]; None keeps the value
+                bound += KEY_BYTES + len(step[1]) + len(step[2])
+        return bound
     if op == "grant":
         return LEASE_BYTES
-    leases = len(msgpack.unpackb(args[1])) if op == imports.ROWS else 0
-    return LEASE_BYTES * leases + sum(KEY_BYTES + len(key) + len(value) for key, value, _ in puts(op, args))
+    lease_count = len(msgpack.unpackb(args[1])) if op == imports.ROWS else 0
+    return LEASE_BYTES * lease_count + sum(KEY_BYTES + len(key) + len(value) for key, value, _ in puts(op, args))
 
 
 def of_put(state: State, key: bytes, value_bytes: int) -> int:

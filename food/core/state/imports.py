@@ -130,10 +130,12 @@ class Import(NamedTuple):
     def unpack(cls, data: bytes) -> Import:
         """Decode a packed import record. Raise ValueError if it is malformed."""
         match unpack_one(data, len(Replacement._fields)):
-            case [*own] if _is_like(own, NO_IMPORT[:-1]) and own[0] < BLOCKED:
-                return cls(*own)
-            case [*own, more] if _is_like(own, NO_IMPORT[:-1]) and own[0] <= LOADING and _is_like(more, NO_REPLACEMENT):
-                return cls(*own)._replace(replacement=Replacement(*more))
+            case [*fields] if _is_like(fields, NO_IMPORT[:-1]) and fields[0] < BLOCKED:
+                return cls(*fields)
+            case [*fields, replacement] if (
+                _is_like(fields, NO_IMPORT[:-1]) and fields[0] <= LOADING and _is_like(replacement, NO_REPLACEMENT)
+            ):
+                return cls(*fields)._replace(replacement=Replacement(*replacement))
         raise ValueError("the stored progress record of an etcd snapshot import is damaged: its fields are invalid")
 
     @property
@@ -176,7 +178,7 @@ class State(Keys, Protocol):
     def load_row(self, key: bytes, row: Row | None) -> None:
         """Add a row, or remove it if `row` is None, without a new revision or a watch event."""
 
-    def load_lease(self, number: int, lease: Lease | None) -> None:
+    def load_lease(self, lease_id: int, lease: Lease | None) -> None:
         """Add a lease, or remove it if `lease` is None."""
 
     def change_users(self, index: int, change: str, args: list[Any]) -> None:
@@ -226,14 +228,14 @@ def _check_items(leases: bytes, rows: bytes) -> None:
     """Raise InvalidCommand unless every packed lease and row of an `import_rows` command is valid."""
     for lease in unpack_list(ROWS, leases):
         match lease:
-            case [number, int(ttl_ms)] if is_int64(number) and number and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
+            case [lease_id, int(ttl_ms)] if is_int64(lease_id) and lease_id and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
                 continue
         text = f"an imported lease must be [ID, ttl_ms], with a nonzero ID and a TTL of {TTL_MS_MIN} to {TTL_MS_MAX} ms"
         raise InvalidCommand("bad_request", text)
     for row in unpack_list(ROWS, rows):
         check_row(row, ROW_TYPES, "an imported row must be [key, value, revision, created, version, lease]")
-        key, _, revision, created, version, number = row
-        if not (0 < created <= revision and version > 0 and is_uint63(version) and is_int64(number)):
+        key, _, revision, created, version, lease_id = row
+        if not (0 < created <= revision and version > 0 and is_uint63(version) and is_int64(lease_id)):
             text = f"imported key {key!r:.80} needs 0 < created <= revision, a positive version and a 64-bit lease"
             raise InvalidCommand("bad_request", text)
 
@@ -249,15 +251,15 @@ def check_row(row: Any, types: list[type], malformed_text: str) -> None:
 def unpack_list(op: str, packed: bytes) -> list[Any]:
     """Decode a list of at most ITEMS_MAX items that the command `op` carries. Raise InvalidCommand if it is none."""
     try:
-        found = unpack_one(packed, ITEMS_MAX)
+        items = unpack_one(packed, ITEMS_MAX)
     except ValueError:
-        found = None
-    if type(found) is not list:
+        items = None
+    if type(items) is not list:
         raise InvalidCommand(
             "bad_request",
             f"invalid {op} request: leases and keys must be msgpack lists of at most {ITEMS_MAX} items each",
         )
-    return found
+    return items
 
 
 # --- While it is applied ---
@@ -311,7 +313,7 @@ def _add(state: State, name: str, leases: Iterable[list[int]], rows: Iterable[li
     """Load a batch of leases and rows, skipping existing ones, and return the store's key count."""
     _require_filling(state, name)
     announced = state.imported
-    new_leases = {number: ttl_ms for number, ttl_ms in leases if number not in state.leases}
+    new_leases = {lease_id: ttl_ms for lease_id, ttl_ms in leases if lease_id not in state.leases}
     new_rows = {row[ROW_KEY]: row for row in rows if row[ROW_KEY] not in state.rows}
     if (
         len(state.rows) + len(new_rows) > announced.keys
@@ -322,14 +324,14 @@ def _add(state: State, name: str, leases: Iterable[list[int]], rows: Iterable[li
         raise InvalidCommand(
             "bad_request", "the import has more keys, leases or bytes, or later revisions, than announced"
         )
-    for number, added in Counter(row[ROW_LEASE] for row in new_rows.values() if row[ROW_LEASE]).items():
-        lease = state.leases.get(number)
-        if lease is None and number not in new_leases:
-            raise InvalidCommand("no_lease", f"lease {number} must be imported before its keys")
-        if added + len(lease.keys if lease else ()) > LEASE_KEYS_MAX:
+    for lease_id, added_keys in Counter(row[ROW_LEASE] for row in new_rows.values() if row[ROW_LEASE]).items():
+        lease = state.leases.get(lease_id)
+        if lease is None and lease_id not in new_leases:
+            raise InvalidCommand("no_lease", f"lease {lease_id} must be imported before its keys")
+        if added_keys + len(lease.keys if lease else ()) > LEASE_KEYS_MAX:
             raise InvalidCommand("too_large", f"a lease holds at most {LEASE_KEYS_MAX} keys")
-    for number, ttl_ms in new_leases.items():
-        state.load_lease(number, Lease(ttl_ms))
+    for lease_id, ttl_ms in new_leases.items():
+        state.load_lease(lease_id, Lease(ttl_ms))
     for key, row in new_rows.items():
         state.load_row(key, Row.of(*row))
     return len(state.rows)

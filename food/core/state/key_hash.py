@@ -37,9 +37,9 @@ def query(state: State, args: list[Any]) -> Result:
     match args:
         case []:
             state.work += len(state.leases)
-            others = (lease.hash(number) for number, lease in state.leases.items())
-            of_keys = reduce(xor, others, state.hash ^ state.access.hash ^ state.imported.hash)
-            reply: queries.Hash = state.revision, of_keys, state.compacted
+            lease_hashes = (lease.hash(lease_id) for lease_id, lease in state.leases.items())
+            keys_hash = reduce(xor, lease_hashes, state.hash ^ state.access.hash ^ state.imported.hash)
+            reply: queries.Hash = state.revision, keys_hash, state.compacted
             return Result(0, reply)
         case [after, to] if is_uint63(after) and is_uint63(to):
             refusal = check_revision(state, max(after, to)) or check_revision(state, after)
@@ -48,13 +48,13 @@ def query(state: State, args: list[Any]) -> Result:
 
 
 def _changes(state: State, after: int, to: int) -> queries.ChangesHash:
-    found, reached = 0, after
+    changes_hash, reached = 0, after
     for count, change in enumerate(state.recent.after(after)):
         if change.revision > to:
             break
         if count >= CHANGES_MAX and change.revision > reached:
-            return reached, found
+            return reached, changes_hash
         reached = change.revision
-        found ^= (change.row.hash if change.row else 0) ^ (change.before.hash if change.before else 0)
+        changes_hash ^= (change.row.hash if change.row else 0) ^ (change.before.hash if change.before else 0)
         state.work += 1
-    return to, found
+    return to, changes_hash

@@ -37,9 +37,9 @@ class Lease:
     ttl_ms: int
     keys: set[bytes] = field(default_factory=set)
 
-    def hash(self, number: int) -> int:
-        """Return the contribution of this lease, whose ID is `number`, to the state hash."""
-        digest = blake2b(b"lease %d %d" % (number, self.ttl_ms), digest_size=HASH_BYTES).digest()
+    def hash(self, lease_id: int) -> int:
+        """Return the contribution of this lease, whose ID is `lease_id`, to the state hash."""
+        digest = blake2b(b"lease %d %d" % (lease_id, self.ttl_ms), digest_size=HASH_BYTES).digest()
         return int.from_bytes(digest, "big")
 
 
@@ -47,12 +47,12 @@ def count_leased_keys(leases: Mapping[int, Lease]) -> int:
     return sum(len(lease.keys) for lease in leases.values())
 
 
-def record_of(number: int) -> int:
-    """Return the number of the storage record that holds the lease with ID `number`.
+def record_of(lease_id: int) -> int:
+    """Return the number of the storage record that holds the lease with ID `lease_id`.
 
     Leases n and -n share record -n, because positive record numbers belong to sessions.
     """
-    return -abs(number)
+    return -abs(lease_id)
 
 
 def pack_record(leases: Mapping[int, Lease], record: int) -> bytes | None:
@@ -60,24 +60,24 @@ def pack_record(leases: Mapping[int, Lease], record: int) -> bytes | None:
 
     The format is n's TTL alone, or [n's TTL or nil, -n's TTL]. Keys are not stored here: each row names its lease.
     """
-    above, below = leases.get(-record), leases.get(record)
-    ttl_ms = above and above.ttl_ms
-    packed: bytes = msgpack.packb([ttl_ms, below.ttl_ms] if below else ttl_ms)
-    return packed if above or below else None
+    positive, negative = leases.get(-record), leases.get(record)
+    ttl_ms = positive and positive.ttl_ms
+    packed: bytes = msgpack.packb([ttl_ms, negative.ttl_ms] if negative else ttl_ms)
+    return packed if positive or negative else None
 
 
 def unpack_record(record: int, data: bytes) -> dict[int, int]:
     """Decode a lease record into TTLs by lease ID. Raise ValueError if it is malformed."""
     match unpack_one(data, 2):
-        case [None, below]:
-            found = {record: below}
-        case [above, below]:
-            found = {-record: above, record: below}
-        case above:
-            found = {-record: above}
-    if not all(is_int64(number) and is_uint63(ttl_ms) for number, ttl_ms in found.items()):
+        case [None, negative_ttl]:
+            ttls = {record: negative_ttl}
+        case [positive_ttl, negative_ttl]:
+            ttls = {-record: positive_ttl, record: negative_ttl}
+        case positive_ttl:
+            ttls = {-record: positive_ttl}
+    if not all(is_int64(lease_id) and is_uint63(ttl_ms) for lease_id, ttl_ms in ttls.items()):
         raise ValueError("a stored lease record is damaged: its ID or TTL is invalid")
-    return found
+    return ttls
 
 
 @dataclass(slots=True)
@@ -99,9 +99,9 @@ class LeaseClock:
         self._next_check_ms: int | None = None  # when to check for expired leases next
         self._first_expiry_ms: int | None = None  # earliest expiry at the last check; renewals only delay it
 
-    def _countdown(self, number: int, lease: Lease, now_ms: int) -> Countdown:
+    def _countdown(self, lease_id: int, lease: Lease, now_ms: int) -> Countdown:
         """Return a lease's expiry timer, or a new one with the full TTL if the lease is new or its ID was reused."""
-        countdown = self._countdowns.get(number)
+        countdown = self._countdowns.get(lease_id)
         return countdown if countdown and countdown.lease is lease else Countdown(lease, now_ms + lease.ttl_ms)
 
     def tick(self, now_ms: int, granting: Container[int] = ()) -> list[int]:
@@ -113,16 +113,16 @@ class LeaseClock:
         if self._next_check_ms is not None and now_ms < self._next_check_ms:
             return []
         self._next_check_ms = now_ms + max(EXPIRY_CHECK_MS, len(self._leases) // LEASES_PER_MS)
-        for number in self._countdowns.keys() - self._leases.keys():
-            del self._countdowns[number]
-        expired, keys = list[int](), 0
-        for number, lease in self._leases.items():
-            countdown = self._countdowns[number] = self._countdown(number, lease, now_ms)
+        for lease_id in self._countdowns.keys() - self._leases.keys():
+            del self._countdowns[lease_id]
+        expired, expired_keys = list[int](), 0
+        for lease_id, lease in self._leases.items():
+            countdown = self._countdowns[lease_id] = self._countdown(lease_id, lease, now_ms)
             is_due = countdown.expires_ms <= now_ms and not countdown.revoked
-            if is_due and number not in granting and keys < EXPIRED_KEYS_MAX:
+            if is_due and lease_id not in granting and expired_keys < EXPIRED_KEYS_MAX:
                 countdown.revoked = True
-                expired.append(number)
-                keys += LEASE_KEYS + len(lease.keys)
+                expired.append(lease_id)
+                expired_keys += LEASE_KEYS + len(lease.keys)
         self._first_expiry_ms = min(map(EXPIRY_OF, self._countdowns.values()), default=None)
         return expired
 
@@ -135,36 +135,38 @@ class LeaseClock:
         has_expired = self._first_expiry_ms is not None and self._first_expiry_ms <= now_ms
         return has_expired or len(self._leases) > len(self._countdowns)
 
-    def on_renewal(self, number: int, now_ms: int) -> None:
+    def on_renewal(self, lease_id: int, now_ms: int) -> None:
         """Reset a lease to its full TTL when a renewal request arrives.
 
         The TTL counts from now and not from the reply, so the lease cannot expire while the renewal awaits
         confirmation. ITERATION_MS_MAX is added because the client may have sent the request after `now_ms` was
         sampled.
         """
-        if lease := self._leases.get(number):
-            countdown = self._countdowns[number] = self._countdown(number, lease, now_ms)
+        if lease := self._leases.get(lease_id):
+            countdown = self._countdowns[lease_id] = self._countdown(lease_id, lease, now_ms)
             countdown.expires_ms = now_ms + ITERATION_MS_MAX + lease.ttl_ms
 
-    def renewed(self, number: int, requested_ms: int, now_ms: int) -> int:
+    def renewed(self, lease_id: int, requested_ms: int, now_ms: int) -> int:
         """Return the TTL in ms to confirm for a renewal that arrived at `requested_ms`, or 0 if the lease has expired.
 
         The TTL counts from the request. After a pause of this process, it may be over although the lease is not
         revoked yet.
         """
-        lease = self._leases.get(number)
-        countdown = lease and self._countdown(number, lease, requested_ms)
+        lease = self._leases.get(lease_id)
+        countdown = lease and self._countdown(lease_id, lease, requested_ms)
         return countdown.lease.ttl_ms if countdown and not countdown.revoked and countdown.expires_ms > now_ms else 0
 
     def ids_by_expiry(self, now_ms: int) -> list[int]:
         """Return the lease IDs, sorted by earliest expiry."""
-        return sorted(self._leases, key=lambda number: self._countdown(number, self._leases[number], now_ms).expires_ms)
+        return sorted(
+            self._leases, key=lambda lease_id: self._countdown(lease_id, self._leases[lease_id], now_ms).expires_ms
+        )
 
-    def describe(self, number: int, requested_ms: int, now_ms: int) -> queries.Lease | None:
+    def describe(self, lease_id: int, requested_ms: int, now_ms: int) -> queries.Lease | None:
         """Return a lease's remaining time, TTL and keys, or None if it has expired or does not exist."""
-        ttl_ms = self.renewed(number, requested_ms, now_ms)
+        ttl_ms = self.renewed(lease_id, requested_ms, now_ms)
         if not ttl_ms:
             return None
-        lease = self._leases[number]
-        remaining_ms = min(ttl_ms, self._countdown(number, lease, requested_ms).expires_ms - requested_ms)
+        lease = self._leases[lease_id]
+        remaining_ms = min(ttl_ms, self._countdown(lease_id, lease, requested_ms).expires_ms - requested_ms)
         return remaining_ms, ttl_ms, sorted(lease.keys)

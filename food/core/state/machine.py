@@ -111,12 +111,12 @@ class Session:
 def _parse_result(row: Any) -> tuple[int, Result]:
     """Parse one result of a packed session into (seq, Result). Raise ValueError if it is malformed."""
     match row:
-        case [number, 0, None | int() as value] if is_uint63(number):
-            return number, Result(0, value)
-        case [number, 0, [int(), bool(), None | [*_]] as value] if is_uint63(number):  # a transaction's
-            return number, Result(0, value)
-        case [number, str(status), {"text": str()} as fields] if is_uint63(number) and _is_flat(fields):
-            return number, Result(status, fields)
+        case [seq, 0, None | int() as value] if is_uint63(seq):
+            return seq, Result(0, value)
+        case [seq, 0, [int(), bool(), None | [*_]] as value] if is_uint63(seq):  # a transaction's
+            return seq, Result(0, value)
+        case [seq, str(status), {"text": str()} as fields] if is_uint63(seq) and _is_flat(fields):
+            return seq, Result(status, fields)
     raise ValueError("a stored client session record is damaged: each result must be [seq, status, value]")
 
 
@@ -151,11 +151,11 @@ class State:
     """
 
     def __init__(self) -> None:
-        self.applied = 0
+        self.applied = 0  # the index of the last applied entry
         self.revision = 0
         self.hash = 0
         self.log_version = 1
-        self.compacted = 0
+        self.compacted = 0  # older revisions cannot be read
         self.rows: dict[bytes, Row] = {}
         self.bytes = self.leased_bytes = 0
         self.keys = SortedList()
@@ -173,7 +173,7 @@ class State:
         self._has_written = False  # whether the current command has changed a key
         self._changed_rows: dict[bytes, Row | None] = {}
         self._changed_records: set[int] = set()
-        self._emptied = False
+        self._emptied = False  # as in `Changes`
 
     @property
     def numbers(self) -> StateMetadata:
@@ -215,11 +215,11 @@ class State:
             )
         return op, args
 
-    def _check_grant(self, number: int, ttl_ms: int) -> None:
-        if not (number and is_int64(number) and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX):
+    def _check_grant(self, lease_id: int, ttl_ms: int) -> None:
+        if not (lease_id and is_int64(lease_id) and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX):
             text = f"a lease needs a nonzero signed 64-bit ID, and a TTL of {TTL_MS_MIN} to {TTL_MS_MAX} ms"
             raise InvalidCommand("bad_request", text)
-        if number < 0 and self.log_version < ON_DEMAND_VERSION:
+        if lease_id < 0 and self.log_version < ON_DEMAND_VERSION:
             raise NeedsVersion("cannot grant a lease with a negative ID yet")
 
     def _check_auth(self, change: str, args: list[Any]) -> None:
@@ -242,22 +242,22 @@ class State:
         self.applied = index
         rights = None
         if command[0] == CALLER_MARKER:  # `split_caller` inlined, because every write passes here
-            at = 2 + command[1]
-            rights, command = self.access.rights(command[:at]), command[at:]
-        number, seq, done, op, *args = msgpack.unpackb(command)
-        if number == 0:
+            prefix_bytes = 2 + command[1]
+            rights, command = self.access.rights(command[:prefix_bytes]), command[prefix_bytes:]
+        session_id, seq, done, op, *args = msgpack.unpackb(command)
+        if session_id == 0:  # a command without a session
             return self._execute_as(rights, index, op, args) if rights else self._execute(index, op, args)
-        number, seq = int(number), int(seq)  # `Session.unpack` refuses a bool, which older logs may hold
-        session = self.sessions.get(number)
+        session_id, seq = int(session_id), int(seq)  # `Session.unpack` refuses a bool, which older logs may hold
+        session = self.sessions.get(session_id)
         if session is None or (rights and rights.sender != session.owner and not self._may_use_any_session(rights)):
-            return Result("session", {"text": f"session {number} is not known or was evicted: outcome unknown"})
-        self.sessions[number] = self.sessions.pop(number)  # the most recently used one is the last
+            return Result("session", {"text": f"session {session_id} is not known or was evicted: outcome unknown"})
+        self.sessions[session_id] = self.sessions.pop(session_id)  # the most recently used one is the last
         session.used = index
-        self._changed_records.add(number)
-        for old in [*session.results]:
-            if old <= done:
-                del session.results[old]
-        if seq <= session.seq:
+        self._changed_records.add(session_id)
+        for kept_seq in [*session.results]:
+            if kept_seq <= done:  # the client has received that result
+                del session.results[kept_seq]
+        if seq <= session.seq:  # a retry
             text = f"the result of seq {seq} is no longer kept: outcome unknown"
             return session.results.get(seq) or Result("unknown", {"text": text})
         if seq != session.seq + 1:
@@ -308,8 +308,8 @@ class State:
             refusal := self._refusal(rights, access.command_requirements(op, args, rights.sender))
         ):
             return refusal
-        closed = self.sessions.get(args[0]) if op == "close" else None
-        if closed and closed.owner not in (b"", rights.sender) and not self._may_use_any_session(rights):
+        closing = self.sessions.get(args[0]) if op == "close" else None
+        if closing and closing.owner not in (b"", rights.sender) and not self._may_use_any_session(rights):
             return Result(*access.FOREIGN_SESSION)
         result = self._execute(index, op, args)
         if op == "open":
@@ -322,9 +322,9 @@ class State:
         return None if rights.unrestricted else self._refusal(rights, needs)
 
     def _refusal(self, rights: Rights, needs: Iterable[access.Requirement]) -> Result | None:
-        found = self.access.check(rights, needs, self.leases)
+        refusal = self.access.check(rights, needs, self.leases)
         self.work, self.access.work = self.work + self.access.work, 0
-        return Result(*found) if found else None
+        return Result(*refusal) if refusal else None
 
     def _execute(self, index: int, op: str, args: list[Any]) -> Result:
         """Execute a command, with fast paths for a put and a compare-and-put. A refusal changes nothing."""
@@ -355,41 +355,41 @@ class State:
                 return Result(0, self._finish())
             case "cas", [key, expected, value]:
                 row = self.rows.get(key)
-                found = row.revision if row else 0
-                if found != expected:
-                    text = f"at revision {found}, not {expected}" if found else f"absent, not at revision {expected}"
-                    return Result("compare", {"text": f"the key is {text}", "revision": found})
+                actual = row.revision if row else 0
+                if actual != expected:
+                    text = f"at revision {actual}, not {expected}" if actual else f"absent, not at revision {expected}"
+                    return Result("compare", {"text": f"the key is {text}", "revision": actual})
                 self.put(key, value)
                 return Result(0, self._finish())
             case "txn", [compares, then, otherwise]:
                 self.work += transaction.check_compares(self, compares, then, otherwise)
                 chosen = transaction.choose(self, compares, then, otherwise)
-                if self.log_version >= 2 and (values := transaction.creations(self, chosen)):
-                    op_results = [self._create(values)] * len(values)
+                if self.log_version >= 2 and (new_values := transaction.creations(self, chosen)):
+                    op_results = [self._create(new_values)] * len(new_values)
                 else:
                     transaction.check_chosen(self, chosen)
                     op_results = transaction.run(self, chosen)
                 return _txn_result((self._finish(), chosen.succeeded, op_results))
-            case "grant", [number, ttl_ms]:
-                return self._grant(number, ttl_ms)
-            case "revoke", [number]:
-                return self._revoke(number)
+            case "grant", [lease_id, ttl_ms]:
+                return self._grant(lease_id, ttl_ms)
+            case "revoke", [lease_id]:
+                return self._revoke(lease_id)
             case "compact", [revision]:
                 return self._compact(revision)
             case "raise", [revision]:  # precedes a restore, so that no client sees a revision number twice
                 self.recent.jump(self.revision, revision)
                 self.revision = max(self.revision, revision)
                 return Result(0, self.revision)
-            case "auth", [change, more]:
-                self.change_users(index, change, more)
+            case "auth", [change, change_args]:
+                self.change_users(index, change, change_args)
                 return Result(0, self.revision)
             case "open", []:
                 if len(self.sessions) >= SESSIONS_MAX:
                     self._drop_session(next(iter(self.sessions)))
-                number = self.session_base + index if self.log_version >= CLUSTER_SESSIONS_VERSION else index
-                self.sessions[number] = Session(used=index)
-                self._changed_records.add(number)
-                return Result(0, number)
+                session_id = self.session_base + index if self.log_version >= CLUSTER_SESSIONS_VERSION else index
+                self.sessions[session_id] = Session(used=index)
+                self._changed_records.add(session_id)
+                return Result(0, session_id)
         if op in IMPORT_OPS:
             return Result(0, imports.run(self, index, op, args))
         if op in REPLACE_OPS:
@@ -407,9 +407,9 @@ class State:
             self.hash ^= former.hash ^ self.access.hash
             self._changed_records.add(USERS)
 
-    def _drop_session(self, number: int) -> None:
-        if self.sessions.pop(number, None):
-            self._changed_records.add(number)
+    def _drop_session(self, session_id: int) -> None:
+        if self.sessions.pop(session_id, None):
+            self._changed_records.add(session_id)
 
     # --- Writes. All writes of one command share the next revision. ---
 
@@ -514,18 +514,18 @@ class State:
         if row is None:
             row = self.rows.pop(key)
             self.keys.remove(key)
-            growth = -len(key) - row.size
+            growth_bytes = -len(key) - row.size
         else:
             self.rows[key] = row
             self.keys.add(key)
-            growth = len(key) + row.size
+            growth_bytes = len(key) + row.size
         row_hash, _, _, _, lease = NUMBERS_OF_ROW(row)
         self.hash ^= row_hash
-        self.bytes += growth
+        self.bytes += growth_bytes
         if lease:
             assert not self.imported.is_replacing, "a replacement must leave the keys of leases alone"
             self.leases[lease].keys ^= {key}  # adds or removes it
-            self.leased_bytes += growth
+            self.leased_bytes += growth_bytes
         self.work += 1 + (len(row) >> 10)
 
     def _record_imported(self, key: bytes, row: Row | None) -> None:
@@ -534,39 +534,39 @@ class State:
             view.preserve_row(key)
         self._changed_rows[key] = row
 
-    def load_lease(self, number: int, lease: Lease | None) -> None:
+    def load_lease(self, lease_id: int, lease: Lease | None) -> None:
         if lease is None:
-            lease = self.leases.pop(number)
+            lease = self.leases.pop(lease_id)
         else:
-            self.leases[number] = lease
+            self.leases[lease_id] = lease
         assert not lease.keys
-        self.hash ^= lease.hash(number)
-        self._changed_records.add(record_of(number))
+        self.hash ^= lease.hash(lease_id)
+        self._changed_records.add(record_of(lease_id))
 
     # --- Leases and compaction ---
 
-    def check_lease(self, number: int, puts: int) -> None:
+    def check_lease(self, lease_id: int, puts: int) -> None:
         """Raise InvalidCommand unless the lease exists and can hold `puts` more keys."""
-        lease = self.leases.get(number)
+        lease = self.leases.get(lease_id)
         if lease is None:
-            raise InvalidCommand("no_lease", f"lease {number} does not exist, or has ended")
+            raise InvalidCommand("no_lease", f"lease {lease_id} does not exist, or has ended")
         if len(lease.keys) + puts > transaction.LEASE_KEYS_MAX:
             raise InvalidCommand("too_large", f"a lease holds at most {transaction.LEASE_KEYS_MAX} keys")
 
-    def _grant(self, number: int, ttl_ms: int) -> Result:
-        if number in self.leases:
-            return Result("lease_exists", {"text": f"lease {number} exists already"})
+    def _grant(self, lease_id: int, ttl_ms: int) -> Result:
+        if lease_id in self.leases:
+            return Result("lease_exists", {"text": f"lease {lease_id} exists already"})
         if len(self.leases) >= LEASES_MAX:
             return Result("too_large", {"text": f"there are {LEASES_MAX} leases already: revoke some"})
-        self.load_lease(number, Lease(ttl_ms))
+        self.load_lease(lease_id, Lease(ttl_ms))
         return Result(0, ttl_ms)
 
-    def _revoke(self, number: int) -> Result:
+    def _revoke(self, lease_id: int) -> Result:
         """Remove a lease and delete its keys in sorted order, all at one revision."""
-        self.check_lease(number, 0)
-        for key in sorted(self.leases[number].keys):
+        self.check_lease(lease_id, 0)
+        for key in sorted(self.leases[lease_id].keys):
             self.delete(key)
-        self.load_lease(number, None)
+        self.load_lease(lease_id, None)
         return Result(0, self._finish())
 
     def _compact(self, revision: int) -> Result:
@@ -597,8 +597,8 @@ class State:
             case "gets", keys if is_valid_gets(keys):
                 return Result(0, self._gets(keys))
             case "scan", [bytes(start), None | bytes() as end, int(limit), bool(keys_only)] if limit > 0:
-                rows, following = self.page(start, end, limit, keys_only)
-                return Result(0, ([row[:3] for row in rows], following))
+                rows, next_key = self.page(start, end, limit, keys_only)
+                return Result(0, ([row[:3] for row in rows], next_key))
             case "rows", [bytes(start), None | bytes() as end, int(limit), bool(keys_only), revision] if (
                 limit > 0 and is_uint63(revision)
             ):
@@ -628,8 +628,8 @@ class State:
             case "auth", []:
                 self.work += len(self.access.packed or b"") // TABLE_BYTES_PER_WORK_UNIT
                 return Result(0, self.access.table.to_wire())
-            case "together", [*several] if len(several) <= BATCHED_QUERIES_MAX and all(map(_is_single, several)):
-                results = [self.query(query[0], query[1:]) for query in several]
+            case "together", [*batch] if len(batch) <= BATCHED_QUERIES_MAX and all(map(_is_single, batch)):
+                results = [self.query(query[0], query[1:]) for query in batch]
                 refusal = next((result for result in results if result.status != 0), None)
                 return refusal or Result(0, [result.value for result in results])
             case "range", [bytes(prefix), int(limit)]:  # for legacy clients, which are not told about truncation
@@ -642,18 +642,18 @@ class State:
         return Result("bad_request", {"text": text, "reason": Reason.UNKNOWN_OPERATION})
 
     def _gets(self, keys: list[bytes]) -> queries.GetsResult:
-        found: list[queries.GetResult] = []
+        results: list[queries.GetResult] = []
         size = 0
         for row in map(self.rows.get, keys):
             if row and len(row) <= VALUE_AT + GETS_VALUE_BYTES_MAX:
                 _, revision, created, version, lease = NUMBERS_OF_ROW(row)
-                found.append((row[VALUE_AT:], revision, created, version or 1, lease))
+                results.append((row[VALUE_AT:], revision, created, version or 1, lease))
                 size += len(row)
             else:
-                found.append(False if row else None)
+                results.append(False if row else None)
         self.work += len(keys) + (size >> 10)
         self.read_bytes += size
-        return self.revision, found
+        return self.revision, results
 
     def _read_txn(self, args: list[Any]) -> Result:
         """Run a read-only transaction as a query, with the same result as the command but no log entry."""
@@ -689,11 +689,11 @@ class State:
     def page_of(
         self, keys: Iterator[bytes], rows: Mapping[bytes, Row], limit: int, keys_only: bool, page_bytes: int = 0
     ) -> tuple[list[Any], bytes | None]:
-        first = islice(keys, max(0, min(limit, SCAN_MAX)))
-        found, size = rows_to_wire(first, rows, keys_only, max(SCAN_BYTES_MAX, page_bytes))
-        self.work += len(found) + (size >> 10)
+        page_keys = islice(keys, max(0, min(limit, SCAN_MAX)))
+        wire_rows, size = rows_to_wire(page_keys, rows, keys_only, max(SCAN_BYTES_MAX, page_bytes))
+        self.work += len(wire_rows) + (size >> 10)
         self.read_bytes += size
-        return found, next(keys, None)
+        return wire_rows, next(keys, None)
 
     def skip_revisions(self, revisions: int) -> None:
         """Advance the revision by `revisions` and discard the history, after other members were given up as lost.
@@ -733,13 +733,15 @@ class State:
             for lease_id, ttl_ms in unpack_record(number, data).items()
         }
         imported = Import.unpack(builder.records[IMPORT]) if IMPORT in builder.records else NO_IMPORT
-        packed = builder.records.get(USERS)
-        access_control = AccessControl(users.Table() if packed is None else users.Table.unpack(packed), packed)
-        found = builder.hash ^ access_control.hash ^ imported.hash
-        found = reduce(xor, (lease.hash(number) for number, lease in leases.items()), found)
-        if found != numbers.hash:
+        packed_users = builder.records.get(USERS)
+        access_control = AccessControl(
+            users.Table() if packed_users is None else users.Table.unpack(packed_users), packed_users
+        )
+        actual_hash = builder.hash ^ access_control.hash ^ imported.hash
+        actual_hash = reduce(xor, (lease.hash(number) for number, lease in leases.items()), actual_hash)
+        if actual_hash != numbers.hash:
             raise ValueError(
-                f"state hash {found:016x} of {builder.added} keys, expected {numbers.hash:016x}: "
+                f"state hash {actual_hash:016x} of {builder.added} keys, expected {numbers.hash:016x}: "
                 "this node's database or a received snapshot is damaged, and was not loaded"
             )
         if builder.added != len(builder.rows):
@@ -778,8 +780,8 @@ class State:
             return None if self.imported == NO_IMPORT else self.imported.pack()
         if number < 0:
             return pack_record(self.leases, number)
-        found = self.sessions.get(number)
-        return found.pack() if found else None
+        session = self.sessions.get(number)
+        return session.pack() if session else None
 
 
 def _is_single(query: Any) -> bool:

@@ -67,9 +67,9 @@ class RecentChanges:
         self._full_bytes = 0
         self._open = Block([])
         self._unsaved: deque[Block] = deque()  # the newest full blocks, not yet saved
-        self._saved: int | None = None  # the revision up to which the saved history is complete; None if it is invalid
-        self._skipped = 0  # the saved history lacks changes of this revision
-        self._wanted: int | None = None  # a reader is waiting for the indexes of all changes after this revision
+        self._saved_revision: int | None = None  # the saved history is complete up to here; None if it is invalid
+        self._skipped_revision = 0  # the saved history lacks changes of this revision
+        self._index_wanted_after: int | None = None  # a reader waits for the indexes of all changes after this revision
         self.work = 0  # running cost of indexing, in the units of `State.work`
         self.resize(bytes_max)
 
@@ -104,8 +104,8 @@ class RecentChanges:
         for _ in range(DROPPED_BLOCKS_MAX):
             if self._is_too_large() or (self._full and self._full[0].last <= self.since):
                 self._drop()
-        if self._wanted is not None and self._index(self._wanted):
-            self._wanted = None
+        if self._index_wanted_after is not None and self._build_indexes(self._index_wanted_after):
+            self._index_wanted_after = None
 
     def _is_too_large(self) -> bool:
         return self._full_bytes + self._block_bytes > self.bytes_max
@@ -117,7 +117,7 @@ class RecentChanges:
         self.discard_through(block.last)
         if self._unsaved and self._unsaved[0] is block:
             self._unsaved.popleft()
-            self._saved = None
+            self._saved_revision = None
 
     def after(self, revision: int) -> Iterator[Change]:
         """Iterate over the changes after `revision`, oldest first."""
@@ -147,8 +147,8 @@ class RecentChanges:
         A client that names a skipped revision got it from another cluster, with other keys. The revision just before
         a jump's end counts as real, because etcd clients watch from the revision at which they read.
         """
-        at = bisect_right(self.jumps, revision - 1, key=REVISION)
-        return self.jumps[at - 1] if at and revision < self.jumps[at - 1].end - 1 else None
+        position = bisect_right(self.jumps, revision - 1, key=REVISION)
+        return self.jumps[position - 1] if position and revision < self.jumps[position - 1].end - 1 else None
 
     # --- The state at an older revision ---
 
@@ -157,8 +157,10 @@ class RecentChanges:
 
         Return None if too much remains to be indexed. `tick` continues that work, so the caller should retry.
         """
-        if not self._index(revision):
-            self._wanted = revision if self._wanted is None else min(revision, self._wanted)
+        if not self._build_indexes(revision):
+            self._index_wanted_after = (
+                revision if self._index_wanted_after is None else min(revision, self._index_wanted_after)
+            )
             return None
         indexes = []
         for block in self._blocks_after(revision):
@@ -172,21 +174,21 @@ class RecentChanges:
         self.work += len(indexes)
         return indexes
 
-    def _index(self, revision: int) -> bool:
+    def _build_indexes(self, revision: int) -> bool:
         """Build indexes by key for the history after `revision`, and return whether that work is complete.
 
         One call indexes about INDEXED_CHANGES_MAX changes at most. Only full blocks that begin after `revision` are
         indexed.
         """
-        left = INDEXED_CHANGES_MAX
+        changes_left = INDEXED_CHANGES_MAX
         for block in reversed(self._full):
             if block.first <= max(revision, self.since):
                 break
             if block.index is None:
-                if left <= 0:
+                if changes_left <= 0:
                     return False
                 block.index = KeyIndex.of(block.changes)
-                left -= len(block.changes)
+                changes_left -= len(block.changes)
                 self.work += len(block.changes)
         return True
 
@@ -194,26 +196,26 @@ class RecentChanges:
 
     def take_unsaved(self, revision: int, bytes_max: int) -> UnsavedHistory:
         """Return about `bytes_max` of unsaved changes, and mark them as saved. `revision` is the state's revision."""
-        saved = self._saved
+        saved_before = self._saved_revision
         changes, size = list[PlainChange](), 0
-        since = max(self.since, self._skipped)
+        since = max(self.since, self._skipped_revision)
         while self._unsaved and size < bytes_max:
             block = self._unsaved.popleft()
             changes += block.changes[block.saved :]
             size += block.bytes
         if self._unsaved:  # more parts follow
-            self._saved = since if saved is None else saved
-            return UnsavedHistory(since, follows=saved is not None, changes=changes, jumps=[], revision=None)
+            self._saved_revision = since if saved_before is None else saved_before
+            return UnsavedHistory(since, follows=saved_before is not None, changes=changes, jumps=[], revision=None)
         changes += self._open.changes[self._open.saved :]
         self._open.saved = len(self._open.changes)
-        self._saved = revision
-        jumps = [jump for jump in self.jumps if jump.end > (saved or 0)]
-        return UnsavedHistory(since, follows=saved is not None, changes=changes, jumps=jumps, revision=revision)
+        self._saved_revision = revision
+        jumps = [jump for jump in self.jumps if jump.end > (saved_before or 0)]
+        return UnsavedHistory(since, follows=saved_before is not None, changes=changes, jumps=jumps, revision=revision)
 
     def skip_unsaved(self) -> None:
         """Give up saving the backlog of changes, so that the history on disk restarts after it."""
         if self._unsaved:
-            self._skipped, self._saved = self._unsaved[-1].last, None
+            self._skipped_revision, self._saved_revision = self._unsaved[-1].last, None
             self._unsaved.clear()
 
     def restore(self, parts: Iterable[SavedHistory], rows: Mapping[bytes, Row], compacted: int) -> None:
@@ -227,11 +229,11 @@ class RecentChanges:
         assert not self.size and not self.jumps, "this history has begun already"
         blocks, jumps = list[Block](), list[RevisionJump]()
         since, size, has_enough = None, 0, False
-        earlier: dict[bytes, Row | None] = {}
+        earlier_rows: dict[bytes, Row | None] = {}
         for part in parts:
             since = part.since
             jumps += part.jumps
-            for block in self._rebuild_blocks(part, rows, earlier):
+            for block in self._rebuild_blocks(part, rows, earlier_rows):
                 size += block.bytes
                 if has_enough := size + self._block_bytes > self.bytes_max or block.last < compacted:
                     since = max(since, block.last)
@@ -241,35 +243,35 @@ class RecentChanges:
                 break
         if since is None:  # there was no part
             return
-        self._saved = self.since  # still the state's revision
+        self._saved_revision = self.since  # still the state's revision
         self.since = max(since, compacted - 1)
         self._full, self._full_bytes = blocks[::-1], sum(block.bytes for block in blocks)
         for jump in sorted({*jumps}):
             self.jump(*jump)
 
     def _rebuild_blocks(
-        self, part: SavedHistory, rows: Mapping[bytes, Row], earlier: dict[bytes, Row | None]
+        self, part: SavedHistory, rows: Mapping[bytes, Row], earlier_rows: dict[bytes, Row | None]
     ) -> Iterator[Block]:
         """Convert a part of the history read from disk into in-memory blocks of changes, and yield them newest first.
 
         The disk stores only each change's previous row, so the new row is found by walking backwards from the current
-        `rows`. `earlier` tracks that walk across calls: it maps each key seen so far to its row before those changes.
-        Raise ValueError if a row does not match its change.
+        `rows`. `earlier_rows` tracks that walk across calls: it maps each key seen so far to its row before those
+        changes. Raise ValueError if a row does not match its change.
         """
         changes, size, block_bytes = list[PlainChange](), 0, self._block_bytes
-        for revision, key, data in reversed(part.changes):  # hot loop at startup: avoid Python-level calls
-            row = earlier[key] if key in earlier else rows.get(key)
+        for revision, key, packed_before in reversed(part.changes):  # hot loop at startup: avoid Python-level calls
+            row = earlier_rows[key] if key in earlier_rows else rows.get(key)
             # A put leaves a row of its revision, and a deletion needs a previous row.
-            is_consistent = REVISION_OF_ROW(row)[0] == revision if row else data
+            is_consistent = REVISION_OF_ROW(row)[0] == revision if row else packed_before
             if not is_consistent:
                 raise ValueError(f"the saved watch history contradicts the stored keys at revision {revision}")
-            if data:
-                before = Row(data)
-                size += CHANGE_BYTES + len(key) + len(data)
+            if packed_before:
+                before = Row(packed_before)
+                size += CHANGE_BYTES + len(key) + len(packed_before)
             else:
                 before = None
                 size += CHANGE_BYTES + len(key)
-            earlier[key] = before
+            earlier_rows[key] = before
             changes.append((revision, key, row, before))
             if size >= block_bytes:
                 yield Block(changes[::-1], size)

@@ -129,9 +129,11 @@ def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
     return state.revision
 
 
-def _begin(state: State, index: int, seen: int, resumes: bool, name: str, keys: int, size: int, revision: int) -> int:
+def _begin(
+    state: State, index: int, seen_attempt: int, resumes: bool, name: str, keys: int, size: int, revision: int
+) -> int:
     """Start an attempt, which supersedes all earlier ones, and return its number."""
-    _require_may_begin(state, seen, resumes)
+    _require_may_begin(state, seen_attempt, resumes)
     record = Replacement(index, name, keys, size, max(revision, state.revision + 2))
     if state.imported.is_partial:
         former = state.imported.replacement
@@ -142,12 +144,12 @@ def _begin(state: State, index: int, seen: int, resumes: bool, name: str, keys: 
     return index
 
 
-def _require_may_begin(state: State, seen: int, resumes: bool) -> None:
+def _require_may_begin(state: State, seen_attempt: int, resumes: bool) -> None:
     """Raise InvalidCommand unless the client has seen the newest attempt, and whether that is still running.
 
     Otherwise a client that meant to finish a replacement could begin another, and discard the writes since the end.
     """
-    if (seen, resumes) != (state.imported.replacement.attempt, state.imported.is_replacing):
+    if (seen_attempt, resumes) != (state.imported.replacement.attempt, state.imported.is_replacing):
         raise _superseded_error()
     if any(lease in state.leases for lease in RESTORE_LEASES):  # they would stay, and so would its temporary role root
         text = "a restore without --replace is unfinished: finish it, or run foodctl restore --give-up"
@@ -180,12 +182,12 @@ def _clear(state: State, record: Replacement) -> int:
 
 def _add(state: State, record: Replacement, offset: int, pairs: Sequence[Sequence[bytes]]) -> int:
     """Load the file's keys from number `offset` on, and return how many were skipped because they exist."""
-    keys = offset + len(pairs)
-    size = record.loaded_size + sum(len(key) + len(value) for key, value in pairs)
+    loaded_keys = offset + len(pairs)
+    loaded_size = record.loaded_size + sum(len(key) + len(value) for key, value in pairs)
     if offset != record.loaded_keys:
         text = f"the replacement has received {record.loaded_keys} keys, but this batch follows key {offset}"
         raise refused(Reason.INCOMPLETE, text)
-    if keys > record.keys or size > record.size:
+    if loaded_keys > record.keys or loaded_size > record.size:
         raise InvalidCommand("bad_request", "the replacement has more keys or bytes than announced")
     # A client may watch from the final revision, and gets no event for these keys. So they must be older.
     revision, skipped = record.revision - 1, 0
@@ -194,7 +196,7 @@ def _add(state: State, record: Replacement, offset: int, pairs: Sequence[Sequenc
             skipped += 1
         else:
             state.load_row(key, Row.of(key, value, revision, created=revision, version=1))
-    _record(state, LOADING, record._replace(loaded_keys=keys, loaded_size=size))
+    _record(state, LOADING, record._replace(loaded_keys=loaded_keys, loaded_size=loaded_size))
     return skipped
 
 

@@ -117,12 +117,12 @@ def stored_rows(rows: Mapping[bytes, Row | None]) -> Iterator[tuple[Any, ...]]:
 
     A row written before log version 2 ends after the revision. `Row.stored` is inlined for speed.
     """
-    numbers = _META.unpack_from
+    unpack_meta = _META.unpack_from
     for key, row in rows.items():
         if row is None:
             yield key, None, 0
         else:
-            revision, created, version, lease = numbers(row, HASH_BYTES)
+            revision, created, version, lease = unpack_meta(row, HASH_BYTES)
             value = row[VALUE_AT:]
             yield (key, value, revision, created, version, lease) if version else (key, value, revision)
 
@@ -134,17 +134,17 @@ def rows_to_wire(
 
     `Row.to_wire` is inlined, because a call per row would take a third of the time for a long list.
     """
-    found, size = [], 0
-    numbers = _META.unpack_from
+    wire_rows, size = [], 0
+    unpack_meta = _META.unpack_from
     for key in keys:
         row = rows[key]
-        revision, created, version, lease = numbers(row, HASH_BYTES)
+        revision, created, version, lease = unpack_meta(row, HASH_BYTES)
         value = b"" if keys_only else row[VALUE_AT:]
-        found.append([key, value, revision, created, version or 1, lease])
+        wire_rows.append([key, value, revision, created, version or 1, lease])
         size += len(key) + len(value)
         if size > bytes_max:
             break
-    return found, size
+    return wire_rows, size
 
 
 class StateBuilder:
@@ -220,21 +220,21 @@ class View:
         self.numbers = state.numbers
         self._records = state.pack_records() if records else {}
         self.size = len(self._records), state.count(start, end)  # number of records and of keys
-        self._left = self.size[1]  # number of keys not read yet
+        self._keys_left = self.size[1]
         self._mean_bytes = 0  # mean row size in the last batch
         self.is_export = not records
         self.kept_bytes = 0
         self.aborted = False  # it must not be read any more
         self._views = state.views
         self._keys, self._rows = state.keys, state.rows
-        self._next, self._end = start, end  # the range of keys not read yet
+        self._next_key, self._end = start, end  # the range of keys not read yet
         self._kept: dict[bytes, Row | None] = {}  # preserved rows; None if the key did not exist
         self._kept_keys = SortedList()  # keys of the rows in `_kept`, which may have been deleted from `_keys`
 
     @property
     def exhausted(self) -> bool:
         """Whether all keys of the view have been read."""
-        return not self._left
+        return not self._keys_left
 
     def close(self) -> None:
         """Stop tracking writes for this point-in-time view, and free the old rows that it has preserved."""
@@ -251,7 +251,7 @@ class View:
 
     def preserve_row(self, key: bytes) -> None:
         """Copy a key's row into this point-in-time view before the key changes, unless the view has already read it."""
-        if key >= self._next and (self._end is None or key < self._end) and key not in self._kept:
+        if key >= self._next_key and (self._end is None or key < self._end) and key not in self._kept:
             row = self._kept[key] = self._rows.get(key)
             self.kept_bytes += KEPT_BYTES + len(key) + len(row or b"")
             if row:
@@ -274,11 +274,11 @@ class View:
         A key created since then is yielded with the row None, so that the caller can limit the work of skipping such
         keys.
         """
-        while self._left and (stride := self._stride(VIEW_STRIDE_KEYS)):
+        while self._keys_left and (stride := self._next_keys(VIEW_STRIDE_KEYS)):
             for key in stride:
-                self._next = key + b"\0"
+                self._next_key = key + b"\0"
                 row = self._release(key) if key in self._kept else self._rows[key]
-                self._left -= row is not None
+                self._keys_left -= row is not None
                 yield key, row
 
     def take(self, bytes_max: int, row_bytes: int) -> tuple[list[bytes], list[Row | None], int]:
@@ -288,10 +288,10 @@ class View:
         that was created later. The batch ends at the latest with the key that brings the size to `bytes_max`. For
         speed, only the keys that were written since the view was opened are handled in a Python loop.
         """
-        assert self._left and not self.aborted, "there is nothing to take"
+        assert self._keys_left and not self.aborted, "there is nothing to take"
         assert bytes_max > 0 and row_bytes >= VALUE_AT, "sizes must rise from key to key"
         expected_keys = bytes_max // max(self._mean_bytes, row_bytes) + 1
-        keys = self._stride(min(VIEW_STRIDE_KEYS, expected_keys))
+        keys = self._next_keys(min(VIEW_STRIDE_KEYS, expected_keys))
         rows = [*map(self._rows.get, keys)]
         changed_keys = self._kept.keys() & keys if self._kept else set()
         if changed_keys:
@@ -305,8 +305,8 @@ class View:
         last = min(len(keys) - 1, bisect_left(range(len(keys)), bytes_max, key=size_through))
         del keys[last + 1 :], rows[last + 1 :]
         released_rows = [self._release(key) for key in changed_keys if key <= keys[last]]
-        self._next = keys[last] + b"\0"
-        self._left -= len(keys) - released_rows.count(None)  # keys that were created later do not count
+        self._next_key = keys[last] + b"\0"
+        self._keys_left -= len(keys) - released_rows.count(None)  # keys that were created later do not count
         self._mean_bytes = size_through(last) // len(keys)
         return keys, rows, size_through(last)
 
@@ -318,14 +318,14 @@ class View:
             self._kept_keys.remove(key)
         return row
 
-    def _stride(self, count: int) -> list[bytes]:
+    def _next_keys(self, count: int) -> list[bytes]:
         """Return the next batch of keys to read, including those deleted since the view was opened."""
         present, kept = (
-            [*islice(keys.irange(self._next, self._end, inclusive=(True, False)), count)]
+            [*islice(keys.irange(self._next_key, self._end, inclusive=(True, False)), count)]
             for keys in (self._keys, self._kept_keys)
         )
         if not kept:
             return present
-        to = min((keys[-1] for keys in (present, kept) if len(keys) == count), default=None)
-        found = sorted(present + [key for key in kept if key not in self._rows])  # two sorted runs: a cheap merge
-        return found if to is None else found[: bisect_right(found, to)]
+        complete_to = min((keys[-1] for keys in (present, kept) if len(keys) == count), default=None)
+        merged = sorted(present + [key for key in kept if key not in self._rows])  # two sorted runs: a cheap merge
+        return merged if complete_to is None else merged[: bisect_right(merged, complete_to)]

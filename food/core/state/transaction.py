@@ -64,7 +64,7 @@ class State(Keys, Protocol):
     ) -> tuple[list[Any], bytes | None]:
         """Return one page of rows, and the next key if there are more. `page_bytes` can raise the size limit."""
 
-    def check_lease(self, number: int, puts: int) -> None:
+    def check_lease(self, lease_id: int, puts: int) -> None:
         """Raise InvalidCommand unless the lease exists and can hold `puts` more keys."""
 
 
@@ -149,9 +149,11 @@ def check(state: State, args: Sequence[Any]) -> None:
     check_structure(args)
     for branch in args[1:]:
         _written(branch)
-    kept = _kept_bytes(state, args[1:])
-    if kept > KEPT_BYTES_MAX:
-        text = f"the transaction would rewrite {kept} bytes of kept values, the limit is {KEPT_BYTES_MAX}: split it"
+    kept_bytes = _kept_bytes(state, args[1:])
+    if kept_bytes > KEPT_BYTES_MAX:
+        text = (
+            f"the transaction would rewrite {kept_bytes} bytes of kept values, the limit is {KEPT_BYTES_MAX}: split it"
+        )
         raise InvalidCommand("too_large", text, Reason.KEPT_SIZE)
 
 
@@ -183,24 +185,26 @@ def _kept_bytes(state: State, branches: Sequence[Any]) -> int:
     return size
 
 
-def _check_lists(args: Sequence[Any], left: int) -> int:
+def _check_lists(args: Sequence[Any], items_max: int) -> int:
     """Validate a transaction's compare, then and else lists; return the total number of operations and compares.
 
-    As in etcd, each list may have `left` items. A nested transaction gets `left` minus the longest list's length.
+    As in etcd, each list may have `items_max` items. A nested transaction gets that minus the longest list's length.
     """
     match args:
         case [[*compares], [*then], [*otherwise]]:
             longest = max(map(len, args))
-            if longest > left:
-                nested = "" if left == PARTS_MAX else f": nested transactions share {PARTS_MAX} with the outer ones"
+            if longest > items_max:
+                nested = (
+                    "" if items_max == PARTS_MAX else f": nested transactions share {PARTS_MAX} with the outer ones"
+                )
                 raise InvalidCommand(
                     "too_large",
                     f"transaction too large: its compare, then or else list has {longest} items,"
-                    f" but the limit is {left}{nested}",
+                    f" but the limit is {items_max}{nested}",
                 )
             for compare in compares:
                 _check_compare(compare)
-            return sum(map(len, args)) + sum(_check_op(op, left - longest) for op in then + otherwise)
+            return sum(map(len, args)) + sum(_check_op(op, items_max - longest) for op in then + otherwise)
     raise InvalidCommand("bad_request", "invalid transaction: expected three lists (compares, then, else)")
 
 
@@ -219,8 +223,8 @@ def _check_compare(compare: Any) -> None:
     )
 
 
-def _check_op(op: Any, left: int) -> int:
-    """Validate one operation, and return how many are nested in it. A nested list may have `left` items."""
+def _check_op(op: Any, items_max: int) -> int:
+    """Validate one operation, and return how many are nested in it. A nested list may have `items_max` items."""
     match op:
         case ["put", bytes(key), value, lease] if lease is None or is_int64(lease):
             check_key(key)
@@ -241,7 +245,7 @@ def _check_op(op: Any, left: int) -> int:
             check_key(key)
             return 0
         case ["txn", *args]:
-            return _check_lists(args, left)
+            return _check_lists(args, items_max)
         case ["refuse", str(text)] if len(text) <= TEXT_CHARS_MAX:
             return 0
     raise InvalidCommand(
@@ -270,25 +274,25 @@ def _written(ops: Sequence[Any]) -> Written:
             continue
         match op:
             case ["put", key, *_]:
-                more = Written({key}, [])
+                by_op = Written({key}, [])
             case ["del", *keys]:
-                more = Written(set(), [span(keys)])
+                by_op = Written(set(), [span(keys)])
             case ["txn", _, then, otherwise]:  # only one of the two will run
-                one, other = _written(then), _written(otherwise)
-                more = Written(one.puts | other.puts, one.deletions + other.deletions)
+                by_then, by_else = _written(then), _written(otherwise)
+                by_op = Written(by_then.puts | by_else.puts, by_then.deletions + by_else.deletions)
             case _:
                 continue
         conflicts = chain(
-            puts & more.puts,
-            (key for key in puts for deleted in more.deletions if span_contains(deleted, key)),
-            (key for key in more.puts for deleted in deletions if span_contains(deleted, key)),
+            puts & by_op.puts,
+            (key for key in puts for deleted in by_op.deletions if span_contains(deleted, key)),
+            (key for key in by_op.puts for deleted in deletions if span_contains(deleted, key)),
         )
-        if (twice := next(conflicts, None)) is not None:
+        if (duplicate := next(conflicts, None)) is not None:
             raise InvalidCommand(
-                "bad_request", f"key {twice!r:.80} is written twice in one transaction", Reason.DUPLICATE_KEY
+                "bad_request", f"key {duplicate!r:.80} is written twice in one transaction", Reason.DUPLICATE_KEY
             )
-        puts |= more.puts
-        deletions += more.deletions
+        puts |= by_op.puts
+        deletions += by_op.deletions
     return Written(puts, deletions)
 
 
@@ -331,14 +335,14 @@ def _compare_holds(state: State, compare: Sequence[Any]) -> bool:
     If the range has no keys, numeric fields count as 0, and a value compare fails.
     """
     target, relation, operand, *keys = compare
-    related, found = RELATIONS[relation], False
+    related, has_keys = RELATIONS[relation], False
     for key in keys_in(state, *span(keys)):
-        found = True
+        has_keys = True
         row = state.rows[key]
         # One byte more than the operand is enough to decide. Copying thousands of large values would take seconds.
         if not related(row.value_prefix(len(operand) + 1) if target == "value" else getattr(row, target), operand):
             return False
-    return found or (target != "value" and related(0, operand))
+    return has_keys or (target != "value" and related(0, operand))
 
 
 def creations(state: State, chosen: Chosen) -> dict[bytes, bytes]:
@@ -358,9 +362,9 @@ def check_chosen(state: State, chosen: Chosen) -> None:
 
     That is the case if a key or lease is missing, if it has a `refuse`, or if it would change or read too much.
     """
-    changed = put_bytes = 0
+    changed_keys = put_bytes = 0
     refusals = []
-    leased: dict[int, int] = {}
+    new_keys_by_lease: dict[int, int] = {}
     gets = []
     for op in chosen.steps():
         if op[0] == "put":
@@ -370,34 +374,34 @@ def check_chosen(state: State, chosen: Chosen) -> None:
             if lease:
                 row = state.rows.get(key)
                 joins_lease = row is None or row.lease != lease
-                leased[lease] = leased.get(lease, 0) + joins_lease
-                state.check_lease(lease, leased[lease])
-            changed += 1
+                new_keys_by_lease[lease] = new_keys_by_lease.get(lease, 0) + joins_lease
+                state.check_lease(lease, new_keys_by_lease[lease])
+            changed_keys += 1
             put_bytes += len(value or b"")
         elif op[0] == "del":
-            changed += state.count(*span(op[1:]))
+            changed_keys += state.count(*span(op[1:]))
         elif op[0] == "get":
             gets.append(op[1:])
         else:  # ["refuse", text]
             refusals.append(op[1])
     if refusals:
         raise InvalidCommand("refused", refusals[0])
-    if changed > CHANGED_KEYS_MAX:
-        text = f"the transaction would change {changed} keys, the limit is {CHANGED_KEYS_MAX}: do it in parts"
+    if changed_keys > CHANGED_KEYS_MAX:
+        text = f"the transaction would change {changed_keys} keys, the limit is {CHANGED_KEYS_MAX}: do it in parts"
         raise InvalidCommand("too_large", text, Reason.CHANGED_KEYS)
     _check_reads(state, gets, put_bytes)
 
 
 def _check_reads(state: State, gets: Sequence[Any], put_bytes: int) -> None:
     """Raise InvalidCommand if the gets may exceed READ_BYTES_MAX, assuming that each also reads all new values."""
-    left = READ_BYTES_MAX - len(gets) * put_bytes
-    for first, *more in gets:
-        end, limit, keys_only = more or (first + b"\0", 1, False)
+    bytes_left = READ_BYTES_MAX - len(gets) * put_bytes
+    for first, *range_args in gets:
+        end, limit, keys_only = range_args or (first + b"\0", 1, False)
         for key in islice(keys_in(state, first, end), min(limit, SCAN_MAX)):
-            left -= READ_ROW_BYTES + len(key) + (0 if keys_only else state.rows[key].size)
-            if left < 0:
+            bytes_left -= READ_ROW_BYTES + len(key) + (0 if keys_only else state.rows[key].size)
+            if bytes_left < 0:
                 break
-        if left < 0:
+        if bytes_left < 0:
             text = f"the transaction would read more than {READ_BYTES_MAX} bytes: read the keys afterwards"
             raise InvalidCommand("too_large", text)
 
@@ -428,10 +432,10 @@ def _run(state: State, op: Sequence[Any], read_max: int) -> Any:
         return state.put(key, value, lease)
     name, *args = op
     if name == "del":
-        found = list(keys_in(state, *span(args)))
-        for key in found:
+        deleted_keys = list(keys_in(state, *span(args)))
+        for key in deleted_keys:
             state.delete(key)
-        return len(found)
+        return len(deleted_keys)
     if len(args) == 1:  # a get of one key
         row = state.rows.get(args[0])
         return row.to_wire(args[0]) if row else None

@@ -79,7 +79,9 @@ class Table:
         return self != Table(revision=self.revision)
 
     def to_wire(self) -> list[Any]:
-        users = [[name, one.password, one.generation, one.roles, one.keys] for name, one in sorted(self.users.items())]
+        users = [
+            [name, user.password, user.generation, user.roles, user.keys] for name, user in sorted(self.users.items())
+        ]
         roles = [[name, [*map(list, permissions)]] for name, permissions in sorted(self.roles.items())]
         return [self.enabled, self.revision, users, roles]
 
@@ -108,8 +110,8 @@ class Table:
 
     def _parse_role(self, role: Any) -> None:
         match role:
-            case [str(name), [*given]] if all(has_types(one, [bytes, bytes, int]) for one in given):
-                self.roles[_name(name, "role")] = [_permission(*one) for one in given]
+            case [str(name), [*permissions]] if all(has_types(fields, [bytes, bytes, int]) for fields in permissions):
+                self.roles[_name(name, "role")] = [_permission(*fields) for fields in permissions]
             case _:
                 raise ValueError("not a role")
 
@@ -120,8 +122,8 @@ class Table:
                 and all(type(role) is str and (role == ROOT or role in self.roles) for role in roles)
                 and has_types(keys, [bytes] * len(keys))
             ):
-                found = User(_password(password), generation, sorted({*roles}), [*map(_public_key, keys)])
-                self.users[_name(name, "user")] = found
+                parsed = User(_password(password), generation, sorted({*roles}), [*map(_public_key, keys)])
+                self.users[_name(name, "user")] = parsed
             case _:
                 raise ValueError("not a user")
 

@@ -43,12 +43,12 @@ class Identities:
         empty.
         """
         sender = local, ROOT_ADDRESS if origin is None else self._peer(local, origin), credential
-        found = self._known.get(sender)
-        if found is None:
+        caller = self._known.get(sender)
+        if caller is None:
             if len(self._known) >= KNOWN_MAX:
                 self._known.clear()
-            found = self._known[sender] = self._resolve(*sender)
-        return found
+            caller = self._known[sender] = self._resolve(*sender)
+        return caller
 
     def is_trusted(self, origin: zmq.Frame) -> bool:
         """Return whether a request on client.sock comes from root or from the daemon's own user."""
@@ -70,11 +70,11 @@ class Identities:
         trusted = local and _is_trusted(peer)
         if credential:
             proof = credential[len(credentials.MAGIC) :][: credentials.PROOF_BYTES]
-            value = _decode_credential(credential)
-            if type(value) is bytes and len(value) == KEY_BYTES and local:  # a user's secret key
-                return self._caller_for_key(public_key_of(value))
+            claim = _decode_credential(credential)
+            if type(claim) is bytes and len(claim) == KEY_BYTES and local:  # a user's secret key
+                return self._caller_for_key(public_key_of(claim))
             if trusted or compare_digest(proof, self.proof or b"none"):
-                return _caller_from_credential(value)
+                return _caller_from_credential(claim)
             # A gateway must never fall back to its own key's identity. A user's key must, or sending a credential would
             # undo the key's revocation.
             if local or not peer or bytes.fromhex(peer) in self._own:
@@ -102,8 +102,8 @@ def _decode_credential(credential: bytes) -> object:
         return False
 
 
-def _caller_from_credential(value: object) -> Caller:
-    match value:
+def _caller_from_credential(claim: object) -> Caller:
+    match claim:
         case None:
             return callers.ROOT
         case []:

@@ -64,12 +64,12 @@ class ReplyBacklog:
 
     def reader(self, socket: object, identity: bytes) -> ClientBacklog:
         """Return the backlog of the client with this routing ID, creating it if necessary."""
-        found = self._readers.get((socket, identity))
-        if found is None:
+        backlog = self._readers.get((socket, identity))
+        if backlog is None:
             if len(self._readers) % CLIENTS_MAX == CLIENTS_MAX - 1:
-                self._readers = {name: one for name, one in self._readers.items() if one.held}
-            found = self._readers[socket, identity] = ClientBacklog()
-        return found
+                self._readers = {name: other for name, other in self._readers.items() if other.held}
+            backlog = self._readers[socket, identity] = ClientBacklog()
+        return backlog
 
     # --- Capacity ---
 
@@ -129,8 +129,8 @@ class ReplyBacklog:
         if not reader.marks:
             reader.moved_s = time.monotonic()
             self._backlogged.add(reader)
-        begin = reader.marks[-1].end if reader.marks else (_bytes_written(reader.descriptor) or 0)
-        reader.marks.append(Mark(tracked.tracker, reader.unmarked, begin + len(frame)))
+        stream_offset = reader.marks[-1].end if reader.marks else (_bytes_written(reader.descriptor) or 0)
+        reader.marks.append(Mark(tracked.tracker, reader.unmarked, stream_offset + len(frame)))
         self.reserve(reader, reader.unmarked)
         reader.unmarked = 0
         return tracked

@@ -49,7 +49,7 @@ class RequestMemory:
 
     def on_command(self, client: object, size: int) -> None:
         """Release the memory that a client reserved for a write of `size` bytes, now that the write has arrived."""
-        for at, reservation in enumerate(self.reservations):
+        for position, reservation in enumerate(self.reservations):
             if reservation.client is client and reservation.size == size:
-                del self.reservations[at]
+                del self.reservations[position]
                 return

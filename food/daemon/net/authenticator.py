@@ -48,13 +48,13 @@ class Listener:
     It also closes the new connections that the `admits` callback rejects.
     """
 
-    def __init__(self, port: str, encrypted: bool, admits: Admits | None = None, number: int = 0):
-        self._admits, self._number = admits, number  # `number` is the TCP port number
-        self._port = port
+    def __init__(self, port_name: str, encrypted: bool, admits: Admits | None = None, port_number: int = 0):
+        self._admits, self._port_number = admits, port_number
+        self._port_name = port_name
         self._encrypted = encrypted
-        self._opened: dict[int, tuple[str, int]] = {}  # descriptor: (address, value of `_finished` at that time)
-        self._finished = 0  # handshakes that succeeded or were refused by the authenticator
-        self._reason = ""
+        self._opened: dict[int, tuple[str, int]] = {}  # descriptor: (address, value of `_handshakes` at that time)
+        self._handshakes = 0  # handshakes that succeeded or were refused by the authenticator
+        self._failure_reason = ""
         self._hung_up: set[int] = set()
 
     def on_event(self, event: int, value: int) -> tuple[str, str] | None:
@@ -67,31 +67,31 @@ class Listener:
         """
         if event == ACCEPTED:
             address = _address(value)
-            self._opened[value] = address, self._finished
+            self._opened[value] = address, self._handshakes
             if self._admits and not self._admits(address, len(self._opened)):
                 del self._opened[value]
                 self._hung_up.add(value)
-                _hang_up(value, self._number)
-                return ConnectionRefusal.TOO_MANY, f"from {address} on the {self._port}"
+                _hang_up(value, self._port_number)
+                return ConnectionRefusal.TOO_MANY, f"from {address} on the {self._port_name}"
         elif event in (SUCCEEDED, FAILED_AUTH):  # FAILED_AUTH is our own refusal, which was already counted
-            self._finished += 1
+            self._handshakes += 1
         elif event == FAILED_PROTOCOL and value == MISMATCH:
-            self._reason = ConnectionRefusal.NO_KEY if self._encrypted else ConnectionRefusal.WANTS_KEY
+            self._failure_reason = ConnectionRefusal.NO_KEY if self._encrypted else ConnectionRefusal.WANTS_KEY
         elif event == FAILED_PROTOCOL:
-            self._reason = ConnectionRefusal.OTHER_KEY if value == CRYPTOGRAPHIC else ConnectionRefusal.NO_ZMTP
+            self._failure_reason = ConnectionRefusal.OTHER_KEY if value == CRYPTOGRAPHIC else ConnectionRefusal.NO_ZMTP
         elif event == FAILED_OTHERWISE:
-            disconnected = ConnectionRefusal.NO_KEY if self._encrypted else ConnectionRefusal.HUNG_UP
-            self._reason = ConnectionRefusal.SILENT if value == errno.EAGAIN else disconnected
+            hang_up_reason = ConnectionRefusal.NO_KEY if self._encrypted else ConnectionRefusal.HUNG_UP
+            self._failure_reason = ConnectionRefusal.SILENT if value == errno.EAGAIN else hang_up_reason
         elif event == DISCONNECTED:
-            address, finished = self._opened.pop(value, (UNKNOWN, -1))
-            reason, self._reason = self._reason, ""
+            address, handshakes_at_accept = self._opened.pop(value, (UNKNOWN, -1))
+            reason, self._failure_reason = self._failure_reason, ""
             if value in self._hung_up:  # already counted when we closed it
                 self._hung_up.remove(value)
                 return None
-            if not reason and finished == self._finished:
+            if not reason and handshakes_at_accept == self._handshakes:
                 reason = ConnectionRefusal.NO_ZMTP  # no handshake at all has finished since this connection was opened
             if reason:
-                return reason, f"from {address} on the {self._port}"
+                return reason, f"from {address} on the {self._port_name}"
         return None
 
 
@@ -126,15 +126,20 @@ class Authenticator:
         self._admitted = {PEERS: {node}, CLIENTS: {node, self._client_key}}
 
     def watch(
-        self, socket: zmq.Socket[bytes], port: str, encrypted: bool, admits: Admits | None = None, number: int = 0
+        self,
+        socket: zmq.Socket[bytes],
+        port_name: str,
+        encrypted: bool,
+        admits: Admits | None = None,
+        port_number: int = 0,
     ) -> zmq.Socket[bytes]:
         """Start counting refused connections on a listening socket, and return the monitor socket to poll.
 
-        `port` is the port's name for the log, and `number` its TCP port number. A new connection is closed if
+        `port_name` is the port's name for the log, and `port_number` its TCP port number. A new connection is closed if
         `admits(address, open connections)` returns False. Call this before binding.
         """
         events = SocketMonitor(self._context, socket, ACCEPTED | SUCCEEDED | FAILED | DISCONNECTED)
-        self.listeners[events.socket] = events, Listener(port, encrypted, admits, number)
+        self.listeners[events.socket] = events, Listener(port_name, encrypted, admits, port_number)
         return events.socket
 
     def unwatch_all(self) -> None:

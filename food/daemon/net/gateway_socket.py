@@ -48,8 +48,8 @@ class GatewaySocket:
         if not packet:
             self.by_descriptor.pop(connection.fileno()).close()
             return []
-        at = 1 + packet[0]
-        return [b"", packet[1:at], packet[at:]]
+        credential_end = 1 + packet[0]
+        return [b"", packet[1:credential_end], packet[credential_end:]]
 
     def _admit(self, connection: socket.socket) -> None:
         if len(self.by_descriptor) > CONNECTIONS_MAX:

@@ -91,11 +91,14 @@ def evaluate(interfaces: Mapping[str, list[Interface]]) -> Condition | None:
     A direct cable also loses its carrier when the peer is switched off. That alone is therefore not critical.
     """
     causes, may_be_cable = [], False
-    for address, found in interfaces.items():
-        if any(one.has_carrier for one in found):
+    for address, with_address in interfaces.items():
+        if any(interface.has_carrier for interface in with_address):
             return None
-        may_be_cable = may_be_cable or any(one.is_up and not one.has_router for one in found)
-        states = [f"{one.name} ({address}) {'has no carrier' if one.is_up else 'is down'}" for one in found]
+        may_be_cable = may_be_cable or any(interface.is_up and not interface.has_router for interface in with_address)
+        states = [
+            f"{interface.name} ({address}) {'has no carrier' if interface.is_up else 'is down'}"
+            for interface in with_address
+        ]
         causes += states or [f"no interface has the address {address}"]
     return (Code.NO_CARRIER if may_be_cable else Code.NETWORK_DOWN)(cause=", ".join(causes))
 

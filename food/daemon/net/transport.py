@@ -128,7 +128,7 @@ class Transport:
         self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, budget.memory // QUEUE_PART // FRAME_BYTES_MAX))
         self._connections_max = memory.connections_max(budget.memory)
         self._published = 0
-        self._fetched: dict[str, list[zmq.MessageTracker]] = {}  # by node: large messages not yet sent
+        self._large_frames: dict[str, list[zmq.MessageTracker]] = {}  # by node: large messages not yet sent
         self._local_path = str(run_dir / "client.sock")
         self._epoll = select.epoll()
         self._short_waits = 0  # consecutive
@@ -179,7 +179,7 @@ class Transport:
         if self._node_keys:
             encrypt_connection(self.published, self._node_keys)
         self._subscription_events = SocketMonitor(self._context, self.published, FAILED_PROTOCOL | FAILED_AUTH)
-        for socket, domain, port in (
+        for socket, domain, port_name in (
             (self._publisher, PEERS, "log port"),
             (self.peers, PEERS, "peers' port"),
             (self.clients, CLIENTS, "clients' port"),
@@ -187,7 +187,7 @@ class Transport:
             if keys:
                 encrypt_listener(socket, keys, domain)
             admits = self._admits if socket is self.clients else None
-            events = self.authenticator.watch(socket, port, keys is not None, admits, self._port + 2)
+            events = self.authenticator.watch(socket, port_name, keys is not None, admits, self._port + 2)
             self._watch(int(events.FD), events)
         for address in self._links:
             self._bind_tcp(self._publisher, address, self._port)
@@ -312,14 +312,14 @@ class Transport:
         The machine need not have the addresses yet. This never blocks, because the daemon may be serving.
         """
         port, errors = self._port + 2, []
-        wanted = set(addresses) - set(self._own_addresses)
+        additional = set(addresses) - set(self._own_addresses)
         self._unchecked.add(self.clients)
-        for address in sorted(self._client_addresses - wanted):
+        for address in sorted(self._client_addresses - additional):
             # Otherwise ZeroMQ matches only one spelling of an address.
             self.clients.setsockopt(zmq.IPV6, int(":" in address))
             self.clients.unbind(f"tcp://{_bracketed(address)}:{port}")
             self._client_addresses.discard(address)
-        for address in sorted(wanted - self._client_addresses):
+        for address in sorted(additional - self._client_addresses):
             try:
                 _bind_nonlocal(self.clients, address, port)
                 self._client_addresses.add(address)
@@ -334,20 +334,20 @@ class Transport:
 
         `addresses` maps a node name to its IP address, or to several separated by commas.
         """
-        wanted = {node: links.split(",") for node, links in addresses.items()}
-        for node in [node for node, links in self._peer_links.items() if wanted.get(node) != links]:
+        new_links = {node: links.split(",") for node, links in addresses.items()}
+        for node in [node for node, links in self._peer_links.items() if new_links.get(node) != links]:
             for address in self._peer_links.pop(node):
                 self._disconnect(node, address)
-            self._use(node, None)
-            self._fetched.pop(node, None)
-        for node, links in wanted.items():
+            self._use_link(node, None)
+            self._large_frames.pop(node, None)
+        for node, links in new_links.items():
             if node not in self._peer_links:
                 self._peer_links[node] = links
                 for address in links:
                     self._connect(node, address)
-                self._use(node, links[0])
+                self._use_link(node, links[0])
 
-    def _use(self, node: str, address: str | None) -> None:
+    def _use_link(self, node: str, address: str | None) -> None:
         """Send to and subscribe to `node` at `address` from now on. None stops using the node."""
         former = self._address_in_use.pop(node, None)
         # A new node may have the address of a member that it replaces, and both share one subscription.
@@ -449,12 +449,12 @@ class Transport:
         every socket used since the last call is checked before sleeping.
         """
         unchecked = self._unchecked = {*filter(_readable, self._unchecked)}
-        found: set[zmq.Socket[bytes] | int] = {*unchecked}
-        for descriptor, _ in self._poll(0 if found else wait_s):
-            found.add(one := self._watched.get(descriptor, descriptor))
-            if not isinstance(one, int):
-                unchecked.add(one)
-        return found - self.authenticator.handle(found)
+        ready: set[zmq.Socket[bytes] | int] = {*unchecked}
+        for descriptor, _ in self._poll(0 if ready else wait_s):
+            ready.add(source := self._watched.get(descriptor, descriptor))
+            if not isinstance(source, int):
+                unchecked.add(source)
+        return ready - self.authenticator.handle(ready)
 
     def receive(self, socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> Iterator[list[bytes]]:
         """Yield a bounded batch of the multipart messages waiting on a socket, without blocking.
@@ -519,19 +519,21 @@ class Transport:
             return None
         outgoing: bytes | zmq.Frame = frame
         if len(frame) >= MARK_BYTES:
-            waiting = self._fetched[node] = [tracker for tracker in self._fetched.get(node, ()) if not tracker.done]
-            if len(waiting) >= FETCHED_QUEUE_MAX:
+            unsent = self._large_frames[node] = [
+                tracker for tracker in self._large_frames.get(node, ()) if not tracker.done
+            ]
+            if len(unsent) >= FETCHED_QUEUE_MAX:
                 return None
             outgoing = zmq.Frame(frame, track=True, copy=False)
-            waiting.append(zmq.MessageTracker(outgoing))
+            unsent.append(zmq.MessageTracker(outgoing))
         dealer, _ = self._dealers[node, address]
         if _send(dealer, [outgoing]):
             return None
-        other = self._working_link(node)
-        if other in (None, address):
+        working_address = self._working_link(node)
+        if working_address in (None, address):
             return None
-        self._use(node, other)
-        return other
+        self._use_link(node, working_address)
+        return working_address
 
     def close(self) -> None:
         """Close all sockets, waiting briefly for the last messages to peers to be sent."""
@@ -598,8 +600,8 @@ def _send(socket: zmq.Socket[bytes], frames: list[bytes | zmq.Frame]) -> bool:
         if error.errno not in (zmq.EAGAIN, zmq.EHOSTUNREACH):
             raise
         return False
-    for number in range(1, last + 1):
-        socket.send(frames[number], _MORE if number < last else _NOBLOCK)
+    for position in range(1, last + 1):
+        socket.send(frames[position], _MORE if position < last else _NOBLOCK)
     return True
 
 
@@ -609,14 +611,14 @@ def receive(socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> G
     A message whose route is too long is dropped and yielded as [b""]; ZeroMQ has all its parts in memory before it
     delivers the first. If `backlog` is given, each client's descriptor and current request frame are recorded in it.
     """
-    recv, get = socket.recv, socket.getsockopt
+    recv, getsockopt = socket.recv, socket.getsockopt
     size = 0
-    if get(_RCVMORE) and not _skip(socket):  # the last iteration did not finish discarding a message
+    if getsockopt(_RCVMORE) and not _skip(socket):  # the last iteration did not finish discarding a message
         return False
-    for number in range(BATCH_MAX):
+    for received in range(BATCH_MAX):
         # Receiving from an empty socket raises an exception, which costs as much as several polls. So poll after each
         # of the first messages.
-        if 0 < number < POLLED_MAX and not _readable(socket):
+        if 0 < received < POLLED_MAX and not _readable(socket):
             return True
         try:
             frames = [recv(_NOBLOCK)]
@@ -628,7 +630,7 @@ def receive(socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> G
             second, reader = recv(_NOBLOCK, copy=False), backlog.reader(socket, frames[0])
             frames.append(second.bytes)
             reader.descriptor, reader.origin = second.get(_SRCFD), second
-        while get(_RCVMORE):
+        while getsockopt(_RCVMORE):
             if len(frames) > ROUTE_PARTS_MAX or len(frames[-1]) > ROUTE_PART_BYTES_MAX:
                 while not _skip(socket) and backlog is None:
                     pass  # ZeroMQ aborts if we close a connection in the middle of a message, as we do with peers'

@@ -102,9 +102,11 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
     entries: list[Entry] = []
     index, epoch = prev, NO_EPOCH
     for epoch_fields, run in runs:
-        earlier, epoch = epoch, _epoch(epoch_fields)
-        if epoch < earlier:
-            raise ValueError(f"its log entries are out of order: epoch {epoch.number} follows epoch {earlier.number}")
+        previous_epoch, epoch = epoch, _epoch(epoch_fields)
+        if epoch < previous_epoch:
+            raise ValueError(
+                f"its log entries are out of order: epoch {epoch.number} follows epoch {previous_epoch.number}"
+            )
         for kind, data in run:
             index += 1
             if type(data) is not bytes:

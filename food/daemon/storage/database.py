@@ -83,13 +83,13 @@ class Database:
         # Only a new file can get the pointer map that defragmenter.py needs.
         if not self.execute("PRAGMA page_count").fetchone()[0]:
             self.execute("PRAGMA auto_vacuum=INCREMENTAL")
-        mode = self.execute("PRAGMA journal_mode=WAL").fetchone()[0]
+        journal_mode = self.execute("PRAGMA journal_mode=WAL").fetchone()[0]
         self.execute("PRAGMA synchronous=FULL")
-        level = self.execute("PRAGMA synchronous").fetchone()[0]
-        if (mode, level) != ("wal", 2):  # 2 is FULL
+        synchronous = self.execute("PRAGMA synchronous").fetchone()[0]
+        if (journal_mode, synchronous) != ("wal", 2):  # 2 is FULL
             raise StoreBroken(
                 f"{self.path}: SQLite cannot keep a write-ahead log here: put the data directory on a local file system"
-                f" (journal_mode={mode}, synchronous={level})"
+                f" (journal_mode={journal_mode}, synchronous={synchronous})"
             )
         self.execute("PRAGMA wal_autocheckpoint=0")
         self.execute(f"PRAGMA journal_size_limit={WAL_KEPT_BYTES_MAX}")
@@ -199,11 +199,11 @@ class Database:
             self.check_readable()  # SQLite reports a failed read as corruption, too
             if self._connection and self._connection.in_transaction:
                 self.execute("ROLLBACK")
-            found = self.execute("PRAGMA integrity_check(1)").fetchone()[0]
-            damaged = is_damage(self.path, found)
-        except (StoreBroken, sqlite3.Error) as further:
-            return StoreBroken(f"{text}; {further}")
-        return StoreCorrupt(f"{text}: {found}") if damaged else StoreBroken(text)
+            finding = self.execute("PRAGMA integrity_check(1)").fetchone()[0]
+            damaged = is_damage(self.path, finding)
+        except (StoreBroken, sqlite3.Error) as check_error:
+            return StoreBroken(f"{text}; {check_error}")
+        return StoreCorrupt(f"{text}: {finding}") if damaged else StoreBroken(text)
 
 
 def checksum(key: int | str, data: bytes) -> bytes:

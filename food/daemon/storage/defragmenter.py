@@ -33,16 +33,16 @@ def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
     `disk_free_bytes` suffices. Call this between saves. Raises CannotDefragment or StoreBroken.
     """
     try:
-        page, pages, unused, mode = (
+        page_bytes, pages, unused_pages, auto_vacuum = (
             db.execute(f"PRAGMA {name}").fetchone()[0]
             for name in ("page_size", "page_count", "freelist_count", "auto_vacuum")
         )
-        if mode == INCREMENTAL and unused:
+        if auto_vacuum == INCREMENTAL and unused_pages:
             db.run_script(f"PRAGMA incremental_vacuum({STEP_PAGES})")
-            db.uncheckpointed_bytes += 2 * page * min(unused, STEP_PAGES)
+            db.uncheckpointed_bytes += 2 * page_bytes * min(unused_pages, STEP_PAGES)
             return False
-        if mode != INCREMENTAL and unused > max(pages // UNUSED_PART_MIN, UNUSED_BYTES_MIN // page):
-            _rewrite(db, (pages - unused) * page, disk_free_bytes)
+        if auto_vacuum != INCREMENTAL and unused_pages > max(pages // UNUSED_PART_MIN, UNUSED_BYTES_MIN // page_bytes):
+            _rewrite(db, (pages - unused_pages) * page_bytes, disk_free_bytes)
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()  # only this shrinks the files
     except sqlite3.Error as error:
         raise db.failure("the defragmentation", error) from error

@@ -18,15 +18,18 @@ def add_checksums(db: Database, defaults: Mapping[str, Any], seen: str) -> None:
     `defaults` supplies the `meta` rows that may be missing. The table `remembers` (the known start counts of other
     stores) becomes `meta` rows whose names have the prefix `seen`.
     """
-    for first, data, stored in db.execute("SELECT first, data, sum FROM log").fetchall():
-        if stored != blake2b(data, digest_size=8, key=first.to_bytes(8, "big")).digest():
+    for first, data, stored_sum in db.execute("SELECT first, data, sum FROM log").fetchall():
+        if stored_sum != blake2b(data, digest_size=8, key=first.to_bytes(8, "big")).digest():
             raise ValueError(
                 f"the stored replication log entries starting at index {first} do not match their checksum"
             )
         db.execute("UPDATE log SET sum = ? WHERE first = ?", checksum(first, data), first)
-    remembered = {seen + store: at for store, *at in db.execute("SELECT store, starts, life FROM remembers").fetchall()}
+    known_starts = {
+        seen + store: last_start
+        for store, *last_start in db.execute("SELECT store, starts, life FROM remembers").fetchall()
+    }
     db.execute("DROP TABLE remembers")
-    for name, value in {**defaults, **remembered}.items():
+    for name, value in {**defaults, **known_starts}.items():
         db.execute("INSERT OR IGNORE INTO meta VALUES (?, ?)", name, msgpack.packb(value))
     for table, key, column in (("meta", "name", "value"), ("sessions", "id", "data")):
         db.execute(f"ALTER TABLE {table} ADD COLUMN sum BLOB NOT NULL DEFAULT x''")

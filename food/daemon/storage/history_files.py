@@ -118,11 +118,11 @@ class HistoryFiles:
                 mark_start = data.find(mark)
                 if mark_start < 0:
                     continue
-                end = mark_start + len(mark)
-                if data[end : end + CHECKSUM.size] != CHECKSUM.pack(crc32(memoryview(data)[:end])):
+                mark_end = mark_start + len(mark)
+                if data[mark_end : mark_end + CHECKSUM.size] != CHECKSUM.pack(crc32(memoryview(data)[:mark_end])):
                     self.warning = f"{path} is damaged"
                     return
-                data = data[: end + CHECKSUM.size]
+                data = data[: mark_end + CHECKSUM.size]
                 os.truncate(path, len(data))
                 self._checksum = crc32(data)
             elif not data or crc32(data) != expected_checksum:
@@ -139,8 +139,8 @@ class HistoryFiles:
     def _read(self, path: Path) -> bytes:
         """Return a history file's content, or b"" if it is unreadable or does not belong to this store."""
         with contextlib.suppress(OSError), open(os.open(path, os.O_RDONLY | SAFE_OPEN_FLAGS), "rb") as file:
-            found = os.fstat(file.fileno())
-            if stat.S_ISREG(found.st_mode) and found.st_size <= READ_BYTES_MAX:
+            file_status = os.fstat(file.fileno())
+            if stat.S_ISREG(file_status.st_mode) and file_status.st_size <= READ_BYTES_MAX:
                 data = file.read()
                 return data if data.startswith(MAGIC + self._store) else b""
         return b""
@@ -224,7 +224,7 @@ class HistoryFiles:
 
         Keys take priority over history: if deleting all files is not enough, writing history is paused.
         """
-        freed, had = 0, bool(self._files)
+        freed, had_files = 0, bool(self._files)
         while self._files and freed < lacking_bytes:
             file = self._files.popleft()
             self._obsolete.append(file.path)
@@ -232,7 +232,7 @@ class HistoryFiles:
         while self._obsolete and lacking_bytes > 0:
             self.prune_step()
         self._paused = freed < lacking_bytes
-        if had and self._paused:
+        if had_files and self._paused:
             self.warning = f"watch history will not survive a restart while {self._directory} is nearly full"
         return freed
 
@@ -251,10 +251,12 @@ def _open_to_sync(opened: contextlib.ExitStack, path: Path, flags: int) -> int:
 
 def _parts(unsaved: UnsavedHistory) -> Iterator[tuple[bytes | memoryview, int]]:
     """Yield the unsaved history as (encoded bytes, last revision) parts of bounded size, at least one."""
-    pending = [unsaved.changes[at : at + PART_CHANGES] for at in range(0, len(unsaved.changes), PART_CHANGES)][::-1]
+    pending = [unsaved.changes[first : first + PART_CHANGES] for first in range(0, len(unsaved.changes), PART_CHANGES)][
+        ::-1
+    ]
     while pending:
         changes = pending.pop()
-        if len(changes) > 1 and sum([len(one[3] or b"") for one in changes]) > PART_BYTES:
+        if len(changes) > 1 and sum([len(change[3] or b"") for change in changes]) > PART_BYTES:
             pending += changes[len(changes) // 2 :], changes[: len(changes) // 2]
         else:
             yield _packed([*chain.from_iterable(map(STORED, changes))]), changes[-1][0]

@@ -21,14 +21,14 @@ def start_marker(run_dir: Path) -> Iterator[bool]:
 
     Failing to write the marker does not prevent the start.
     """
-    marker, found = run_dir / MARKER_FILE, False
+    marker, last_start_failed = run_dir / MARKER_FILE, False
     with contextlib.suppress(OSError):
-        found = marker.exists()
+        last_start_failed = marker.exists()
         marker.touch()
     try:
-        yield found
+        yield last_start_failed
     except Exception as error:
-        if not found and not isinstance(error, MemoryError | StoreOutOfMemory):
+        if not last_start_failed and not isinstance(error, MemoryError | StoreOutOfMemory):
             _remove(marker)
         raise
     _remove(marker)

@@ -177,13 +177,17 @@ class Salvage(Store):
 
     def _read_state(self) -> None:
         """Copy each key's newest row to the scratch database, and restore the rest of the state in memory."""
-        found = self._get("format")
-        if found not in FORMATS_READ:
-            raise StoreBroken(f"{self.path} has unknown format {found}: install the version of food that wrote it")
+        stored_format = self._get("format")
+        if stored_format not in FORMATS_READ:
+            raise StoreBroken(
+                f"{self.path} has unknown format {stored_format}: install the version of food that wrote it"
+            )
         self._check_pages()
         builder = StateBuilder()
-        stored = Segments(self._db).newest_first() if found >= FORMAT else self._db.rows("SELECT * FROM state")
-        for key, value, *numbers in stored:
+        stored_rows = (
+            Segments(self._db).newest_first() if stored_format >= FORMAT else self._db.rows("SELECT * FROM state")
+        )
+        for key, value, *numbers in stored_rows:
             row = None if value is None else Row.of(key, value, *numbers)
             is_newest = self.rows.add_first(key, row)
             if is_newest and row:
@@ -199,12 +203,12 @@ class Salvage(Store):
 
     def _apply_log(self) -> Position:
         """Apply all stored entries, committed or not, and return the last one's position. Raises ValueError."""
-        (epoch, index), packed = self._get("base")
-        last = Position(Epoch(*epoch), index)
-        if packed:
-            self._on_members(unpack_members(packed), applies=False)
+        (base_epoch, base_index), base_members = self._get("base")
+        last = Position(Epoch(*base_epoch), base_index)
+        if base_members:
+            self._on_members(unpack_members(base_members), applies=False)
         for _, entries in self._saved_entries():
-            for entry in (entry for entry in entries if entry.index > index):
+            for entry in (entry for entry in entries if entry.index > base_index):
                 if entry.index != last.index + 1:
                     raise ValueError(
                         f"gap in the stored replication log: entry {entry.index} follows entry {last.index}"
@@ -213,7 +217,7 @@ class Salvage(Store):
                 self._apply(entry)
         if self._state.applied != last.index or last.index < self._get("commit"):
             raise ValueError(
-                f"the stored replication log (entries {index} to {last.index}) contradicts the applied index "
+                f"the stored replication log (entries {base_index} to {last.index}) contradicts the applied index "
                 f"({self._state.applied}) or the commit index"
             )
         return last

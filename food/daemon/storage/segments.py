@@ -53,10 +53,12 @@ class Segments:
         """
         builder, deleted = StateBuilder(), set[bytes]()
         self.stored_bytes = 0
-        for number, data, stored in self._db.rows(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC"):
+        for number, data, stored_sum in self._db.rows(
+            f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC"
+        ):
             self._last = max(self._last, number)
             self.stored_bytes += len(data)
-            for key, value, *numbers in _unpack(number, data, stored):
+            for key, value, *numbers in _unpack(number, data, stored_sum):
                 if key in builder.rows or key in deleted:
                     continue
                 if value is None:
@@ -72,8 +74,10 @@ class Segments:
 
         The first row yielded for a key is its current one.
         """
-        for number, data, stored in self._db.rows(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC"):
-            yield from _unpack(number, data, stored)
+        for number, data, stored_sum in self._db.rows(
+            f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC"
+        ):
+            yield from _unpack(number, data, stored_sum)
 
     def flush(self, changes: Changes, log_bytes: int, thorough: bool = False) -> None:
         """Append the changed keys to the table, and garbage-collect its oldest segments (batches of rows).
@@ -125,20 +129,20 @@ class Segments:
         sweep_max = SWEEP_LOW_SPACE_BYTES_MAX if thorough or self._db.low_on_space else SWEEP_BYTES_MAX
         budget_bytes = sweep_max + 2 * log_bytes
         kept: list[StateRow] = []
-        dropped_bytes = DROP_BYTES_MAX if thorough else 0
+        drop_budget_bytes = DROP_BYTES_MAX if thorough else 0
         while self.needs_sweep(thorough) and budget_bytes > 0:
             query = f"SELECT number, data, sum FROM {self._table} ORDER BY number LIMIT 1"
-            number, data, stored = self._db.execute(query).fetchone()
+            number, data, stored_sum = self._db.execute(query).fetchone()
             current_rows = [
                 row
-                for row in _unpack(number, data, stored)
+                for row in _unpack(number, data, stored_sum)
                 if (live := current.get(row[KEY])) and live.revision == row[REVISION] and row[KEY] not in changes.rows
             ]
             kept += current_rows
             self._db.execute(f"DELETE FROM {self._table} WHERE number = ?", number)
             self.stored_bytes -= len(data)
-            if not current_rows and dropped_bytes > 0:
-                dropped_bytes -= len(data)
+            if not current_rows and drop_budget_bytes > 0:
+                drop_budget_bytes -= len(data)
             else:
                 budget_bytes -= len(data)
             self._db.feed_watchdog()
@@ -159,7 +163,7 @@ def _pack(rows: Iterable[StateRow]) -> Iterator[bytes]:
         yield msgpack.packb(batch)
 
 
-def _unpack(number: int, data: bytes, stored: bytes) -> tuple[StateRow, ...]:
-    verify(number, data, stored, f"segment {number} of the state")
-    found: tuple[StateRow, ...] = msgpack.unpackb(data, use_list=False)
-    return found
+def _unpack(number: int, data: bytes, stored_sum: bytes) -> tuple[StateRow, ...]:
+    verify(number, data, stored_sum, f"segment {number} of the state")
+    rows: tuple[StateRow, ...] = msgpack.unpackb(data, use_list=False)
+    return rows

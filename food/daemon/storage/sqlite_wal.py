@@ -64,46 +64,46 @@ class _Wal:
             return 0
         frames = self.frames()
         valid_frame_follows = False
-        for at in reversed(frames):
-            if valid_frame_follows and self._is_commit(at):
-                return next((early for early in frames if early <= at and not self.is_good(early)), None)
-            valid_frame_follows = valid_frame_follows or self.is_good(at)
+        for offset in reversed(frames):
+            if valid_frame_follows and self._is_commit(offset):
+                return next((early for early in frames if early <= offset and not self.is_good(early)), None)
+            valid_frame_follows = valid_frame_follows or self.is_good(offset)
         return None
 
     def frames(self) -> range:
         """Return the offsets of all complete frames."""
         return range(_HEADER.size, len(self._wal) - self._frame_bytes + 1, self._frame_bytes)
 
-    def _is_commit(self, at: int) -> bool:
-        """Return whether the frame at offset `at` commits a transaction written since the log was last restarted.
+    def _is_commit(self, offset: int) -> bool:
+        """Return whether the frame at `offset` commits a transaction written since the log was last restarted.
 
         Its content may be damaged, but its header cannot be torn, because a good frame follows it. The exception
         is a header that crosses a sector boundary: half of it may be left from before the restart.
         """
-        _, pages, *salts, _, _ = _FRAME.unpack_from(self._wal, at)
-        return bool(pages) and salts == self._salts and ((at + 8) % _SECTOR_BYTES != 0 or self.is_good(at))
+        _, pages, *salts, _, _ = _FRAME.unpack_from(self._wal, offset)
+        return bool(pages) and salts == self._salts and ((offset + 8) % _SECTOR_BYTES != 0 or self.is_good(offset))
 
-    def is_good(self, at: int) -> bool:
-        """Return whether the frame at offset `at` has the current salts and a checksum that continues the chain."""
-        _, _, *salts, checksum1, checksum2 = _FRAME.unpack_from(self._wal, at)
+    def is_good(self, offset: int) -> bool:
+        """Return whether the frame at `offset` has the current salts and a checksum that continues the chain."""
+        _, _, *salts, checksum1, checksum2 = _FRAME.unpack_from(self._wal, offset)
         if salts != self._salts:
             return False
-        return any(self._frame_checksum(at, start) == (checksum1, checksum2) for start in self._starts(at))
+        return any(self._frame_checksum(offset, start) == (checksum1, checksum2) for start in self._starts(offset))
 
-    def _starts(self, at: int) -> Iterator[tuple[int, int]]:
+    def _starts(self, offset: int) -> Iterator[tuple[int, int]]:
         """Yield the possible seeds of a frame's checksum: the previous frame's stored and recomputed checksums.
 
         With both, damage to one frame's checksum does not make the next frame look bad.
         """
-        if at == _HEADER.size:
+        if offset == _HEADER.size:
             yield self._header_checksum
             return
-        before = at - self._frame_bytes
+        before = offset - self._frame_bytes
         yield _FRAME.unpack_from(self._wal, before)[4:6]
         yield self._frame_checksum(before, next(self._starts(before)))
 
-    def _frame_checksum(self, at: int, start: tuple[int, int]) -> tuple[int, int]:
-        return self._checksum(at + 24, at + self._frame_bytes, self._checksum(at, at + 8, start))
+    def _frame_checksum(self, offset: int, start: tuple[int, int]) -> tuple[int, int]:
+        return self._checksum(offset + 24, offset + self._frame_bytes, self._checksum(offset, offset + 8, start))
 
     def _checksum(self, begin: int, end: int, start: tuple[int, int]) -> tuple[int, int]:
         s0, s1 = start

@@ -84,15 +84,15 @@ class Staging:
         if not self._discarded:
             return
         table = self._discarded[0]
-        last, size = None, 0
+        last_segment, size = None, 0
         query = f"SELECT number, coalesce(length(data), 0) FROM {table} LIMIT {DELETE_ROWS_MAX}"
         for number, length in self._db.execute(query).fetchall():
-            last, size = number, size + length
+            last_segment, size = number, size + length
             if size >= DELETE_BYTES_MAX:
                 break
-        if last is None:
+        if last_segment is None:
             self._db.execute(f"DROP TABLE {table}")
             self._discarded.pop(0)
         else:
-            self._db.execute(f"DELETE FROM {table} WHERE number <= ?", last)
+            self._db.execute(f"DELETE FROM {table} WHERE number <= ?", last_segment)
         self._db.uncheckpointed_bytes += DELETE_WAL_BYTES

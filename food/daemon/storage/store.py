@@ -157,14 +157,14 @@ class Store:
             self._create()
         if "remembers" in self._db.tables():
             first_format.add_checksums(self._db, EMPTY, SEEN)
-        found = self._get("format")
-        if found not in FORMATS_READ:  # written by a newer version: the store is intact, so do not quarantine it
+        stored_format = self._get("format")
+        if stored_format not in FORMATS_READ:  # from a newer version: the store is intact, so do not quarantine it
             newest = FORMATS_READ[-1]
             raise StoreBroken(
-                f"{self.path} has format {found}, but this version reads 1 to {newest}: "
+                f"{self.path} has format {stored_format}, but this version reads 1 to {newest}: "
                 "install the version of food that wrote it"
             )
-        if found < FORMAT:
+        if stored_format < FORMAT:
             self._convert()
         self._staging.discard()
         starts = self._get("starts") + 1
@@ -209,7 +209,9 @@ class Store:
                 f" commit {commit}, last {log.last}, promised epoch {promise}"
             )
         meta = {name: self._get(name) for (name,) in self._db.rows("SELECT name FROM meta")}  # verifies every row
-        known_starts = {name.removeprefix(SEEN): tuple(at) for name, at in meta.items() if name.startswith(SEEN)}
+        known_starts = {
+            name.removeprefix(SEEN): tuple(last_start) for name, last_start in meta.items() if name.startswith(SEEN)
+        }
         promotions = tuple(Promotion(*fields) for fields in meta.get(PROMOTIONS, ()))
         return Recovered(member, starts, promise, log, commit, state, known_starts, promotions)
 
@@ -220,9 +222,9 @@ class Store:
         The table of keys needs no such check, because a stored hash over all keys reveals a missing one.
         """
         for table in ("meta", "log", "sessions"):
-            found = self._db.execute(f"PRAGMA quick_check({table})").fetchone()[0]
-            if is_damage(self.path, found):
-                raise ValueError(f"SQLite's check of table {table} failed: {found}")
+            finding = self._db.execute(f"PRAGMA quick_check({table})").fetchone()[0]
+            if is_damage(self.path, finding):
+                raise ValueError(f"SQLite's check of table {table} failed: {finding}")
 
     def _recover_log(self, applied: int) -> tuple[Log, int]:
         """Read the log from disk, and return it with the commit index.
@@ -231,14 +233,14 @@ class Store:
         have written them.
         """
         kept_bytes = 0 if self.low_memory else self.budget.kept_log
-        (base_epoch, base_index), packed = self._get("base")
-        base_members = unpack_members(packed) if packed else None
+        (base_epoch, base_index), packed_members = self._get("base")
+        base_members = unpack_members(packed_members) if packed_members else None
         log = Log(Position(Epoch(*base_epoch), base_index), base_members)
         if base_members:
             self._raise_format_for_members(base_members)
         commit = self._get("commit")
-        for known, entries in self._saved_entries():
-            commit = max(commit, known)
+        for row_commit, entries in self._saved_entries():
+            commit = max(commit, row_commit)
             self._raise_format_for_entries(entries)
             log.append(entry for entry in entries if entry.index > base_index)
             compact_to = min(applied, log.compaction_index(kept_bytes, log.last.index))
@@ -248,14 +250,14 @@ class Store:
 
     def _saved_entries(self) -> Iterator[tuple[int, tuple[Entry, ...]]]:
         """Verify each row of the log table, and yield (commit index when it was saved, its entries)."""
-        for first, last, data, stored in self._db.rows("SELECT first, last, data, sum FROM log ORDER BY first"):
-            verify(first, data, stored, f"log entries {first} to {last}")
-            known, entries = _unpack_log_row(first, data)
+        for first, last, data, stored_sum in self._db.rows("SELECT first, last, data, sum FROM log ORDER BY first"):
+            verify(first, data, stored_sum, f"log entries {first} to {last}")
+            commit, entries = _unpack_log_row(first, data)
             if entries[-1].index != last:
                 raise ValueError(
                     f"the log record for entries {first} to {last} holds entries {first} to {entries[-1].index}"
                 )
-            yield known, entries
+            yield commit, entries
 
     def _raise_format_for_entries(self, entries: Sequence[Entry]) -> None:
         kinds = {*map(KIND, entries)}
@@ -296,8 +298,8 @@ class Store:
 
     def _restore_state(self, state: State, builder: StateBuilder) -> None:
         """Fill `state` with the keys in `builder`, and with the stored sessions, leases, users and metadata."""
-        for number, data, stored in self._db.rows("SELECT id, data, sum FROM sessions"):
-            verify(number, data, stored, _record_name(number))
+        for number, data, stored_sum in self._db.rows("SELECT id, data, sum FROM sessions"):
+            verify(number, data, stored_sum, _record_name(number))
             builder.records[number] = data
         applied, revision, state_hash, *version_2_fields = self._get("state")
         state.restore(applied, StateMetadata(revision, int(state_hash, 16), *version_2_fields), builder)
@@ -350,8 +352,8 @@ class Store:
             self._append(row, save.commit)
         if save.promise:
             self._put("promise", save.promise)
-        for store, seen in save.known_starts.items():
-            self._put(SEEN + store, seen)
+        for store, last_start in save.known_starts.items():
+            self._put(SEEN + store, last_start)
         if save.promotions:
             self._put(PROMOTIONS, save.promotions)
         if changes := save.changes:
@@ -470,21 +472,21 @@ class Store:
         """
         try:
             self._db.check_files()
-            found = os.statvfs(self.path.parent)
+            file_system = os.statvfs(self.path.parent)
             unused_pages = self._db.execute("PRAGMA freelist_count").fetchone()[0]
-            unused = unused_pages * self._db.execute("PRAGMA page_size").fetchone()[0]
+            unused_bytes = unused_pages * self._db.execute("PRAGMA page_size").fetchone()[0]
         except (OSError, sqlite3.Error) as error:
             raise StoreBroken(
                 f"measuring free disk space for the database failed: {describe(self.path, error)}"
             ) from error
-        free = found.f_bavail * found.f_frsize
+        free = file_system.f_bavail * file_system.f_frsize
         pending_bytes = self._db.uncheckpointed_bytes + 2 * (self.written_bytes - self._flushed_bytes)
-        left = max(0, free + min(free, unused) - pending_bytes)
-        reserve = min(RESERVE_BYTES, found.f_blocks * found.f_frsize // RESERVE_PART)
+        left = max(0, free + min(free, unused_bytes) - pending_bytes)
+        reserve = min(RESERVE_BYTES, file_system.f_blocks * file_system.f_frsize // RESERVE_PART)
         left += self.history.free_space(HISTORY_RESERVES * reserve - left)
         low = left < (reserve * RESERVE_HYSTERESIS if self._db.low_on_space else reserve)
         self._db.low_on_space = low
-        few_inodes = found.f_files > 0 and found.f_favail < INODES_MIN  # btrfs has 0 of 0
+        few_inodes = file_system.f_files > 0 and file_system.f_favail < INODES_MIN  # btrfs has 0 of 0
         return Space(left, reserve, low, few_inodes, free)
 
     def close(self) -> None:
@@ -515,8 +517,8 @@ class _Sample(Store):
         with contextlib.closing(self):
             self._create_tables()
             self._write(Save(entries=entries, promise=epoch, changes=state.take_changes(), commit=state.applied))
-            found = self._load("sample")
-        assert (found.log.members, found.state.rows, found.state.hash) == (members, state.rows, state.hash), (
+            loaded = self._load("sample")
+        assert (loaded.log.members, loaded.state.rows, loaded.state.hash) == (members, state.rows, state.hash), (
             "the sample store was read back with different content"
         )
 
@@ -596,8 +598,8 @@ def _log_rows(entries: list[Entry]) -> Iterator[list[Entry]]:
 
 def _unpack_log_row(first: int, data: bytes) -> tuple[int, tuple[Entry, ...]]:
     """Decode a row of the log table into the commit index when it was saved, and its entries."""
-    found = msgpack.unpackb(data)
-    commit, runs = found if type(found[0]) is int else (0, found)
+    row = msgpack.unpackb(data)
+    commit, runs = row if type(row[0]) is int else (0, row)
     return commit, unpack_runs(first - 1, runs)
 
 
