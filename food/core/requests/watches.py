@@ -10,7 +10,7 @@ a new watch may span several iterations, and each iteration's new changes are sc
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -20,7 +20,7 @@ from typing import Any
 
 from food.core.raft.replica_state import ReplicaState
 from food.core.state.callers import GATEWAY, ROOT
-from food.core.state.change_block import Change
+from food.core.state.change_block import Change, index_range
 from food.core.state.machine import Result
 from food.core.state.transaction import Span, span_contains
 from food.shared.wire.queries import WatchResult
@@ -66,9 +66,8 @@ class ChangesByKey:
     def of(self, keys: Span) -> list[Change]:
         """Return the changes to keys in the range `keys`, oldest first."""
         if keys not in self._by_range:
-            first, end = keys
-            start, stop = bisect_left(self.keys, first), len(self.keys) if end is None else bisect_left(self.keys, end)
-            positions = sorted(position for key in self.keys[start:stop] for position in self._positions[key])
+            changed_keys = (self.keys[number] for number in index_range(self.keys, *keys))
+            positions = sorted(position for key in changed_keys for position in self._positions[key])
             self._by_range[keys] = [self._all[position] for position in positions]
         return self._by_range[keys]
 
@@ -277,7 +276,8 @@ class Watches:
             self._new.append(watch)
         else:
             self._waiting.setdefault(watch.keys, {})[watch] = None
-            if not _is_one_key(watch.keys):
+            first, end = watch.keys
+            if end != first + b"\0":
                 self._ranges[watch.keys] = None
 
     # --- Replies ---
@@ -333,7 +333,3 @@ def _after(changes: list[Change], revision: int) -> list[Change]:
 
 def _size(change: Change) -> int:
     return EVENT_BYTES + len(change.key) + (change.row.size if change.row else 0)
-
-
-def _is_one_key(keys: Span) -> bool:
-    return keys[1] == keys[0] + b"\0"

@@ -1,5 +1,11 @@
-"""The replicated state machine. It is independent of nodes, logs and epochs.
+"""The replicated state machine. It is independent of nodes, logs and epochs. Start with machine.py.
 
-machine.py applies the commands of commands.py to keys (rows.py), leases, users and sessions, and answers queries.
-recent_changes.py is the history that watches and reads at older revisions use.
+commands.py          the format and limits of commands
+transaction.py       several operations under one revision
+leases.py            keys that are deleted when their holder stops renewing
+rows.py              a key's value and metadata
+recent_changes.py    the history, for watches and for reads at an older revision (historical_reads.py)
+users.py, access.py  users and roles; permission checks
+imports.py           loading another store's keys, with their revisions
+replacement.py       exchanging all keys for those of a file
 """

@@ -63,9 +63,8 @@ class ExportThrottle:
         )
         is_slow = now_ms - self._at_ms > SLOW_READER_MS
         adapted_bytes = min(GROWTH_MAX * CHUNK_BYTES, self._bytes // 2 if is_slow else 2 * self._bytes)
-        self._bytes = max(
-            CHUNK_BYTES, adapted_bytes if now_ms >= self._alone_from_ms else min(adapted_bytes, self._tolerable_bytes)
-        )
+        is_alone = now_ms >= self._alone_from_ms
+        self._bytes = max(CHUNK_BYTES, adapted_bytes if is_alone else min(adapted_bytes, self._tolerable_bytes))
         self._peak_work, self._at_ms = 0, now_ms
         return self._bytes
 

@@ -130,12 +130,10 @@ class Import(NamedTuple):
     def unpack(cls, data: bytes) -> Import:
         """Decode a packed import record. Raise ValueError if it is malformed."""
         match unpack_one(data, len(Replacement._fields)):
-            case [*fields] if _is_like(fields, NO_IMPORT[:-1]) and fields[0] < BLOCKED:
-                return cls(*fields)
-            case [*fields, replacement] if (
-                _is_like(fields, NO_IMPORT[:-1]) and fields[0] <= LOADING and _is_like(replacement, NO_REPLACEMENT)
-            ):
-                return cls(*fields)._replace(replacement=Replacement(*replacement))
+            case [*own] if _is_like(own, NO_IMPORT[:-1]) and own[0] < BLOCKED:
+                return cls(*own)
+            case [*own, more] if _is_like(own, NO_IMPORT[:-1]) and own[0] <= LOADING and _is_like(more, NO_REPLACEMENT):
+                return cls(*own)._replace(replacement=Replacement(*more))
         raise ValueError("the stored progress record of an etcd snapshot import is damaged: its fields are invalid")
 
     @property

@@ -5,17 +5,6 @@ roles, epochs, time or randomness. The interface of `State` is `check` before a 
 is committed, `query` for readers, `open_view` and `restore` for snapshots, and `take_changes` for storage.
 
 The texts in the results of `apply` are replicated, because sessions store them. They must never be reworded.
-
-commands.py        the format and limits of commands
-transaction.py     several operations under one revision
-leases.py          keys that are deleted when their holder stops renewing
-rows.py            a key's value and metadata
-recent_changes.py  the history, for watches and for readers of an older revision
-historical_reads.py  reads at an older revision
-users.py           users and roles
-access.py          permission checks
-imports.py         loading another store's keys, with their revisions
-replacement.py     exchanging all keys for those of a file
 """
 
 from __future__ import annotations
@@ -734,9 +723,8 @@ class State:
         }
         imported = Import.unpack(builder.records[IMPORT]) if IMPORT in builder.records else NO_IMPORT
         packed_users = builder.records.get(USERS)
-        access_control = AccessControl(
-            users.Table() if packed_users is None else users.Table.unpack(packed_users), packed_users
-        )
+        table = users.Table() if packed_users is None else users.Table.unpack(packed_users)
+        access_control = AccessControl(table, packed_users)
         actual_hash = builder.hash ^ access_control.hash ^ imported.hash
         actual_hash = reduce(xor, (lease.hash(number) for number, lease in leases.items()), actual_hash)
         if actual_hash != numbers.hash:

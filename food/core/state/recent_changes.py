@@ -158,9 +158,8 @@ class RecentChanges:
         Return None if too much remains to be indexed. `tick` continues that work, so the caller should retry.
         """
         if not self._build_indexes(revision):
-            self._index_wanted_after = (
-                revision if self._index_wanted_after is None else min(revision, self._index_wanted_after)
-            )
+            if self._index_wanted_after is None or revision < self._index_wanted_after:
+                self._index_wanted_after = revision
             return None
         indexes = []
         for block in self._blocks_after(revision):

@@ -129,11 +129,9 @@ def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
     return state.revision
 
 
-def _begin(
-    state: State, index: int, seen_attempt: int, resumes: bool, name: str, keys: int, size: int, revision: int
-) -> int:
+def _begin(state: State, index: int, seen: int, resumes: bool, name: str, keys: int, size: int, revision: int) -> int:
     """Start an attempt, which supersedes all earlier ones, and return its number."""
-    _require_may_begin(state, seen_attempt, resumes)
+    _require_may_begin(state, seen, resumes)
     record = Replacement(index, name, keys, size, max(revision, state.revision + 2))
     if state.imported.is_partial:
         former = state.imported.replacement

@@ -194,13 +194,12 @@ def _check_lists(args: Sequence[Any], items_max: int) -> int:
         case [[*compares], [*then], [*otherwise]]:
             longest = max(map(len, args))
             if longest > items_max:
-                nested = (
-                    "" if items_max == PARTS_MAX else f": nested transactions share {PARTS_MAX} with the outer ones"
-                )
+                is_nested = items_max != PARTS_MAX
+                note = f": nested transactions share {PARTS_MAX} with the outer ones" if is_nested else ""
                 raise InvalidCommand(
                     "too_large",
                     f"transaction too large: its compare, then or else list has {longest} items,"
-                    f" but the limit is {items_max}{nested}",
+                    f" but the limit is {items_max}{note}",
                 )
             for compare in compares:
                 _check_compare(compare)

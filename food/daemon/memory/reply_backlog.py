@@ -28,6 +28,8 @@ MESSAGE_BYTES = 200  # ZeroMQ's memory overhead per message
 CLIENTS_MAX = 20_000  # clients without a backlog are pruned at this count, because disconnects are not reported
 COUNT_EVERY_S = 0.002  # how often all backlogs are recounted while there is no capacity
 STALLED_S = 5.0  # matches the kernel's timeout for TCP clients: DEAD_CLIENT_MS in transport.py
+# Multiples of `bytes_max`. Above the first, a write's reply omits its reads. Above the second, even "busy" is dropped.
+SOFT_LIMIT, HARD_LIMIT = 1.5, 2
 BYTES_ACKED = struct.Struct("120xQ")  # in Linux's struct tcp_info
 
 
@@ -91,7 +93,7 @@ class ReplyBacklog:
             self._refused = True
         return fits
 
-    def is_over_limit(self, reader: ClientBacklog, times: float = 1.5) -> bool:
+    def is_over_limit(self, reader: ClientBacklog, times: float = SOFT_LIMIT) -> bool:
         """Return whether this client has queued replies while all clients together hold `times` * `bytes_max`.
 
         The total can exceed the budget `bytes_max`, because the reply to an executed write cannot be replaced by
@@ -100,13 +102,6 @@ class ReplyBacklog:
         if self.bytes < times * self.bytes_max or not reader.marks:
             return False
         return not self.has_capacity(reader, 0) and self.bytes >= times * self.bytes_max
-
-    def is_over_hard_limit(self, reader: ClientBacklog) -> bool:
-        """Return whether replies to this client must be dropped, even a short "busy".
-
-        That is so if it has queued replies while all clients together hold twice the budget `bytes_max`.
-        """
-        return self.is_over_limit(reader, 2)
 
     def reserve(self, reader: ClientBacklog, size: int) -> None:
         """Reserve `size` bytes for a reply that has not been sent yet. A negative size releases them."""

@@ -35,7 +35,7 @@ import zmq
 from zmq.utils import garbage
 
 from food.core.memory_budget import LARGE, MemoryBudget
-from food.daemon.memory.reply_backlog import MARK_BYTES, MESSAGE_BYTES, ClientBacklog, ReplyBacklog
+from food.daemon.memory.reply_backlog import HARD_LIMIT, MARK_BYTES, MESSAGE_BYTES, ClientBacklog, ReplyBacklog
 from food.daemon.net import gateway_socket
 from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator, encrypt_listener
 from food.daemon.net.monitor_socket import MonitorSocket
@@ -355,7 +355,7 @@ class Transport:
             self._unsubscribe(former)
         if address:
             self._address_in_use[node] = address
-            self._subscribe(address)
+            _connect_tcp(self.published, address, self._port)
         self._unchecked.add(self.published)
 
     def _connect(self, node: str, address: str) -> None:
@@ -371,9 +371,6 @@ class Transport:
             encrypt_connection(dealer, self._node_keys)
         self._dealers[node, address] = dealer, SocketMonitor(self._context, dealer, FAILED_PROTOCOL | FAILED_AUTH)
         _connect_tcp(dealer, address, self._port + 1)
-
-    def _subscribe(self, address: str) -> None:
-        _connect_tcp(self.published, address, self._port)
 
     def _disconnect(self, node: str, address: str) -> None:
         dealer, events = self._dealers.pop((node, address))
@@ -404,7 +401,7 @@ class Transport:
         for address in self._address_in_use.values():
             if f"tcp://{_bracketed(address)}:{self._port}" in failed:
                 self._unsubscribe(address)
-                self._subscribe(address)
+                _connect_tcp(self.published, address, self._port)
                 self._unchecked.add(self.published)
 
     def client_endpoint(self, node: str) -> str | None:
@@ -491,7 +488,7 @@ class Transport:
         self._unchecked.add(socket)
         if reader is None:
             return _send(socket, [*route, frame])
-        if self.reply_backlog.is_over_hard_limit(reader):
+        if self.reply_backlog.is_over_limit(reader, HARD_LIMIT):
             return False
         if len(route) > 1:  # the routing frames of proxies take memory too
             reader.unmarked += sum(MESSAGE_BYTES + len(part) for part in route)
@@ -519,9 +516,8 @@ class Transport:
             return None
         outgoing: bytes | zmq.Frame = frame
         if len(frame) >= MARK_BYTES:
-            unsent = self._large_frames[node] = [
-                tracker for tracker in self._large_frames.get(node, ()) if not tracker.done
-            ]
+            unsent = [tracker for tracker in self._large_frames.get(node, ()) if not tracker.done]
+            self._large_frames[node] = unsent
             if len(unsent) >= FETCHED_QUEUE_MAX:
                 return None
             outgoing = zmq.Frame(frame, track=True, copy=False)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from food.core.raft.log import unpack_members, unpack_version
 from food.core.raft.messages import (
@@ -53,6 +53,8 @@ HASH_MAX = 2**64 - 1
 MARKS_MAX = 64  # (index, state hash) pairs in one Digest
 PEER_FRAME_BYTES_MAX = 8 * 1024 * 1024
 PEER_ITEMS_MAX = 36 * 1024  # per array; more than the entries in one Append (food/core/roles/primary.py)
+
+Value = TypeVar("Value")
 
 
 class Envelope(NamedTuple):
@@ -125,22 +127,16 @@ def _int(value: Any) -> int:
     return value
 
 
-def _text(value: Any) -> str:
-    if type(value) is not str:
-        raise ValueError(f"the value {short_repr(value)} is not a string")
-    return value
+def _validator(kind: type[Value], description: str) -> Callable[[Any], Value]:
+    def validate(value: Any) -> Value:
+        if type(value) is not kind:
+            raise ValueError(f"the value {short_repr(value)} is not {description}")
+        return value
+
+    return validate
 
 
-def _bool(value: Any) -> bool:
-    if type(value) is not bool:
-        raise ValueError(f"the value {short_repr(value)} is not a boolean")
-    return value
-
-
-def _bytes(value: Any) -> bytes:
-    if type(value) is not bytes:
-        raise ValueError(f"the value {short_repr(value)} is not a byte string")
-    return value
+_text, _bool, _bytes = _validator(str, "a string"), _validator(bool, "a boolean"), _validator(bytes, "a byte string")
 
 
 def _texts(value: Any) -> tuple[str, ...]:

@@ -251,9 +251,8 @@ def _open_to_sync(opened: contextlib.ExitStack, path: Path, flags: int) -> int:
 
 def _parts(unsaved: UnsavedHistory) -> Iterator[tuple[bytes | memoryview, int]]:
     """Yield the unsaved history as (encoded bytes, last revision) parts of bounded size, at least one."""
-    pending = [unsaved.changes[first : first + PART_CHANGES] for first in range(0, len(unsaved.changes), PART_CHANGES)][
-        ::-1
-    ]
+    starts = reversed(range(0, len(unsaved.changes), PART_CHANGES))
+    pending = [unsaved.changes[start : start + PART_CHANGES] for start in starts]  # a stack
     while pending:
         changes = pending.pop()
         if len(changes) > 1 and sum([len(change[3] or b"") for change in changes]) > PART_BYTES:

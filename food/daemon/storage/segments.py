@@ -53,9 +53,7 @@ class Segments:
         """
         builder, deleted = StateBuilder(), set[bytes]()
         self.stored_bytes = 0
-        for number, data, stored_sum in self._db.rows(
-            f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC"
-        ):
+        for number, data, stored_sum in self._newest_segments():
             self._last = max(self._last, number)
             self.stored_bytes += len(data)
             for key, value, *numbers in _unpack(number, data, stored_sum):
@@ -74,10 +72,11 @@ class Segments:
 
         The first row yielded for a key is its current one.
         """
-        for number, data, stored_sum in self._db.rows(
-            f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC"
-        ):
-            yield from _unpack(number, data, stored_sum)
+        for segment in self._newest_segments():
+            yield from _unpack(*segment)
+
+    def _newest_segments(self) -> Iterator[tuple[int, bytes, bytes]]:
+        return self._db.rows(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC")
 
     def flush(self, changes: Changes, log_bytes: int, thorough: bool = False) -> None:
         """Append the changed keys to the table, and garbage-collect its oldest segments (batches of rows).

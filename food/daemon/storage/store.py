@@ -260,15 +260,13 @@ class Store:
             yield commit, entries
 
     def _raise_format_for_entries(self, entries: Sequence[Entry]) -> None:
-        kinds = {*map(KIND, entries)}
-        if VERSION in kinds:
-            self._raise_format_for_version(
-                max(unpack_version(entry.data) for entry in entries if entry.kind == VERSION)
-            )
-        if MEMBERS in kinds:
-            for entry in entries:
-                if entry.kind == MEMBERS:
-                    self._raise_format_for_members(unpack_members(entry.data))
+        if {VERSION, MEMBERS}.isdisjoint(map(KIND, entries)):  # the usual case, without a loop in Python
+            return
+        for entry in entries:
+            if entry.kind == VERSION:
+                self._raise_format_for_version(unpack_version(entry.data))
+            elif entry.kind == MEMBERS:
+                self._raise_format_for_members(unpack_members(entry.data))
 
     def _raise_format_for_version(self, version: int) -> None:
         if version >= REPLACE_VERSION:

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any
 
 from food.gateway.proto.errors import RESOURCE_EXHAUSTED, EtcdError, refuse_if
 from food.shared.host import memory
@@ -55,30 +55,30 @@ class Budget:
         self._shares: dict[asyncio.Task[Any], Share] = {}
         self._over_budget: Share | None = None
 
-    def charge(self, call: Call, size: int, refusable: bool) -> None:
-        """Charge an API call for `size` bytes, multiplied by the number of copies that it keeps in memory.
+    def charge(self, task: asyncio.Task[Any], account: Account, size: int, copies: int, refusable: bool) -> None:
+        """Charge the API call in `task` for `size` bytes, multiplied by the number of `copies` that it keeps in memory.
 
         One call at a time may exceed the budget. If `refusable`, raise EtcdError when another call already does, or
         when the node lacks the memory. In the first case, calls that have held memory for too long are also
         disconnected.
         """
-        share = self._shares.get(call.task)
+        share = self._shares.get(task)
         if share is None:
-            if call.task.done():  # a cleanup task has outlived the call
+            if task.done():  # a cleanup task has outlived the call
                 return
-            share = self._shares[call.task] = Share(call.account.abort, call.task.get_loop().time())
-            call.task.add_done_callback(self._release)
-        size *= call.copies
+            share = self._shares[task] = Share(account.abort, task.get_loop().time())
+            task.add_done_callback(self._release)
+        size *= copies
         if share is not self._over_budget and refusable and self.bytes + size > self.bytes_max:
             if self._over_budget:
-                self._abort_stuck(call.task.get_loop().time())
+                self._abort_stuck(task.get_loop().time())
                 raise EtcdError(*BUSY)
             self._over_budget, self.bytes = share, self.bytes - share.bytes
         share.bytes += size
         if share is not self._over_budget:
             self.bytes += size
         elif refusable:  # one copy is already allocated
-            refuse_if(share.bytes * (call.copies - 1) // call.copies + self.bytes > self._available_bytes(), TOO_LARGE)
+            refuse_if(share.bytes * (copies - 1) // copies + self.bytes > self._available_bytes(), TOO_LARGE)
 
     def _available_bytes(self) -> int:
         """Return how many more bytes the node can actually give to the gateway."""
@@ -115,12 +115,6 @@ class Account:
             abort()
 
 
-class Call(NamedTuple):
-    account: Account
-    task: asyncio.Task[Any]
-    copies: int
-
-
 # The task owns its context, so a strong reference to the task would be a cycle.
 _CALL: ContextVar[tuple[Account, weakref.ref[asyncio.Task[Any]], int] | None] = ContextVar("charged call", default=None)
 
@@ -143,7 +137,7 @@ def charge(size: int, refusable: bool = True) -> None:
     if size > FREE_BYTES and (call := _CALL.get()):
         account, task_reference, copies = call
         if task := task_reference():
-            account.budget.charge(Call(account, task, copies), size, refusable)
+            account.budget.charge(task, account, size, copies, refusable)
 
 
 def rows_bytes(rows: list[Any]) -> int:
