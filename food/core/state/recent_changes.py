@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from operator import attrgetter, itemgetter
 from struct import Struct
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from food.core.memory_budget import LARGE
 from food.core.state.change_block import CHANGE_BYTES, Block, Change, KeyIndex, PlainChange
@@ -27,7 +27,7 @@ BLOCKS_MIN = 16  # in a full history, which is trimmed one block at a time
 DROPPED_BLOCKS_MAX = 8  # in one tick
 INDEXED_CHANGES_MAX = 10_000  # in one tick or for one reader: about 10 ms
 JUMPS_MAX = 1_000
-KEY = 1  # the position in a change
+KEY: Final = 1  # the position in a change
 REVISION, LAST = itemgetter(0), attrgetter("last")
 REVISION_OF_ROW = Struct(f">{HASH_BYTES}xQ").unpack_from
 
