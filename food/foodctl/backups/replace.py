@@ -170,62 +170,53 @@ def _run(
 ) -> tuple[ReplacementStatus, int]:
     """Run one attempt. Return its final status, and the number of keys that were skipped because leases hold them."""
     revision = restore_plan.first_revision(source.origin, time.time(), above)
-    try:
-        with _noting_unfinished(seen):
-            attempt = _step(client, "begin", seen.attempt, seen.is_running, *source.totals, revision)
-    except (OutcomeUnknown, KeyboardInterrupt) as error:
-        raise _unfinished_error(error) from None
-    try:
-        status = _save_once(client, attempt, saved_file)
+    with _offering_ways_out(OutcomeUnknown), _noting_unfinished(seen):  # after any other error, nothing has begun
+        attempt = _step(client, "begin", seen.attempt, seen.is_running, *source.totals, revision)
+    with _offering_ways_out(FoodError, OSError):
+        status = _status(client)
+        if status.attempt != attempt or not status.is_running:
+            raise OutcomeUnknown("another foodctl restore has taken over")
+    if not status.saved_name:
+        assert saved_file, "a running replacement does not forget its saved file"
+        status = _save(client, status, saved_file)
+    with _offering_ways_out(FoodError, OSError):
         _clear(client, attempt, status.keys)
         present = _send(client, attempt, source)
         return status._replace(revision=_step(client, "end", attempt)), present
-    except _Unblocked as unblocked:
-        raise unblocked.error from None
-    except (FoodError, OSError, KeyboardInterrupt) as error:
-        raise _unfinished_error(error) from None
 
 
-def _unfinished_error(error: BaseException) -> BaseException:
-    """Return the error to raise after writes may have been blocked: exit code 4 or Ctrl-C, with the ways out."""
-    if isinstance(error, KeyboardInterrupt):
+@contextmanager
+def _offering_ways_out(*errors: type[Exception]) -> Iterator[None]:
+    """Tell how to unblock the cluster after Ctrl-C or one of `errors`, which becomes OutcomeUnknown."""
+    try:
+        yield
+    except KeyboardInterrupt:
         warn(UNFINISHED)
-        return error
-    if isinstance(error, Refused) and error.reason == Reason.OTHER_IMPORT:
-        return OutcomeUnknown(f"{error}: foodctl status shows whether that one is unfinished")
-    return OutcomeUnknown(f"{error}; {UNFINISHED}")
+        raise
+    except errors as error:
+        if isinstance(error, Refused) and error.reason == Reason.OTHER_IMPORT:
+            raise OutcomeUnknown(f"{error}: foodctl status shows whether that one is unfinished") from None
+        raise OutcomeUnknown(f"{error}; {UNFINISHED}") from None
 
 
-class _Unblocked(Exception):
-    """The keys could not be saved because of `error`, and the attempt was given up without changing any."""
-
-    def __init__(self, cause: BaseException):
-        self.error = cause
-        if isinstance(cause, KeyboardInterrupt):
-            warn(UNCHANGED)
-        else:
-            kind = Unavailable if isinstance(cause, Unavailable | OutcomeUnknown) else Refused
-            self.error = kind(f"{cause}; {UNCHANGED}")
-
-
-def _save_once(client: Client, attempt: int, saved_file: SavedFile | None) -> ReplacementStatus:
-    """Save the cluster's keys unless an earlier attempt has, and return a status that says where they are."""
-    status = _status(client)
-    if status.attempt != attempt or not status.is_running:
-        raise OutcomeUnknown("another foodctl restore has taken over")
-    if status.saved_name:
-        return status
-    assert saved_file, "a running replacement does not forget its saved file"
+def _save(client: Client, status: ReplacementStatus, saved_file: SavedFile) -> ReplacementStatus:
+    """Save the cluster's keys, and return a status that says where they are. If that fails, unblock writes."""
     try:
         location, totals = saved_file.write(status.revision)
-        _step(client, "saved", attempt, status.revision, totals.keys, totals.size, totals.name, location)
+        _step(client, "saved", status.attempt, status.revision, totals.keys, totals.size, totals.name, location)
     except (FoodError, OSError, KeyboardInterrupt) as error:
-        try:
-            _step(client, "give_up", attempt)  # refused if `saved` took effect after all
-        except FoodError:
-            raise error from None
-        raise _Unblocked(error) from None
-    warn(f"writes are blocked, and the current keys are saved in {os.fsdecode(location)}")
+        with _offering_ways_out(FoodError, OSError):
+            try:
+                _step(client, "give_up", status.attempt)  # refused if `saved` took effect after all
+            except FoodError:
+                raise error from None
+        if isinstance(error, KeyboardInterrupt):
+            warn(UNCHANGED)
+            raise
+        kind = Unavailable if isinstance(error, Unavailable | OutcomeUnknown) else Refused
+        raise kind(f"{error}; {UNCHANGED}") from None
+    with _offering_ways_out():
+        warn(f"writes are blocked, and the current keys are saved in {os.fsdecode(location)}")
     return status._replace(saved_name=totals.name, saved_at=location)
 
 
