@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from typing import IO
 
 from food.foodctl.arguments import Commands, integer
 from food.foodctl.backups import restore, restore_steps
-from food.foodctl.backups.file import BackupHeader, Pair, Reader
+from food.foodctl.backups.file import BackupHeader, Pair
 from food.foodctl.backups.restore_grant import is_root_on_node
 from food.foodctl.backups.save import check, open_input, save, stream, verified_backup
 from food.foodctl.client_pool import ClientPool
@@ -138,10 +138,7 @@ def _add_import_options(command: argparse.ArgumentParser) -> None:
 
 
 def do_check_backup(options: argparse.Namespace) -> int:
-    from food.foodctl.backups import (
-        etcd_import,
-        file_kind,  # other commands need not load their modules
-    )
+    from food.foodctl.backups import etcd_import, file_kind  # other commands need not load their modules
 
     without, skipped = tuple(map(argument_bytes, options.without)), 0
 
@@ -241,40 +238,28 @@ def do_restore(options: argparse.Namespace) -> int:
 
 def _restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
     """Verify a backup in food's format, restore it, and print the result."""
-    without, size = tuple(map(argument_bytes, options.without)), 0
-
-    def wanted(chunk: list[Pair]) -> list[Pair]:
-        return [pair for pair in chunk if not pair[0].startswith(without)] if without else chunk
+    size = 0
 
     def measure(chunk: list[Pair]) -> None:
         nonlocal size
-        size += restore_steps.size_of(wanted(chunk))
+        size += restore_steps.size_of(chunk)
 
-    with verified_backup(file, name, measure) as read, make_client(options) as client:
-
-        def chunks() -> Iterator[list[Pair]]:
-            return map(wanted, read().chunks())
-
-        reader = read()
+    with verified_backup(file, name, options.without, measure) as backup, make_client(options) as client:
         endpoints, key_file = resolve_endpoints(options.endpoints, options.id, options.key_file)
         is_root = partial(is_root_on_node, endpoints, key_file, options.id)
         how = restore_steps.Options(options.missing, options.no_users, options.above, is_root)
-        with restore_steps.restoring(client, reader.header, reader.users, size, chunks, how) as with_users:
-            done = _write_keys(options, endpoints, key_file, read())
+        with (
+            restore_steps.restoring(client, backup, size, how) as with_users,
+            closing(ClientPool(endpoints, restore.CLIENTS + 1, key_file=key_file, node_id=options.id)) as pool,
+        ):
+            done = restore.Restore(pool, backup, options.timeout)
+            done.run()
     text = f"{pluralize(done.written, 'key')} written" + (f", {done.present:,} already existed" if done.present else "")
     fields = {"written": done.written, "present": done.present}
     if with_users:
         text, fields = f"{text}, and the users and roles", fields | {"users": True}
     if options.without:
-        text, fields = f"{text}, {done.skipped:,} left out", fields | {"left_out": done.skipped}
+        left_out = backup.header.keys - backup.keys
+        text, fields = f"{text}, {left_out:,} left out", fields | {"left_out": left_out}
     print_result(options, text, fields)
     return 0
-
-
-def _write_keys(
-    options: argparse.Namespace, endpoints: list[str], key_file: str | None, reader: Reader
-) -> restore.Restore:
-    with closing(ClientPool(endpoints, restore.CLIENTS + 1, key_file=key_file, node_id=options.id)) as pool:
-        writing = restore.Restore(pool, reader, options.timeout, [*map(argument_bytes, options.without)])
-        writing.run()
-    return writing

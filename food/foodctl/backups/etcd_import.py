@@ -23,11 +23,11 @@ from food.foodctl.backups import restore_plan as plan
 from food.foodctl.backups import restore_steps
 from food.foodctl.backups.etcd_contents import Contents
 from food.foodctl.backups.file import json_field
+from food.foodctl.backups.save import explain_copy_errors, require_hash
 from food.foodctl.disk_space import guarded_temporary_file
 from food.foodctl.interface import REFUSED, after_change, argument_bytes, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.progress import MIB, Progress
-from food.shared.host.blake2b_check import blake2b_error
 from food.shared.plurals import pluralize
 from food.shared.wire.codec import pack
 from food.shared.wire.restore_leases import RESTORE_LEASES
@@ -63,11 +63,14 @@ def open_contents(
 
     With `only_keys`, leave out its users, its leases and their keys.
     """
-    if refusal := blake2b_error():
-        raise Unavailable(refusal)
+    require_hash()
     with ExitStack() as stack:
         if not (file.seekable() and stat.S_ISREG(os.fstat(file.fileno()).st_mode)):
-            file = _copied(file, name, stack.enter_context(guarded_temporary_file()))
+            # A snapshot is a B+tree, and cannot be read sequentially.
+            pipe, file = file, stack.enter_context(guarded_temporary_file())
+            with explain_copy_errors(name, file):
+                shutil.copyfileobj(pipe, file)
+                file.seek(0)
         status = os.fstat(file.fileno())
         try:
             with Progress("checked", status.st_size, "bytes") as progress:
@@ -81,20 +84,6 @@ def open_contents(
                 f"out of memory: the backup in {name} was not checked: free memory, and try again"
             ) from None
         yield contents, status.st_mtime if snapshot.created_s is None else snapshot.created_s
-
-
-def _copied(pipe: IO[bytes], name: str, copy: IO[bytes]) -> IO[bytes]:
-    """Copy a pipe to a temporary file, because a snapshot is a B+tree and cannot be read sequentially."""
-    try:
-        shutil.copyfileobj(pipe, copy)
-        copy.seek(0)
-    except OSError as error:
-        with suppress(OSError):  # closing fails too, which would hide the original error
-            copy.close()
-        raise OSError(
-            f"{name} cannot be copied to a temporary file: {error.strerror}; set TMPDIR to another directory"
-        ) from None
-    return copy
 
 
 def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:

@@ -6,6 +6,7 @@ import argparse
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from hashlib import sha256
+from itertools import chain
 from typing import IO, Any, NamedTuple
 
 from food.client.errors import Refused
@@ -14,7 +15,6 @@ from food.foodctl.backups import etcd_import
 from food.foodctl.backups.file import Pair
 from food.foodctl.backups.restore_plan import BackupOrigin
 from food.foodctl.backups.save import verified_backup
-from food.foodctl.interface import argument_bytes
 
 
 class Totals(NamedTuple):
@@ -57,20 +57,12 @@ class Source(NamedTuple):
 @contextmanager
 def open_backup(file: IO[bytes], name: str, without: Sequence[str] = ()) -> Iterator[Source]:
     """Verify a backup in food's format, and yield its keys except those with a prefix in `without`."""
-    prefixes, tally = tuple(map(argument_bytes, without)), Tally()
-
-    def wanted(chunk: list[Pair]) -> list[Pair]:
-        return [pair for pair in chunk if not pair[0].startswith(prefixes)]
-
-    with verified_backup(file, name, lambda chunk: tally.add(wanted(chunk))) as read:
-
-        def pairs() -> Iterator[Pair]:
-            for chunk in read().chunks():
-                yield from wanted(chunk)
-
-        reader, totals = read(), tally.totals
-        origin = BackupOrigin(reader.header.revision, reader.header.created_s)
-        yield Source(name, totals, reader.header.keys - totals.keys, origin, reader.users.enabled, pairs)
+    tally = Tally()
+    with verified_backup(file, name, without, tally.add) as (header, users, keys, chunks):
+        origin = BackupOrigin(header.revision, header.created_s)
+        yield Source(
+            name, tally.totals, header.keys - keys, origin, users.enabled, lambda: chain.from_iterable(chunks())
+        )
 
 
 @contextmanager

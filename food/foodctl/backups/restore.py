@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Sequence
 from typing import Any
 
 from food.client.errors import FoodError, OutcomeUnknown, ProtocolError, TooLarge, Unavailable
 from food.client.retry import TXN_PARTS_MAX, Outcome, Request
-from food.foodctl.backups.file import Pair, Reader
+from food.foodctl.backups.file import Pair
 from food.foodctl.backups.restore_throttle import KEY_BYTES, RestoreThrottle
+from food.foodctl.backups.save import VerifiedBackup
 from food.foodctl.client_pool import ClientPool, PooledClient
 from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
@@ -34,11 +34,10 @@ class Restore:
     It works in rounds: each sends a few transactions at once and waits for all replies.
     """
 
-    def __init__(self, pool: ClientPool, reader: Reader, timeout_s: float | None, without: Sequence[bytes] = ()):
-        """Prepare to restore the keys from `reader`, skipping those with a prefix in `without`."""
-        self.written = self.present = self.skipped = 0
-        self._pool, self._timeout_s, self._without = pool, timeout_s, tuple(without)
-        self._keys, self._chunks = reader.header.keys, reader.chunks()
+    def __init__(self, pool: ClientPool, backup: VerifiedBackup, timeout_s: float | None):
+        self.written = self.present = 0
+        self._pool, self._timeout_s = pool, timeout_s
+        self._keys, self._chunks = backup.keys, backup.chunks()
         self._waiting: deque[Pair] = deque()  # read from the file, and not sent yet
         self._clients = [pool.add(self._on_outcome) for _ in range(CLIENTS)]
         self._checker = pool.add(self._on_outcome)
@@ -55,7 +54,7 @@ class Restore:
             with Progress("restored", self._keys) as progress:
                 while batches := self._next_batches():
                     self._round(batches)
-                    progress.add(self.written + self.present + self.skipped - progress.done)
+                    progress.add(self.written + self.present - progress.done)
         except (Unavailable, OutcomeUnknown) as error:  # Unavailable would wrongly say that nothing was changed
             raise OutcomeUnknown(f"{error}; {self._remedy}") from None
         except (FoodError, KeyboardInterrupt):
@@ -92,14 +91,10 @@ class Restore:
         return batches
 
     def _read_chunk(self) -> bool:
-        """Queue the backup's next chunk of keys, except those that --without excludes. Return False at the end."""
-        for chunk in self._chunks:
-            wanted = [pair for pair in chunk if not pair[0].startswith(self._without)] if self._without else chunk
-            self.skipped += len(chunk) - len(wanted)
-            if wanted:
-                self._waiting += wanted
-                return True
-        return False
+        """Queue the backup's next chunk of keys. Return False at the end."""
+        chunk = next(self._chunks, [])
+        self._waiting += chunk
+        return bool(chunk)
 
     # --- To the cluster ---
 

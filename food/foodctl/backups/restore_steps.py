@@ -23,6 +23,7 @@ from food.conditions.refusals import Reason
 from food.foodctl.backups import restore_grant as grant
 from food.foodctl.backups import restore_plan as plan
 from food.foodctl.backups.file import BackupHeader, Pair
+from food.foodctl.backups.save import VerifiedBackup
 from food.foodctl.interface import after_change
 from food.foodctl.messages import warn
 from food.shared.plurals import pluralize
@@ -82,23 +83,16 @@ def size_of(pairs: Iterable[Pair]) -> int:
 
 
 @contextmanager
-def restoring(
-    client: Client,
-    header: BackupHeader,
-    saved: Users,
-    size: int,
-    chunks: Callable[[], Iterable[Sequence[Pair]]],
-    options: Options,
-) -> Iterator[bool]:
+def restoring(client: Client, backup: VerifiedBackup, size: int, options: Options) -> Iterator[bool]:
     """Begin or resume a restore, let the block write the keys, and then mark the restore as finished.
 
-    Before the block, this loads the backup's users (`saved`) where appropriate, and raises the cluster's revision.
-    Yields whether this restore has loaded those users. `chunks` returns the keys to restore, and `size` is the quota
-    that they need.
+    Before the block, this loads the backup's users where appropriate, and raises the cluster's revision.
+    Yields whether this restore has loaded those users. `size` is the quota that the keys need.
 
     Raises Refused before any change if the cluster is unexpectedly not empty, if the keys do not fit, or if the restore
     would leave keys unprotected or lock clients out.
     """
+    header = backup.header
     keys, marks = client.count(), _read_marks(client, header)
     if keys and not (options.missing or marks.is_same_file):
         unfinished = ", from an unfinished restore of another file" if marks.leases else ""
@@ -106,10 +100,10 @@ def restoring(
             f"the cluster has {pluralize(keys, 'key', grouped=False)}{unfinished}: a backup can be restored only"
             " into an empty one. To add only the missing keys, use --missing. To undo all later writes, use --replace"
         )
-    steps = _plan_steps(client, saved, bool(keys), marks, options)
+    steps = _plan_steps(client, backup.users, bool(keys), marks, options)
     needed = RESTORE_LEASES if steps.has_grant else [RESTORE_LEASE]
     size += plan.LEASE_BYTES * len({*needed} - {*marks.leases})
-    _require_space(client, size, chunks if keys else None)
+    _require_space(client, size, backup.chunks if keys else None)
     try:
         with _resumable("no key was written"):
             if steps.owns_marks:

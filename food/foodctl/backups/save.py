@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
-from typing import IO, Any
+from typing import IO, Any, NamedTuple
 
 from food.client.client import Client
 from food.client.errors import FoodError, Refused, Unavailable
 from food.client.keys import ChunkedExport
 from food.client.users import NO_USERS, Users
 from food.conditions.refusals import Reason
-from food.foodctl.backups.file import BackupHeader, Reader, Writer
+from food.foodctl.backups.file import BackupHeader, Pair, Reader, Writer
 from food.foodctl.disk_space import explain_write_errors, guarded_stdout, guarded_temporary_file, guarded_writer
-from food.foodctl.interface import STANDARD_STREAM, standard_input
+from food.foodctl.interface import STANDARD_STREAM, argument_bytes, standard_input
 from food.foodctl.progress import Progress
 from food.shared.host.blake2b_check import blake2b_error
 
@@ -27,7 +27,7 @@ KEEPALIVE_INTERVAL_S, KEEPALIVES_MAX = 2.0, 300
 Warn = Callable[[str], None]
 
 
-def _require_hash() -> None:
+def require_hash() -> None:
     """Raise Unavailable if this Python's BLAKE2b is unusable. That error does not imply a damaged file."""
     if refusal := blake2b_error():
         raise Unavailable(refusal)
@@ -69,7 +69,7 @@ def atomic_create(path: str) -> Iterator[IO[bytes]]:
 
     An existing file is never overwritten. Writes fail before they use disk space that is reserved for food's database.
     """
-    _require_hash()
+    require_hash()
     if os.path.lexists(path):
         raise FileExistsError(f"{path} already exists, and a backup never overwrites a file: choose another name")
     part = f"{path}.part-{os.getpid()}"  # stays only if this process is killed
@@ -171,7 +171,7 @@ def write(export: ChunkedExport, file: IO[bytes], warn: Warn, users: Users = NO_
 
 def stream(client: Client, warn: Warn, stale: bool = False, with_users: bool = True) -> BackupHeader:
     """Write a backup to standard output. It cannot restart, so a failure leaves output without a checksum."""
-    _require_hash()
+    require_hash()
     try:
         with guarded_stdout() as file:
             return _save(client, file, warn, stale, with_users)
@@ -213,7 +213,7 @@ def check(
 
     Raises InvalidBackup if the file is damaged, and Unavailable if this machine cannot verify it.
     """
-    _require_hash()
+    require_hash()
     try:
         reader = Reader(file, name, copy)
         with Progress("checked", reader.header.keys) as progress:
@@ -226,32 +226,56 @@ def check(
     return reader.header
 
 
+class VerifiedBackup(NamedTuple):
+    """A backup that was read and verified completely, and the keys to restore from it."""
+
+    header: BackupHeader
+    users: Users
+    keys: int  # how many --without leaves
+    chunks: Callable[[], Iterator[list[Pair]]]  # reads them again; no chunk is empty
+
+
 @contextmanager
 def verified_backup(
-    file: IO[bytes], name: str, on_chunk: Callable[..., None] | None = None
-) -> Iterator[Callable[[], Reader]]:
-    """Verify a whole backup, then yield a function that returns a new Reader for it.
+    file: IO[bytes], name: str, without: Sequence[str], on_chunk: Callable[[list[Pair]], None]
+) -> Iterator[VerifiedBackup]:
+    """Verify a whole backup, and yield its keys that have no prefix in `without`. Also pass those to `on_chunk`.
 
     No part of a damaged backup may be restored. The file is opened only once, so what is restored is what was verified.
     A pipe is copied to a temporary file during verification.
     """
-    with ExitStack() as stack:
-        copy = None if file.seekable() else stack.enter_context(guarded_temporary_file())
-        start = 0 if copy else file.tell()
-        try:
-            check(file, name, copy, on_chunk)
-            (copy or file).seek(start)
-        except OSError as error:
-            if copy is None:
-                raise
-            with suppress(OSError):  # closing fails too, which would hide the original error
-                copy.close()
-            raise OSError(
-                f"{name} cannot be copied to a temporary file: {error.strerror}; set TMPDIR to another directory"
-            ) from None
+    prefixes, keys = tuple(map(argument_bytes, without)), 0
 
-        def reopen() -> Reader:
+    def wanted(chunk: list[Pair]) -> list[Pair]:
+        return [pair for pair in chunk if not pair[0].startswith(prefixes)] if prefixes else chunk
+
+    def count(chunk: list[Pair]) -> None:
+        nonlocal keys
+        pairs = wanted(chunk)
+        keys += len(pairs)
+        on_chunk(pairs)
+
+    with nullcontext() if file.seekable() else guarded_temporary_file() as copy:
+        start = 0 if copy else file.tell()
+
+        def read() -> Reader:
             (copy or file).seek(start)
             return Reader(copy or file, name)
 
-        yield reopen
+        with explain_copy_errors(name, copy) if copy else nullcontext():
+            check(file, name, copy, count)
+            reader = read()
+        yield VerifiedBackup(reader.header, reader.users, keys, lambda: filter(None, map(wanted, read().chunks())))
+
+
+@contextmanager
+def explain_copy_errors(name: str, copy: IO[bytes]) -> Iterator[None]:
+    """Add a remedy to an OSError from copying the pipe `name` to the temporary file `copy`."""
+    try:
+        yield
+    except OSError as error:
+        with suppress(OSError):  # closing fails too, which would hide the original error
+            copy.close()
+        raise OSError(
+            f"{name} cannot be copied to a temporary file: {error.strerror}; set TMPDIR to another directory"
+        ) from None
