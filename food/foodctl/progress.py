@@ -33,27 +33,17 @@ class Progress:
     """
 
     def __init__(
-        self,
-        verb: str,
-        total: int | None,
-        unit: str = "keys",
-        done: int = 0,
-        *,
-        warn: Callable[[str], None] = warn,
-        shown: bool = True,
+        self, verb: str, total: int, unit: str = "keys", *, warn: Callable[[str], None] = warn, shown: bool = True
     ):
-        """Start measuring. `total` is None if unknown, and `done` counts work from an earlier run.
-
-        The unit "bytes" is displayed in MiB.
-        """
+        """Start measuring. The unit "bytes" is displayed in MiB."""
+        self.done = 0
         self._warn, self._shown = warn, shown
-        self.done = done
         self._verb, self._total, self._unit = verb, total, unit
         self._live = _is_terminal()
         self._drawn = False
         self._started_s = monotonic()
         self._next_s = self._started_s + (TERMINAL_AFTER_S if self._live else LOG_EVERY_S)
-        self._reports = deque([(self._started_s, done)], RATE_REPORTS)
+        self._reports = deque([(self._started_s, 0)], RATE_REPORTS)
 
     def __enter__(self) -> Self:
         return self

@@ -100,10 +100,10 @@ def do_backup(options: argparse.Namespace) -> int:
     if options.file == STANDARD_STREAM:
         options.output = "text"  # so that an error goes to standard error, and not into the backup
         with make_client(options) as client:
-            warn(_summary(stream(client, warn, options.stale, not options.no_users)))
+            warn(_summary(stream(client, options.stale, not options.no_users)))
         return 0
     with make_client(options) as client:
-        header = save(client, options.file, warn, options.stale, not options.no_users)
+        header = save(client, options.file, options.stale, not options.no_users)
     print_result(options, _summary(header), header._asdict())
     return 0
 

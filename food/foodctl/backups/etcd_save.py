@@ -14,11 +14,10 @@ from datetime import UTC, datetime
 from typing import IO, Any
 
 from food.client.client import Client
-from food.client.errors import FoodError, Refused
+from food.client.errors import FoodError
 from food.client.users import Users
-from food.conditions.refusals import Reason
 from food.etcd_snapshot.writer import Writer, writer_from_export
-from food.foodctl.backups.save import TRIES_MAX, atomic_create, open_export
+from food.foodctl.backups.save import atomic_create, open_export, retry_export
 from food.foodctl.disk_space import guarded_stdout
 from food.foodctl.interface import STANDARD_STREAM, make_client, print_result
 from food.foodctl.messages import warn
@@ -43,7 +42,7 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
             )
     with guarded_stdout() if piped else atomic_create(options.file) as file:
         with make_client(options) as client:
-            writer, users = _fetch(client, options)
+            writer, users = retry_export(lambda: _fetch(client, options), options.stale)
         with closing(writer):
             _write(writer, file)
     if users.enabled:
@@ -60,25 +59,12 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
     return 0
 
 
-def _fetch(client: Client, options: argparse.Namespace, tries: int = TRIES_MAX) -> tuple[Writer, Users]:
-    """Read all keys and leases at one revision into an etcd snapshot writer. Return the writer and the users.
-
-    If the cluster refuses the read, as after a failover, start again, up to `tries` attempts in total.
-    """
-    try:
-        with (
-            open_export(client, options.stale, whole=True) as (export, users),
-            Progress("fetched", export.keys) as done,
-        ):
-            table = () if users.empty or options.no_users else users.for_loading()
-            return writer_from_export(
-                export.revision, export.keys, export.leases, _with_progress(export.pieces, done), table
-            ), users
-    except Refused as error:
-        if tries == 1 or options.stale or error.reason == Reason.IMPORTING:  # an import would outlast the retries
-            raise
-        warn(str(error))
-    return _fetch(client, options, tries - 1)
+def _fetch(client: Client, options: argparse.Namespace) -> tuple[Writer, Users]:
+    """Read all keys and leases at one revision into an etcd snapshot writer. Return the writer and the users."""
+    with open_export(client, options.stale, whole=True) as (export, users), Progress("fetched", export.keys) as done:
+        table = () if users.empty or options.no_users else users.for_loading()
+        chunks = _with_progress(export.pieces, done)
+        return writer_from_export(export.revision, export.keys, export.leases, chunks, table), users
 
 
 def _with_progress(chunks: Iterable[list[Any]], progress: Progress) -> Iterator[list[Any]]:

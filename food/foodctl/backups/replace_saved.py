@@ -19,7 +19,6 @@ from food.foodctl.backups.file import InvalidBackup
 from food.foodctl.backups.replace_source import Source, Tally, Totals, open_backup
 from food.foodctl.backups.save import check, open_export, open_input, save, sync_directory
 from food.foodctl.disk_space import explain_write_errors, require_space
-from food.foodctl.messages import warn
 from food.foodctl.mounts import mount_of_directory
 from food.foodctl.progress import MIB
 from food.shared.wire.queries import ReplacementStatus
@@ -73,7 +72,7 @@ class SavedFile:
         path, tally = self._path(revision), Tally()
         _remove_parts(path)
         try:
-            save(self._client, path, warn)
+            save(self._client, path)
             expected = None  # the checksum proves that it is read back as it was written
         except FileExistsError:
             expected = self._cluster_totals()

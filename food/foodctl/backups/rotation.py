@@ -28,7 +28,7 @@ from food.client.errors import FoodError, Refused, Unavailable
 from food.foodctl.backups.alarm import Alarm
 from food.foodctl.backups.directory import ExpectedMounts, exclusive_lock
 from food.foodctl.backups.file import BackupHeader, InvalidBackup, Reader
-from food.foodctl.backups.save import atomic_create, check, save_to, sync_directory
+from food.foodctl.backups.save import check, save, sync_directory
 from food.foodctl.backups.unit_settings import find_ignored_setting
 from food.foodctl.disk_space import describe_os_error
 from food.foodctl.interface import make_client, print_result
@@ -134,8 +134,7 @@ def _save_verified(client: Client, directory: Path, series: str) -> tuple[Backup
         if re.fullmatch(rf"{re.escape(unchecked.name)}(\.part-\d+)?", left.name):
             left.unlink()
     try:
-        with atomic_create(str(unchecked)) as file:
-            save_to(client, file, warn)
+        save(client, str(unchecked))
         with unchecked.open("rb") as file:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # verify what is on disk, not the page cache
             header = check(file, "the new backup")

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
-from typing import IO, Any, NamedTuple
+from typing import IO, Any, NamedTuple, TypeVar
 
 from food.client.client import Client
 from food.client.errors import FoodError, Refused, Unavailable
@@ -17,6 +17,7 @@ from food.conditions.refusals import Reason
 from food.foodctl.backups.file import BackupHeader, Pair, Reader, Writer
 from food.foodctl.disk_space import explain_write_errors, guarded_stdout, guarded_temporary_file, guarded_writer
 from food.foodctl.interface import STANDARD_STREAM, argument_bytes, standard_input
+from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
 from food.shared.host.blake2b_check import blake2b_error
 
@@ -24,7 +25,7 @@ TRIES_MAX = 3  # a backup restarts if the primary changes
 # While the output is blocked, keep the export open for up to ten minutes. A node allows only four open exports.
 KEEPALIVE_INTERVAL_S, KEEPALIVES_MAX = 2.0, 300
 
-Warn = Callable[[str], None]
+T = TypeVar("T")
 
 
 def require_hash() -> None:
@@ -36,31 +37,35 @@ def require_hash() -> None:
 # --- Backup ---
 
 
-def save(client: Client, path: str, warn: Warn, stale: bool = False, with_users: bool = True) -> BackupHeader:
+def save(client: Client, path: str, stale: bool = False, with_users: bool = True) -> BackupHeader:
     """Save a backup to a new file, and return its header.
 
     With `stale`, no primary is needed: the keys are read from the one node that answers.
     """
     with atomic_create(path) as file:
-        return save_to(client, file, warn, stale, with_users)
+
+        def attempt() -> BackupHeader:
+            if file.tell():  # an earlier attempt has written that
+                file.seek(0)
+                file.truncate()
+            return _save(client, file, stale, with_users)
+
+        return retry_export(attempt, stale)
 
 
-def save_to(client: Client, file: IO[bytes], warn: Warn, stale: bool = False, with_users: bool = True) -> BackupHeader:
-    """Write a backup to a seekable file, and return its header.
+def retry_export(attempt: Callable[[], T], stale: bool) -> T:
+    """Call `attempt`, which reads an export. Start again if the cluster refuses to continue, as after a failover.
 
-    If the cluster refuses to continue, as after a failover, truncate the file and start again, up to three attempts.
-    There is no retry with `stale` (read from the only running node), or during an etcd import.
+    There are up to TRIES_MAX attempts, but only one with `stale` (read from the only running node).
     """
     for _ in range(0 if stale else TRIES_MAX - 1):
         try:
-            return _save(client, file, warn, stale, with_users)
+            return attempt()
         except Refused as error:
             if error.reason == Reason.IMPORTING:  # an import would outlast the retries
                 raise
             warn(str(error))
-            file.seek(0)
-            file.truncate()
-    return _save(client, file, warn, stale, with_users)
+    return attempt()
 
 
 @contextmanager
@@ -151,12 +156,12 @@ def open_export(client: Client, stale: bool = False, whole: bool = False) -> Ite
         keepalive_thread.join()
 
 
-def _save(client: Client, file: IO[bytes], warn: Warn, stale: bool, with_users: bool) -> BackupHeader:
+def _save(client: Client, file: IO[bytes], stale: bool, with_users: bool) -> BackupHeader:
     with open_export(client, stale) as (export, users):
         return write(export, file, warn, users if with_users else NO_USERS)
 
 
-def write(export: ChunkedExport, file: IO[bytes], warn: Warn, users: Users = NO_USERS) -> BackupHeader:
+def write(export: ChunkedExport, file: IO[bytes], warn: Callable[[str], None], users: Users = NO_USERS) -> BackupHeader:
     header = BackupHeader(export.revision, export.keys, datetime.now(UTC).isoformat(timespec="seconds"))
     writer = Writer(file, header, users)
     with Progress("saved", header.keys, warn=warn, shown=not file.isatty()) as progress:
@@ -169,12 +174,12 @@ def write(export: ChunkedExport, file: IO[bytes], warn: Warn, users: Users = NO_
     return header
 
 
-def stream(client: Client, warn: Warn, stale: bool = False, with_users: bool = True) -> BackupHeader:
+def stream(client: Client, stale: bool = False, with_users: bool = True) -> BackupHeader:
     """Write a backup to standard output. It cannot restart, so a failure leaves output without a checksum."""
     require_hash()
     try:
         with guarded_stdout() as file:
-            return _save(client, file, warn, stale, with_users)
+            return _save(client, file, stale, with_users)
     except BrokenPipeError:  # `main` would treat this as the normal end of `| head`
         raise FoodError(
             "the backup is incomplete: the program that reads foodctl's output has closed the pipe"

@@ -41,11 +41,11 @@ def test_short_work_shows_nothing_and_long_work_ever_fewer_lines(work, capsys):
 
 
 def test_the_time_left_follows_from_what_this_run_has_done(work, capsys):
-    work([10] * 5, "imported", 1_000, done=900)
+    work([100] * 5, "imported", 1_000)
     work([0] * 5, "restored", 10)
-    work([2**20] * 5, "read", None, "bytes")
+    work([2**20] * 5, "read", 0, "bytes")
     figures = [re.findall(r"\d[\d,]*(?: (?:%|s\b|MiB))?", line) for line in capsys.readouterr().err.splitlines()]
-    assert figures == [["950", "1,000", "95 %", "5 s"], ["0", "10", "0 %"], ["5 MiB"]]
+    assert figures == [["500", "1,000", "50 %", "5 s"], ["0", "10", "0 %"], ["5 MiB"]]
     assert [*map(duration, (0.1, 99, 100, 7_500))] == ["1 s", "99 s", "2 min", "2 h 5 min"]
 
 

@@ -154,17 +154,18 @@ def test_copy_of_pipe_respects_disk_reserve(foodctl, file, monkeypatch, kind):
     assert "512 MiB" in said and "TMPDIR" in said
 
 
-def test_backup_gets_final_name_only_when_complete(cluster, tmp_path):
+def test_backup_gets_final_name_only_when_complete(cluster, tmp_path, monkeypatch):
     file, named = tmp_path / "backup", list[bool]()
+    monkeypatch.setattr(backup, "warn", lambda text: named.append(file.exists()))
     with Client(cluster.endpoints) as client:
         cluster.faults.extend(["ok", "refused"])
-        backup.save(client, str(file), lambda text: named.append(file.exists()))
+        backup.save(client, str(file))
         assert named == [False]
         with pytest.raises(FileExistsError):
-            backup.save(client, str(file), print)
+            backup.save(client, str(file))
         cluster.faults.extend(["refused"] * backup.TRIES_MAX)
         with pytest.raises(Refused):
-            backup.save(client, f"{file}2", print)
+            backup.save(client, f"{file}2")
     assert [*tmp_path.iterdir()] == [file]
 
 
