@@ -5,6 +5,9 @@ All clients share one PrimaryFinder, so that a thousand waiting clients do not e
 The loop must be cheap, because it usually shares CPUs with the daemons that it measures. It therefore uses epoll on the
 sockets' file descriptors (zmq.Poller calls into libzmq for every socket in every iteration), and checks the clients'
 retry timers only every TICK_S.
+
+The asyncio client cannot replace this. Its requests share connections and are batched, which is another load than that
+of separate clients. One asyncio client per connection would need a ZeroMQ context each, with two threads.
 """
 
 from __future__ import annotations

@@ -22,11 +22,12 @@ import zmq
 
 from food import __version__
 from food.client.defaults import TIMEOUT_S
+from food.client.endpoints import PACEMAKER_CIB
 from food.client.errors import FoodError
 from food.client.text import escape_line
 from food.foodctl.arguments import Commands, add_private_file_argument
 from food.foodctl.disk_space import explain_write_errors, require_space
-from food.foodctl.endpoints import COROSYNC_CONF, PACEMAKER_CIB
+from food.foodctl.endpoints import COROSYNC_CONF
 from food.foodctl.interface import STANDARD_STREAM, as_json, make_client, write_private_file
 from food.foodctl.messages import warn
 from food.foodctl.parameters import on_command_line, read_clones

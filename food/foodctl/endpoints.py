@@ -12,7 +12,7 @@ import os
 import re
 import socket
 
-from food.client.endpoints import STORE_LOCATION_FILE, default_endpoints, is_listening, split_endpoints
+from food.client.endpoints import PACEMAKER_CIB, STORE_LOCATION_FILE, default_endpoints, is_listening, split_endpoints
 from food.client.errors import Unavailable
 from food.client.key_file import format_key_file
 from food.foodctl.messages import warn
@@ -24,7 +24,6 @@ from food.shared.security.curve import client_keys
 from food.shared.security.encryption_keys import INSECURE, derive, read_secret
 
 COROSYNC_CONF = "/etc/corosync/corosync.conf"
-PACEMAKER_CIB = "/var/lib/pacemaker/cib/cib.xml"
 PORT_DEFAULT = "9999"
 NO_FALLBACK = "food is down on this machine, and the other nodes cannot be contacted"
 

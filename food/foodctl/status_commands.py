@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING
 
 from food.client.channels import STATUS_WAIT_S
 from food.client.defaults import TIMEOUT_S
+from food.client.endpoints import PACEMAKER_CIB
 from food.client.status import Status
 from food.foodctl.arguments import Commands, add_stale_option
-from food.foodctl.endpoints import PACEMAKER_CIB, is_deleted
+from food.foodctl.endpoints import is_deleted
 from food.foodctl.health import CRITICAL, LEVEL_NAMES, UNKNOWN, Health, evaluate_status, probe, summary
 from food.foodctl.interface import NOT_FOUND, UNAVAILABLE, as_json, make_client, print_result, print_text
 from food.foodctl.members import DOCTOR_HINT

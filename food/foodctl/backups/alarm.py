@@ -12,8 +12,14 @@ import os
 import time
 from pathlib import Path
 
-from food.client.endpoints import DEFAULT_RESOURCE, RUN_DIR, STORE_LOCATION_FILE, dev_run_dir, is_listening
-from food.foodctl.endpoints import PACEMAKER_CIB
+from food.client.endpoints import (
+    DEFAULT_RESOURCE,
+    PACEMAKER_CIB,
+    RUN_DIR,
+    STORE_LOCATION_FILE,
+    dev_run_dir,
+    is_listening,
+)
 from food.foodctl.messages import warn
 from food.foodctl.parameters import read_clones
 from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status, write_backup_status
