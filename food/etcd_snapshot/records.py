@@ -88,37 +88,38 @@ def parse_key_value(record: bytes) -> tuple[bytes, Span, int, int, int, int]:
 def pack_row(key: bytes, value: bytes, revision: int, created: int, version: int, lease: int) -> bytes:
     """Encode a row as a KeyValue record, byte for byte as etcd does, omitting an empty value and a zero lease."""
     return b"\x0a%b%b\x10%b\x18%b\x20%b%b%b%b" % (
-        _varint(len(key)),
+        varint(len(key)),
         key,
-        _varint(created),
-        _varint(revision),
-        _varint(version),
-        b"\x2a" + _varint(len(value)) if value else b"",
+        varint(created),
+        varint(revision),
+        varint(version),
+        b"\x2a" + varint(len(value)) if value else b"",
         value,
-        b"\x30" + _varint(lease) if lease else b"",
+        b"\x30" + varint(lease) if lease else b"",
     )
 
 
 def pack_fields(*given: Field) -> bytes:
     return b"".join([
-        bytes([number << 3]) + _varint(value)
+        bytes([number << 3]) + varint(value)
         if isinstance(value, int)
-        else bytes([number << 3 | _BYTES]) + _varint(len(value)) + value
+        else bytes([number << 3 | _BYTES]) + varint(len(value)) + value
         for number, value in given
     ])  # fmt: skip
 
 
 def pack_lease(number: int, ttl_s: int) -> bytes:
-    return b"\x08%b\x10%b" % (_varint(number), _varint(ttl_s))
+    return b"\x08%b\x10%b" % (varint(number), varint(ttl_s))
 
 
-def _varint(number: int) -> bytes:
+def varint(number: int) -> bytes:
+    """Encode a number as a protobuf varint. A negative number takes ten bytes."""
     if 0 <= number < 128:
         return number.to_bytes()
     number %= 2**64
-    found = bytearray()
+    encoded = bytearray()
     while number > 127:
-        found.append(number & 127 | 128)
+        encoded.append(number & 127 | 128)
         number >>= 7
-    found.append(number)
-    return bytes(found)
+    encoded.append(number)
+    return bytes(encoded)

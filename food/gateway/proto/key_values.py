@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any, overload
 
+from food.etcd_snapshot.records import varint
 from food.shared.wire.queries import Row
 
 LOW_BITS = 14  # two bytes of a varint
@@ -75,11 +76,7 @@ class _Fields(dict[int, bytes]):
     def __missing__(self, number: int) -> bytes:
         if len(self) >= FIELDS_KEPT:
             self.clear()
-        found, left = bytearray(self._tag), number & (2**64 - 1)
-        while left >= 0x80:
-            found.append(left & 0x7F | 0x80)
-            left >>= 7
-        self[number] = field = bytes(found) + bytes((left,)) if number or self._sends_zero else b""
+        self[number] = field = self._tag + varint(number) if number or self._sends_zero else b""
         return field
 
 

@@ -16,6 +16,7 @@ from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any
 
+from food.etcd_snapshot.records import varint
 from food.gateway.proto.key_values import KeyValues
 
 Message = dict[str, Any]
@@ -211,17 +212,7 @@ def _varint(number: int) -> bytes:
     return SMALL[number & 0x7F | 0x80] + _cached_varint(number >> 7) if number > 0 else _cached_varint(number)
 
 
-@lru_cache(VARINTS_KEPT)
-def _cached_varint(number: int) -> bytes:
-    number &= 2**64 - 1  # negative numbers take ten bytes
-    found = bytearray()
-    while number >= 0x80:
-        found.append(number & 0x7F | 0x80)
-        number >>= 7
-    found.append(number)
-    return bytes(found)
-
-
+_cached_varint = lru_cache(VARINTS_KEPT)(varint)
 SMALL = [bytes([number]) for number in range(0x100)]
 
 

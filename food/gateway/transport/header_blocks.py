@@ -11,6 +11,7 @@ from functools import lru_cache
 from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
 from hpack.table import HeaderTable
 
+from food.etcd_snapshot.records import varint
 from food.gateway.proto.deadlines import TIMEOUT
 from food.gateway.proto.headers import FIELD_BYTES, Field
 from food.gateway.transport.frames import COMPRESSION_ERROR, Http2ConnectionError
@@ -170,8 +171,4 @@ def literal(name: bytes, value: bytes) -> bytes:
 def _encode_string(text: bytes) -> bytes:
     if len(text) < 127:
         return bytes([len(text)]) + text
-    size, rest = bytearray([127]), len(text) - 127
-    while rest >= 0x80:
-        size.append(rest & 0x7F | 0x80)
-        rest >>= 7
-    return bytes([*size, rest]) + text
+    return b"\x7f" + varint(len(text) - 127) + text  # beyond its prefix, an HPACK integer is a protobuf varint
