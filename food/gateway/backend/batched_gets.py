@@ -109,7 +109,7 @@ class GetBatcher:
             self._unsupported_until = time.monotonic() + UNSUPPORTED_BACKOFF_S
         applies_to_all = error.args == NO_LEADER or (len(keys) == 1 and not is_unsupported)
         for on_result in waiting:
-            on_result(EtcdError(error.code, error.text, error.reason) if applies_to_all else None)
+            on_result(error.copy() if applies_to_all else None)
 
     def _mark_large(self, key: bytes) -> None:
         if len(self._large) >= LARGE_KEYS_KEPT:

@@ -127,11 +127,13 @@ def to_etcd_error(error: FoodError | EtcdError) -> EtcdError:
     return EtcdError(UNKNOWN, f"food: {error}", reason)
 
 
-def internal_error(error: Exception) -> EtcdError:
-    """Convert an unexpected exception in the gateway to the error that the client receives.
+def error_for_client(error: Exception) -> EtcdError:
+    """Return the error that the client receives for an exception that ended its call.
 
-    Except for a MemoryError, print the traceback, which the guardian logs.
+    Anything but an EtcdError or a MemoryError is a bug, so its traceback is printed for the guardian to log.
     """
+    if isinstance(error, EtcdError):
+        return error
     if isinstance(error, MemoryError):  # the outcome is unknown, as after a write timeout
         return EtcdError(UNAVAILABLE, "food: the gateway lacks the memory for this call: request less data at a time")
     traceback.print_exception(error)

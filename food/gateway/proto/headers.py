@@ -10,6 +10,7 @@ from urllib.parse import unquote
 Field = tuple[bytes, bytes]  # name, value
 
 HEADER_BYTES_MAX = 64 * 1024
+HEADER_TOO_LARGE = 431, f"the request headers exceed the limit of {HEADER_BYTES_MAX} bytes"
 FIELD_BYTES = 32  # HTTP/2's overhead per field, on top of its name and value
 HEADER_CACHE_SIZE, CACHED_BYTES_MAX = (
     1_000,
@@ -148,5 +149,5 @@ def _size(fields: Sequence[Field]) -> int:
     """
     size = sum(FIELD_BYTES + len(name) + len(value) for name, value in fields)
     if size > HEADER_BYTES_MAX:
-        raise HttpError(431, f"the request headers exceed the limit of {HEADER_BYTES_MAX} bytes")
+        raise HttpError(*HEADER_TOO_LARGE)
     return size

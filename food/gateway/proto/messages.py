@@ -143,7 +143,6 @@ class Field:
     repeated: bool
     tag: bytes
     schema: Schema | None  # set if the field is a message
-    default: Any
     shape: Callable[[Any], Any]  # converts one value to JSON
     number_of: Callable[[int], Any]  # converts a varint to the field's value
     oneof: Message | None  # if the field is in a oneof: the defaults of all fields in it
@@ -171,7 +170,7 @@ class Schema:
         oneof = self._oneof if number in ONEOFS.get(self.name, ()) else None
         if oneof is not None:
             oneof[name] = default
-        field = Field(name, kind, repeated, _varint(tag), schema, default, shape, NUMBERS.get(kind, _int32), oneof)
+        field = Field(name, kind, repeated, _varint(tag), schema, shape, NUMBERS.get(kind, _int32), oneof)
         self.by_tag[tag] = self.by_number[number] = self.by_name[name] = self.by_json_name[name] = field
         first, *others = name.split("_")
         self.by_json_name["".join([first, *map(str.capitalize, others)])] = field

@@ -6,7 +6,6 @@ food's transactions follow the same rules as etcd's. The gateway adds what they 
 
 from __future__ import annotations
 
-import asyncio
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -49,9 +48,9 @@ from food.gateway.services.range_selection import (
     BOUNDS,
     COLUMNS,
     DESCEND,
-    LARGE_KEYS,
     Selection,
     build_response,
+    in_thread_if_large,
     limit_comes_first,
     needs_no_values,
 )
@@ -155,10 +154,7 @@ class Kv:
             rows += more
             if next_key is not None and count is None:
                 count = len(rows) + sum([len(page) async for page in self._pages(next_key, end, True, at, stale)])
-        if len(rows) < LARGE_KEYS:
-            range_response = build_response(request, rows, count)
-        else:  # if the event loop stalled, the guardian would kill the process
-            range_response = await asyncio.to_thread(build_response, request, rows, count)
+        range_response = await in_thread_if_large(partial(build_response, request, rows, count), len(rows))
         return {"header": self._identity.header(newest), **range_response}
 
     async def _page_with_count(

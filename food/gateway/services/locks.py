@@ -20,11 +20,12 @@ from food.gateway.proto.errors import COMPACTED, TIMED_OUT, UNAVAILABLE, UNKNOWN
 from food.gateway.proto.messages import SCHEMAS, Message
 from food.gateway.services.kv import Kv
 from food.gateway.services.leases import Leases
+from food.gateway.services.range_selection import ASCEND, DESCEND
 from food.gateway.services.watch.events import PUT
 from food.gateway.services.watch.service import Watches
 
 LEASE_S = 60  # for a client that names no lease, as in etcd
-ASCEND, DESCEND, BY_CREATION = 1, 2, 2  # SortOrder, SortTarget
+BY_CREATION = 2  # SortTarget
 CREATION = 1  # CompareTarget
 NO_LEADER = UNKNOWN, "election: no leader"
 NOT_LEADER = UNKNOWN, "election: not leader"

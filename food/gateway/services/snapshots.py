@@ -14,7 +14,6 @@ from asyncio.subprocess import Process
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
 from pathlib import Path
 
-from food.conditions.refusals import Reason
 from food.etcd_snapshot.pages import HASH_BYTES
 from food.gateway.backend.caller import CALLER
 from food.gateway.backend.daemons import Daemons
@@ -43,7 +42,8 @@ class Snapshots:
 
         As in etcd, the last message holds only the hash, which `remaining_bytes` does not count.
         """
-        await self._require_root()
+        # The daemons also authorize each chunk, but only root may occupy one of the few snapshot processes.
+        await self._daemons.query_auth(queries.authorize("administer"), stale=True)
         refuse_if(len(self._running) >= CONCURRENT_MAX, TOO_MANY)
         process, timer = _SnapshotProcess(), None
         self._running.add(process)
@@ -65,18 +65,6 @@ class Snapshots:
     def _end(self, process: _SnapshotProcess) -> None:
         self._running.discard(process)
         process.close()
-
-    async def _require_root(self) -> None:
-        """Raise EtcdError unless the caller may administer the cluster.
-
-        The daemons also authorize each chunk of a snapshot, but other users must not be able to start a snapshot
-        process, of which only a few may run.
-        """
-        try:
-            await self._daemons.query(queries.authorize("administer"), stale=True)
-        except EtcdError as error:
-            if error.reason != Reason.UNKNOWN_OPERATION:  # an older daemon has no users
-                raise
 
 
 class _SnapshotProcess:

@@ -23,7 +23,7 @@ from food.gateway.proto.errors import (
     TOO_MANY_REQUESTS,
     UNIMPLEMENTED,
     EtcdError,
-    internal_error,
+    error_for_client,
 )
 from food.gateway.proto.messages import InvalidMessage, Message, decode, encode
 from food.gateway.services.watch.events import EventsResponse
@@ -369,7 +369,7 @@ class GrpcCalls:
 def _as_status(error: Exception) -> EtcdError:
     if isinstance(error, InvalidMessage):
         return EtcdError(INTERNAL, f"grpc: {error}")
-    return error if isinstance(error, EtcdError) else internal_error(error)
+    return error_for_client(error)
 
 
 def _decompress(sent: bytes, bytes_max: int) -> bytes | None:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from food.gateway.proto.deadlines import TIMEOUT
 from food.gateway.proto.headers import (
     HEADER_BYTES_MAX,
+    HEADER_TOO_LARGE,
     TOKEN,
     Field,
     HttpError,
@@ -31,7 +32,6 @@ ABSOLUTE = re.compile(rb"https?://([^/?@]*)(/[^?]*)?(\?.*)?", re.I)  # 3.2.2: th
 FOLD = re.compile(rb"\r?\n[ \t]+")  # 5.2: obsolete line folding
 CONTROL = re.compile(rb"[\0-\x08\n-\x1f\x7f]")
 CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]+)[ \t]*(?:;[^\0\r\n]*)?\r\n")
-HEADER_TOO_LARGE = 431, f"the request headers exceed the limit of {HEADER_BYTES_MAX} bytes"
 
 
 class Request(NamedTuple):

@@ -12,7 +12,7 @@ from typing import Protocol
 from food.gateway.api import Api, Method, convert_response, unknown_method_error
 from food.gateway.memory import budget
 from food.gateway.proto.deadlines import DEADLINE_ERROR, INVALID_TIMEOUT, parse_timeout
-from food.gateway.proto.errors import INVALID_ARGUMENT, NOT_FOUND, EtcdError, internal_error, refuse_if
+from food.gateway.proto.errors import INVALID_ARGUMENT, NOT_FOUND, EtcdError, error_for_client, refuse_if
 from food.gateway.proto.headers import RequestHeaders
 from food.gateway.proto.messages import InvalidMessage, Message, Schema, from_json, to_json
 from food.gateway.proto.responses import JSON, STATUS, Response, encode_json, error_fields, error_response
@@ -136,13 +136,11 @@ def _error_line(error: EtcdError) -> bytes:
 
 def _as_status(error: Exception) -> EtcdError:
     match error:
-        case EtcdError():
-            return error
         case InvalidMessage():
             return EtcdError(INVALID_ARGUMENT, str(error))
         case TimeoutError():
             return EtcdError(*DEADLINE_ERROR)
-    return internal_error(error)
+    return error_for_client(error)
 
 
 def _encode(schema: Schema, message: Message) -> bytes:

@@ -24,7 +24,7 @@ from food.client.errors import Compacted
 from food.gateway.backend.caller import CALLER
 from food.gateway.backend.identity import Identity
 from food.gateway.memory.tasks import cancel_and_free
-from food.gateway.proto.errors import EtcdError, internal_error
+from food.gateway.proto.errors import EtcdError, error_for_client
 from food.gateway.proto.messages import Message
 from food.gateway.services.watch.events import Batch
 from food.gateway.services.watch.history import History
@@ -216,7 +216,7 @@ class Feed:
         except Compacted as compacted:
             self.cancel(watcher, {"compact_revision": compacted.revision + 1})
         except Exception as error:
-            self.end(stream, error if isinstance(error, EtcdError) else internal_error(error))
+            self.end(stream, error_for_client(error))
         else:
             if watcher.closed:  # by the permission check, within this task
                 return
@@ -246,7 +246,7 @@ class Feed:
                     self._send_reports()
             stream.catching_up = None
         except Exception as error:
-            self.end(stream, error if isinstance(error, EtcdError) else internal_error(error))
+            self.end(stream, error_for_client(error))
 
     async def _catch_up_step(self, watchers: Sequence[Watcher]) -> None:
         """Fetch and deliver the next changes for several lagging watches, with one query that covers all their keys.

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
-from food.gateway.proto.errors import COMPACTED, STOPPED, EtcdError, internal_error
+from food.gateway.proto.errors import COMPACTED, STOPPED, EtcdError, error_for_client
 from food.gateway.proto.messages import Message
 from food.gateway.services.kv import TO_END, Span, span
 from food.gateway.services.watch.feed import Feed
@@ -53,12 +53,11 @@ class Watches:
                     self._create(stream, create, revision, denied)
                 elif cancel := request["cancel_request"]:
                     if watcher := stream.watchers.get(cancel["watch_id"]):
-                        self.feed.remove(watcher)
-                        stream.put({"header": self._identity.header(), "watch_id": watcher.id, "canceled": True})
+                        self.feed.cancel(watcher, {})
                 elif request["progress_request"] is not None:
                     self.feed.report_progress(stream)
         except Exception as error:
-            self.feed.end(stream, error if isinstance(error, EtcdError) else internal_error(error))
+            self.feed.end(stream, error_for_client(error))
 
     def _create(self, stream: Stream, request: Message, revision: int, denied: str) -> None:
         if stream.error:

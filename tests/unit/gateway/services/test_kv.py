@@ -11,7 +11,7 @@ from unit.gateway.state_daemons import StateDaemons, message, refusal, served
 from food.core.state import transaction
 from food.gateway.api import Services
 from food.gateway.proto.errors import COMPACTED, DENIED, INVALID_ARGUMENT, NO_LEADER, TIMED_OUT, EtcdError, refuse_if
-from food.gateway.services import kv
+from food.gateway.services import kv, range_selection
 from food.gateway.services.kv import PAGE_KEYS
 
 ALL = {"key": b"k", "range_end": b"l"}
@@ -182,7 +182,7 @@ async def test_a_range_that_is_built_in_a_thread_is_the_same(services, state):
     await put_keys(state, range(3))
     request = message("RangeRequest", **ALL)
     expected = await services.kv.range(request)
-    with mock.patch.object(kv, "LARGE_KEYS", 3):
+    with mock.patch.object(range_selection, "LARGE_KEYS", 3):
         assert await services.kv.range(request) == expected and expected["count"] == 3
 
 

@@ -19,7 +19,7 @@ from food.gateway.api import Method, convert_response
 from food.gateway.memory import response_memory as answers_module
 from food.gateway.memory.request_buffers import RequestBuffers
 from food.gateway.proto.messages import SCHEMAS, Message, Schema, encode
-from food.gateway.services.kv import LARGE_KEYS
+from food.gateway.services.range_selection import LARGE_KEYS
 from food.gateway.transport import frames, http2_streams
 from food.gateway.transport.frames import frame
 
