@@ -188,11 +188,10 @@ class Api:
         starts: dict[str, Start] = {"KV/Range": fast.range, "KV/Put": fast.put, "KV/Txn": fast.txn}
         for line, handler in table.items():
             name, json_path, request, response = line.split()
-            package = PACKAGES.get(name.partition("/")[0], "etcdserverpb")
+            service = name.partition("/")[0]
+            package = PACKAGES.get(service, "etcdserverpb")
             method = Method(SCHEMAS[request], SCHEMAS[response], waits=name in WAITING, fast_path=starts.get(name))
-            need = REQUIRED_ACCESS[
-                name if name in REQUIRED_ACCESS else name.partition("/")[0]
-            ]  # a call without a rule fails here
+            need = REQUIRED_ACCESS[name if name in REQUIRED_ACCESS else service]  # a call without a rule fails here
             if isasyncgenfunction(handler):
                 assert need == BY_DAEMONS
                 method.streaming, method.server_streaming = cast(Streaming, handler), name not in BIDIRECTIONAL
@@ -226,11 +225,8 @@ def _with_leader_check(method: Method, connectivity: Connectivity) -> Method:
             return await method.unary(request)
 
     def fast(request: Message, credential: bytes, done: Done) -> Cancel | None:
-        return (
-            method.fast_path(request, credential, done)
-            if method.fast_path and not connectivity.is_isolated(False)
-            else None
-        )
+        assert method.fast_path
+        return None if connectivity.is_isolated(waits=False) else method.fast_path(request, credential, done)
 
     scope = partial(connectivity.require_leader, method.waits)
     return replace(method, unary=method.unary and unary, scope=scope, fast_path=method.fast_path and fast)

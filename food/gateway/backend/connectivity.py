@@ -55,9 +55,7 @@ class Connectivity:
         self._since = self._seen = 0.0  # first and last poll that saw this state; time without polls proves nothing
         self._members = 0  # number of voters, as last reported
         self._refreshing = asyncio.Lock()
-        self._leader_calls: dict[
-            asyncio.Timeout, bool
-        ] = {}  # open calls that require a leader, and whether each one waits
+        self._leader_calls: dict[asyncio.Timeout, bool] = {}  # open calls that require a leader, and if each one waits
 
     async def on_status(self, own: NodeStatus) -> None:
         """Update whether this node reaches a primary and a majority, from the local daemon's status `own`.

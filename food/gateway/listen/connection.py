@@ -161,9 +161,7 @@ class Connection(asyncio.Protocol):
                 return
             if len(self._first_bytes) < len(HTTP2_PREFIX):
                 return
-            if self._first_bytes.startswith(
-                TLS_PREFIX
-            ):  # the HTTP parser would wait forever for the end of the headers
+            if self._first_bytes.startswith(TLS_PREFIX):  # the HTTP parser would wait forever for the headers' end
                 self._policy.refusals.add_handshake(self._transport.get_extra_info("peername"), TLS_AT_PLAIN_PORT)
                 self._closed = True
                 Http1(self._transport, self._api, self.peer).send_response(

@@ -12,10 +12,7 @@ Field = tuple[bytes, bytes]  # name, value
 HEADER_BYTES_MAX = 64 * 1024
 HEADER_TOO_LARGE = 431, f"the request headers exceed the limit of {HEADER_BYTES_MAX} bytes"
 FIELD_BYTES = 32  # HTTP/2's overhead per field, on top of its name and value
-HEADER_CACHE_SIZE, CACHED_BYTES_MAX = (
-    1_000,
-    4096,
-)  # clients repeat their headers, so recent small ones are cached
+HEADER_CACHE_SIZE, CACHED_BYTES_MAX = 1_000, 4096  # clients repeat their headers, so recent small ones are cached
 LENGTH_DIGITS_MAX = 20  # `int` raises an error for thousands of digits
 VERSIONS = ("/v3/", "/v3beta/", "/v3alpha/")
 

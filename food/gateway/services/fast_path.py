@@ -33,11 +33,8 @@ class FastPath:
         stale = request["serializable"]
         if not kv.is_get(request) or (stale and self._catch_up.is_due):
             return None
-        return (
-            _cancel_nothing
-            if self._gets.start(request["key"], stale, credential, partial(self._on_get, done))
-            else None
-        )
+        is_batched = self._gets.start(request["key"], stale, credential, partial(self._on_get, done))
+        return _cancel_nothing if is_batched else None
 
     def _on_get(self, done: Done, result: GetResult | EtcdError | None) -> None:
         done(kv.get_response(self._header(result[1]), result[0]) if isinstance(result, tuple) else result)

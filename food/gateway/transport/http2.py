@@ -77,9 +77,8 @@ class Http2:
         self._streams = streams = Streams(transport, api.request_buffers)
         self._grpc, self._json = GrpcCalls(streams, api, peer), JsonCalls(streams, api, peer)
         self._decoder = BlockDecoder()
-        self._repeatable: tuple[bytes, RequestHeaders, bytes | None] | None = (
-            None  # the last block, parsed, and its timeout
-        )
+        # The last header block, its parsed form and its timeout, for clients that send the same block again.
+        self._repeatable: tuple[bytes, RequestHeaders, bytes | None] | None = None
         self._rest = b""  # an incomplete frame from the last read
         self._begun = self._failed = False
         self._last_stream_id = 0  # the highest stream ID so far
@@ -240,11 +239,9 @@ class Http2:
             check_http2_fields(fields)
         except HttpError:
             return streams.reset(stream_id, PROTOCOL_ERROR)
-        return (
-            self._on_data(END_STREAM, stream_id, b"")
-            if flags & END_STREAM
-            else streams.reset(stream_id, PROTOCOL_ERROR)
-        )
+        if not flags & END_STREAM:
+            return streams.reset(stream_id, PROTOCOL_ERROR)
+        return self._on_data(END_STREAM, stream_id, b"")
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
         size, streams = len(payload), self._streams
@@ -257,11 +254,9 @@ class Http2:
         stream = streams.open.get(stream_id)
         if stream is None or stream.ended:
             self._check_was_opened(stream_id)
-            return (
-                None
-                if streams.ignores(stream_id, bool(flags & END_STREAM))
-                else streams.reset(stream_id, STREAM_CLOSED)
-            )
+            if streams.ignores(stream_id, bool(flags & END_STREAM)):
+                return None
+            return streams.reset(stream_id, STREAM_CLOSED)
         stream.unread += size
         if stream.unread > WINDOW_BYTES:
             return streams.reset(stream_id, FLOW_CONTROL_ERROR)
