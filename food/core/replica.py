@@ -26,9 +26,10 @@ A write:
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
+from food.conditions import advice
 from food.conditions.catalog import Code, Condition
 from food.conditions.refusals import Reason
 from food.core.catch_up.donor import Donor
@@ -38,7 +39,13 @@ from food.core.failover.former_primary import LONG_MS, FormerPrimary
 from food.core.failover.promotion_score import SCORE_PRIMARY, DesiredScore, Hysteresis, ScoreInputs, promotion_score
 from food.core.raft import quorum
 from food.core.raft.divergence import START_MS, Divergence
-from food.core.raft.membership import RESPONSIVE_MS, MembershipChange, next_membership, set_bootstrap_nodes
+from food.core.raft.membership import (
+    RESPONSIVE_MS,
+    MembershipChange,
+    check_survive,
+    next_membership,
+    set_bootstrap_nodes,
+)
 from food.core.raft.messages import (
     START,
     Ack,
@@ -108,6 +115,8 @@ class Replica:
         self.primary: Primary | None = None
         self.promoted = False  # Pacemaker's view: it requested a promote, and no demote since
         self.failure: str | None = None  # why the last promote failed, or why the leadership was lost
+        # Set by the daemon, to fill in a poll reply's conditions and failover blocker.
+        self.add_health: Callable[[PollReply], PollReply] = lambda reply: reply
         self.role_since_ms = self._started_ms = now_ms
         self._role = Role.BACKUP  # as it was logged last
         self._promote_deadline_ms = 0
@@ -152,19 +161,6 @@ class Replica:
     @property
     def desired_score(self) -> DesiredScore:
         return self._score.current
-
-    def failover_blocker(self, now_ms: int) -> Condition | None:
-        """Return why this node could not continue if another member's node were lost now, or None if it could."""
-        environment, node = self.environment, self.local.member.node
-        if not environment.adopted:
-            return Code.BLOCKED_NOT_ADOPTED(node=node)
-        if environment.agent_fault and not self.primary:  # a primary continues without a promote
-            return Code.BLOCKED_AGENT_BROKEN(node=node)
-        if why := environment.cib_update_error or self.pair.failover_blocker() or environment.promotion_blocker:
-            return why
-        if environment.no_space and not self.primary:  # a primary is no worse off for the loss of a backup
-            return Code.BLOCKED_NO_SPACE(node=node)
-        return None
 
     # --- Pacemaker's promote action ---
 
@@ -292,11 +288,9 @@ class Replica:
         assert members is not None
         known = known | {self.local.store: self.environment.log_version}
         nodes = [*(one.node for one in members.members if known.get(one.store, 1) < version), *members.away]
-        remedy = "".join(f"; if {node} is lost for good, run foodctl member remove {node}" for node in members.away)
-        return Result(
-            "refused",
-            {"text": f"{why}: upgrade or start food on {', '.join(nodes)}{remedy}", "reason": Reason.OLDER_MEMBER},
-        )
+        text = advice.MEMBERS_TOO_OLD.format(need=why, nodes=", ".join(nodes))
+        text += "".join(advice.REMOVE_IF_LOST.format(node=node) for node in members.away)
+        return Result("refused", {"text": text, "reason": Reason.OLDER_MEMBER})
 
     def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         if self.primary:
@@ -362,40 +356,15 @@ class Replica:
         The cluster gets a new ID, so that an abandoned member that returns is treated as part of another cluster. The
         command is refused if another node with data replies, or if this member can continue without the command.
         """
-        local, members = self.local, self.local.log.members
-        responsive = self.peers.recent(now_ms, RESPONSIVE_MS).values()
-        with_data = sorted(peer.member.node for peer in responsive if peer.reply.last != START)
-        if members is None:
-            reply = Result(
-                "refused",
-                {"text": f"{local.member.node} has no data: run foodctl member survive on a node that has some"},
-            )
-        elif node := local.copied_from:  # a copy polls nobody, so it cannot know whether the others are lost
-            text = (
-                f"this data directory belongs to {node}: if that node is lost for good, remove it from Corosync first"
-            )
-            reply = Result("refused", {"text": text})
-        elif with_data:
-            reply = Result(
-                "refused",
-                {"text": f"cannot continue without nodes that still run and have data: {', '.join(with_data)}"},
-            )
-        elif local.is_quorum({local.store}) and not self.pair.leadership_blocker(self.pair.absent_since(now_ms)):
-            reply = Result(
-                "refused",
-                {"text": f"{local.member.node} needs no foodctl member survive: it can already continue alone"},
-            )
-        else:
-            abandoned = self.pair.survive(members)
-            local.outbox.log(
-                "warning",
-                "foodctl member survive accepted: once promoted, this node continues without"
-                f" {', '.join(abandoned) or 'the other nodes'}, and writes that this node lacks are lost",
-            )
-            if self.primary:  # it leads, and waits for a member that never comes back
-                self._seal_again(self.primary, now_ms)
-            reply = Result(0, list(abandoned))
-        local.outbox.reply(request, reply)
+        local, pair = self.local, self.pair
+        may_lead_alone = local.is_quorum({local.store}) and not pair.leadership_blocker(pair.absent_since(now_ms))
+        if refusal := check_survive(local, self.peers.recent(now_ms, RESPONSIVE_MS).values(), may_lead_alone):
+            return local.outbox.reply(request, refusal)
+        assert local.log.members is not None
+        abandoned = pair.survive(local.log.members)
+        if self.primary:  # it leads, and waits for a member that never comes back
+            self._seal_again(self.primary, now_ms)
+        return local.outbox.reply(request, Result(0, list(abandoned)))
 
     def _refuse_request(self, request: object) -> None:
         text = f"{self.local.member.node} is not the primary"
@@ -469,36 +438,29 @@ class Replica:
         # copy, the peer's record of the original is the only evidence, and our reply would overwrite it.
         introduce = sender.store in self.peers.known
         reached = {local.store, *self.peers.recent(now_ms, self.environment.isolation_ms)}
-        blocker, conditions = self.failover_blocker(now_ms), self.environment.conditions
-        local.outbox.send(
-            sender.node,
-            PollReply(
-                incarnation=poll.incarnation,
-                round=poll.round,
-                promise=local.promise,
-                last=local.log.last,
-                commit=local.commit,
-                membership_number=local.log.members.number if local.log.members else 0,
-                nodes=local.bootstrap.advertised_nodes,
-                role=self.role,
-                score=self.desired_score.score,
-                matched=self.primary is not None or (self.backup is not None and not self.backup.lag_entries),
-                role_age_ms=now_ms - self.role_since_ms,
-                starts=local.starts if introduce else 0,
-                own_incarnation=local.incarnation if introduce else "",
-                known_start=local.known_starts.get(sender.store),
-                verdict=int(self.pair.verdict_on(sender, poll)),
-                alone=self.pair.is_alone_without(sender.node),
-                failover_blocker=blocker.text if blocker else "",
-                quota=local.budget.default_quota,
-                low_memory_quota=self.environment.low_memory_quota,
-                refused_bytes=self.quota.refused_bytes,
-                independent=local.is_quorum(reached - {sender.store}),
-                conditions=tuple((condition.kind, condition.text) for condition in conditions),
-                failover_blocker_code=str(blocker.code) if blocker else "",
-                condition_codes=tuple(str(condition.code) for condition in conditions),
-            ),
+        reply = PollReply(
+            incarnation=poll.incarnation,
+            round=poll.round,
+            promise=local.promise,
+            last=local.log.last,
+            commit=local.commit,
+            membership_number=local.log.members.number if local.log.members else 0,
+            nodes=local.bootstrap.advertised_nodes,
+            role=self.role,
+            score=self.desired_score.score,
+            matched=self.primary is not None or (self.backup is not None and not self.backup.lag_entries),
+            role_age_ms=now_ms - self.role_since_ms,
+            starts=local.starts if introduce else 0,
+            own_incarnation=local.incarnation if introduce else "",
+            known_start=local.known_starts.get(sender.store),
+            verdict=int(self.pair.verdict_on(sender, poll)),
+            alone=self.pair.is_alone_without(sender.node),
+            quota=local.budget.default_quota,
+            low_memory_quota=self.environment.low_memory_quota,
+            refused_bytes=self.quota.refused_bytes,
+            independent=local.is_quorum(reached - {sender.store}),
         )
+        local.outbox.send(sender.node, self.add_health(reply))
         local.outbox.send(sender.node, self.divergence.digest())
         if local.state.log_version < self.environment.log_version:
             local.outbox.send(sender.node, SupportedVersion(self.environment.log_version))

@@ -119,8 +119,9 @@ class AgentRequests:
         `detail` is the agent's error text, if any. Pass only reports from runs by Pacemaker: a manual run may use
         another Python.
         """
-        fault = Code.AGENT_BROKEN(detail=detail) if isinstance(detail, str) else None
-        self.replica.environment = self.replica.environment._replace(agent_fault=fault)
+        is_broken = isinstance(detail, str)
+        self.guardian.health.agent_fault = Code.AGENT_BROKEN(detail=detail) if is_broken else None
+        self.replica.environment = self.replica.environment._replace(agent_broken=is_broken)
 
     def _record_misconfiguration(self, detail: object) -> None:
         """Record or clear the resource misconfiguration that the agent reports.
@@ -128,7 +129,7 @@ class AgentRequests:
         Only the agent sees the resource's configuration, for example whether it is a promotable clone.
         """
         known = isinstance(detail, str) and detail
-        self.guardian.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=detail) if known else None
+        self.guardian.health.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=detail) if known else None
 
     # --- Requests that span several loop iterations ---
 
@@ -239,7 +240,7 @@ class AgentRequests:
         A primary that lost its role without a demote is reported as failed. That also records that Pacemaker is
         expected to restart this node.
         """
-        replica = self.replica
+        replica, health = self.replica, self.guardian.health
         if not self.adopted:
             return OCF_NOT_RUNNING, Code.NOT_ADOPTED().text
         if replica.deposed:
@@ -251,10 +252,10 @@ class AgentRequests:
             if self.degraded and replica.primary:
                 in_sync = replica.primary.in_sync(now_ms - replica.environment.isolation_ms)
                 if len(in_sync) < len(replica.local.voters):
-                    return OCF_DEGRADED_PROMOTED, summary(replica, now_ms)
+                    return OCF_DEGRADED_PROMOTED, summary(health, now_ms)
             return OCF_RUNNING_PROMOTED, ""
         healthy = replica.desired_score.score == SCORE_IN_SYNC or replica.role == Role.CANDIDATE
-        return (OCF_DEGRADED, summary(replica, now_ms)) if self.degraded and not healthy else (OCF_SUCCESS, "")
+        return (OCF_DEGRADED, summary(health, now_ms)) if self.degraded and not healthy else (OCF_SUCCESS, "")
 
     def _notify(self, request: Request, now_ms: int) -> None:
         """Log a clone notification, so that the daemon's log shows what Pacemaker was doing."""
@@ -276,7 +277,7 @@ class AgentRequests:
 
     def _status(self, request: Request, now_ms: int) -> None:
         """Reply with the node's one-line state summary. Only tests send this request."""
-        send_reply(request.reply, OCF_SUCCESS, status=summary(self.replica, now_ms))
+        send_reply(request.reply, OCF_SUCCESS, status=summary(self.guardian.health, now_ms))
 
     # --- Completing pending actions ---
 

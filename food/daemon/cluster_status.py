@@ -14,6 +14,7 @@ from typing import NamedTuple
 from food.conditions.catalog import Code, Condition
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.replica import Replica
+from food.daemon.food_state import NodeHealth
 from food.shared.cluster.deliberate_bans import is_deliberate_ban
 from food.shared.wire.roles import Role
 
@@ -38,11 +39,11 @@ class ClusterStatus(NamedTuple):
 class ClusterStatusPoller:
     """Decides when to query Pacemaker's cluster status, and derives from it why this node would not be promoted."""
 
-    def __init__(self, replica: Replica, now_ms: int):
+    def __init__(self, health: NodeHealth, now_ms: int):
         # Why Pacemaker would not promote this node if the primary were lost.
         self.promotion_blocker: Condition | None = None
         self.unpromoted: Condition | None = None  # why Pacemaker promotes nobody although this node is ready
-        self._replica = replica
+        self._health = health
         self._polled_ms = now_ms
         self._no_primary_since_ms: int | None = None  # since when this node has been ready while there is no primary
         # Since when promotion has been blocked by something that an operator may lift.
@@ -55,16 +56,16 @@ class ClusterStatusPoller:
         Also clears the reasons against promotion that no longer apply. Call this every tick, and pass each query's
         result to `on_result`.
         """
-        replica = self._replica
+        replica = self._health.replica
         if (
-            not _is_eligible(replica)
+            not _is_eligible(self._health)
             or not _could_become_primary(replica, now_ms)
             or _has_primary_or_candidate(replica, now_ms)
         ):
             self.unpromoted, self._last_unpromoted, self._no_primary_since_ms = None, None, None
         elif self._no_primary_since_ms is None:
             self._no_primary_since_ms = self._polled_ms = now_ms
-        if not _is_eligible(replica):
+        if not _is_eligible(self._health):
             self.promotion_blocker, self._blocked_since_ms, self._polled_ms = None, None, now_ms
         urgent = any(
             since is not None and now_ms - since < LONG_MS
@@ -81,7 +82,7 @@ class ClusterStatusPoller:
         `status` is None if the poll failed. That counts as no known reason, since the previous one may no longer be
         true.
         """
-        node = self._replica.local.member.node
+        node = self._health.replica.local.member.node
         self._polled_ms = now_ms
         self.promotion_blocker = _promotion_blocker(status, node) if status else None
         if status:  # a failed poll must not restart fast polling, which may be what overloads the machine
@@ -97,10 +98,11 @@ class ClusterStatusPoller:
             self._last_unpromoted = found
 
 
-def _is_eligible(replica: Replica) -> bool:
+def _is_eligible(health: NodeHealth) -> bool:
     """Return whether Pacemaker sees this node as a backup that has a promotion score."""
+    replica = health.replica
     backup = replica.role == Role.BACKUP and not replica.promoted
-    return backup and replica.desired_score.score is not None and not replica.environment.cib_update_error
+    return backup and replica.desired_score.score is not None and not health.cib_update_error
 
 
 def _could_become_primary(replica: Replica, now_ms: int) -> bool:

@@ -30,6 +30,7 @@ from food.daemon.agent_requests import AgentRequests
 from food.daemon.clients.requests import ClientRequest, ClientRequests
 from food.daemon.clock import Clock, monotonic_ms
 from food.daemon.compat import guardian_conditions
+from food.daemon.food_state import NodeHealth
 from food.daemon.former_store import FormerStore
 from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
@@ -96,23 +97,24 @@ class Daemon:
         recovered = self._store.recovered
         del self._store.recovered  # or its state would stay in memory after a snapshot has replaced it
         self._member = recovered.member
+        nodes, recovery = tuple(sorted(self._addresses)), self._former_store.recovery_commands
         environment = Environment(
-            tuple(sorted(self._addresses)), self._settings["isolation_ms"], log_version=LOG_VERSION
+            nodes, self._settings["isolation_ms"], log_version=LOG_VERSION, had_store=bool(recovery)
         )
-        environment = environment._replace(recovery_commands=self._former_store.recovery_commands)
         local = ReplicaState(recovered, secrets.token_hex(8) + LENIENT, environment, self._store.budget)
         self._members = local.log.members  # the membership that `_addresses` was last updated for
         self.replica = Replica(local, now_ms)
+        self._health = NodeHealth(self.replica, recovery)
         self._ticks = TickScheduler(self.replica, now_ms)
         self._read_rounds = ReadRounds(local)
         local.feed_watchdog = self._feed_watchdog  # set after the log replay, which is part of startup
         self._transport.authenticator.is_users_key = lambda key: key in local.state.access.by_key
         external = bool(self._settings.get("external"))
         log = self._logger.log
-        self._guardian = GuardianClient(self.replica, pipe, self._settings["id"], log, now_ms, external=external)
-        self._guardian.guardian_conditions = guardian_conditions(hello)
+        self._guardian = GuardianClient(self._health, pipe, self._settings["id"], log, now_ms, external=external)
+        self._health.guardian_conditions = guardian_conditions(hello)
         self._agent_requests = AgentRequests(self.replica, pipe, self._guardian, log, external=external)
-        self._client_requests = ClientRequests(self.replica, self._transport, self._store, self._dropped)
+        self._client_requests = ClientRequests(self._health, self._transport, self._store, self._dropped)
         self._client_requests.failures = hello.get("failures", 0)
         for error in self._apply_settings():  # not fatal, as after a reload: the remaining addresses work
             self._logger.error(error)
@@ -183,7 +185,7 @@ class Daemon:
             if replica.local.log.members is not self._members:
                 self._update_addresses()
             if ticking or self._guardian.role != replica.role:
-                self._former_store.report(replica, self._pipe, self._logger.error)
+                self._former_store.report(self._health, self._pipe, self._logger.error)
                 self._client_requests.notify_primary_waiters(now_ms)
                 self._guardian.send_changes(now_ms, acting=agent_requests.busy)
                 agent_requests.reply_to_finished(now_ms)
@@ -318,10 +320,10 @@ class Daemon:
                 for error in self._apply_settings():
                     self._logger.error(error)
             if "complaints" in packet:
-                self._guardian.guardian_conditions = guardian_conditions(packet)
+                self._health.guardian_conditions = guardian_conditions(packet)
             if "unreported" in packet:
-                cib_error = Code.PACEMAKER_TOOL_FAILS(detail=packet["unreported"]) if packet["unreported"] else None
-                self.replica.environment = self.replica.environment._replace(cib_update_error=cib_error)
+                detail = packet["unreported"]
+                self._health.cib_update_error = Code.PACEMAKER_TOOL_FAILS(detail=detail) if detail else None
             if "expiries" in packet:
                 self._client_requests.expiries = packet["expiries"]
             if "failures" in packet:
@@ -363,7 +365,7 @@ class Daemon:
     def _change_nodes(self, nodes: dict[str, str]) -> None:
         self._addresses |= nodes
         errors = self._transport.set_links(self._settings.get("address") or self._addresses[self._node])
-        self._guardian.links = [Code.LINK_UNUSED(detail=error) for error in errors]
+        self._health.links = [Code.LINK_UNUSED(detail=error) for error in errors]
         self.replica.environment = self.replica.environment._replace(nodes=tuple(sorted(nodes)))
         self._update_addresses()
         self._logger.notice(f"the cluster's nodes are now {', '.join(sorted(nodes))}")
@@ -384,7 +386,7 @@ class Daemon:
 
     def _check_network(self, now_ms: int) -> None:
         has_reply = bool(self.replica.peers.recent(now_ms, self.replica.environment.isolation_ms))
-        self._guardian.network = self._network_check.poll(self._transport.addresses, now_ms, has_reply=has_reply)
+        self._health.network = self._network_check.poll(self._transport.addresses, now_ms, has_reply=has_reply)
 
     # --- Free space and memory ---
 
@@ -416,7 +418,7 @@ class Daemon:
             self._logger.notice("disk space recovered: this node no longer refuses writes for lack of disk space")
         no_space = f"no space: {text}: free disk space there, or delete keys" if space.low else ""
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
-        self._guardian.inodes = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
+        self._health.inodes = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
         if more_bytes > IDLE_WRITE_BYTES_MAX or self._memory.pressure.quota is not None:
             self._ticks.wake()
 
@@ -431,7 +433,7 @@ class Daemon:
     def _check_memory(self, now_ms: int) -> None:
         """Measure the free memory, and pass the resulting limits to the parts that enforce or report them."""
         self._client_requests.memory.memory_left = self._memory.measure(self.replica.local, now_ms)
-        self._guardian.low_memory = self._memory.is_low
+        self._health.low_memory = self._memory.is_low
         self.replica.environment = self.replica.environment._replace(low_memory_quota=self._memory.pressure.quota)
         self._update_memory_budget()
 

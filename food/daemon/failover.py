@@ -8,27 +8,28 @@ from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
 from food.core.raft import quorum
-from food.core.raft.membership import IN_SYNC_ENTRIES, join_command
+from food.core.raft.membership import IN_SYNC_ENTRIES
 from food.core.raft.messages import Member, MemberList
 from food.core.raft.peers import Peer
-from food.core.replica import Replica
 from food.core.roles.primary import Primary
-from food.daemon.food_state import write_stall_condition
+from food.daemon.food_state import NodeHealth, write_stall_condition
+from food.daemon.score_reason import join_command
 
 
-def failover_blockers(replica: Replica, now_ms: int) -> dict[str, Condition | None] | None:
+def failover_blockers(health: NodeHealth, now_ms: int) -> dict[str, Condition | None] | None:
     """Map each member's node to the reason why its loss would stop writes, or to None if it would not.
 
     Return None instead of a map if this node is not a serving primary, or if the cluster is meant to have only one
     member.
     """
+    replica = health.replica
     primary, members = replica.primary, replica.local.log.members
     if primary is None or not primary.serving or members is None or len(members.members) + len(members.away) < 2:
         return None
     if len(members.members) == 1:
         node, away = replica.local.member.node, ", ".join(members.away)
         return {node: Code.BLOCKED_ALONE(node=node, peers=away)}
-    assessment = FailoverAssessment(replica, primary, members, now_ms)
+    assessment = FailoverAssessment(health, primary, members, now_ms)
     stall_cause = replica.commit_stall.why if replica.commit_stall.has_specific_cause else None
     return {assessment.name(member): assessment.without(member) or stall_cause for member in members.members}
 
@@ -36,12 +37,12 @@ def failover_blockers(replica: Replica, now_ms: int) -> dict[str, Condition | No
 class FailoverAssessment:
     """The primary's assessment, at one moment, of which member losses a cluster of two or more would survive."""
 
-    def __init__(self, replica: Replica, primary: Primary, members: MemberList, now_ms: int):
-        self._replica = replica
+    def __init__(self, health: NodeHealth, primary: Primary, members: MemberList, now_ms: int):
+        self._health, self._replica = health, health.replica
         self._primary = primary
         self._members = members
         self._now_ms = now_ms
-        self._own = replica.local.store
+        self._own = health.replica.local.store
 
     def name(self, member: Member) -> str:
         """Return the member's current node name. The membership keeps the former name of a renamed node."""
@@ -62,7 +63,7 @@ class FailoverAssessment:
             return Code.BLOCKED_NO_MAJORITY(causes="; ".join(map(str, missing)))
         # The primary survives; with two members it must be able to prove that the peer terminated.
         if lost.store != self._own:
-            return self._replica.failover_blocker(self._now_ms) if one_of_two else None
+            return self._health.failover_blocker() if one_of_two else None
         first, *others = dict.fromkeys(_takeover_blocker(self._replica.peers.known[store]) for store in voting)
         return first.followed_by(*others) if first and all(others) else None
 
@@ -90,13 +91,13 @@ class FailoverAssessment:
         return None
 
     def _silence_blocker(self, node: str) -> Condition:
-        replica = self._replica
+        replica, can_commit = self._replica, not write_stall_condition(self._health)
         if node not in replica.local.nodes:
-            return Code.BLOCKED_DEPARTED(node=node, with_remedy=not write_stall_condition(replica))
+            return Code.BLOCKED_DEPARTED(node=node, with_remedy=can_commit)
         others = (peer for store, peer in replica.peers.known.items() if store not in self._members.stores)
         if any(peer.member.node == node for peer in others):
             command = join_command(self._members, node)
-            return Code.BLOCKED_NEW_STORE(node=node, command=command, with_remedy=not write_stall_condition(replica))
+            return Code.BLOCKED_NEW_STORE(node=node, command=command, with_remedy=can_commit)
         return Code.BLOCKED_SILENT(node=node)
 
 

@@ -1,4 +1,4 @@
-"""Derives a node's conditions from the core, and formats them as the node attribute food-state.
+"""Collects a node's conditions from the core and the daemon, and formats them as the node attribute food-state.
 
 Every condition whose severity is not OK is also sent to the peers and listed in the status (as `troubles`). From there
 it reaches `foodctl check`, the doctor and the metrics, so no problem appears only in food-state.
@@ -11,12 +11,82 @@ from itertools import pairwise
 
 from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Kind, Severity
-from food.core.raft.messages import Member
+from food.core.raft.messages import Member, PollReply
 from food.core.replica import Replica
+from food.daemon.score_reason import explain
 from food.shared.wire.restore_leases import RESTORE_LEASES
 
 CONDITIONS_MAX, TEXT_CHARS_MAX = 16, 1_000  # limits on the conditions sent in every poll reply
 AFTER_COMMA = (Code.QUOTA_REACHED, Code.IMPORT_UNFINISHED, Code.NO_SPACE)  # short enough to continue a clause
+FALSE_PROOF_WARNING_MS = 3_600_000
+
+
+class NodeHealth:
+    """What this node reports to operators, directly and through its poll replies. It only reads the core's state.
+
+    Whichever part of the daemon observes a problem sets the attribute for it.
+    """
+
+    def __init__(self, replica: Replica, recovery_commands: str = ""):
+        self.replica = replica
+        self.recovery_commands = recovery_commands  # they bring back a store that this node had
+        self.misconfigured: Condition | None = None  # what the agent says is wrong with the resource
+        self.agent_fault: Condition | None = None  # why the agent could not promote or demote this node
+        self.links: list[Condition] = []  # links that were added, and that the daemon cannot listen on
+        self.network: Condition | None = None  # set if none of this node's addresses works
+        self.inodes: Condition | None = None
+        self.low_memory = False  # memory is low, or was recently
+        self.cib_update_error: Condition | None = None  # why Pacemaker lacks this node's score or attributes
+        self.guardian_conditions: list[Condition] = []  # about parameters, files, backups and the gateway
+        self.promotion_blocker: Condition | None = None  # why Pacemaker would not promote this backup
+        self.unpromoted: Condition | None = None  # set if Pacemaker promotes no node although this one is ready
+        self.fencing_command = ""  # turns fencing on, if it is disabled; "" if the guardian does not say
+        self.problems: tuple[Condition, ...] = ()  # the conditions in food-state that are not OK
+        replica.add_health = self._add_to_poll_reply
+
+    @property
+    def score_reason(self) -> Condition:
+        return explain(self.replica.desired_score.reason, self.recovery_commands)
+
+    def conditions(self, now_ms: int) -> list[Condition]:
+        """Return the node's role and all of its health conditions, in the order of food-state."""
+        conditions = [
+            *core_conditions(self, now_ms),
+            false_proof_warning(self.replica, now_ms),
+            self.misconfigured,
+            self.agent_fault,
+            *self.links,
+            self.network,
+            self.inodes,
+            Code.LOW_MEMORY() if self.low_memory else None,
+            self.cib_update_error,
+            *self.guardian_conditions,
+        ]
+        return [condition for condition in conditions if condition]
+
+    def failover_blocker(self) -> Condition | None:
+        """Return why this node could not continue if another member's node were lost now, or None if it could."""
+        replica = self.replica
+        environment, node = replica.environment, replica.local.member.node
+        if not environment.adopted:
+            return Code.BLOCKED_NOT_ADOPTED(node=node)
+        if environment.agent_broken and not replica.primary:  # a primary continues without a promote
+            return Code.BLOCKED_AGENT_BROKEN(node=node)
+        blocker = self.cib_update_error or replica.pair.failover_blocker() or self.promotion_blocker
+        if blocker and blocker.code is Code.BLOCKED_FENCING_DISABLED and self.fencing_command:
+            return Code.BLOCKED_FENCING_DISABLED(command=self.fencing_command)
+        if not blocker and environment.no_space and not replica.primary:  # a primary is no worse off without a backup
+            return Code.BLOCKED_NO_SPACE(node=node)
+        return blocker
+
+    def _add_to_poll_reply(self, reply: PollReply) -> PollReply:
+        blocker = self.failover_blocker()
+        return reply._replace(
+            failover_blocker=blocker.text if blocker else "",
+            failover_blocker_code=str(blocker.code) if blocker else "",
+            conditions=tuple((problem.kind, problem.text) for problem in self.problems),
+            condition_codes=tuple(str(problem.code) for problem in self.problems),
+        )
 
 
 def format_food_state(conditions: Sequence[Condition]) -> str:
@@ -33,14 +103,15 @@ def conditions_for_peers(conditions: Sequence[Condition]) -> tuple[Condition, ..
     return tuple(Condition(one.code, one.text[:TEXT_CHARS_MAX], one.kind) for one in found[:CONDITIONS_MAX])
 
 
-def summary(replica: Replica, now_ms: int) -> str:
-    return format_food_state(core_conditions(replica, now_ms))
+def summary(health: NodeHealth, now_ms: int) -> str:
+    return format_food_state(core_conditions(health, now_ms))
 
 
-def core_conditions(replica: Replica, now_ms: int) -> list[Condition]:
+def core_conditions(health: NodeHealth, now_ms: int) -> list[Condition]:
     """Return the node's role, followed by its replication, quota and disk problems, as a list of conditions."""
+    replica = health.replica
     divergence, state, is_primary = replica.divergence, replica.local.state, replica.primary is not None
-    found = [*_role_conditions(replica, now_ms)]
+    found = [*_role_conditions(health, now_ms)]
     if divergence.differing and not divergence.reason:  # otherwise the role's condition already says so
         found.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
     if is_primary and replica.quota.reached:
@@ -54,18 +125,20 @@ def core_conditions(replica: Replica, now_ms: int) -> list[Condition]:
     return found
 
 
-def _role_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
+def _role_conditions(health: NodeHealth, now_ms: int) -> Iterator[Condition]:
+    """Yield the node's role, followed by the reason for a backup's score or by the state of a primary's members."""
+    replica = health.replica
     if lost_role := replica.lost_role:
         yield lost_role
         return
     yield Code.ROLE(role=replica.role, epoch=replica.local.promise.number)
     if replica.primary is None:
-        reason = replica.desired_score.reason  # a demoted node keeps a primary's score and reason for a moment
+        reason = health.score_reason  # a demoted node keeps a primary's score and reason for a moment
         yield Code.DEMOTED() if reason.code is Code.PRIMARY or reason.kind is Kind.WRITES else reason
-        if replica.environment.unpromoted:
-            yield replica.environment.unpromoted
+        if health.unpromoted:
+            yield health.unpromoted
         return
-    if why := write_stall_condition(replica):
+    if why := write_stall_condition(health):
         yield why
         return
     away, members = [*_away_conditions(replica, now_ms)], len(replica.local.voters)
@@ -79,14 +152,29 @@ def _role_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
     yield from (renamed_condition(replica, former, node, now_ms) for former, node in renamed_members(replica).items())
 
 
-def write_stall_condition(replica: Replica) -> Condition | None:
+def write_stall_condition(health: NodeHealth) -> Condition | None:
     """Return why this primary cannot acknowledge writes, or None if it can.
 
     If members are silent, this returns the condition that explains the node's promotion score, because that one
     includes the remedy.
     """
-    stall, reason = replica.commit_stall, replica.desired_score.reason
+    stall, reason = health.replica.commit_stall, health.score_reason
     return reason if not stall.has_specific_cause and reason.kind is Kind.WRITES else stall.why
+
+
+def false_proof_warning(replica: Replica, now_ms: int) -> Condition | None:
+    """Return a health warning if a peer that was reported as fenced or stopped has replied since, else None.
+
+    The warning expires, unless this node continued without that process and it has not restarted. A split brain
+    suppresses the warning.
+    """
+    proof = replica.pair.false_proof
+    if proof is None or replica.pair.split_brain():
+        return None
+    code = Code.FALSE_FENCING_REPORT if proof.cause == "fenced" else Code.FALSE_STOP_REPORT
+    if replica.pair.must_restart(proof.node, proof.process):
+        return code(node=proof.node, restart=f"restart the cluster on {proof.node}, ")
+    return code(node=proof.node, restart="") if now_ms - proof.refuted_ms < FALSE_PROOF_WARNING_MS else None
 
 
 # --- Members that are away, have left Corosync, or were renamed ---

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from food.conditions.catalog import Code
-from food.core.replica import Replica
+from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.storage.store import latest_quarantined
 
@@ -29,17 +29,17 @@ class FormerStore:
         self._recorded = recorded
         self._logged = False
 
-    def report(self, replica: Replica, pipe: GuardianPipe, log: Callable[[str], None]) -> None:
+    def report(self, health: NodeHealth, pipe: GuardianPipe, log: Callable[[str], None]) -> None:
         """Have the guardian (the supervisor) persist that this node has held a cluster's data, once that is true.
 
         Also log the recovery commands, once, if every node has lost its data.
         """
-        if not self._recorded and (self.recovery_commands or replica.local.log.members):
+        if not self._recorded and (self.recovery_commands or health.replica.local.log.members):
             self._recorded = True
             pipe.send(had_store=True)
-        if self.recovery_commands and not self._logged and replica.desired_score.reason.code is Code.ALL_STORES_LOST:
+        if self.recovery_commands and not self._logged and health.score_reason.code is Code.ALL_STORES_LOST:
             self._logged = True
-            log(replica.desired_score.why)
+            log(health.score_reason.text)
 
 
 def recovery_commands(settings: Mapping[str, Any], quarantined: Path | None) -> str:

@@ -13,11 +13,11 @@ from food.conditions.catalog import Code, Condition
 from food.core.failover.promotion_score import DesiredScore
 from food.core.raft import quorum
 from food.core.raft.messages import MemberList
-from food.core.replica import Replica
 from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId
 from food.daemon import food_state
 from food.daemon.cluster_status import ClusterStatus, ClusterStatusPoller
 from food.daemon.condition_log import ConditionLog
+from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.status import store_text
 from food.shared.wire import guardian_packets
@@ -40,7 +40,7 @@ class GuardianClient:
 
     def __init__(
         self,
-        replica: Replica,
+        health: NodeHealth,
         pipe: GuardianPipe,
         name: str,
         log: Callable[[str, str], None],
@@ -49,16 +49,11 @@ class GuardianClient:
         external: bool,
     ):
         self.keys = ""
-        self.guardian_conditions: list[Condition] = []  # from the guardian: parameters, files, backups and the gateway
-        self.low_memory = False  # memory is low, or was recently
-        self.misconfigured: Condition | None = None  # what the agent says is wrong with the resource
-        self.links: list[Condition] = []  # links that were added, and that the daemon cannot listen on
-        self.network: Condition | None = None  # set if none of this node's addresses works
-        self.inodes: Condition | None = None
+        self.health = health
         self.enabled = not external  # whether a resource owns the daemon
         self.role = ""  # as last sent to the guardian
         self._external = external
-        self._replica = replica
+        self._replica = health.replica
         self._pipe = pipe
         self._name = name
         self._log = log
@@ -73,7 +68,7 @@ class GuardianClient:
         self._attributes = ("", "")  # summary and keys, as last requested
         self._exit_attributes = dict[str, str]()  # what the guardian writes after this daemon has exited
         self._deposed_ms: int | None = None  # since when this node has been deposed but still promoted
-        self._status_poller = ClusterStatusPoller(replica, now_ms)
+        self._status_poller = ClusterStatusPoller(health, now_ms)
         self._now_ms = self._restart_until_ms = now_ms
 
     def begin(self, name: str) -> None:
@@ -152,8 +147,8 @@ class GuardianClient:
             maintenance=found["maintenance"],
             former=ProcessId(*former) if former else None,
             began=Moment(*start) if start else None,
-            fencing_remedy=found.get("fencing_remedy", ""),
         )
+        self.health.fencing_command = found.get("fencing_remedy", "")
         pair.on_peer_check(check, now_ms)
 
     def on_cluster_status(self, found: guardian_packets.ClusterStatus | None, now_ms: int) -> None:
@@ -164,12 +159,11 @@ class GuardianClient:
         self._status_poller.on_result(ClusterStatus(**found) if found else None, now_ms)
 
     def _poll_cluster_status(self, now_ms: int) -> None:
-        poller, environment = self._status_poller, self._replica.environment
+        poller = self._status_poller
         if poller.due(now_ms) and self.enabled:
             self._pipe.request(survey=True)
-        blocker = poller.promotion_blocker or self._pending_restart_blocker()
-        if (blocker, poller.unpromoted) != (environment.promotion_blocker, environment.unpromoted):
-            self._replica.environment = environment._replace(promotion_blocker=blocker, unpromoted=poller.unpromoted)
+        self.health.promotion_blocker = poller.promotion_blocker or self._pending_restart_blocker()
+        self.health.unpromoted = poller.unpromoted
 
     def _pending_restart_blocker(self) -> Condition | None:
         """Return why this node could not take over if Pacemaker is about to restart it, otherwise None.
@@ -202,37 +196,21 @@ class GuardianClient:
         last = self._score
         if last and (last.score, last.if_replaceable) == (score.score, score.if_replaceable):
             return
-        self._score = score
-        self._score_request = self._pipe.request(score=score.score, why=score.why, if_replaceable=score.if_replaceable)
-        self._log("info", f"promotion score {'none' if score.score is None else score.score}: {score.why}")
+        self._score, why = score, self.health.score_reason.text
+        self._score_request = self._pipe.request(score=score.score, why=why, if_replaceable=score.if_replaceable)
+        self._log("info", f"promotion score {'none' if score.score is None else score.score}: {why}")
 
     def _update_conditions(self, now_ms: int) -> None:
-        """Collect this node's role and health conditions, hand them to the core for the peers, and log changes.
+        """Collect this node's role and health conditions, select those for the peers, and log changes.
 
         This is the only source of the text of the node attribute food-state.
         """
-        replica = self._replica
-        candidates = [
-            *food_state.core_conditions(replica, now_ms),
-            replica.pair.false_proof_warning(now_ms),
-            self.misconfigured,
-            replica.environment.agent_fault,
-            *self.links,
-            self.network,
-            self.inodes,
-            Code.LOW_MEMORY() if self.low_memory else None,
-            replica.environment.cib_update_error,
-            *self.guardian_conditions,
-        ]
-        conditions = [condition for condition in candidates if condition]
+        conditions = self.health.conditions(now_ms)
         if conditions != self._conditions:
-            self._conditions, self._summary, self._summary_since_ms = (
-                conditions,
-                food_state.format_food_state(conditions),
-                now_ms,
-            )
-            replica.environment = replica.environment._replace(conditions=food_state.conditions_for_peers(conditions))
-        self._condition_log.update(replica.environment.conditions, now_ms)
+            self._conditions = conditions
+            self._summary, self._summary_since_ms = food_state.format_food_state(conditions), now_ms
+            self.health.problems = food_state.conditions_for_peers(conditions)
+        self._condition_log.update(self.health.problems, now_ms)
 
     def _request_attributes(self, now_ms: int, acting: bool) -> None:
         """Ask the guardian (the supervisor) to update this node's Pacemaker attributes if they have changed.

@@ -9,7 +9,6 @@ from dataclasses import replace
 
 from food import __version__
 from food.conditions.catalog import Code, Condition
-from food.core.raft.membership import join_command
 from food.core.raft.messages import Member
 from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
@@ -20,6 +19,7 @@ from food.core.state.imports import ABORTING
 from food.core.state.machine import State
 from food.daemon.failover import failover_blockers
 from food.daemon.food_state import (
+    NodeHealth,
     away_nodes,
     departed_members,
     renamed_condition,
@@ -27,6 +27,7 @@ from food.daemon.food_state import (
     write_stall_condition,
 )
 from food.daemon.net.transport import Transport
+from food.daemon.score_reason import join_command
 from food.shared.host import memory
 from food.shared.security.encryption_keys import DaemonKeys
 from food.shared.wire.roles import Role
@@ -50,13 +51,14 @@ def keys_text(keys: DaemonKeys | None) -> str:
     return f"keys {keys.name} from {keys.source}" if keys else "PLAINTEXT, anyone can read and write"
 
 
-def node_status(replica: Replica, transport: Transport, now_ms: int) -> NodeStatus:
+def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeStatus:
     """Return the status of this node, the primary and every member. The caller adds the request counters."""
+    replica, unpromoted = health.replica, health.unpromoted
     local, environment, limit = replica.local, replica.environment, replica.quota.limit
     members, state = local.log.members, local.state
-    blockers = failover_blockers(replica, now_ms) or {}
+    blockers = failover_blockers(health, now_ms) or {}
     promoting = f"being promoted: {replica.candidate.describe_wait()}" if replica.candidate else ""
-    reason = replica.desired_score.reason.followed_by(promoting, environment.unpromoted)
+    reason = health.score_reason.followed_by(promoting, unpromoted)
     return NodeStatus(
         node=local.member.node,
         role=replica.role,
@@ -79,12 +81,12 @@ def node_status(replica: Replica, transport: Transport, now_ms: int) -> NodeStat
         votes=not replica.divergence.reason,
         member_list=members.number if members else 0,
         member_list_pending=local.members_pending,
-        had_store=None if members else bool(environment.recovery_commands),
-        members=tuple(_member(replica, transport, member, now_ms) for member in _nodes(replica)),
+        had_store=None if members else environment.had_store,
+        members=tuple(_member(health, transport, member, now_ms) for member in _nodes(replica)),
         score=replica.desired_score.score,
         why=reason.text,
-        why_code=(environment.unpromoted or reason).code,
-        unpromoted=environment.unpromoted.text if environment.unpromoted else None,
+        why_code=(unpromoted or reason).code,
+        unpromoted=unpromoted.text if unpromoted else None,
         failover={node: blocker.text if blocker else "" for node, blocker in blockers.items()},
         failover_codes={node: blocker.code for node, blocker in blockers.items() if blocker},
         size_bytes=growth.size(state),
@@ -135,11 +137,12 @@ def _nodes(replica: Replica) -> list[Member]:
     return sorted(known) + [Member(node, "") for node in listed_nodes if node not in names]
 
 
-def _member(replica: Replica, transport: Transport, member: Member, now_ms: int) -> MemberStatus:
-    local, node = replica.local, member.node
+def _member(health: NodeHealth, transport: Transport, member: Member, now_ms: int) -> MemberStatus:
+    """Return the status row of one node, with what an operator must do if it is renamed, away or not a voter."""
+    replica, local, node = health.replica, health.replica.local, member.node
     members, peer = local.log.members, replica.peers.known.get(member.store)
     if member.store == local.store:
-        row, state = _this_node(replica, transport.endpoint, now_ms)
+        row, state = _this_node(health, transport.endpoint, now_ms)
     elif peer:
         row, state = _other_node(replica, peer, now_ms)
     else:
@@ -148,7 +151,7 @@ def _member(replica: Replica, transport: Transport, member: Member, now_ms: int)
     away = not voting and node in away_nodes(replica)
     renamed, advice = renamed_members(replica), ""
     former = next((old for old, new in renamed.items() if new == node), None)
-    can_change = _can_change_members(replica, now_ms)
+    can_change = _can_change_members(health, now_ms)
     if former and not voting:  # the store has a second row, under the name by which it votes
         rename = renamed_condition(replica, former, node, now_ms, with_remedy=can_change)
         state, advice = rename.preceded_by(state), rename.text
@@ -175,15 +178,17 @@ def _member(replica: Replica, transport: Transport, member: Member, now_ms: int)
     )
 
 
-def _can_change_members(replica: Replica, now_ms: int) -> bool:
+def _can_change_members(health: NodeHealth, now_ms: int) -> bool:
     """Return whether `foodctl member add`, `remove` and `replace` could succeed now: they need a working primary."""
+    replica = health.replica
     if replica.role == Role.PRIMARY:
-        return not write_stall_condition(replica)
+        return not write_stall_condition(health)
     return any(peer.accepts_writes for peer in replica.peers.recent(now_ms, replica.environment.isolation_ms).values())
 
 
-def _this_node(replica: Replica, endpoint: str, now_ms: int) -> tuple[MemberStatus, Condition]:
-    local, backup, conditions = replica.local, replica.backup, replica.environment.conditions
+def _this_node(health: NodeHealth, endpoint: str, now_ms: int) -> tuple[MemberStatus, Condition]:
+    """Return the status row of this node, and its state, which is the reason for its score."""
+    replica, local, backup = health.replica, health.replica.local, health.replica.backup
     row = MemberStatus(
         answers=True,
         endpoint=endpoint,
@@ -193,10 +198,10 @@ def _this_node(replica: Replica, endpoint: str, now_ms: int) -> tuple[MemberStat
         lag=backup.lag_entries if backup else 0,
         score=replica.desired_score.score,
         since_s=(now_ms - replica.role_since_ms) // 1000,
-        troubles=tuple(Trouble(condition.kind, condition.text) for condition in conditions),
-        trouble_codes=tuple(condition.code for condition in conditions),
+        troubles=tuple(Trouble(condition.kind, condition.text) for condition in health.problems),
+        trouble_codes=tuple(condition.code for condition in health.problems),
     )
-    return row, _with_snapshot(replica.desired_score.reason, backup.snapshot_progress if backup else None, now_ms)
+    return row, _with_snapshot(health.score_reason, backup.snapshot_progress if backup else None, now_ms)
 
 
 def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus, Condition]:

@@ -56,6 +56,7 @@ from food.core.state.machine import IMPORT, Session, State
 from food.daemon.agent_requests import AgentRequests
 from food.daemon.clients.requests import ClientRequests
 from food.daemon.daemon import Daemon
+from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_client import GuardianClient
 from food.daemon.latency import Latency
 from food.daemon.memory.reply_backlog import ReplyBacklog
@@ -411,7 +412,7 @@ class _FakeShell:
             _dropped=self.dropped,
             _ticks=TickScheduler(replica, NOW_MS),
         )
-        self.requests = ClientRequests(replica, transport, SimpleNamespace(saves=Latency()), self.dropped)
+        self.requests = ClientRequests(NodeHealth(replica), transport, SimpleNamespace(saves=Latency()), self.dropped)
         vars(self.requests).update(reply=lambda request, result: self.sent_replies.append((request, result)))
 
 
@@ -488,7 +489,7 @@ def control(data: bytes) -> bool:
     def log(level: str, line: str) -> None:
         lines.append(line)
 
-    guardian_client = GuardianClient(replica, pipe, "food", log, NOW_MS, external=external)
+    guardian_client = GuardianClient(NodeHealth(replica), pipe, "food", log, NOW_MS, external=external)
     own = AgentRequests(replica, pipe, guardian_client, log, external=external)
     replies: list[bytes] = []
     own.handle(data, replies.append, NOW_MS)

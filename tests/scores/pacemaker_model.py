@@ -14,6 +14,7 @@ from typing import Any, cast
 from scores.scheduler import RESOURCE, Scheduler
 from simulator.node import Node
 from simulator.scripted import ScriptedSimulation
+from support.statuses import health_of
 
 from food.core.raft.messages import Append, Chunk, FetchReply, Message
 from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, OCF_SUCCESS, AgentRequests
@@ -82,7 +83,9 @@ class Instance:
         self._open: set[int] = set()
         replica = model.sim.node(name).running
         pipe = cast(Any, self)
-        self.guardian_client = GuardianClient(replica, pipe, RESOURCE, _ignore, model.sim.now, external=False)
+        self.guardian_client = GuardianClient(
+            health_of(replica), pipe, RESOURCE, _ignore, model.sim.now, external=False
+        )
         self.agent_requests = AgentRequests(replica, pipe, self.guardian_client, _ignore)
 
     # The GuardianPipe interface that AgentRequests uses

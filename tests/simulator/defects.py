@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 from unittest.mock import patch
 
+from food.conditions.catalog import Code
 from food.core import replica
 from food.core.failover import promotion_score
 from food.core.failover.promotion_score import SCORE_IN_SYNC, DesiredScore
@@ -56,6 +57,7 @@ from food.core.state.recent_changes import RecentChanges
 from food.core.state.rows import Row
 from food.core.two_nodes.pair import ABSENT_MS, Pair
 from food.core.two_nodes.proof import Baseline, PeerCheck, ProcessId, Termination, TerminationProofs
+from food.daemon.score_reason import explain
 from simulator import node as sim_node
 from simulator.disk import Disk
 
@@ -230,10 +232,10 @@ def promotion_never_times_out(original: Any, self: Candidate, now_ms: int) -> No
     original(self, now_ms)
 
 
-@defect(promotion_score, "_backup_score")
+@defect(promotion_score, "backup_score")
 def learner_shows_a_score(original: Any, *args: Any) -> Any:
     desired: DesiredScore = original(*args)
-    return desired._replace(score=SCORE_IN_SYNC) if desired.why.startswith("learner") else desired
+    return desired._replace(score=SCORE_IN_SYNC) if explain(desired.reason, "").code is Code.LEARNER else desired
 
 
 class ByLength(Position):

@@ -15,6 +15,7 @@ from food.core.raft.replica_state import LogTooNew, ReplicaState
 from food.core.replica import Replica, StoreUnusable
 from food.core.state.machine import Result, State
 from food.core.two_nodes.pair import DeclaredDead
+from food.daemon.food_state import NodeHealth
 from food.daemon.net.wire import LENIENT
 from simulator.clock import Clock
 from simulator.disk import Disk
@@ -110,6 +111,7 @@ class Node:
         environment = Environment(tuple(self.sim.corosync), ISOLATION_MS, log_version=self.log_version)
         local = ReplicaState(recovered, f"{self.name}/{self.incarnation}{LENIENT}", environment, budget)
         self.replica = Replica(local, self.now)
+        self.health = NodeHealth(self.replica)
         self.sim.invariants.on_start(self)
         self.sim.cluster.on_start(self)
         self._tick_due_ms = self.sim.now

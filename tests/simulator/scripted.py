@@ -10,7 +10,7 @@ from typing import Any
 
 import msgpack
 
-from food.conditions.catalog import Code
+from food.conditions.catalog import Code, Condition
 from food.core.memory_budget import LARGE
 from food.core.raft.membership import MembershipChange
 from food.core.raft.messages import Digest, Member, MemberList, Message, Poll, PollReply
@@ -345,9 +345,14 @@ class ScriptedSimulation:
     def role(self, name: str) -> str:
         return self.node(name).running.role
 
+    def score_reason(self, name: str) -> Condition:
+        """Return the reason for a node's promotion score, as an operator sees it."""
+        assert self.node(name).up
+        return self.node(name).health.score_reason
+
     def score_code(self, name: str) -> Code:
         """Return the code of the reason for a node's promotion score."""
-        return self.replica(name).desired_score.reason.code
+        return self.score_reason(name).code
 
     def epochs(self, name: str) -> list[int]:
         """Return the epoch number of each entry in a node's log."""

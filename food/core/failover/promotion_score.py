@@ -1,19 +1,17 @@
 """Compute this node's Pacemaker promotion score, with hysteresis against flapping.
 
 Pacemaker promotes the node with the highest score. A score is only a hint: a wrong one costs availability, never an
-acknowledged write.
+acknowledged write. food/daemon/score_reason.py explains a score to operators.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from enum import Enum, auto
 from typing import NamedTuple
 
 from food.conditions.catalog import Code, Condition
 from food.core.environment import Environment
-from food.core.raft import quorum
-from food.core.raft.bootstrap import HAD_STORE
-from food.core.raft.membership import join_command
 from food.core.raft.messages import START, Member, MemberList
 from food.core.raft.peers import Peer
 from food.core.two_nodes.pair import FencingOutlook
@@ -26,13 +24,23 @@ SCORE_ELIGIBLE = 10
 SETTLE_MS = 3_000  # a node that could be a candidate shows a score this long after its start or change of role
 HOLD_MS = 1_000  # a score rises only after this long; doubles each time the score is lost, to prevent flapping
 HOLD_MS_MAX = 60_000
-PEER_SILENT = {
-    FencingOutlook.POSSIBLE: Code.PEER_SILENT,
-    FencingOutlook.DISABLED: Code.PEER_SILENT_FENCING_DISABLED,
-    FencingOutlook.FAILED: Code.PEER_SILENT_FENCING_FAILED,
-    FencingOutlook.UNPROVEN: Code.PEER_SILENT_FENCING_UNPROVEN,
-    FencingOutlook.LEFT: Code.PEER_SILENT_PACEMAKER_STOPPED,
-}
+
+
+class Obstacle(Enum):
+    """What keeps a node from leading or committing, in the cases whose root cause takes a diagnosis."""
+
+    PRIMARY_ISOLATED = auto()
+    BACKUP_ISOLATED = auto()
+    NOT_VOTER = auto()
+    NOT_ADOPTED = auto()
+    CANNOT_BOOTSTRAP = auto()
+
+
+class Blocked(NamedTuple):
+    """An obstacle, with the facts from which the daemon diagnoses it."""
+
+    obstacle: Obstacle
+    inputs: ScoreInputs
 
 
 class DesiredScore(NamedTuple):
@@ -43,12 +51,8 @@ class DesiredScore(NamedTuple):
     """
 
     score: int | None
-    reason: Condition
+    reason: Condition | Blocked
     if_replaceable: bool = False
-
-    @property
-    def why(self) -> str:
-        return self.reason.text
 
 
 class ScoreInputs(NamedTuple):
@@ -79,6 +83,11 @@ class ScoreInputs(NamedTuple):
     yield_reason: Condition | None = None  # why this primary offers its role although not isolated (commit_stall.py)
     has_yielded: bool = False  # it gave up the role after a commit stall, and no other node has taken it yet
 
+    @property
+    def responsive_nodes(self) -> set[str]:
+        """The names of this node and of those in `peers`."""
+        return {self.member.node, *(peer.member.node for peer in self.peers.values())}
+
 
 def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
     """Return the promotion score that this node should have, or None to leave the current score unchanged."""
@@ -89,27 +98,24 @@ def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
     if inputs.leads and not inputs.isolated:
         return DesiredScore(SCORE_PRIMARY, Code.PRIMARY())
     if inputs.leads and inputs.indispensable:  # giving the score up helps nobody: no other node could lead
-        reason = _waiting_for_proof(inputs) if inputs.silent_peer else _missing_stores(inputs) or _pairing_lost(inputs)
-        return DesiredScore(SCORE_PRIMARY, (reason or Code.NO_MAJORITY()).stopping_writes())
+        return DesiredScore(SCORE_PRIMARY, Blocked(Obstacle.PRIMARY_ISOLATED, inputs))
     if inputs.leads:  # the others may have a majority without it
-        return DesiredScore(
-            None, (_missing_stores(inputs) or Code.NO_MAJORITY()).stopping_writes(), if_replaceable=True
-        )
+        return DesiredScore(None, Blocked(Obstacle.PRIMARY_ISOLATED, inputs), if_replaceable=True)
     if inputs.role == Role.CANDIDATE:  # it keeps the score that it was promoted for
         return None
-    backup = _backup_score(inputs)
+    backup = backup_score(inputs)
     if inputs.has_yielded and backup.score is not None:
         return DesiredScore(None, Code.YIELDING())
     if not inputs.environment.adopted:
-        return DesiredScore(None, Code.NOT_ADOPTED().followed_by(backup.reason))
-    if inputs.environment.agent_fault:  # a promote would fail, and Pacemaker would then stop this healthy daemon
+        return DesiredScore(None, Blocked(Obstacle.NOT_ADOPTED, inputs))
+    if inputs.environment.agent_broken:  # a promote would fail, and Pacemaker would then stop this healthy daemon
         return DesiredScore(None, backup.reason)
     if inputs.handing_over and backup.score is not None:  # keep the score during a handover: see HANDOVER_MS
         return None
     return backup
 
 
-def _backup_score(inputs: ScoreInputs) -> DesiredScore:
+def backup_score(inputs: ScoreInputs) -> DesiredScore:
     """Return the promotion score of a node that is neither primary nor candidate.
 
     A voter gets a score if it knows the newest membership and reaches a majority. Being in sync with the primary raises
@@ -121,120 +127,25 @@ def _backup_score(inputs: ScoreInputs) -> DesiredScore:
     if inputs.survives:
         return DesiredScore(SCORE_ELIGIBLE, Code.SURVIVING())
     if inputs.members is None:
-        return _bootstrap_score(inputs)
-    store, members = inputs.member.store, inputs.members
-    if store not in members.stores:
-        if inputs.member.node in members.away:
-            silent = _silent_members(inputs, members)
-            waiting = Code.PEER_NOT_SEEN(node=silent[0].node) if silent else Code.REJOINING()
-            return DesiredScore(None, _missing_stores(inputs) or waiting)
-        command = join_command(members, inputs.member.node)
-        has_primary = any(peer.accepts_writes for peer in inputs.peers.values())
-        return DesiredScore(None, Code.LEARNER(number=members.number, command=command, with_remedy=has_primary))
-    if newer := next((peer for peer in inputs.peers.values() if _leads_with_newer_list(peer, members)), None):
-        return DesiredScore(None, Code.MEMBER_LIST_OUTDATED(node=newer.member.node))
+        if _may_bootstrap(inputs):
+            return DesiredScore(SCORE_ELIGIBLE, Code.BOOTSTRAP_READY())
+        return DesiredScore(None, Blocked(Obstacle.CANNOT_BOOTSTRAP, inputs))
+    if inputs.member.store not in inputs.members.stores:
+        return DesiredScore(None, Blocked(Obstacle.NOT_VOTER, inputs))
+    for peer in inputs.peers.values():
+        if _leads_with_newer_list(peer, inputs.members):
+            return DesiredScore(None, Code.MEMBER_LIST_OUTDATED(node=peer.member.node))
     if inputs.foreign:
         return DesiredScore(None, inputs.foreign)
     if inputs.leadership_blocker:
         return DesiredScore(None, inputs.leadership_blocker)
     if not inputs.reaches_majority:
-        return _isolated_score(inputs, members)
+        # One of two members keeps its score if it could continue alone once the peer is fenced, or Pacemaker would have
+        # no node to promote. Both members hold every acknowledged write.
+        return DesiredScore(SCORE_IN_SYNC if inputs.can_take_over else None, Blocked(Obstacle.BACKUP_ISOLATED, inputs))
     if inputs.in_sync:
         return DesiredScore(SCORE_IN_SYNC, Code.IN_SYNC())
     return DesiredScore(SCORE_ELIGIBLE, Code.CATCHING_UP())
-
-
-def _isolated_score(inputs: ScoreInputs, members: MemberList) -> DesiredScore:
-    """Return the promotion score of a backup that cannot reach a majority.
-
-    Such a backup normally has no score. In a two-member cluster it keeps its score if it could continue alone once the
-    peer is fenced, or Pacemaker would have no node to promote. Both members hold every acknowledged write.
-    """
-    if inputs.can_take_over and inputs.fencing:
-        return DesiredScore(SCORE_IN_SYNC, _waiting_for_proof(inputs).preceded_by(Code.IN_SYNC()))
-    if inputs.can_take_over:
-        return DesiredScore(SCORE_IN_SYNC, Code.AWAITING_TAKEOVER(node=inputs.silent_peer))
-    if inputs.silent_peer:
-        return DesiredScore(None, _waiting_for_proof(inputs))
-    if missing := _missing_stores(inputs):
-        return DesiredScore(None, missing)
-    silent = _nodes_to_start(inputs, members)
-    if not silent:  # the store that is missing is one that this list removes
-        return DesiredScore(None, Code.REMOVAL_PENDING(number=members.number))
-    if len(members.members) == 2:
-        return DesiredScore(None, _pairing_lost(inputs) or Code.PEER_NOT_SEEN(node=silent[0]))
-    return DesiredScore(None, Code.ISOLATED(nodes=", ".join(silent)))
-
-
-def _silent_members(inputs: ScoreInputs, members: MemberList) -> list[Member]:
-    """Return the other members that have not replied to recent polls.
-
-    This includes a member whose node replies with another store ID, as after a disk replacement.
-    """
-    return [member for member in members.members if member.store not in {inputs.member.store, *inputs.peers}]
-
-
-def _replaced_members(inputs: ScoreInputs, members: MemberList) -> list[Member]:
-    """Return the members whose data is gone: their node replies with another store ID, as after a disk replacement.
-
-    A node may also have been renamed at the same time, so that the member's name is no longer in Corosync's node list.
-    Such a member is included if all nodes with new names reply, and one of them has an unknown store ID.
-    """
-    responsive = {inputs.member.node, *(peer.member.node for peer in inputs.peers.values())}
-    with_new_store = {peer.member.node for peer in inputs.peers.values() if peer.member.store not in members.stores}
-    new_names = _new_names(inputs, members)
-    was_renamed = bool(new_names & with_new_store) and new_names <= responsive
-    return [
-        member
-        for member in _silent_members(inputs, members)
-        if member.node in responsive or (was_renamed and member.node not in inputs.environment.nodes)
-    ]
-
-
-def _nodes_to_start(inputs: ScoreInputs, members: MemberList) -> list[str]:
-    """Return the names of the unresponsive nodes that an operator should start, because they may hold member data.
-
-    A renamed node is listed under its new name.
-    """
-    replaced = _replaced_members(inputs, members)
-    silent = [member.node for member in _silent_members(inputs, members) if member not in replaced]
-    present = [node for node in silent if node in inputs.environment.nodes]
-    renamed = _new_names(inputs, members) - {inputs.member.node, *(peer.member.node for peer in inputs.peers.values())}
-    return [*present, *sorted(renamed)] if renamed and present != silent else silent
-
-
-def _new_names(inputs: ScoreInputs, members: MemberList) -> set[str]:
-    return {*inputs.environment.nodes} - {member.node for member in members.members}
-
-
-def _missing_stores(inputs: ScoreInputs) -> Condition | None:
-    """Return a health condition if so many members have lost their data that no majority is possible, else None.
-
-    A member has lost its data if its node replies with another store ID. The condition suggests `foodctl member
-    survive` only when that would be accepted, and names every node that could still have data.
-    """
-    assert inputs.members is not None
-    silent, replaced = _silent_members(inputs, inputs.members), _replaced_members(inputs, inputs.members)
-    if quorum.has_majority(inputs.members.stores, {*inputs.members.stores} - {member.store for member in replaced}):
-        return None
-    nodes = ", ".join(member.node for member in replaced)
-    if silent != replaced or any(peer.reply.last != START for peer in inputs.peers.values()):
-        return Code.STORE_MISSING(nodes=nodes)
-    # This node's member list may be outdated, so a node that it does not list may have every acknowledged write.
-    unlisted = {*inputs.environment.nodes} - {inputs.member.node, *(peer.member.node for peer in inputs.peers.values())}
-    code = Code.LAST_ANSWERING_STORE if unlisted else Code.LAST_STORE
-    return code(nodes=nodes, here=inputs.member.node, silent=", ".join(sorted(unlisted)))
-
-
-def _waiting_for_proof(inputs: ScoreInputs) -> Condition:
-    return PEER_SILENT[inputs.fencing](node=inputs.silent_peer)
-
-
-def _pairing_lost(inputs: ScoreInputs) -> Condition | None:
-    if not inputs.unpaired_reason or inputs.members is None:
-        return None
-    other = ", ".join(member.node for member in inputs.members.members if member != inputs.member)
-    return Code.PAIRING_LOST(cause=inputs.unpaired_reason, node=other)
 
 
 def _leads_with_newer_list(peer: Peer, members: MemberList) -> bool:
@@ -248,42 +159,16 @@ def _leads_with_newer_list(peer: Peer, members: MemberList) -> bool:
     return reply.membership_number > members.number and (reply.score is not None or reply.role_age_ms < SETTLE_MS)
 
 
-def _bootstrap_score(inputs: ScoreInputs) -> DesiredScore:
-    """Return the promotion score of an empty node before bootstrap.
+def _may_bootstrap(inputs: ScoreInputs) -> bool:
+    """Return whether all nodes that are to form the cluster reply, are empty, and report the same list of such nodes.
 
-    The node gets a score only if all nodes that are to form the cluster reply, are empty, and report the same list of
-    such nodes. If an operator has shortened that list, an omitted empty node that replies anyway blocks the bootstrap,
-    because it reports the full list. Omitting it is then unnecessary: it is running, and can take part.
+    If an operator has shortened that list, an omitted empty node that replies anyway blocks the bootstrap, because it
+    reports the full list. Omitting it is then unnecessary: it is running, and can take part.
     """
-    peers, nodes = inputs.peers.values(), inputs.bootstrap_nodes
-    if with_data := [peer for peer in peers if peer.reply.last != START]:
-        may_lead = any(peer.reply.score is not None or peer.reply.role != Role.BACKUP for peer in with_data)
-        code = Code.EMPTY_AWAITING_LOG if may_lead else Code.EMPTY_AWAITING_PRIMARY
-        return DesiredScore(None, code(node=with_data[0].member.node))
-    missing = ", ".join(sorted(set(nodes) - {inputs.member.node} - {peer.member.node for peer in peers}))
-    if inputs.refuses_bootstrap:
-        return DesiredScore(None, _data_loss_condition(inputs, missing))
-    if former := next((peer.member.node for peer in peers if peer.reply.nodes == HAD_STORE), None):
-        return DesiredScore(None, Code.EMPTY_PEER_HAD_STORE(node=former))
-    if missing:
-        code = Code.BOOTSTRAP_NEEDS_ALL if nodes == inputs.environment.nodes else Code.BOOTSTRAP_NEEDS_NAMED
-        return DesiredScore(None, code(nodes=", ".join(nodes), missing=missing))
-    if other := next((peer for peer in peers if peer.reply.nodes != nodes), None):
-        differing = Code.BOOTSTRAP_NODES_DIFFER(node=other.member.node, nodes=", ".join(other.reply.nodes))
-        return DesiredScore(None, differing)
-    return DesiredScore(SCORE_ELIGIBLE, Code.BOOTSTRAP_READY())
-
-
-def _data_loss_condition(inputs: ScoreInputs, missing: str) -> Condition:
-    """Return the health condition that tells an operator what to do about a node that has lost its data.
-
-    The condition suggests bootstrapping a new cluster only once every node has reported that it is empty, because a
-    node that does not reply may still hold all the data. `missing` names the nodes that do not reply.
-    """
-    if missing:
-        return Code.EMPTY_AWAITING_PEERS(missing=missing)
-    nodes = " ".join(inputs.bootstrap_nodes)
-    return Code.ALL_STORES_LOST(node=inputs.member.node, recovery=inputs.environment.recovery_commands, nodes=nodes)
+    all_agree = all(
+        peer.reply.last == START and peer.reply.nodes == inputs.bootstrap_nodes for peer in inputs.peers.values()
+    )
+    return all_agree and not inputs.refuses_bootstrap and {*inputs.bootstrap_nodes} <= inputs.responsive_nodes
 
 
 class Hysteresis:

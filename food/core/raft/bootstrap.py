@@ -32,7 +32,7 @@ class Bootstrap:
 
         An operator's explicit bootstrap request lifts the refusal.
         """
-        return bool(self._environment().recovery_commands) and not self.requested
+        return self._environment().had_store and not self.requested
 
     @property
     def advertised_nodes(self) -> tuple[str, ...]:

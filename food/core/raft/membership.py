@@ -10,8 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, NamedTuple
 
+from food.conditions import advice
 from food.core.raft import quorum
 from food.core.raft.messages import START, Member, MemberList
+from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
 from food.core.state.machine import Result
 
@@ -76,20 +78,19 @@ def _with_added(
 ) -> tuple[Member, ...] | Result:
     node, store = added
     if any(member.node == node for member in current.members):
-        return _refuse(f"the former store of {node} is still a member: foodctl member replace {node}")
+        return _refuse(advice.FORMER_STORE_IS_MEMBER.format(node=node))
     if store in current.stores:  # the node was renamed
-        former = current.node_of(store)
-        return _refuse(f"{node} is already a member under its former name {former}: foodctl member remove {former}")
+        return _refuse(advice.MEMBER_UNDER_FORMER_NAME.format(node=node, former=current.node_of(store)))
     if node not in local.nodes:
-        return _refuse(f"{node} is not in Corosync's node list: add it there first")
+        return _refuse(advice.NOT_IN_COROSYNC.format(node=node))
     if added not in responsive:
-        return _refuse(f"{node} does not answer with store {store}: food must run there and reach the primary")
+        return _refuse(advice.STORE_DOES_NOT_ANSWER.format(node=node, store=store))
     return tuple(sorted((*current.members, added)))
 
 
 def _without_removed(removed: Member, current: MemberList, local: ReplicaState) -> tuple[Member, ...] | Result:
     if removed.store == local.store:  # its node may have another name by now
-        return _refuse(f"{removed.node} is the primary: move the role first (pcs resource move … --promoted)")
+        return _refuse(advice.REMOVING_PRIMARY.format(node=removed.node))
     return tuple(member for member in current.members if member != removed)
 
 
@@ -102,13 +103,7 @@ def _check_both_responsive(current: MemberList, present: Collection[str]) -> Res
     silent = [member.node for member in current.members if member.store not in present]
     if len(current.members) != 2 or not silent:
         return None
-    node = silent[0]
-    text = (
-        f"{node} is silent, not known to be down, and may still be alive: make sure it is off, then pcs stonith confirm"
-        f" {node}, which can lose writes if it still runs; only if its disk is lost for good and there is no fencing,"
-        " foodctl member survive on the remaining node, which loses any writes that it lacks"
-    )
-    return Result("refused", {"text": text, "silent": node})
+    return Result("refused", {"text": advice.PEER_MAY_BE_ALIVE.format(node=silent[0]), "silent": silent[0]})
 
 
 def _check_committable(
@@ -128,25 +123,30 @@ def _check_committable(
     late = {member: count for member, count in lacking.items() if count > IN_SYNC_ENTRIES}
     caught_up = [member.store for member in lacking if member not in late]
     if change.op == "add" and change.member in late:
-        return _refuse_lagging({change.member: late[change.member]}, "wait")
+        return _refuse_lagging({change.member: late[change.member]}, advice.NEW_MEMBER_LAGS)
     if not change.force and not quorum.has_majority(new.stores, caught_up):
-        return _refuse_lagging(late, "wait, or --force: writes then wait until they have caught up")
+        return _refuse_lagging(late, advice.MAJORITY_LAGS)
     return None
 
 
-def _refuse_lagging(late: dict[Member, int], remedy: str) -> Result:
-    names = ", ".join(f"{member.node} is {count} entries behind" for member, count in sorted(late.items()))
-    return Result("behind", {"text": f"{names}: {remedy}", "behind": max(late.values())})
+def _refuse_lagging(late: dict[Member, int], template: str) -> Result:
+    lags = ", ".join(f"{member.node} is {count} entries behind" for member, count in sorted(late.items()))
+    return Result("behind", {"text": template.format(lags=lags), "behind": max(late.values())})
 
 
 def _refuse(text: str) -> Result:
     return Result("refused", {"text": text})
 
 
-def join_command(members: MemberList, node: str) -> str:
-    """Return the foodctl command line that makes `node` a voter: `member replace` if it is listed, else `add`."""
-    verb = "replace" if any(member.node == node for member in members.members) else "add"
-    return f"foodctl member {verb} {node}"
+def check_survive(local: ReplicaState, responsive: Iterable[Peer], may_lead_alone: bool) -> Result | None:
+    """Return a refusal if this member must not, or need not, abandon the other members; else None."""
+    if local.log.members is None:
+        return _refuse(advice.SURVIVOR_IS_EMPTY.format(node=local.member.node))
+    if local.copied_from:  # a copy polls nobody, so it cannot know whether the others are lost
+        return _refuse(advice.SURVIVOR_IS_COPY.format(node=local.copied_from))
+    if with_data := sorted(peer.member.node for peer in responsive if peer.reply.last != START):
+        return _refuse(f"cannot continue without nodes that still run and have data: {', '.join(with_data)}")
+    return _refuse(advice.SURVIVE_NOT_NEEDED.format(node=local.member.node)) if may_lead_alone else None
 
 
 def set_bootstrap_nodes(names: Iterable[str], local: ReplicaState) -> Result:

@@ -155,7 +155,7 @@ class PollReply(NamedTuple):
     low_memory_quota: int | None = None  # what it allows for now, if its process is short of memory
     refused_bytes: int = 0  # the growth of the last refused write, while that still does not fit
     independent: bool = False  # it reaches a majority without the poller
-    conditions: tuple[tuple[str, str], ...] = ()  # the kind and text of each of `Environment.conditions`
+    conditions: tuple[tuple[str, str], ...] = ()  # the kind and text of each of the sender's health problems
     # Codes from food/conditions/catalog.py. They trail, because released daemons accept no other shape of the above.
     failover_blocker_code: str = ""
     condition_codes: tuple[str, ...] = ()

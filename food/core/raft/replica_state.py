@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from food.conditions import advice
 from food.core.environment import Environment
 from food.core.memory_budget import LARGE, MemoryBudget
 from food.core.raft import quorum
@@ -58,9 +59,7 @@ class LogTooNew(Exception):
     """The cluster's log version is newer than this release supports. The local store is intact and unchanged."""
 
     def __init__(self, version: int):
-        super().__init__(
-            f"the cluster's log has version {version}, which this release does not support: upgrade food here"
-        )
+        super().__init__(advice.LOG_TOO_NEW.format(version=version))
 
 
 class Recovered(NamedTuple):

@@ -11,6 +11,7 @@ The outcome is in `won` or `failed`. A candidate creates no entries; primary.py 
 
 from __future__ import annotations
 
+from food.conditions import advice
 from food.core.catch_up.fetcher import Fetcher
 from food.core.raft.bootstrap import HAD_STORE
 from food.core.raft.messages import (
@@ -196,7 +197,7 @@ class Candidate:
         if any(reply.last != START for reply in sealed.values()):
             return
         if former := next((m.node for m, reply in sorted(sealed.items()) if reply.nodes == HAD_STORE), None):
-            self.failed = f"{former} once had data: not bootstrapping an empty cluster; see crm_mon -A1"
+            self.failed = advice.VOTER_HAD_STORE.format(node=former)
             return
         nodes = local.bootstrap.nodes
         different = next((m.node for m, reply in sorted(sealed.items()) if reply.nodes != nodes), None)

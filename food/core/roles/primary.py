@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from food.conditions import advice
 from food.conditions.refusals import Reason
 from food.core.raft.log import pack_members, pack_version
 from food.core.raft.membership import IN_SYNC_ENTRIES
@@ -50,13 +51,7 @@ BEGIN_IMPORT = (imports.BEGIN, replacement.BEGIN)
 MUST_FIT = (*BEGIN_IMPORT, replacement.SAVED)  # commands that are refused unless the whole import fits
 # Refusals that depend on the stored state, which a caller without permission must not learn.
 REVEALING = (Reason.KEPT_SIZE, Reason.IMPORTING, Reason.OTHER_IMPORT, Reason.NOT_EMPTY)
-PLAINTEXT = Result(
-    "refused",
-    {
-        "text": "clients cannot be authenticated without encryption keys: unset the parameter plaintext first",
-        "reason": Reason.PLAINTEXT,
-    },
-)
+PLAINTEXT = Result("refused", {"text": advice.USERS_NEED_KEYS, "reason": Reason.PLAINTEXT})
 
 
 class PendingRead(NamedTuple):
@@ -235,7 +230,7 @@ class Primary:
         if len(changed) != 1 or twice or members.number != current.number + 1 or members.cluster != current.cluster:
             return "invalid membership change: exactly one member must change, and the list's number must rise by one"
         if local.store not in members.stores:
-            return "the primary cannot remove itself: move the role first"
+            return "the primary cannot remove itself"
         index = self._append(Kind.MEMBERS, pack_members(members))
         if request is not None:
             self.pending[index] = request

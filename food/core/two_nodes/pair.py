@@ -23,7 +23,9 @@ checks, and the guardian runs them.
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import NamedTuple
 
+from food.conditions import advice
 from food.conditions.catalog import Code, Condition
 from food.core.raft.messages import START, Goodbye, Member, MemberList, Poll, PollReply, Verdict, start_number
 from food.core.raft.peers import Peer, Peers
@@ -39,7 +41,6 @@ LONG_SILENT_MS = 60_000
 PEER_CHECK_TIMEOUT_MS = 5_000  # then the request is repeated in case it was lost; a running check continues
 ABSENT_MS = 12_000  # how long the promotion score relies on a fast check that found no daemon on a node
 SEEN_WITHIN_MS = 10_000  # a returning process rejoins after this long even if Pacemaker does not show it
-WARN_MS = 3_600_000  # how long the node's status reports a false proof
 
 
 class FencingOutlook(StrEnum):
@@ -50,6 +51,15 @@ class FencingOutlook(StrEnum):
     FAILED = "failed"
     UNPROVEN = "unproven"  # Pacemaker believes that the node is fenced, but the evidence is not enough
     LEFT = "left"  # Pacemaker was stopped on that node, so nobody will fence it
+
+
+class FalseProof(NamedTuple):
+    """A report of a process's termination, after which that process turned out to be running."""
+
+    node: str
+    process: ProcessId
+    cause: str  # "stopped" or "fenced"
+    refuted_ms: int
 
 
 class DeclaredDead(Exception):
@@ -71,7 +81,7 @@ class Pair:
         self._unpaired_round = 0  # only a reply to a later poll round restores the pairing
         self._proofs = TerminationProofs()
         self._evicted: dict[str, ProcessId] = {}  # by node: the last process that this one continued without
-        self._false_proof: tuple[str, ProcessId, str, int] | None = None  # the latest: node, process, cause, time
+        self.false_proof: FalseProof | None = None  # the latest
         self._last_checks: dict[str, PeerCheck] = {}  # by node, since the last failed check
         self._absent_ms: dict[str, int] = {}  # by node: the start of the last check that found no daemon there
         self._polled_ms: dict[str, int] = {}  # by node: when it last polled this process
@@ -201,14 +211,11 @@ class Pair:
         if how := self._proofs.on_poll_reply(sender.node, process, reply.round):
             self._record_false_proof(sender.node, process, how, now_ms)
 
-    def _record_false_proof(self, node: str, process: ProcessId, how: str, now_ms: int) -> None:
-        if (self._false_proof or ())[:3] != (node, process, how):
-            self._false_proof = node, process, how, now_ms
-            self._local.outbox.log(
-                "error",
-                f"FALSE PROOF: Pacemaker reported {node} as {how}, but food was still running there:"
-                f" risk of lost writes; check fencing and the system log on {node}",
-            )
+    def _record_false_proof(self, node: str, process: ProcessId, cause: str, now_ms: int) -> None:
+        last = self.false_proof
+        if last is None or (last.node, last.process, last.cause) != (node, process, cause):
+            self.false_proof = FalseProof(node, process, cause, now_ms)
+            self._local.outbox.log("error", advice.FALSE_PROOF.format(node=node, cause=cause))
 
     def on_poll(self, sender: Member, now_ms: int) -> None:
         """Record that a daemon is running on the sender's node."""
@@ -290,10 +297,7 @@ class Pair:
         if reply.verdict != Verdict.RUNNING:
             self._unpair(f"{sender.node} has a report that this daemon terminated")
         if reply.verdict == Verdict.EVICTED and not self.split_brain():
-            raise DeclaredDead(
-                f"{sender.node} continued alone while food still ran here, so this daemon exits:"
-                " check fencing; never suspend a node"
-            )
+            raise DeclaredDead(advice.DECLARED_DEAD.format(node=sender.node))
 
     def goodbye_recipients(self) -> list[str]:
         """Return the nodes to notify when this process exits.
@@ -307,6 +311,10 @@ class Pair:
         """Return whether this process has continued alone without the process that last replied from `node`."""
         peers = (peer for peer in self._peers.known.values() if peer.member.node == node)
         return any(_process(peer) == self._evicted.get(node) for peer in peers)
+
+    def must_restart(self, node: str, process: ProcessId) -> bool:
+        """Return whether this node continued without `process`, and no newer process has replied from `node`."""
+        return self._is_evicted(node) and self._evicted[node] == process
 
     def is_alone_without(self, node: str) -> bool:
         """Return whether this is the only member because it has continued without `node`.
@@ -341,20 +349,6 @@ class Pair:
                 return Code.SPLIT_BRAIN(node=node)
         return None
 
-    def false_proof_warning(self, now_ms: int) -> Condition | None:
-        """Return a health warning if a peer that was reported as fenced or stopped has replied since, else None.
-
-        The warning expires after WARN_MS, unless this node continued without that process and it has not restarted. A
-        split brain suppresses the warning.
-        """
-        if self._false_proof is None or self.split_brain():
-            return None
-        node, process, how, at_ms = self._false_proof
-        code = Code.FALSE_FENCING_REPORT if how == "fenced" else Code.FALSE_STOP_REPORT
-        if self._is_evicted(node) and self._evicted[node] == process:
-            return code(node=node, restart=f"restart the cluster on {node}, ")
-        return code(node=node, restart="") if now_ms - at_ms < WARN_MS else None
-
     def failover_blocker(self) -> Condition | None:
         """Return why this member of a two-member cluster could not continue if its peer's node were lost now.
 
@@ -373,7 +367,7 @@ class Pair:
         if (check := self._last_checks.get(node)) is None:
             return Code.BLOCKED_PEER_CHECK_FAILS(node=own.node, peer=node)
         if check.fencing_disabled:
-            return Code.BLOCKED_FENCING_DISABLED(command=check.fencing_remedy, with_remedy=bool(check.fencing_remedy))
+            return Code.BLOCKED_FENCING_DISABLED(with_remedy=False)
         if not self._seen_running(peer):
             return Code.BLOCKED_PEER_NOT_SHOWN(node=own.node, peer=node)
         if check.left:
@@ -445,6 +439,8 @@ class Pair:
             tuple(sorted(abandoned - {local.member.node})),
             (members.cluster, *members.replaces),
         )
+        nodes = ", ".join(self.forced_membership.away) or "the other nodes"
+        local.outbox.log("warning", advice.SURVIVE_ACCEPTED.format(nodes=nodes))
         return self.forced_membership.away
 
     def on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
@@ -459,9 +455,7 @@ class Pair:
         # A member that replies with data is not lost, which cancels the operator's `survive` command.
         if self.forced_membership and reply.last != START:
             self.forced_membership = None
-            self._local.outbox.log(
-                "warning", "foodctl member survive canceled: another node answered and still has data"
-            )
+            self._local.outbox.log("warning", advice.SURVIVE_CANCELED)
 
     def leadership_blocker(self, since_ms: int) -> Condition | None:
         """Return why a process that started as the only member must not lead yet, or None if it may (protocol.md, T5).

@@ -63,7 +63,6 @@ class PeerCheck(NamedTuple):
     maintenance: bool = False  # the cluster is in maintenance mode
     former: ProcessId | None = None  # a process whose exit its guardian has recorded; another may run there by now
     began: Moment | None = None  # when the check was requested; None if it took no time
-    fencing_remedy: str = ""  # how to turn fencing on, if it is disabled; "" if the guardian does not say
 
 
 class Baseline(NamedTuple):

@@ -22,13 +22,13 @@ from typing import Any, NamedTuple
 
 from food.core.raft.membership import parse
 from food.core.raft.messages import MemberList
-from food.core.replica import Replica
 from food.core.state import callers
 from food.core.state.commands import ON_DEMAND_VERSION
 from food.core.state.machine import Result
 from food.daemon.clients.denials import Denials
 from food.daemon.clients.identities import Identities
 from food.daemon.compat import add_denial_detail
+from food.daemon.food_state import NodeHealth
 from food.daemon.latency import Latency
 from food.daemon.memory.reply_backlog import ClientBacklog
 from food.daemon.memory.reply_size import expected_bytes
@@ -79,8 +79,9 @@ Handlers = Mapping[str, Callable[[ClientRequest, Any, int], None]]
 class ClientRequests:
     """Decodes client requests, dispatches them to the core, and encodes and sends the replies."""
 
-    def __init__(self, replica: Replica, transport: Transport, store: Store, dropped: DroppedFrames):
-        self._replica = replica
+    def __init__(self, health: NodeHealth, transport: Transport, store: Store, dropped: DroppedFrames):
+        self._health = health
+        self._replica = replica = health.replica
         self._transport = transport
         self._backlog = transport.reply_backlog
         self._identities = Identities(transport.keys)
@@ -276,7 +277,7 @@ class ClientRequests:
     def _status(self, now_ms: int) -> Result:
         saves, writes, reads = self._store.saves, self._latencies["w"], self._latencies["r"]
         status = replace(
-            node_status(self._replica, self._transport, now_ms),
+            node_status(self._health, self._transport, now_ms),
             saves=saves.total,
             save_buckets=saves.buckets,
             writes=writes.total,

@@ -117,7 +117,7 @@ class Daemon:
     def start(self):
         self._node.start()
         replica, log = self._node.running, self._guardian.log
-        self._client = GuardianClient(replica, self.pipe, "food", log, self._node.now, external=False)
+        self._client = GuardianClient(self._node.health, self.pipe, "food", log, self._node.now, external=False)
         self.requests = AgentRequests(replica, self.pipe, self._client, log)
 
     @property
@@ -133,7 +133,7 @@ class Daemon:
         self._guardian.kill()
 
     def run_iteration(self):
-        replica, now_ms = self._node.running, self._node.now
+        now_ms = self._node.now
         packets, self._inbox = self._inbox, []
         for packet in packets:
             self.pipe.pending.discard(packet.get("done"))
@@ -141,7 +141,7 @@ class Daemon:
                 self._client.on_peer_check(packet["look"], now_ms)
             if "unreported" in packet:
                 error = Code.PACEMAKER_TOOL_FAILS(detail=packet["unreported"]) if packet["unreported"] else None
-                replica.environment = replica.environment._replace(cib_update_error=error)
+                self._node.health.cib_update_error = error
         self._guardian.reconciler.watchdog.on_heartbeat(self._guardian.sim.now)
         self._client.send_changes(now_ms, acting=self.requests.busy)
         self.requests.reply_to_finished(now_ms)

@@ -220,7 +220,7 @@ class ShellSimulation:
         for instance in self.instances.values():
             if instance.node.up:
                 rest = instance.daemon.state
-                for condition in instance.node.running.environment.conditions:
+                for condition in instance.node.health.problems:
                     rest = rest.replace(condition.text, "", 1)
                 assert ROUTINE.fullmatch(rest), (
                     f"{instance.daemon.state!r} contains text that is not a health condition"

@@ -11,19 +11,23 @@ from food.core.raft.bootstrap import HAD_STORE
 from food.core.raft.messages import PollReply, Seal, Sealed
 
 
+def remember_store(sim: ScriptedSimulation, name: str) -> None:
+    sim.node(name).change_environment(had_store=True)
+    sim.node(name).health.recovery_commands = "THE COMMANDS"
+
+
 def emptied(size: int, *had_a_store: str) -> ScriptedSimulation:
     sim = ScriptedSimulation(size)
     for name in had_a_store:
-        sim.node(name).change_environment(recovery_commands="THE COMMANDS")
+        remember_store(sim, name)
     sim.run(1_000)
     return sim
 
 
 def why(sim: ScriptedSimulation, name: str) -> Condition:
     """Return the reason why a node has no score."""
-    score = sim.replica(name).desired_score
-    assert score.score is None
-    return score.reason
+    assert sim.replica(name).desired_score.score is None
+    return sim.score_reason(name)
 
 
 @pytest.mark.parametrize(("size", "had"), [(1, ["n1"]), (2, ["n1", "n2"]), (2, ["n1"]), (2, ["n2"]), (3, ["n3"])])
@@ -77,7 +81,7 @@ def test_single_emptied_node_catches_up_and_is_never_advised_to_bootstrap() -> N
     sim.node("n3").crash()
     sim.node("n3").wipe()
     sim.node("n3").start()
-    sim.node("n3").change_environment(recovery_commands="THE COMMANDS")
+    remember_store(sim, "n3")
     sim.tick("n3")
     assert why(sim, "n3") == Code.EMPTY_AWAITING_PEERS(missing="n1, n2")
     for _ in range(30):

@@ -336,9 +336,9 @@ def test_a_broken_agent_blocks_failover_and_costs_its_score_only_on_a_backup() -
     sim = bootstrapped(3)
     sim.run(1_000)
     for name in ("n1", "n2"):
-        sim.node(name).change_environment(agent_fault=Code.AGENT_BROKEN(detail="no zmq"))
-    assert sim.replica("n1").failover_blocker(sim.now) is None
-    assert sim.replica("n2").failover_blocker(sim.now) == Code.BLOCKED_AGENT_BROKEN(node="n2")
+        sim.node(name).change_environment(agent_broken=True)
+    assert sim.node("n1").health.failover_blocker() is None
+    assert sim.node("n2").health.failover_blocker() == Code.BLOCKED_AGENT_BROKEN(node="n2")
     sim.run(1_000)
     assert [sim.replica(name).desired_score.score for name in ("n1", "n2", "n3")] == [1000, None, 100]
 
@@ -348,7 +348,7 @@ def test_backup_reports_its_blocker_and_primary_ignores_its_full_disk() -> None:
     for node in sim.nodes:
         node.change_environment(no_space="no space: 3 MiB are left")
     sim.node("n3").change_environment(adopted=False)
-    assert [node.running.failover_blocker(node.now) for node in sim.nodes] == [
+    assert [node.health.failover_blocker() for node in sim.nodes] == [
         None,
         Code.BLOCKED_NO_SPACE(node="n2"),
         Code.BLOCKED_NOT_ADOPTED(node="n3"),
@@ -504,7 +504,7 @@ def test_copy_of_a_running_nodes_store_is_excluded_and_quarantined() -> None:
     sim.run(500, "n1", "n3", "n4")
     why = Code.MISPLACED_STORE(node="n2").text
     assert sim.replica("n4").failure == why
-    assert sim.replica("n4").desired_score.reason == Code.PROMOTION_LOST(epoch=1, cause=why)
+    assert sim.score_reason("n4") == Code.PROMOTION_LOST(epoch=1, cause=why)
     assert not sim.replica("n4")._may_vote_for(Member("n1", "n1.1"))
     assert sim.replica("n1").peers.known["n2.1"].member.node == "n2"
     assert sim.replica("n1").peers.latest_starts["n2.1"] == 1

@@ -36,6 +36,7 @@ from food.core.replica import HANDOVER_MS, Replica
 from food.core.state.machine import Result
 from food.core.two_nodes.pair import PeerCheck, ProcessId
 from food.daemon.agent_requests import DRAIN_MS_MAX, HANDOVER_SHARE, PENDING_MAX, PROMOTE_SHARE, AgentRequests
+from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_client import ATTRIBUTE_QUIET_MS, FAIL_AGAIN_MS, RESTART_MS, ROLE_MOVE_MS, GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.handover import Handover
@@ -64,7 +65,8 @@ class Node:
         def log(level: str, text: str) -> None:
             self.log.append(f"{level}: {text}")
 
-        self.guardian_orders = GuardianClient(self.replica, self.pipe, "food", log, self.now_ms, external=external)
+        self.health = NodeHealth(self.replica)
+        self.guardian_orders = GuardianClient(self.health, self.pipe, "food", log, self.now_ms, external=external)
         self.requests = AgentRequests(self.replica, self.pipe, self.guardian_orders, log, external=external)
         self.packets: list[dict[str, Any]] = []
         self.sent: list[tuple[str, Message]] = []
@@ -327,10 +329,10 @@ def test_deposed_member_of_two_blocks_failover_until_it_restarts(deposed: Node, 
     assert bool(deposed.orders("fail")) == (told_by == "report")
     deposed.request("demote")
     deposed.turn(2)
-    obstacle = deposed.replica.failover_blocker(deposed.now_ms)
+    obstacle = deposed.health.failover_blocker()
     assert (obstacle == Code.BLOCKED_RESTART_PENDING(node="n1")) == (told_by != "nobody")
     deposed.wait_ms(RESTART_MS)
-    assert not deposed.replica.failover_blocker(deposed.now_ms)
+    assert not deposed.health.failover_blocker()
 
 
 def test_demote_clears_the_deposed_state(deposed: Node) -> None:
@@ -488,7 +490,7 @@ def test_attributes_are_written_once_the_role_is_stable(primary: Node) -> None:
 
 def test_a_changed_secret_has_an_attribute_while_it_lasts(primary: Node) -> None:
     for complaints, value in (([Code.SECRET_CHANGED(file="/key")], "changed"), ([], None)):
-        primary.guardian_orders.guardian_conditions = complaints
+        primary.health.guardian_conditions = complaints
         primary.wait_ms(ATTRIBUTE_QUIET_MS + 200)
         assert primary.orders("attributes")[-1]["food-secret"] == value
 

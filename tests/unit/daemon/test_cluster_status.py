@@ -29,7 +29,7 @@ class Watched:
 
     def __init__(self, sim: ScriptedSimulation):
         self.sim, self.node = sim, sim.node("n2")
-        self.surveys = ClusterStatusPoller(self.node.running, self.node.now)
+        self.surveys = ClusterStatusPoller(self.node.health, self.node.now)
         self.said: set[Condition | None] = set()
 
     def run(self, ms: int, *answers: ClusterStatus | None) -> int:

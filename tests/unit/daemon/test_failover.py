@@ -19,14 +19,18 @@ def no_majority(*causes: Condition) -> str:
 
 def blocked(sim: ScriptedSimulation, name: str = "n1") -> dict[str, str]:
     """Return the failover blocker's text for each node whose loss would stop writes."""
-    found = failover_blockers(sim.node(name).running, sim.node(name).now)
+    found = failover_blockers(sim.node(name).health, sim.node(name).now)
     assert found
     return {node: why.text for node, why in found.items() if why}
 
 
 def change(sim: ScriptedSimulation, name: str, **environment: Any) -> None:
     node = sim.node(name)
-    node.change_environment(**environment)
+    for field, value in environment.items():
+        if field in Environment._fields:
+            node.change_environment(**{field: value})
+        else:
+            setattr(node.health, field, value)
     # The node measures its space itself.
     node.low_space_until_ms = sim.now + 60_000 if environment.get("no_space") else 0
     sim.run(500)
@@ -36,12 +40,12 @@ def change(sim: ScriptedSimulation, name: str, **environment: Any) -> None:
 def test_a_healthy_cluster_survives_the_loss_of_any_node(size: int) -> None:
     sim = paired() if size == 2 else bootstrapped(size)
     sim.run(2_000)
-    assert failover_blockers(sim.node("n1").running, sim.node("n1").now) == dict.fromkeys(sim.names)
+    assert failover_blockers(sim.node("n1").health, sim.node("n1").now) == dict.fromkeys(sim.names)
 
 
 def test_only_a_primary_with_peers_reports_readiness() -> None:
     for sim, name in ((bootstrapped(3), "n2"), (bootstrapped(1), "n1")):
-        assert failover_blockers(sim.node(name).running, sim.node(name).now) is None
+        assert failover_blockers(sim.node(name).health, sim.node(name).now) is None
 
 
 def test_a_silent_member_of_three_makes_both_others_indispensable() -> None:
@@ -105,7 +109,7 @@ def test_one_backup_that_could_lead_is_enough(cause: dict[str, str], why: str) -
     assert blocked(sim) == {}
     change(sim, "n3", **cause)
     assert blocked(sim) == {"n1": "; ".join(dict.fromkeys([why.format("n2"), why.format("n3")]))}
-    change(sim, "n3", **{name: Environment._field_defaults[name] for name in cause})
+    change(sim, "n3", **{name: Environment._field_defaults.get(name) for name in cause})
     assert blocked(sim) == {}
 
 

@@ -12,6 +12,8 @@ from support.statuses import report
 from food.client.status import Status
 from food.conditions.catalog import Code
 from food.conditions.entry import Severity
+from food.core.two_nodes.pair import FalseProof
+from food.core.two_nodes.proof import ProcessId
 from food.daemon.food_state import conditions_for_peers, format_food_state
 from food.daemon.guardian_client import ATTRIBUTE_LATE_MS, GuardianClient
 from food.foodctl.health import OK, WARNING, evaluate_status
@@ -23,7 +25,8 @@ TEXT = "something new is amiss"
 class Node:
     def __init__(self, sim, name):
         self.sim, self.replica, self.written = sim, sim.node(name).running, []
-        self.orders = GuardianClient(self.replica, self, "food", NOTHING, sim.now, external=False)
+        self.health = sim.node(name).health
+        self.orders = GuardianClient(self.health, self, "food", NOTHING, sim.now, external=False)
         self.send = self.is_pending = NOTHING
 
     def request(self, attributes=(), **_):
@@ -35,19 +38,16 @@ class Node:
             self.sim.run(100)
 
 
-def in_environment(name):
-    return lambda node: node.sim.node("n3").change_environment(**{name: TROUBLE})
-
-
 TROUBLE = Code.UNSPECIFIED(detail=TEXT)
+FALSE_PROOF = FalseProof(TEXT, ProcessId("store", 1), "fenced", 0)  # its warning begins with the node's name
 SOURCES = {
-    "guardian": lambda node: node.orders.guardian_conditions.append(TROUBLE),
-    "agent": lambda node: setattr(node.orders, "misconfigured", TROUBLE),
-    "inodes": lambda node: setattr(node.orders, "inodes", TROUBLE),
-    "links": lambda node: node.orders.links.append(TROUBLE),
-    "false proof": lambda node: setattr(node.replica.pair, "false_proof_warning", lambda now_ms: TROUBLE),
-    "agent's libraries": in_environment("agent_fault"),
-    "tools": in_environment("cib_update_error"),
+    "guardian": lambda node: node.health.guardian_conditions.append(TROUBLE),
+    "agent": lambda node: setattr(node.health, "misconfigured", TROUBLE),
+    "inodes": lambda node: setattr(node.health, "inodes", TROUBLE),
+    "links": lambda node: node.health.links.append(TROUBLE),
+    "false proof": lambda node: setattr(node.replica.pair, "false_proof", FALSE_PROOF),
+    "agent's libraries": lambda node: setattr(node.health, "agent_fault", TROUBLE),
+    "tools": lambda node: setattr(node.health, "cib_update_error", TROUBLE),
     "score": lambda node: setattr(node.replica, "_store_conflict", lambda now_ms: TROUBLE),
 }
 
@@ -81,6 +81,6 @@ def test_constantly_changing_state_is_still_written():
     backup = Node(bootstrapped(3), "n3")
     backup.run(4_000)
     for number in range(ATTRIBUTE_LATE_MS // 500 + 1):
-        backup.orders.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=f"{TEXT} {number % 2}")
+        backup.health.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=f"{TEXT} {number % 2}")
         backup.run(500)
     assert TEXT in backup.written[-1] and len(backup.written) == 2

@@ -62,6 +62,6 @@ def test_a_node_that_does_not_answer_is_waited_for_only_if_it_may_just_have_star
 
 def test_permanent_blocker_delays_the_demote_only_for_the_pairing_time() -> None:
     sim = paired()
-    sim.node("n2").change_environment(promotion_blocker=Code.BLOCKED_NEVER_LEADS(node="n2"))
+    sim.node("n2").health.promotion_blocker = Code.BLOCKED_NEVER_LEADS(node="n2")
     sim.run(1_000)
     assert 0 < demote_waits_ms(sim) <= PAIRING_ROUNDS * POLL_INTERVAL_MS + STEP_MS

@@ -69,7 +69,7 @@ def test_primary_does_not_yield_if_it_is_needed_for_a_majority():
 def test_primary_does_not_yield_to_nodes_that_pacemaker_would_not_promote():
     sim, n1 = stuck(3)
     for name in "n2", "n3":
-        sim.node(name).change_environment(promotion_blocker=Code.BLOCKED_NEVER_LEADS(node=name))
+        sim.node(name).health.promotion_blocker = Code.BLOCKED_NEVER_LEADS(node=name)
     without_entries(sim, 2_000)
     assert n1.desired_score.score == 1000
 

@@ -23,6 +23,7 @@ from food.core.failover.promotion_score import (
 from food.core.raft.messages import START, Epoch, Member, MemberList, Position
 from food.core.raft.peers import Peer
 from food.core.two_nodes.pair import FencingOutlook
+from food.daemon.score_reason import explain
 
 # --- The cases ---
 
@@ -191,14 +192,18 @@ CASES: dict[str, tuple[ScoreInputs, DesiredScore | None]] = {
 }
 
 
+def explained(score: DesiredScore | None) -> DesiredScore | None:
+    return score and score._replace(reason=explain(score.reason, ""))
+
+
 @pytest.mark.parametrize("case", CASES)
 def test_each_case_has_its_score_and_reason(case: str) -> None:
     situation, expected = CASES[case]
-    assert promotion_score(situation) == expected
+    assert explained(promotion_score(situation)) == expected
 
 
 def score_of(sim: ScriptedSimulation, name: str) -> DesiredScore:
-    return sim.replica(name).desired_score
+    return sim.replica(name).desired_score._replace(reason=sim.score_reason(name))
 
 
 # --- Real nodes, driven by hand ---
@@ -389,4 +394,4 @@ def test_the_reason_is_always_the_newest() -> None:
     hysteresis = Hysteresis()
     hysteresis.update(TEN, 0, at_once=False)
     hysteresis.update(DesiredScore(10, Code.UNSPECIFIED(detail="another reason")), 1, at_once=False)
-    assert hysteresis.current.why == "another reason"
+    assert hysteresis.current.reason.text == "another reason"

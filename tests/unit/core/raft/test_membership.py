@@ -85,7 +85,7 @@ def test_a_member_is_removed_and_answered_once_that_is_committed() -> None:
     assert any("version 2: n3 removed" in line for line in sim.log)
     sim.run(500)
     assert sim.replica("n3").desired_score.score is None
-    assert "foodctl member add n3" in sim.replica("n3").desired_score.why
+    assert "foodctl member add n3" in sim.score_reason("n3").text
 
 
 def test_a_learner_is_added() -> None:
@@ -103,7 +103,7 @@ def test_a_learner_is_added() -> None:
 
 def test_a_lost_disk_is_replaced_in_two_steps() -> None:
     sim = with_new_disk()
-    assert "foodctl member replace n3" in sim.replica("n3").desired_score.why
+    assert "foodctl member replace n3" in sim.score_reason("n3").text
     assert "foodctl member replace n3" in refusal(sim, sim.command("n1", "add", "n3.2"))
     sim.command("n1", "remove", "n3.1")
     sim.run(500)
@@ -310,7 +310,7 @@ def awaiting() -> ScriptedSimulation:
 
 def test_two_of_three_bootstrap_by_command_and_the_third_is_added() -> None:
     sim = awaiting()
-    assert sim.replica("n1").desired_score.reason == Code.BOOTSTRAP_NEEDS_ALL(missing="n3")
+    assert sim.score_reason("n1") == Code.BOOTSTRAP_NEEDS_ALL(missing="n3")
     for name in ("n1", "n2"):
         result = sim.result(sim.set_bootstrap_nodes(name, "n2", "n1"))
         assert result == (0, ["n1", "n2"])
@@ -321,7 +321,7 @@ def test_two_of_three_bootstrap_by_command_and_the_third_is_added() -> None:
     assert sim.role("n1") == "primary" and listed(sim) == ("n1.1", "n2.1")
     sim.start("n3")
     sim.run(1_000)
-    assert "foodctl member add n3" in sim.replica("n3").desired_score.why
+    assert "foodctl member add n3" in sim.score_reason("n3").text
     sim.command("n1", "add", "n3.1")
     sim.run(500)
     assert listed(sim, "n3") == STORES
@@ -339,7 +339,7 @@ def test_a_bootstrap_node_that_was_not_given_the_names_prevents_bootstrap() -> N
     sim = awaiting()
     sim.set_bootstrap_nodes("n1", "n1", "n2")
     sim.run(1_000, "n1", "n2")
-    assert sim.replica("n1").desired_score.reason == Code.BOOTSTRAP_NODES_DIFFER(node="n2", nodes="n1, n2, n3")
+    assert sim.score_reason("n1") == Code.BOOTSTRAP_NODES_DIFFER(node="n2", nodes="n1, n2, n3")
     sim.promote("n1", "n1", "n2", ms=1_000)
     sim.run(500, "n1", "n2")
     assert "n2 has another node list" in sim.replica("n1").failure
@@ -351,7 +351,7 @@ def test_another_empty_node_prevents_bootstrap_until_it_is_named_too() -> None:
         sim.set_bootstrap_nodes(name, "n1", "n2")
     sim.start("n3")
     sim.run(1_000)
-    assert sim.replica("n1").desired_score.reason == Code.BOOTSTRAP_NODES_DIFFER(node="n3", nodes="n1, n2, n3")
+    assert sim.score_reason("n1") == Code.BOOTSTRAP_NODES_DIFFER(node="n3", nodes="n1, n2, n3")
     for name in ("n1", "n2"):
         sim.set_bootstrap_nodes(name, "n1", "n2", "n3")
     sim.run(1_000)
@@ -372,7 +372,7 @@ def test_an_awaited_bootstrap_node_is_named() -> None:
     sim = awaiting()
     sim.set_bootstrap_nodes("n1", "n1", "n2")
     sim.run(3_000, "n1")
-    assert sim.replica("n1").desired_score.reason == Code.BOOTSTRAP_NEEDS_NAMED(nodes="n1, n2", missing="n2")
+    assert sim.score_reason("n1") == Code.BOOTSTRAP_NEEDS_NAMED(nodes="n1, n2", missing="n2")
 
 
 def test_named_bootstrap_nodes_are_forgotten_at_a_restart_or_if_they_leave_corosync() -> None:

@@ -90,7 +90,7 @@ def founding(size: int) -> tuple[ScriptedSimulation, InFlight]:
 def test_bootstrap_needs_every_node_once() -> None:
     sim = ScriptedSimulation(3)
     sim.run(1_000, "n1", "n2")
-    assert sim.replica("n1").desired_score.reason == Code.BOOTSTRAP_NEEDS_ALL(missing="n3")
+    assert sim.score_reason("n1") == Code.BOOTSTRAP_NEEDS_ALL(missing="n3")
     sim.begin_promotion("n1", 1_000)
     sim.run(1_500, "n1", "n2")
     assert sim.role("n1") == "backup"

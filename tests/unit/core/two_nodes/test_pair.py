@@ -392,7 +392,7 @@ def test_a_primary_that_restarts_says_that_a_removal_waits() -> None:
     sim.restart("n1")
     sim.show_terminated("n1", "n2")
     sim.run(1_000, "n1")
-    assert sim.replica("n1").desired_score.reason == Code.REMOVAL_PENDING(number=2)
+    assert sim.score_reason("n1") == Code.REMOVAL_PENDING(number=2)
 
 
 def n3_in_place_of_n2() -> ScriptedSimulation:
@@ -452,7 +452,7 @@ def test_a_node_that_is_away_can_be_removed_for_good() -> None:
     sim.start("n2")
     sim.run(2_000)
     assert members(sim, "n1") == (["n1"], ())
-    assert "foodctl member add n2" in sim.replica("n2").desired_score.why
+    assert "foodctl member add n2" in sim.score_reason("n2").text
 
 
 # --- A sole voter after a restart ---
@@ -464,7 +464,7 @@ def test_sole_voter_checks_its_peer_before_it_leads() -> None:
     sim.node("n1").crash()
     sim.start("n1")
     sim.run(500, "n1")
-    assert sim.replica("n1").desired_score.reason == Code.PEER_MAY_BE_NEWER(node="n2")
+    assert sim.score_reason("n1") == Code.PEER_MAY_BE_NEWER(node="n2")
     sim.promote("n1", "n1")
     sim.run(500, "n1")
     assert sim.role("n1") == "candidate"

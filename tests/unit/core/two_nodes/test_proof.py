@@ -7,8 +7,9 @@ from unit.core.clusters import bootstrapped, paired
 from food.conditions.catalog import Code
 from food.core.raft.messages import Member, Poll, PollReply
 from food.core.two_nodes import proof
-from food.core.two_nodes.pair import LONG_SILENT_MS, PEER_CHECK_IDLE_MS, WARN_MS, DeclaredDead
+from food.core.two_nodes.pair import LONG_SILENT_MS, PEER_CHECK_IDLE_MS, DeclaredDead
 from food.core.two_nodes.proof import PeerCheck, ProcessId, TerminationProofs
+from food.daemon.food_state import FALSE_PROOF_WARNING_MS, false_proof_warning
 
 PROCESS = ProcessId("store", 3)
 NOTHING = PeerCheck("n2", None, False, False, False, False, (1,), operation=(100, 16), joins=1)
@@ -113,7 +114,7 @@ def pair(sim, name):
 
 
 def why(sim, name):
-    return sim.replica(name).desired_score.reason
+    return sim.score_reason(name)
 
 
 def test_a_proof_that_was_not_used_restarts_nobody():
@@ -124,9 +125,11 @@ def test_a_proof_that_was_not_used_restarts_nobody():
         sim.run(1_000)
     assert sim.role("n1") == "primary" and pair(sim, "n1").paired_peer() and not pair(sim, "n1").unpaired_reason
     assert len([line for line in sim.log if "FALSE PROOF" in line]) == 1
-    assert pair(sim, "n2").false_proof_warning(sim.now) == Code.FALSE_FENCING_REPORT(node="n1", restart="")
+    assert false_proof_warning(sim.replica("n2"), sim.now) == Code.FALSE_FENCING_REPORT(node="n1", restart="")
     assert (
-        pair(sim, "n2").false_proof_warning(sim.now + WARN_MS) == pair(sim, "n1").false_proof_warning(sim.now) is None
+        false_proof_warning(sim.replica("n2"), sim.now + FALSE_PROOF_WARNING_MS)
+        == false_proof_warning(sim.replica("n1"), sim.now)
+        is None
     )
 
 
@@ -153,14 +156,14 @@ def test_evicted_node_rejoins_only_after_a_restart():
                 sim.wire[0].message = sim.wire[0].message._replace(verdict=0)
             sim.deliver(sim.wire[0])
     assert pair(sim, "n1").is_alone_without("n2")
-    assert "restart" in pair(sim, "n1").false_proof_warning(sim.now + WARN_MS).text
+    assert "restart" in false_proof_warning(sim.replica("n1"), sim.now + FALSE_PROOF_WARNING_MS).text
     assert pair(sim, "n1").goodbye_recipients() == []
     sim.run(500)
     assert not sim.node("n2").up
     sim.power_on("n2", "n1")
     assert sim.replica("n1").local.voters == ("n1.1", "n2.1")
     assert pair(sim, "n1").goodbye_recipients() == ["n2"]
-    assert "restart" not in pair(sim, "n1").false_proof_warning(sim.now).text
+    assert "restart" not in false_proof_warning(sim.replica("n1"), sim.now).text
 
 
 def test_evicted_node_exits_with_the_reason():
@@ -179,7 +182,7 @@ def test_goodbye_after_a_fencing_exposes_a_false_report():
     sim.drop()
     sim.node("n2").stop()
     sim.flow()
-    assert pair(sim, "n1").false_proof_warning(sim.now).code is Code.FALSE_FENCING_REPORT
+    assert false_proof_warning(sim.replica("n1"), sim.now).code is Code.FALSE_FENCING_REPORT
 
 
 def test_resumed_primary_steps_down_when_the_peer_returns():
@@ -217,7 +220,7 @@ def test_after_a_pause_only_a_later_reply_restores_the_pairing(name, other):
 def test_a_pause_means_nothing_to_three_members():
     sim = bootstrapped(3)
     pair(sim, "n1").on_pause(4.0)
-    assert not pair(sim, "n1").unpaired_reason and sim.replica("n1").failover_blocker(sim.now) is None
+    assert not pair(sim, "n1").unpaired_reason and sim.node("n1").health.failover_blocker() is None
 
 
 def test_a_store_that_answers_is_not_replaced():
@@ -259,6 +262,15 @@ def test_a_member_tells_the_peer_why_it_could_not_take_over(seen, blocker):
     sim.run(500)
     told = sim.replica("n2").peers.known["n1.1"].reply.failover_blocker
     assert told == (blocker.text if blocker else "")
+
+
+def test_the_peer_is_told_the_command_that_enables_fencing():
+    sim = paired()
+    sim.node("n1").health.fencing_command = "THE COMMAND"
+    pair(sim, "n1").on_peer_check(sim.peer_check("n2")._replace(fencing_disabled=True), sim.now)
+    sim.run(500)
+    told = sim.replica("n2").peers.known["n1.1"].reply.failover_blocker
+    assert told == Code.BLOCKED_FENCING_DISABLED(command="THE COMMAND").text
 
 
 def test_process_never_seen_running_blocks_failover():

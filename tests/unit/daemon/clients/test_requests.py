@@ -18,6 +18,7 @@ from food.core.state.machine import Result
 from food.daemon.clients import requests as client_requests
 from food.daemon.clients.requests import ClientRequest, ClientRequests
 from food.daemon.daemon import Daemon
+from food.daemon.food_state import NodeHealth
 from food.daemon.latency import Latency
 from food.daemon.memory.reply_backlog import ReplyBacklog
 from food.daemon.net.dropped_frames import DroppedFrames
@@ -40,7 +41,9 @@ class Node:
         environment = Environment(("n1", "n2"), 1_500)
         self.replica = Replica(ReplicaState(blank(Member("n1", "a")), "nonce", environment), 0)
         self.dropped = DroppedFrames()
-        self.requests = ClientRequests(self.replica, cast(Any, self), SimpleNamespace(saves=Latency()), self.dropped)
+        self.requests = ClientRequests(
+            NodeHealth(self.replica), cast(Any, self), SimpleNamespace(saves=Latency()), self.dropped
+        )
 
     def reply(self, socket: object, route: list[bytes], frame: bytes, reader: object) -> bool:
         assert route == [b"route"]
@@ -158,7 +161,7 @@ def test_answered_writes_and_reads_are_counted_with_their_time(node: Node, monke
 
 
 def test_new_primary_notifies_clients_that_are_waiting_for_one(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client_requests, "node_status", lambda replica, *_: NodeStatus(role=replica.role))
+    monkeypatch.setattr(client_requests, "node_status", lambda health, *_: NodeStatus(role=health.replica.role))
     for number, body, now_ms in ((1, 1, 0), (2, None, 100), (3, 1, 100)):
         node.requests.handle(node.clients, [b"route", pack([number, "i", body])], now_ms)
     node.requests.end_iteration()

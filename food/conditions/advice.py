@@ -1,0 +1,48 @@
+"""The texts of the core's refusals, errors and log lines that name a command or a remedy.
+
+The core supplies only the values. Those with fields are `str.format` templates.
+"""
+
+# --- Membership changes ---
+
+FORMER_STORE_IS_MEMBER = "the former store of {node} is still a member: foodctl member replace {node}"
+MEMBER_UNDER_FORMER_NAME = "{node} is already a member under its former name {former}: foodctl member remove {former}"
+NOT_IN_COROSYNC = "{node} is not in Corosync's node list: add it there first"
+STORE_DOES_NOT_ANSWER = "{node} does not answer with store {store}: food must run there and reach the primary"
+REMOVING_PRIMARY = "{node} is the primary: move the role first (pcs resource move … --promoted)"
+NEW_MEMBER_LAGS = "{lags}: wait"
+MAJORITY_LAGS = "{lags}: wait, or --force: writes then wait until they have caught up"
+PEER_MAY_BE_ALIVE = (
+    "{node} is silent, not known to be down, and may still be alive: make sure it is off, then pcs stonith confirm"
+    " {node}, which can lose writes if it still runs; only if its disk is lost for good and there is no fencing,"
+    " foodctl member survive on the remaining node, which loses any writes that it lacks"
+)
+
+# --- Abandoning lost members ---
+
+SURVIVOR_IS_EMPTY = "{node} has no data: run foodctl member survive on a node that has some"
+SURVIVOR_IS_COPY = "this data directory belongs to {node}: if that node is lost for good, remove it from Corosync first"
+SURVIVE_NOT_NEEDED = "{node} needs no foodctl member survive: it can already continue alone"
+SURVIVE_ACCEPTED = (
+    "foodctl member survive accepted: once promoted, this node continues without {nodes},"
+    " and writes that this node lacks are lost"
+)
+SURVIVE_CANCELED = "foodctl member survive canceled: another node answered and still has data"
+
+# --- Versions and settings ---
+
+LOG_TOO_NEW = "the cluster's log has version {version}, which this release does not support: upgrade food here"
+MEMBERS_TOO_OLD = "{need}: upgrade or start food on {nodes}"
+REMOVE_IF_LOST = "; if {node} is lost for good, run foodctl member remove {node}"
+USERS_NEED_KEYS = "clients cannot be authenticated without encryption keys: unset the parameter plaintext first"
+
+# --- Promotion and fencing ---
+
+VOTER_HAD_STORE = "{node} once had data: not bootstrapping an empty cluster; see crm_mon -A1"
+FALSE_PROOF = (
+    "FALSE PROOF: Pacemaker reported {node} as {cause}, but food was still running there:"
+    " risk of lost writes; check fencing and the system log on {node}"
+)
+DECLARED_DEAD = (
+    "{node} continued alone while food still ran here, so this daemon exits: check fencing; never suspend a node"
+)

@@ -1,0 +1,170 @@
+"""Explains a promotion score to operators: finds the root cause of what blocks a node, and chooses the remedy."""
+
+from __future__ import annotations
+
+from food.conditions.catalog import Code, Condition
+from food.core.failover.promotion_score import Blocked, Obstacle, ScoreInputs, backup_score
+from food.core.raft import quorum
+from food.core.raft.bootstrap import HAD_STORE
+from food.core.raft.messages import START, Member, MemberList
+from food.core.two_nodes.pair import FencingOutlook
+from food.shared.wire.roles import Role
+
+PEER_SILENT = {
+    FencingOutlook.POSSIBLE: Code.PEER_SILENT,
+    FencingOutlook.DISABLED: Code.PEER_SILENT_FENCING_DISABLED,
+    FencingOutlook.FAILED: Code.PEER_SILENT_FENCING_FAILED,
+    FencingOutlook.UNPROVEN: Code.PEER_SILENT_FENCING_UNPROVEN,
+    FencingOutlook.LEFT: Code.PEER_SILENT_PACEMAKER_STOPPED,
+}
+
+
+def explain(reason: Condition | Blocked, recovery_commands: str) -> Condition:
+    """Return the condition for a `DesiredScore.reason`; `recovery_commands` bring back a store that this node lost."""
+    if isinstance(reason, Condition):
+        return reason
+    obstacle, inputs = reason
+    if obstacle is Obstacle.NOT_ADOPTED:
+        return Code.NOT_ADOPTED().followed_by(explain(backup_score(inputs).reason, recovery_commands))
+    if obstacle is Obstacle.CANNOT_BOOTSTRAP:
+        return _explain_bootstrap(inputs, recovery_commands)
+    assert inputs.members is not None
+    if obstacle is Obstacle.PRIMARY_ISOLATED:
+        return _explain_isolated_primary(inputs, inputs.members).stopping_writes()
+    if obstacle is Obstacle.BACKUP_ISOLATED:
+        return _explain_isolated_backup(inputs, inputs.members)
+    return _explain_non_voter(inputs, inputs.members)
+
+
+def _explain_bootstrap(inputs: ScoreInputs, recovery_commands: str) -> Condition:
+    """Return why this empty node cannot bootstrap a cluster.
+
+    A node that has lost its data is told to bootstrap only once every node has reported that it is empty, because a
+    node that does not reply may still hold all the data.
+    """
+    peers, nodes = inputs.peers.values(), inputs.bootstrap_nodes
+    if with_data := [peer for peer in peers if peer.reply.last != START]:
+        may_lead = any(peer.reply.score is not None or peer.reply.role != Role.BACKUP for peer in with_data)
+        code = Code.EMPTY_AWAITING_LOG if may_lead else Code.EMPTY_AWAITING_PRIMARY
+        return code(node=with_data[0].member.node)
+    missing = ", ".join(sorted({*nodes} - inputs.responsive_nodes))
+    if inputs.refuses_bootstrap and missing:
+        return Code.EMPTY_AWAITING_PEERS(missing=missing)
+    if inputs.refuses_bootstrap:
+        return Code.ALL_STORES_LOST(node=inputs.member.node, recovery=recovery_commands, nodes=" ".join(nodes))
+    if emptied := next((peer for peer in peers if peer.reply.nodes == HAD_STORE), None):
+        return Code.EMPTY_PEER_HAD_STORE(node=emptied.member.node)
+    if missing:
+        code = Code.BOOTSTRAP_NEEDS_ALL if nodes == inputs.environment.nodes else Code.BOOTSTRAP_NEEDS_NAMED
+        return code(nodes=", ".join(nodes), missing=missing)
+    differing = next(peer for peer in peers if peer.reply.nodes != nodes)
+    return Code.BOOTSTRAP_NODES_DIFFER(node=differing.member.node, nodes=", ".join(differing.reply.nodes))
+
+
+def _explain_isolated_primary(inputs: ScoreInputs, members: MemberList) -> Condition:
+    if not inputs.indispensable:
+        return _missing_stores(inputs, members) or Code.NO_MAJORITY()
+    if inputs.silent_peer:
+        return _waiting_for_proof(inputs)
+    return _missing_stores(inputs, members) or _pairing_lost(inputs, members) or Code.NO_MAJORITY()
+
+
+def _explain_isolated_backup(inputs: ScoreInputs, members: MemberList) -> Condition:
+    """Return why this voter reaches no majority, and which nodes an operator should start or fence."""
+    if inputs.can_take_over and inputs.fencing != FencingOutlook.POSSIBLE:
+        return _waiting_for_proof(inputs).preceded_by(Code.IN_SYNC())
+    if inputs.can_take_over:
+        return Code.AWAITING_TAKEOVER(node=inputs.silent_peer)
+    if inputs.silent_peer:
+        return _waiting_for_proof(inputs)
+    if missing := _missing_stores(inputs, members):
+        return missing
+    silent = _nodes_to_start(inputs, members)
+    if not silent:  # the store that is missing is one that this list removes
+        return Code.REMOVAL_PENDING(number=members.number)
+    if len(members.members) == 2:
+        return _pairing_lost(inputs, members) or Code.PEER_NOT_SEEN(node=silent[0])
+    return Code.ISOLATED(nodes=", ".join(silent))
+
+
+def _explain_non_voter(inputs: ScoreInputs, members: MemberList) -> Condition:
+    if inputs.member.node in members.away:
+        silent = _silent_members(inputs, members)
+        waiting = Code.PEER_NOT_SEEN(node=silent[0].node) if silent else Code.REJOINING()
+        return _missing_stores(inputs, members) or waiting
+    has_primary = any(peer.accepts_writes for peer in inputs.peers.values())
+    command = join_command(members, inputs.member.node)
+    return Code.LEARNER(number=members.number, command=command, with_remedy=has_primary)
+
+
+def join_command(members: MemberList, node: str) -> str:
+    """Return the foodctl command line that makes `node` a voter: `member replace` if it is listed, else `add`."""
+    verb = "replace" if any(member.node == node for member in members.members) else "add"
+    return f"foodctl member {verb} {node}"
+
+
+def _silent_members(inputs: ScoreInputs, members: MemberList) -> list[Member]:
+    """Return the other members that have not replied to recent polls.
+
+    This includes a member whose node replies with another store ID, as after a disk replacement.
+    """
+    return [member for member in members.members if member.store not in {inputs.member.store, *inputs.peers}]
+
+
+def _replaced_members(inputs: ScoreInputs, members: MemberList) -> list[Member]:
+    """Return the members whose data is gone: their node replies with another store ID, as after a disk replacement.
+
+    A node may also have been renamed at the same time, so that the member's name is no longer in Corosync's node list.
+    Such a member is included if all nodes with new names reply, and one of them has an unknown store ID.
+    """
+    with_new_store = {peer.member.node for peer in inputs.peers.values() if peer.member.store not in members.stores}
+    new_names = _new_names(inputs, members)
+    was_renamed = bool(new_names & with_new_store) and new_names <= inputs.responsive_nodes
+    return [
+        member
+        for member in _silent_members(inputs, members)
+        if member.node in inputs.responsive_nodes or (was_renamed and member.node not in inputs.environment.nodes)
+    ]
+
+
+def _nodes_to_start(inputs: ScoreInputs, members: MemberList) -> list[str]:
+    """Return the names of the unresponsive nodes that an operator should start, because they may hold member data.
+
+    A renamed node is listed under its new name.
+    """
+    replaced = _replaced_members(inputs, members)
+    silent = [member.node for member in _silent_members(inputs, members) if member not in replaced]
+    in_corosync = [node for node in silent if node in inputs.environment.nodes]
+    renamed = _new_names(inputs, members) - inputs.responsive_nodes
+    return [*in_corosync, *sorted(renamed)] if renamed and in_corosync != silent else silent
+
+
+def _new_names(inputs: ScoreInputs, members: MemberList) -> set[str]:
+    return {*inputs.environment.nodes} - {member.node for member in members.members}
+
+
+def _missing_stores(inputs: ScoreInputs, members: MemberList) -> Condition | None:
+    """Return a health condition if so many members have lost their data that no majority is possible, else None.
+
+    A member has lost its data if its node replies with another store ID. The condition suggests `foodctl member
+    survive` only when that would be accepted, and names every node that could still have data.
+    """
+    silent, replaced = _silent_members(inputs, members), _replaced_members(inputs, members)
+    if quorum.has_majority(members.stores, {*members.stores} - {member.store for member in replaced}):
+        return None
+    nodes = ", ".join(member.node for member in replaced)
+    if silent != replaced or any(peer.reply.last != START for peer in inputs.peers.values()):
+        return Code.STORE_MISSING(nodes=nodes)
+    # This node's member list may be outdated, so a node that it does not list may have every acknowledged write.
+    unlisted = {*inputs.environment.nodes} - inputs.responsive_nodes
+    code = Code.LAST_ANSWERING_STORE if unlisted else Code.LAST_STORE
+    return code(nodes=nodes, here=inputs.member.node, silent=", ".join(sorted(unlisted)))
+
+
+def _waiting_for_proof(inputs: ScoreInputs) -> Condition:
+    return PEER_SILENT[inputs.fencing](node=inputs.silent_peer)
+
+
+def _pairing_lost(inputs: ScoreInputs, members: MemberList) -> Condition | None:
+    other = ", ".join(member.node for member in members.members if member != inputs.member)
+    return Code.PAIRING_LOST(cause=inputs.unpaired_reason, node=other) if inputs.unpaired_reason else None
