@@ -26,17 +26,18 @@ A write:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any
 
-from food.conditions import advice
 from food.conditions.catalog import Code, Condition
-from food.conditions.refusals import Reason
 from food.core.catch_up.donor import Donor
 from food.core.environment import Environment
 from food.core.failover.commit_stall import CommitStall
 from food.core.failover.former_primary import LONG_MS, FormerPrimary
-from food.core.failover.promotion_score import SCORE_PRIMARY, DesiredScore, Hysteresis, ScoreInputs, promotion_score
+from food.core.failover.promotion_score import (
+    DesiredScore,
+    ScoreKeeper,
+)
 from food.core.raft import quorum
 from food.core.raft.divergence import START_MS, Divergence
 from food.core.raft.membership import (
@@ -59,7 +60,6 @@ from food.core.raft.messages import (
     Goodbye,
     Heartbeat,
     Member,
-    MemberList,
     Message,
     Poll,
     PollReply,
@@ -68,27 +68,23 @@ from food.core.raft.messages import (
     Sealed,
     SupportedVersion,
 )
-from food.core.raft.peers import Peer, Peers
+from food.core.raft.peers import Peers
 from food.core.raft.promotions import pack_promotion
 from food.core.raft.ready import Ready
 from food.core.raft.replica_state import ReplicaState
 from food.core.requests.quota import Quota
 from food.core.requests.watches import NOT_FOLLOWING, Watches
+from food.core.roles import two_members
 from food.core.roles.backup import Backup
 from food.core.roles.candidate import Candidate
 from food.core.roles.primary import Primary
 from food.core.state.callers import ROOT
-from food.core.state.commands import ON_DEMAND_RELEASES, ON_DEMAND_VERSION, NeedsVersion
+from food.core.state.commands import NeedsVersion
 from food.core.state.machine import Result
 from food.core.two_nodes.pair import Pair
 from food.shared.wire.roles import Role
 
-IN_SYNC_MS = 1_000  # a backup is in sync if it had all that the primary had this recently
 REELECTION_TIMEOUT_MS = 2_000  # for an election that a primary starts by itself
-# A demoted node keeps its score for this long. If the score changed between demote and promote, Pacemaker would plan
-# the move again. With an old failure in the node's history, that plan can restart the node during the move (seen with
-# Pacemaker 2.1.5).
-HANDOVER_MS = 1_000
 
 
 class StoreUnusable(Exception):
@@ -106,6 +102,7 @@ class Replica:
         self.quota = Quota(local)
         self.donor = Donor(local, self.peers)
         self.commit_stall = CommitStall(local, self.peers, self.donor)
+        self.score = ScoreKeeper(local, self.peers, self.pair, self.divergence, self.commit_stall, now_ms)
         self.watches = Watches(local)
         self.former_primary = FormerPrimary(local.member, self.peers, self.pair)
         # At most one is set, except that a candidate remains a Backup while it polls. None is set before the first
@@ -121,12 +118,9 @@ class Replica:
         self._role = Role.BACKUP  # as it was logged last
         self._promote_deadline_ms = 0
         self._drain_until_ms: int | None = None
-        self._demoted_ms = now_ms - HANDOVER_MS
         self._caught_up_ms = now_ms - LONG_MS  # when this backup last held all that the primary had
         self._refused: set[str] = set()  # stores refused in this iteration: one refusal each is enough
         self._last_chunk: tuple[Member, Chunk] | None = None  # of a snapshot; deferred to the end of the iteration
-        self._score = Hysteresis()
-        self._scored_adopted = True  # `Environment.adopted` when the score was last computed
 
     @property
     def environment(self) -> Environment:
@@ -160,7 +154,7 @@ class Replica:
 
     @property
     def desired_score(self) -> DesiredScore:
-        return self._score.current
+        return self.score.hysteresis.current
 
     # --- Pacemaker's promote action ---
 
@@ -179,7 +173,7 @@ class Replica:
         if self.candidate:
             self.candidate.deadline_ms = deadline_ms
             return
-        if blocker := self._store_conflict(now_ms) or self.divergence.reason:
+        if blocker := self.score.store_conflict(now_ms) or self.divergence.reason:
             self.failure = blocker.text
         else:
             self._become_candidate(now_ms)
@@ -209,33 +203,13 @@ class Replica:
         promotion = pack_promotion(self.former_primary.describe(candidate.epoch.number, candidate.started_ms, now_ms))
         self.primary = Primary(self.local, candidate.epoch, now_ms, self.quota)
         if candidate.first_membership:
-            if candidate.first_membership.away:
-                self._log_alone(candidate.first_membership)
-            self.pair.mark_peer_evicted()
+            self.pair.on_continue_alone(candidate.first_membership)
         self.primary.begin(candidate.first_membership, promotion)
-        self._raise_log_version(self.primary)
+        self.primary.negotiate_log_version(self.peers.log_versions)
         self.pair.on_lead()
         self.local.outbox.log(
             "notice", f"election won: epoch {candidate.epoch.number} starts at log entry {self.primary.barrier}"
         )
-
-    def _raise_log_version(self, primary: Primary, demanded: int = 0) -> None:
-        """Raise the log's format version to the newest that all members support.
-
-        Do nothing while a dropped member is expected to rejoin, because it might not support the new version. Each
-        version in ON_DEMAND_RELEASES prevents a downgrade. It is therefore enabled only if it is `demanded`, which
-        means that a client's command needs it (protocol.md, U4).
-        """
-        local, members = self.local, self.local.log.members
-        if primary.log_version >= self.environment.log_version or members is None or members.away:
-            return
-        others = [self.peers.log_versions.get(store, 1) for store in local.voters if store != local.store]
-        newest = min([self.environment.log_version, *others])
-        if newest in ON_DEMAND_RELEASES:
-            newest = demanded if 0 < demanded <= newest else ON_DEMAND_VERSION - 1
-        if newest > primary.log_version:
-            primary.raise_log_version(newest)
-            local.outbox.log("notice", f"log version raised to {newest}: all members support it")
 
     # --- Pacemaker's demote action ---
 
@@ -250,8 +224,8 @@ class Replica:
         elif self.primary:
             self.commit_stall.on_demote(now_ms)
             self.primary.draining = True
-            self._demoted_ms = now_ms
-            self._drain_until_ms = now_ms if self._is_isolated(self.primary, now_ms) else now_ms + drain_ms
+            self.score.demoted_ms = now_ms
+            self._drain_until_ms = now_ms if self.primary.is_isolated(now_ms) else now_ms + drain_ms
 
     def _step_down(self, why: str | None) -> None:
         """End the candidacy or leadership; `why` is the failure reason, or None if Pacemaker requested it."""
@@ -262,9 +236,6 @@ class Replica:
             if why:
                 self.local.outbox.log("warning", f"no longer {self.role}: {why}")
         self.primary, self.candidate, self._drain_until_ms = None, None, None
-
-    def _is_isolated(self, primary: Primary, now_ms: int) -> bool:
-        return now_ms - primary.quorum_contact_ms(now_ms) > self.environment.isolation_ms
 
     # --- Clients and operators ---
 
@@ -278,19 +249,7 @@ class Replica:
         try:
             return self.primary.propose(request, command, caller)
         except NeedsVersion as needed:
-            return self.local.outbox.reply(request, self._demand_version(self.primary, needed.version, str(needed)))
-
-    def _demand_version(self, primary: Primary, version: int, why: str) -> Result:
-        self._raise_log_version(primary, version)
-        if primary.log_version >= version:
-            return Result("busy", {"text": "the cluster is upgrading its log format for this request: try again"})
-        members, known = self.local.log.members, self.peers.log_versions
-        assert members is not None
-        known = known | {self.local.store: self.environment.log_version}
-        nodes = [*(one.node for one in members.members if known.get(one.store, 1) < version), *members.away]
-        text = advice.MEMBERS_TOO_OLD.format(need=why, nodes=", ".join(nodes))
-        text += "".join(advice.REMOVE_IF_LOST.format(node=node) for node in members.away)
-        return Result("refused", {"text": text, "reason": Reason.OLDER_MEMBER})
+            return self.local.outbox.reply(request, self.primary.demand_log_version(needed, self.peers.log_versions))
 
     def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         if self.primary:
@@ -444,7 +403,7 @@ class Replica:
             promise=local.promise,
             last=local.log.last,
             commit=local.commit,
-            membership_number=local.log.members.number if local.log.members else 0,
+            membership_number=local.log.members_number,
             nodes=local.bootstrap.advertised_nodes,
             role=self.role,
             score=self.desired_score.score,
@@ -518,8 +477,9 @@ class Replica:
                 return self._refuse(sender)
             self._promise(sender, epoch)
             local.outbox.log("notice", f"vote granted: to {sender.node} for epoch {epoch.number}")
-        number = local.log.members.number if local.log.members else 0
-        return local.outbox.send(sender.node, Sealed(epoch, local.log.last, number, local.bootstrap.advertised_nodes))
+        return local.outbox.send(
+            sender.node, Sealed(epoch, local.log.last, local.log.members_number, local.bootstrap.advertised_nodes)
+        )
 
     def _promise(self, sender: Member, epoch: Epoch) -> None:
         self._step_down(f"superseded by {sender.node} in epoch {epoch.number}")
@@ -667,72 +627,10 @@ class Replica:
         elif self._drain_until_ms is not None and (not primary.pending or now_ms >= self._drain_until_ms):
             self._step_down(None)
         elif not primary.draining and not self.divergence.reason:
-            self._tick_pair(primary, now_ms)
+            two_members.update_membership(primary, self.local, self.peers, self.pair, now_ms)
             if primary.serving:
-                self._raise_log_version(primary)
+                primary.negotiate_log_version(self.peers.log_versions)
                 primary.revoke_expired_leases(now_ms)
-
-    # --- Two members: continue alone, and let the peer rejoin ---
-
-    def _tick_pair(self, primary: Primary, now_ms: int) -> None:
-        local = self.local
-        if alone := self.pair.membership_without_peer(now_ms):
-            self._log_alone(alone)
-            self.pair.mark_peer_evicted()
-            primary.force_membership(alone)
-        elif returning := self._rejoining_member(primary, now_ms):
-            members = local.log.members
-            assert members is not None
-            new = members.with_members(sorted((*members.members, returning)), returning.node)
-            refused = primary.change_members(new)
-            assert refused is None, refused
-            primary.rejoin_index = local.log.members_index, now_ms
-            local.outbox.log("notice", f"member list version {new.number}: {returning.node} is a member again")
-        elif back := self._membership_before_rejoin(primary, now_ms):
-            local.outbox.log(
-                "warning",
-                f"member list version {back.number}: {', '.join(back.away)} failed to rejoin in time, continuing ALONE",
-            )
-            primary.force_membership(back)
-
-    def _log_alone(self, members: MemberList) -> None:
-        text = (
-            f"member list version {members.number}: "
-            f"continuing ALONE without {', '.join(members.away)}: on one disk only"
-        )
-        self.local.outbox.log("warning", text)
-
-    def _rejoining_member(self, primary: Primary, now_ms: int) -> Member | None:
-        """Return a node that was dropped from a two-node cluster and may now become a voter again, or None.
-
-        The node must have caught up, and must have acknowledged the log entry that removed it from the membership.
-        Pacemaker must also show its daemon as running, unless the wait for that has timed out.
-        """
-        local, members = self.local, self.local.log.members
-        if not members or not members.away or local.members_pending or not primary.serving:
-            return None
-        peers = self.peers.recent(now_ms, RESPONSIVE_MS).values()
-        index = local.log.members_index
-        away = (p.member for p in peers if p.member.node in members.away and p.member.store not in members.stores)
-        return next((m for m in away if primary.has_caught_up(m, index) and self.pair.may_rejoin(m, now_ms)), None)
-
-    def _membership_before_rejoin(self, primary: Primary, now_ms: int) -> MemberList | None:
-        """Return a membership of only this node again if a rejoining peer has not acknowledged its return in time.
-
-        Otherwise return None. Without that acknowledgment, the entry that added the peer was never committed, so the
-        peer never became a full member. This node may therefore continue alone without proof that the peer's process
-        has terminated (protocol.md, T7).
-        """
-        log, (index, since_ms) = self.local.log, primary.rejoin_index
-        if index != log.members_index or not self.local.members_pending:
-            return None
-        if now_ms - since_ms < self.environment.isolation_ms:
-            return None
-        members, former = log.members, log.members_at(index - 1)
-        assert members is not None and former is not None
-        return former._replace(number=members.number + 1) if len(former.members) == 1 else None
-
-    # --- Promotion score ---
 
     def _record_role(self, now_ms: int) -> bool:
         """Log a role change, and return whether there was one."""
@@ -744,79 +642,8 @@ class Replica:
         return True
 
     def _update_score(self, now_ms: int, role_changed: bool) -> None:
-        now = self._score_inputs(now_ms)
-        score = promotion_score(now)
-        if score is None:
-            return
-        at_once = bool(now.lost_role) or (role_changed and not now.isolated)
-        if not now.lost_role and not now.leads:
-            adopted = self.environment.adopted
-            at_once, self._scored_adopted = at_once or adopted != self._scored_adopted, adopted
-        self._score.update(score, now_ms, at_once)
-
-    def _score_inputs(self, now_ms: int) -> ScoreInputs:
-        local, primary = self.local, self.primary
-        environment = local.environment
-        leads = primary is not None and not primary.draining
-        # An uncommitted membership may be known only here, and others may lead with the former one: see
-        # `extra_quorum_stores`.
-        needs_all = not local.members_pending and quorum.majority(local.voters) == len(local.voters)
-        isolated = primary is not None and leads and self._is_isolated(primary, now_ms)
-        peers = {} if leads and not isolated else self.peers.recent(now_ms, environment.isolation_ms)
-        if self.peers.awaits_identity:
-            # No score yet: if the peer stopped now, Pacemaker would promote this node, and the promotion would fail.
-            peers = {store: peer for store, peer in peers.items() if store not in local.voters}
-        return ScoreInputs(
-            role=self.role,
-            lost_role=self.lost_role,
-            leads=leads,
-            isolated=isolated,
-            indispensable=needs_all or local.store in local.extra_quorum_stores,
-            reaches_majority=local.is_quorum({local.store, *peers}),
-            silent_peer=silent.member.node if (silent := self.pair.silent_peer(now_ms)) else "",
-            fencing=self.pair.fencing,
-            can_take_over=self.pair.can_take_over(),
-            survives=self.pair.forced_membership is not None,
-            leadership_blocker=self.pair.leadership_blocker(self.pair.absent_since(now_ms)),
-            handing_over=self.desired_score.score == SCORE_PRIMARY and now_ms - self._demoted_ms < HANDOVER_MS,
-            diverged=self.divergence.reason,
-            in_sync=self._in_sync(peers, now_ms),
-            foreign=self._store_conflict(now_ms),
-            member=local.member,
-            members=local.log.members,
-            bootstrap_nodes=local.bootstrap.nodes,
-            refuses_bootstrap=local.bootstrap.refused,
-            peers=peers,
-            environment=environment,
-            unpaired_reason=self.pair.unpaired_reason,
-            yield_reason=self.commit_stall.why if self.commit_stall.offers_role else None,
-            has_yielded=self.backup is None and self.commit_stall.has_yielded(now_ms),
-        )
-
-    def _store_conflict(self, now_ms: int) -> Condition | None:
-        """Return the condition that forbids this node to lead with its data directory, or None.
-
-        The directory may belong to another node or cluster, or both of two members may have written alone.
-        """
-        node, another_cluster = (
-            self.local.copied_from,
-            self.peers.foreign_store_condition(now_ms, self.environment.isolation_ms),
-        )
-        if node and not another_cluster:
-            return Code.MISPLACED_STORE(node=node)
-        return another_cluster or self.pair.split_brain()
-
-    def _in_sync(self, peers: Mapping[str, Peer], now_ms: int) -> bool:
-        """Return whether this backup is caught up with the primary or, without one, with all responsive peers.
-
-        A backup still counts as caught up for IN_SYNC_MS after it last had all of the primary's entries. It also stays
-        in sync when its primary stops responding. Otherwise its promotion score would drop and rise again during the
-        failover, and each change would make Pacemaker plan the failover again.
-        """
-        if self.backup and now_ms - self.backup.received_ms <= self.environment.isolation_ms:
-            caught_up_ms = now_ms if not self.backup.lag_entries else self._caught_up_ms
-            return now_ms - caught_up_ms <= IN_SYNC_MS
-        return all(peer.reply.last <= self.local.log.last for peer in peers.values())
+        inputs = self.score.gather(self.role, self.lost_role, self.primary, self.backup, self._caught_up_ms, now_ms)
+        self.score.update(inputs, now_ms, role_changed)
 
     # --- Effects ---
 

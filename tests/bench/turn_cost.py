@@ -109,7 +109,7 @@ class Trio:
     def turn_users_on(self) -> None:
         """Enable authentication, and send later writes as a user whose role has ten key ranges."""
         replica = self.primary.replica
-        replica._raise_log_version(replica.primary, demanded=True)
+        replica.primary.negotiate_log_version(replica.peers.log_versions, demanded=LOG_VERSION)
         while replica.local.state.log_version < LOG_VERSION:
             self.deliver()
         changes = [["add_user", [name, b""]] for name in ("root", "app")] + [["add_role", ["app"]]]

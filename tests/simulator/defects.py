@@ -45,6 +45,7 @@ from food.core.raft.replica_state import Recovered, ReplicaState
 from food.core.raft.snapshot import StagedChunk
 from food.core.replica import Replica, StoreUnusable
 from food.core.requests.watches import Watches
+from food.core.roles import two_members
 from food.core.roles.backup import Backup
 from food.core.roles.candidate import Candidate
 from food.core.roles.primary import PendingRead, Primary
@@ -920,10 +921,10 @@ def writes_not_authorized(original: Any, self: State, rights: Any, *args: Any) -
 # --- The log's version ---
 
 
-@defect(Replica, "_raise_log_version")
-def raised_before_all_know_it(original: Any, self: Replica, primary: Primary, **_: Any) -> None:
-    if primary.log_version < self.environment.log_version and self.local.log.members:
-        primary.raise_log_version(self.environment.log_version)
+@defect(Primary, "negotiate_log_version")
+def raised_before_all_know_it(original: Any, self: Primary, *args: Any) -> None:
+    if self.log_version < self._local.environment.log_version and self._local.log.members:
+        self.raise_log_version(self._local.environment.log_version)
 
 
 @defect(State, "restore")
@@ -1095,17 +1096,17 @@ def former_pair_not_in_quorum(original: Any, self: ReplicaState) -> tuple[str, .
     return ()
 
 
-@defect(Replica, "_membership_before_rejoin")
-def committed_rejoin_reverted(original: Any, self: Replica, primary: Primary, now_ms: int) -> MemberList | None:
+@defect(two_members, "_membership_before_rejoin")
+def committed_rejoin_reverted(original: Any, primary: Primary, local: ReplicaState, now_ms: int) -> MemberList | None:
     """Revert a rejoin even after its membership was committed."""
-    log, (index, since_ms) = self.local.log, primary.rejoin_index
+    log, (index, since_ms) = local.log, primary.rejoin_index
     assert log.members is not None
     if index != log.members_index or now_ms - since_ms < 200 or now_ms - primary.quorum_contact_ms(now_ms) < 200:
         return None
     return log.members._replace(
         number=log.members.number + 1,
-        members=(self.local.member,),
-        away=tuple(member.node for member in log.members.members if member != self.local.member),
+        members=(local.member,),
+        away=tuple(member.node for member in log.members.members if member != local.member),
     )
 
 

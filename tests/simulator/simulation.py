@@ -374,7 +374,7 @@ class Simulation:
             node.start()
 
     def _hold_ms(self) -> int:
-        return max(node.running._score._hold_ms for node in self.nodes if node.up)
+        return max(node.running.score.hysteresis._hold_ms for node in self.nodes if node.up)
 
     def _caught_up(self) -> bool:
         """Return whether there is a primary and every node has nearly caught up with the committed log."""

@@ -12,15 +12,26 @@ from typing import NamedTuple
 
 from food.conditions.catalog import Code, Condition
 from food.core.environment import Environment
+from food.core.failover.commit_stall import CommitStall
+from food.core.raft import quorum
+from food.core.raft.divergence import Divergence
 from food.core.raft.messages import START, Member, MemberList
-from food.core.raft.peers import Peer
-from food.core.two_nodes.pair import FencingOutlook
+from food.core.raft.peers import Peer, Peers
+from food.core.raft.replica_state import ReplicaState
+from food.core.roles.backup import Backup
+from food.core.roles.primary import Primary
+from food.core.two_nodes.pair import FencingOutlook, Pair
 from food.shared.wire.roles import Role
 
 SCORE_PRIMARY = 1000  # larger than any difference among backups, so that the role stays put
 SCORE_IN_SYNC = 100
 SCORE_ELIGIBLE = 10
 
+IN_SYNC_MS = 1_000  # a backup is in sync if it had all that the primary had this recently
+# A demoted node keeps its score for this long. If the score changed between demote and promote, Pacemaker would plan
+# the move again. With an old failure in the node's history, that plan can restart the node during the move (seen with
+# Pacemaker 2.1.5).
+HANDOVER_MS = 1_000
 SETTLE_MS = 3_000  # a node that could be a candidate shows a score this long after its start or change of role
 HOLD_MS = 1_000  # a score rises only after this long; doubles each time the score is lost, to prevent flapping
 HOLD_MS_MAX = 60_000
@@ -169,6 +180,97 @@ def _may_bootstrap(inputs: ScoreInputs) -> bool:
         peer.reply.last == START and peer.reply.nodes == inputs.bootstrap_nodes for peer in inputs.peers.values()
     )
     return all_agree and not inputs.refuses_bootstrap and {*inputs.bootstrap_nodes} <= inputs.responsive_nodes
+
+
+class ScoreKeeper:
+    """Gathers the facts that this node's promotion score depends on, and keeps the published score up to date."""
+
+    def __init__(
+        self, local: ReplicaState, peers: Peers, pair: Pair, divergence: Divergence, stall: CommitStall, now_ms: int
+    ):
+        self._local, self._peers, self._pair, self._divergence, self._stall = local, peers, pair, divergence, stall
+        self.hysteresis = Hysteresis()
+        self.demoted_ms = now_ms - HANDOVER_MS
+        self._was_adopted = True  # `Environment.adopted` when a backup's score was last computed
+
+    def update(self, inputs: ScoreInputs, now_ms: int, role_changed: bool) -> None:
+        """Publish the score for `inputs`. A change of role or of adoption cannot flap, so it skips the hold time."""
+        score = promotion_score(inputs)
+        if score is None:
+            return
+        at_once = bool(inputs.lost_role) or (role_changed and not inputs.isolated)
+        if not inputs.lost_role and not inputs.leads and inputs.environment.adopted != self._was_adopted:
+            at_once, self._was_adopted = True, inputs.environment.adopted
+        self.hysteresis.update(score, now_ms, at_once)
+
+    def gather(
+        self,
+        role: Role,
+        lost_role: Condition | None,
+        primary: Primary | None,
+        backup: Backup | None,
+        caught_up_ms: int,
+        now_ms: int,
+    ) -> ScoreInputs:
+        """Return the current facts; `caught_up_ms` is when this node last held all that its primary had."""
+        local, pair = self._local, self._pair
+        leads = primary is not None and not primary.draining
+        # An uncommitted membership may be known only here, and others may lead with the former one: see
+        # `extra_quorum_stores`.
+        needs_all = not local.members_pending and quorum.majority(local.voters) == len(local.voters)
+        isolated = primary is not None and leads and primary.is_isolated(now_ms)
+        peers = {} if leads and not isolated else self._peers.recent(now_ms, local.environment.isolation_ms)
+        if self._peers.awaits_identity:
+            # No score yet: if the peer stopped now, Pacemaker would promote this node, and the promotion would fail.
+            peers = {store: peer for store, peer in peers.items() if store not in local.voters}
+        return ScoreInputs(
+            role=role,
+            lost_role=lost_role,
+            leads=leads,
+            isolated=isolated,
+            indispensable=needs_all or local.store in local.extra_quorum_stores,
+            reaches_majority=local.is_quorum({local.store, *peers}),
+            silent_peer=silent.member.node if (silent := pair.silent_peer(now_ms)) else "",
+            fencing=pair.fencing,
+            can_take_over=pair.can_take_over(),
+            survives=pair.forced_membership is not None,
+            leadership_blocker=pair.leadership_blocker(pair.absent_since(now_ms)),
+            handing_over=self.hysteresis.current.score == SCORE_PRIMARY and now_ms - self.demoted_ms < HANDOVER_MS,
+            diverged=self._divergence.reason,
+            in_sync=self._is_in_sync(backup, caught_up_ms, peers, now_ms),
+            foreign=self.store_conflict(now_ms),
+            member=local.member,
+            members=local.log.members,
+            bootstrap_nodes=local.bootstrap.nodes,
+            refuses_bootstrap=local.bootstrap.refused,
+            peers=peers,
+            environment=local.environment,
+            unpaired_reason=pair.unpaired_reason,
+            yield_reason=self._stall.why if self._stall.offers_role else None,
+            has_yielded=backup is None and self._stall.has_yielded(now_ms),
+        )
+
+    def store_conflict(self, now_ms: int) -> Condition | None:
+        """Return the condition that forbids this node to lead with its data directory, or None.
+
+        The directory may belong to another node or cluster, or both of two members may have written alone.
+        """
+        if another_cluster := self._peers.foreign_store_condition(now_ms, self._local.environment.isolation_ms):
+            return another_cluster
+        if owner := self._local.copied_from:
+            return Code.MISPLACED_STORE(node=owner)
+        return self._pair.split_brain()
+
+    def _is_in_sync(self, backup: Backup | None, caught_up_ms: int, peers: Mapping[str, Peer], now_ms: int) -> bool:
+        """Return whether this backup is caught up with the primary or, without one, with all responsive peers.
+
+        A backup still counts as caught up for IN_SYNC_MS after it last had all of the primary's entries. It also stays
+        in sync when its primary stops responding. Otherwise its promotion score would drop and rise again during the
+        failover, and each change would make Pacemaker plan the failover again.
+        """
+        if backup and now_ms - backup.received_ms <= self._local.environment.isolation_ms:
+            return not backup.lag_entries or now_ms - caught_up_ms <= IN_SYNC_MS
+        return all(peer.reply.last <= self._local.log.last for peer in peers.values())
 
 
 class Hysteresis:

@@ -81,6 +81,11 @@ class Log:
         return self._lists[-1][1] if self._lists else None
 
     @property
+    def members_number(self) -> int:
+        """The version number of the current membership; 0 before bootstrap."""
+        return self.members.number if self.members else 0
+
+    @property
     def members_index(self) -> int:
         """The index of the entry that set the current membership."""
         return self._lists[-1][0] if self._lists else 0

@@ -9,7 +9,7 @@ A Primary lives from the append of its barrier (the epoch's no-op entry) until i
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgpack
@@ -27,6 +27,7 @@ from food.core.state import access, imports, replacement
 from food.core.state.callers import ROOT
 from food.core.state.commands import (
     IMPORT_OPS,
+    ON_DEMAND_RELEASES,
     ON_DEMAND_VERSION,
     REPLACE_OPS,
     InvalidCommand,
@@ -245,6 +246,37 @@ class Primary:
         assert members.stores == (self._local.store,) and members.away
         self._append(Kind.MEMBERS, pack_members(members))
 
+    def negotiate_log_version(self, peer_versions: Mapping[str, int], demanded: int = 0) -> None:
+        """Raise the log's format version to the newest that all members support; `peer_versions` is by store ID.
+
+        Do nothing while a dropped member is expected to rejoin, because it might not support the new version. Each
+        version in ON_DEMAND_RELEASES prevents a downgrade. It is therefore enabled only if it is `demanded`, which
+        means that a client's command needs it (protocol.md, U4).
+        """
+        local, members = self._local, self._local.log.members
+        if self.log_version >= local.environment.log_version or members is None or members.away:
+            return
+        others = [peer_versions.get(store, 1) for store in local.voters if store != local.store]
+        version = min([local.environment.log_version, *others])
+        if version in ON_DEMAND_RELEASES:
+            version = demanded if 0 < demanded <= version else ON_DEMAND_VERSION - 1
+        if version > self.log_version:
+            self.raise_log_version(version)
+            local.outbox.log("notice", f"log version raised to {version}: all members support it")
+
+    def demand_log_version(self, need: NeedsVersion, peer_versions: Mapping[str, int]) -> Result:
+        """Try to enable the log version that a command needs; return "busy" if so, or else which members prevent it."""
+        self.negotiate_log_version(peer_versions, need.version)
+        if self.log_version >= need.version:
+            return Result("busy", {"text": "the cluster is upgrading its log format for this request: try again"})
+        local, members = self._local, self._local.log.members
+        assert members is not None
+        versions = {**peer_versions, local.store: local.environment.log_version}
+        too_old = [member.node for member in members.members if versions.get(member.store, 1) < need.version]
+        text = advice.MEMBERS_TOO_OLD.format(need=need, nodes=", ".join([*too_old, *members.away]))
+        text += "".join(advice.REMOVE_IF_LOST.format(node=node) for node in members.away)
+        return Result("refused", {"text": text, "reason": Reason.OLDER_MEMBER})
+
     def raise_log_version(self, version: int) -> None:
         """Append an entry that enables the operations of a newer log version, which every member must support."""
         assert version > self.log_version
@@ -398,6 +430,9 @@ class Primary:
         stores = (*local.voters, *local.extra_quorum_stores)
         heard = {store: self.last_ack_ms(store) for store in stores}
         return local.quorum_value({**heard, local.store: now_ms})
+
+    def is_isolated(self, now_ms: int) -> bool:
+        return now_ms - self.quorum_contact_ms(now_ms) > self._local.environment.isolation_ms
 
     def in_sync(self, since_ms: int) -> list[str]:
         """Return the store IDs of the voters that are in sync, including this node.

@@ -76,7 +76,7 @@ class Pair:
     def __init__(self, local: ReplicaState, peers: Peers):
         self._local = local
         self._peers = peers
-        self._membership_at_start = local.log.members.number if local.log.members else 0
+        self._membership_at_start = local.log.members_number
         self._paired: tuple[int, ProcessId] | None = None  # the membership's number, and the peer's process
         self._unpaired_round = 0  # only a reply to a later poll round restores the pairing
         self._proofs = TerminationProofs()
@@ -400,7 +400,14 @@ class Pair:
         away = tuple(sorted({*members.away, terminated.node}))
         return members._replace(number=members.number + 1, members=(self._local.member,), away=away)
 
-    def mark_peer_evicted(self) -> None:
+    def on_continue_alone(self, members: MemberList) -> None:
+        """Log that this node is about to lead with `members`, if that list drops nodes, and evict a terminated peer."""
+        if members.away:
+            text = f"continuing ALONE without {', '.join(members.away)}: on one disk only"
+            self._local.outbox.log("warning", f"member list version {members.number}: {text}")
+        self._mark_peer_evicted()
+
+    def _mark_peer_evicted(self) -> None:
         """Remember the peer's process as evicted: it has provably terminated, and this node continues without it.
 
         Call this before continuing alone. If that process turns out to be alive, it is told to exit. Without proof of
@@ -418,7 +425,7 @@ class Pair:
         terminated, members = self._terminated_peer(now_ms), self._local.committed_members
         if terminated is None or members is None or not self._local.members_pending:
             return False
-        self.mark_peer_evicted()
+        self._mark_peer_evicted()
         former_exemption, self._local.quorum_exemption = (
             self._local.quorum_exemption,
             (members.number, terminated.store),

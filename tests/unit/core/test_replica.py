@@ -12,7 +12,7 @@ from unit.core.clusters import bootstrapped
 from food.conditions.catalog import Code
 from food.core.catch_up import donor as donor_module
 from food.core.catch_up import throttle
-from food.core.failover.promotion_score import DesiredScore
+from food.core.failover.promotion_score import HANDOVER_MS, DesiredScore
 from food.core.raft import iteration_budget
 from food.core.raft.divergence import START_MS
 from food.core.raft.messages import (
@@ -30,7 +30,6 @@ from food.core.raft.messages import (
     Sealed,
 )
 from food.core.raft.peers import ROUNDS_KEPT_MAX
-from food.core.replica import HANDOVER_MS
 
 
 def messages(sim: ScriptedSimulation, source: str, target: str) -> list[str]:

@@ -17,6 +17,7 @@ from support.blank import blank
 from food.conditions.catalog import Code
 from food.core import iteration
 from food.core.environment import Environment
+from food.core.failover.promotion_score import HANDOVER_MS
 from food.core.raft.messages import (
     START,
     Ack,
@@ -32,7 +33,7 @@ from food.core.raft.messages import (
 )
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import ReplicaState
-from food.core.replica import HANDOVER_MS, Replica
+from food.core.replica import Replica
 from food.core.state.machine import Result
 from food.core.two_nodes.pair import PeerCheck, ProcessId
 from food.daemon.agent_requests import DRAIN_MS_MAX, HANDOVER_SHARE, PENDING_MAX, PROMOTE_SHARE, AgentRequests

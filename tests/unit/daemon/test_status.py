@@ -313,7 +313,7 @@ def test_a_node_that_is_away_for_good_is_named_until_it_is_removed(
 def test_a_primary_whose_writes_wait_says_for_whom(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = lead_alone(monkeypatch)
     why = Code.PEER_SILENT(node="n2").stopping_writes()
-    monkeypatch.setattr(replica._score, "current", DesiredScore(1000, why))
+    monkeypatch.setattr(replica.score.hysteresis, "current", DesiredScore(1000, why))
     assert summary(health_of(replica), 2_000) == f"primary, epoch 2, {why}"
 
 

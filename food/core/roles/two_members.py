@@ -1,0 +1,62 @@
+"""The membership changes that the primary of two nodes makes by itself. two_nodes/pair.py has the rules."""
+
+from __future__ import annotations
+
+from food.core.raft.membership import RESPONSIVE_MS
+from food.core.raft.messages import Member, MemberList
+from food.core.raft.peers import Peers
+from food.core.raft.replica_state import ReplicaState
+from food.core.roles.primary import Primary
+from food.core.two_nodes.pair import Pair
+
+
+def update_membership(primary: Primary, local: ReplicaState, peers: Peers, pair: Pair, now_ms: int) -> None:
+    """Drop a peer that has terminated, add back one that has returned, or undo a rejoin that does not commit."""
+    if alone := pair.membership_without_peer(now_ms):
+        pair.on_continue_alone(alone)
+        primary.force_membership(alone)
+    elif returning := _rejoining_member(primary, local, peers, pair, now_ms):
+        members = local.log.members
+        assert members is not None
+        rejoined = members.with_members(sorted((*members.members, returning)), returning.node)
+        refused = primary.change_members(rejoined)
+        assert refused is None, refused
+        primary.rejoin_index = local.log.members_index, now_ms
+        local.outbox.log("notice", f"member list version {rejoined.number}: {returning.node} is a member again")
+    elif alone := _membership_before_rejoin(primary, local, now_ms):
+        text = f"{', '.join(alone.away)} failed to rejoin in time, continuing ALONE"
+        local.outbox.log("warning", f"member list version {alone.number}: {text}")
+        primary.force_membership(alone)
+
+
+def _rejoining_member(primary: Primary, local: ReplicaState, peers: Peers, pair: Pair, now_ms: int) -> Member | None:
+    """Return a node that was dropped from a two-node cluster and may now become a voter again, or None.
+
+    The node must have caught up, and must have acknowledged the log entry that removed it from the membership.
+    Pacemaker must also show its daemon as running, unless the wait for that has timed out.
+    """
+    members = local.log.members
+    if not members or not members.away or local.members_pending or not primary.serving:
+        return None
+    for peer in peers.recent(now_ms, RESPONSIVE_MS).values():
+        member = peer.member
+        is_away = member.node in members.away and member.store not in members.stores
+        if is_away and primary.has_caught_up(member, local.log.members_index) and pair.may_rejoin(member, now_ms):
+            return member
+    return None
+
+
+def _membership_before_rejoin(primary: Primary, local: ReplicaState, now_ms: int) -> MemberList | None:
+    """Return a membership of only this node again if a rejoining peer has not acknowledged its return in time.
+
+    Otherwise return None. Without that acknowledgment, the entry that added the peer was never committed, so the peer
+    never became a full member. This node may therefore continue alone without proof that the peer's process has
+    terminated (protocol.md, T7).
+    """
+    rejoin_index, appended_ms = primary.rejoin_index
+    is_rejoin_pending = rejoin_index == local.log.members_index and local.members_pending
+    if not is_rejoin_pending or now_ms - appended_ms < local.environment.isolation_ms:
+        return None
+    former = local.log.members_at(rejoin_index - 1)
+    assert former is not None
+    return former._replace(number=local.log.members_number + 1) if len(former.members) == 1 else None
