@@ -115,11 +115,11 @@ class Replica:
         # Set by the daemon, to fill in a poll reply's conditions and failover blocker.
         self.add_health: Callable[[PollReply], PollReply] = lambda reply: reply
         self.role_since_ms = self._started_ms = now_ms
-        self._role = Role.BACKUP  # as it was logged last
+        self._logged_role = Role.BACKUP  # as it was logged last
         self._promote_deadline_ms = 0
         self._drain_until_ms: int | None = None
         self._caught_up_ms = now_ms - LONG_MS  # when this backup last held all that the primary had
-        self._refused: set[str] = set()  # stores refused in this iteration: one refusal each is enough
+        self._refused_stores: set[str] = set()  # stores refused in this iteration: one refusal each is enough
         self._last_chunk: tuple[Member, Chunk] | None = None  # of a snapshot; deferred to the end of the iteration
 
     @property
@@ -179,8 +179,8 @@ class Replica:
             self._become_candidate(now_ms)
 
     def _become_candidate(self, now_ms: int) -> None:
-        round_ = self.peers.poll(now_ms)
-        self.candidate = Candidate(self.local, self.pair, round_, now_ms, self._promote_deadline_ms)
+        poll_round = self.peers.poll(now_ms)
+        self.candidate = Candidate(self.local, self.pair, poll_round, now_ms, self._promote_deadline_ms)
         self.candidate.begin(now_ms)
         self._check_candidate(self.candidate, now_ms)
 
@@ -259,14 +259,14 @@ class Replica:
 
     def read_stale(self, request: object, op: object, args: list[Any], caller: bytes = ROOT) -> None:
         if self.divergence.reason:
-            found = Result("no_quorum", {"text": self.divergence.reason.text})
+            result = Result("no_quorum", {"text": self.divergence.reason.text})
         elif self.local.log.members is None:
-            found = Result("no_quorum", {"text": f"{self.local.member.node} has no data yet: try another node"})
+            result = Result("no_quorum", {"text": f"{self.local.member.node} has no data yet: try another node"})
         elif self.local.readers_must_wait:
-            found = Result("busy", {"text": "this node is busy with other reads: try again, or use another node"})
+            result = Result("busy", {"text": "this node is busy with other reads: try again, or use another node"})
         else:
-            found = self.local.check_read_access(caller, op, args) or self.local.query(op, args)
-        self.local.outbox.reply(request, found)
+            result = self.local.check_read_access(caller, op, args) or self.local.query(op, args)
+        self.local.outbox.reply(request, result)
 
     def watch(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         """Register a watch, which gets its reply when its keys change or it times out (watches.py).
@@ -296,10 +296,10 @@ class Replica:
         members = next_membership(change, self.local, responsive, primary.lag_entries)
         if isinstance(members, Result):
             return self.local.outbox.reply(request, members)
-        if too_small := self.quota.check_new_member(change):
-            return self.local.outbox.reply(request, too_small)
-        refused = primary.change_members(members, request)
-        assert refused is None, refused
+        if refusal := self.quota.check_new_member(change):
+            return self.local.outbox.reply(request, refusal)
+        error = primary.change_members(members, request)
+        assert error is None, error
         verb = "added" if change.op == "add" else "removed"
         return self.local.outbox.log(
             "notice", f"member list version {members.number}: {change.member.node} {verb} on request"
@@ -322,7 +322,7 @@ class Replica:
         assert local.log.members is not None
         abandoned = pair.survive(local.log.members)
         if self.primary:  # it leads, and waits for a member that never comes back
-            self._seal_again(self.primary, now_ms)
+            self._start_reelection(self.primary, now_ms)
         return local.outbox.reply(request, Result(0, list(abandoned)))
 
     def _refuse_request(self, request: object) -> None:
@@ -377,10 +377,12 @@ class Replica:
         """
         if sender.node == self.local.member.node or now_ms - self._started_ms < START_MS:
             return
-        is_copy = sender.node == self.local.copied_from
-        follows = self.primary is None and isinstance(message, Append | Heartbeat)  # the sender has newer writes
-        both_empty = self.local.log.last == START and sender.node < self.local.member.node
-        if is_copy or follows or both_empty:
+        belongs_to_sender = sender.node == self.local.copied_from
+        only_sender_leads = self.primary is None and isinstance(
+            message, Append | Heartbeat
+        )  # the sender has newer writes
+        loses_empty_tie = self.local.log.last == START and sender.node < self.local.member.node
+        if belongs_to_sender or only_sender_leads or loses_empty_tie:
             raise StoreUnusable(f"this data directory is a copy of the one in use on {sender.node}")
 
     def _on_poll(self, sender: Member, poll: Poll, now_ms: int) -> None:
@@ -395,8 +397,8 @@ class Replica:
         self.pair.on_poll(sender, now_ms)
         # Reveal this incarnation only after the peer has reported what it remembers of our store. If this store is a
         # copy, the peer's record of the original is the only evidence, and our reply would overwrite it.
-        introduce = sender.store in self.peers.known
-        reached = {local.store, *self.peers.recent(now_ms, self.environment.isolation_ms)}
+        reveals_incarnation = sender.store in self.peers.known
+        reached_stores = {local.store, *self.peers.recent(now_ms, self.environment.isolation_ms)}
         reply = PollReply(
             incarnation=poll.incarnation,
             round=poll.round,
@@ -409,15 +411,15 @@ class Replica:
             score=self.desired_score.score,
             matched=self.primary is not None or (self.backup is not None and not self.backup.lag_entries),
             role_age_ms=now_ms - self.role_since_ms,
-            starts=local.starts if introduce else 0,
-            own_incarnation=local.incarnation if introduce else "",
+            starts=local.starts if reveals_incarnation else 0,
+            own_incarnation=local.incarnation if reveals_incarnation else "",
             known_start=local.known_starts.get(sender.store),
             verdict=int(self.pair.verdict_on(sender, poll)),
             alone=self.pair.is_alone_without(sender.node),
             quota=local.budget.default_quota,
             low_memory_quota=self.environment.low_memory_quota,
             refused_bytes=self.quota.refused_bytes,
-            independent=local.is_quorum(reached - {sender.store}),
+            independent=local.is_quorum(reached_stores - {sender.store}),
         )
         local.outbox.send(sender.node, self.add_health(reply))
         local.outbox.send(sender.node, self.divergence.digest())
@@ -453,16 +455,16 @@ class Replica:
         membership does not list it, because peers may hold a newer one that does. An empty node has no membership, and
         needs no majority.
         """
-        local, known = self.local, self.peers.known
-        if local.copied_from or sender.store not in known:
+        local, replied = self.local, self.peers.known
+        if local.copied_from or sender.store not in replied:
             return False  # `sender` may be the only one who remembers a later start
         if not local.log.members:
             return True
-        if quorum.has_majority(local.voters, {local.store, *known}):
+        if quorum.has_majority(local.voters, {local.store, *replied}):
             return True
         # Every other member may have been replaced while this node was down, so accept a majority of the nodes.
-        nodes = {peer.member.node for peer in known.values()}
-        return quorum.has_majority(local.nodes, {local.member.node, *nodes})
+        replied_nodes = {peer.member.node for peer in replied.values()}
+        return quorum.has_majority(local.nodes, {local.member.node, *replied_nodes})
 
     def _on_seal(self, sender: Member, epoch: Epoch) -> None:
         """Handle a vote request: step down and promise the epoch, or refuse it if it is stale.
@@ -488,8 +490,8 @@ class Replica:
 
     def _refuse(self, sender: Member) -> None:
         """Send Refused, with the promised epoch, to the sender of a stale message, at most once per iteration."""
-        if sender.store not in self._refused:
-            self._refused.add(sender.store)
+        if sender.store not in self._refused_stores:
+            self._refused_stores.add(sender.store)
             led = self.backup is not None or self.primary is not None
             self.local.outbox.send(sender.node, Refused(self.local.promise, led))
 
@@ -508,7 +510,7 @@ class Replica:
                 "notice",
                 f"new election: {sender.node} voted for a failed candidate, so the primary must replace epoch {number}",
             )
-            self._seal_again(primary, now_ms)
+            self._start_reelection(primary, now_ms)
 
     def _has_no_rival(self, now_ms: int) -> bool:
         """Return whether a quorum is responsive and no responsive peer is a candidate."""
@@ -516,7 +518,7 @@ class Replica:
         candidates = [peer for peer in responsive.values() if peer.reply.role == Role.CANDIDATE]
         return not candidates and self.local.is_quorum({self.local.store, *responsive})
 
-    def _seal_again(self, primary: Primary, now_ms: int) -> None:
+    def _start_reelection(self, primary: Primary, now_ms: int) -> None:
         """Step down and start an election for a newer epoch, without a promote from Pacemaker.
 
         Pending client requests fail.
@@ -635,10 +637,10 @@ class Replica:
     def _record_role(self, now_ms: int) -> bool:
         """Log a role change, and return whether there was one."""
         role = self.role
-        if role == self._role:
+        if role == self._logged_role:
             return False
-        self.local.outbox.log("notice", f"role: {self._role} -> {role} in epoch {self.local.promise.number}")
-        self._role, self.role_since_ms = role, now_ms
+        self.local.outbox.log("notice", f"role: {self._logged_role} -> {role} in epoch {self.local.promise.number}")
+        self._logged_role, self.role_since_ms = role, now_ms
         return True
 
     def _update_score(self, now_ms: int, role_changed: bool) -> None:
@@ -665,7 +667,7 @@ class Replica:
             self.donor.throttle.record_iteration(now_ms)
         if self.backup and not self.divergence.reason:
             self.backup.acknowledge()
-        self._refused.clear()
+        self._refused_stores.clear()
         self.local.enforce_view_budget()
         if self._last_chunk:
             last_chunk, self._last_chunk = self._last_chunk, None

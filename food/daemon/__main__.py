@@ -63,13 +63,13 @@ def main() -> int:
     raise_file_limit()
     pipe = GuardianPipe(arguments.guardian_fd)
     try:
-        outdated = outdated_package() or blake2b_error()
-        reason = outdated or serve(pipe)
-        if reason is not None:
-            pipe.send_exit_reason(reason)
+        dependency_error = outdated_package() or blake2b_error()
+        exit_reason = dependency_error or serve(pipe)
+        if exit_reason is not None:
+            pipe.send_exit_reason(exit_reason)
     except GuardianExited:
         return 1
-    return EXIT_INSTALLED if outdated else int(reason is not None)
+    return EXIT_INSTALLED if dependency_error else int(exit_reason is not None)
 
 
 def exit_with_parent() -> bool:
@@ -92,9 +92,9 @@ def raise_file_limit() -> None:
 
 def outdated_package() -> str | None:
     """Return an error message if pyzmq or msgpack is older than the supported minimum, otherwise None."""
-    found = {"pyzmq": zmq.pyzmq_version_info(), "msgpack": msgpack.version}
+    installed = {"pyzmq": zmq.pyzmq_version_info(), "msgpack": msgpack.version}
     for name, minimum in VERSIONS_MIN.items():
-        if (version := tuple(found[name][:3])) < minimum:
+        if (version := tuple(installed[name][:3])) < minimum:
             versions = [".".join(map(str, numbers)) for numbers in (version, minimum)]
             return f"{name} {versions[0]} of {sys.executable} is too old: install {versions[1]} or newer"
     return None

@@ -128,8 +128,8 @@ class AgentRequests:
 
         Only the agent sees the resource's configuration, for example whether it is a promotable clone.
         """
-        known = isinstance(detail, str) and detail
-        self.guardian.health.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=detail) if known else None
+        is_reported = isinstance(detail, str) and detail
+        self.guardian.health.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=detail) if is_reported else None
 
     # --- Requests that span several loop iterations ---
 
@@ -288,7 +288,7 @@ class AgentRequests:
     def _reply_if_finished(self, action: PendingAction, now_ms: int) -> bool:
         if isinstance(action, Demote) and self._step_down_if_due(action, now_ms):
             return False
-        outcome = action.outcome(self, late=now_ms >= action.deadline_ms)
+        outcome = action.outcome(self, is_overdue=now_ms >= action.deadline_ms)
         if outcome is None:
             return False
         send_reply(action.reply, *outcome)
@@ -302,8 +302,8 @@ class PendingAction:
         self.reply = request.reply
         self.deadline_ms = now_ms + int(request.timeout_ms * REPLY_SHARE)
 
-    def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
-        """Return the action's OCF result, or None if it is still running. `late` means that its deadline passed."""
+    def outcome(self, agent: AgentRequests, is_overdue: bool) -> Outcome | None:
+        """Return the action's OCF result, or None if it is still running. `is_overdue` refers to its deadline."""
         raise NotImplementedError
 
 
@@ -314,11 +314,11 @@ class Promote(PendingAction):
     `pcs resource move` removed its constraint. A failed update, or the action's deadline, also ends the wait.
     """
 
-    def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
-        role, settled = agent.replica.role, late or agent.guardian.score_request_finished
-        if role == Role.PRIMARY and settled:
+    def outcome(self, agent: AgentRequests, is_overdue: bool) -> Outcome | None:
+        role, score_is_settled = agent.replica.role, is_overdue or agent.guardian.score_request_finished
+        if role == Role.PRIMARY and score_is_settled:
             return OCF_SUCCESS, ""
-        if late or (role == Role.BACKUP and settled):
+        if is_overdue or (role == Role.BACKUP and score_is_settled):
             agent.guardian.on_failure()
             return OCF_ERR_GENERIC, agent.replica.failure or "not promoted within the timeout"
         return None
@@ -337,9 +337,9 @@ class Demote(PendingAction):
         self.handover: Handover | None = handover  # None once that wait is over
         self.step_down_ms = now_ms + int(request.timeout_ms * HANDOVER_SHARE)
 
-    def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
+    def outcome(self, agent: AgentRequests, is_overdue: bool) -> Outcome | None:
         demoted = agent.replica.role == Role.BACKUP and agent.guardian.score_request_finished
-        return (OCF_SUCCESS, "") if demoted or late else None
+        return (OCF_SUCCESS, "") if demoted or is_overdue else None
 
 
 class Adopt(PendingAction):
@@ -352,8 +352,8 @@ class Adopt(PendingAction):
         super().__init__(request, now_ms)
         self._request_number = request_number
 
-    def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
-        if agent.pipe.is_pending(self._request_number) and not late:
+    def outcome(self, agent: AgentRequests, is_overdue: bool) -> Outcome | None:
+        if agent.pipe.is_pending(self._request_number) and not is_overdue:
             return None
         if agent.adopted:
             return OCF_SUCCESS, ""
@@ -371,10 +371,10 @@ class Release(PendingAction):
         super().__init__(request, now_ms)
         self._request_number = 0
 
-    def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
+    def outcome(self, agent: AgentRequests, is_overdue: bool) -> Outcome | None:
         if not self._request_number and agent.replica.role == Role.BACKUP:
             self._request_number = agent.pipe.request(release=True)
-        if not late and (not self._request_number or agent.pipe.is_pending(self._request_number)):
+        if not is_overdue and (not self._request_number or agent.pipe.is_pending(self._request_number)):
             return None
         if not agent.adopted:
             return OCF_SUCCESS, ""
@@ -388,19 +388,19 @@ def send_reply(reply: Reply, code: int, reason: str = "", **more: Any) -> None:
 
 def _parse_request(frame: bytes, reply: Reply) -> Request:
     """Decode and validate an agent request. Raise InvalidFrame if it is malformed."""
-    found = unpack(frame, FRAME_BYTES_MAX, REQUEST_ITEMS_MAX)
-    if not isinstance(found, dict) or found.get("v") != VERSION:
+    fields = unpack(frame, FRAME_BYTES_MAX, REQUEST_ITEMS_MAX)
+    if not isinstance(fields, dict) or fields.get("v") != VERSION:
         raise InvalidFrame(
             f"it is not in protocol version {VERSION}: the resource agent and the daemon are of "
             "different versions of food"
         )
-    timeout_ms = found.get("timeout_ms")
+    timeout_ms = fields.get("timeout_ms")
     if type(timeout_ms) is not int or not 0 < timeout_ms <= TIMEOUT_MS_MAX:
         raise InvalidFrame(f"timeout_ms must be a whole number from 1 to {TIMEOUT_MS_MAX}")
-    if found.get("action") in ("reload", "adopt") or found.get("settings") is not None:
-        settings = found.get("settings")
+    if fields.get("action") in ("reload", "adopt") or fields.get("settings") is not None:
+        settings = fields.get("settings")
         if not isinstance(settings, dict) or not all(
             type(name) is str and (value is None or type(value) is str) for name, value in settings.items()
         ):
             raise InvalidFrame("settings must be a map of strings")
-    return Request(found, timeout_ms, reply)
+    return Request(fields, timeout_ms, reply)

@@ -91,11 +91,11 @@ class ClusterStatusPoller:
             elif self._blocked_since_ms is None:
                 self._blocked_since_ms = now_ms
         if self._no_primary_since_ms is not None:
-            found = _unpromoted_reason(status, node) if status else None
+            unpromoted = _unpromoted_reason(status, node) if status else None
             # Require two equal results: Pacemaker also looks idle between failover steps.
-            if found == self._last_unpromoted:
-                self.unpromoted = found
-            self._last_unpromoted = found
+            if unpromoted == self._last_unpromoted:
+                self.unpromoted = unpromoted
+            self._last_unpromoted = unpromoted
 
 
 def _is_eligible(health: NodeHealth) -> bool:

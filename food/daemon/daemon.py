@@ -164,7 +164,7 @@ class Daemon:
         """Run the event loop until SIGTERM, then tell the peer of a two-node cluster that this process exits."""
         transport, replica, agent_requests, ticks = self._transport, self.replica, self._agent_requests, self._ticks
         signal.signal(signal.SIGTERM, self._stop)
-        urgent = {transport.agent, transport.monitor.descriptor, self._pipe.fileno()}
+        urgent_sources = {transport.agent, transport.monitor.descriptor, self._pipe.fileno()}
         while not self._stopping:
             ready = transport.wait(self._sleep_s())
             now_ms = self._clock.read()
@@ -174,7 +174,7 @@ class Daemon:
             self._client_requests.begin_iteration()
             self._receive(ready, now_ms)
             # Under load there are a thousand iterations a second, and most need no tick. Agent actions always get one.
-            ticking = ticks.is_due() or agent_requests.busy or not ready.isdisjoint(urgent)
+            ticking = ticks.is_due() or agent_requests.busy or not ready.isdisjoint(urgent_sources)
             if ticking:
                 replica.tick(now_ms)
                 transport.reconnect_failed(now_ms)
@@ -377,8 +377,8 @@ class Daemon:
         """
         self._members = members = self.replica.local.log.members
         voting = {member.node for member in members.members} if members else set[str]()
-        known = voting | {*self.replica.local.nodes}
-        self._addresses = {node: address for node, address in self._addresses.items() if node in known}
+        kept_nodes = voting | {*self.replica.local.nodes}
+        self._addresses = {node: address for node, address in self._addresses.items() if node in kept_nodes}
         self._connect_to_peers()
 
     def _connect_to_peers(self) -> None:
@@ -397,9 +397,9 @@ class Daemon:
         primary that is low on space accepts only writes that free some.
         """
         written_bytes = self._store.written_bytes
-        more_bytes = written_bytes - self._space_checked_bytes
-        every_ms = SPACE_CHECK_MS if more_bytes or not self._ticks.idle else SPACE_CHECK_IDLE_MS
-        if now_ms - self._space_checked_ms < every_ms and more_bytes < SPACE_CHECK_BYTES:
+        new_bytes = written_bytes - self._space_checked_bytes
+        interval_ms = SPACE_CHECK_MS if new_bytes or not self._ticks.idle else SPACE_CHECK_IDLE_MS
+        if now_ms - self._space_checked_ms < interval_ms and new_bytes < SPACE_CHECK_BYTES:
             return
         self._space_checked_ms, self._space_checked_bytes = now_ms, written_bytes
         self._check_memory(now_ms)
@@ -407,8 +407,8 @@ class Daemon:
         if self._store.history.warning:
             self._logger.warning(self._store.history.warning)
             self._store.history.warning = ""
-        left, reserve = space.left_bytes // MIB, space.reserve_bytes // MIB
-        text = f"{left} MiB are left for {self._data_dir} on {self._node}, {reserve} are reserved"
+        left_mib, reserve_mib = space.left_bytes // MIB, space.reserve_bytes // MIB
+        text = f"{left_mib} MiB are left for {self._data_dir} on {self._node}, {reserve_mib} are reserved"
         if space.low and not environment.no_space:
             self._logger.warning(
                 f"no space: {text}: free some disk space; until then this node, if primary,"
@@ -419,7 +419,7 @@ class Daemon:
         no_space = f"no space: {text}: free disk space there, or delete keys" if space.low else ""
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
         self._health.inodes = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
-        if more_bytes > IDLE_WRITE_BYTES_MAX or self._memory.pressure.quota is not None:
+        if new_bytes > IDLE_WRITE_BYTES_MAX or self._memory.pressure.quota is not None:
             self._ticks.wake()
 
     def _defragment(self, ticking: bool) -> None:

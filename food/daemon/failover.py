@@ -31,7 +31,7 @@ def failover_blockers(health: NodeHealth, now_ms: int) -> dict[str, Condition | 
         return {node: Code.BLOCKED_ALONE(node=node, peers=away)}
     assessment = FailoverAssessment(health, primary, members, now_ms)
     stall_cause = replica.commit_stall.why if replica.commit_stall.has_specific_cause else None
-    return {assessment.name(member): assessment.without(member) or stall_cause for member in members.members}
+    return {assessment.name(member): assessment.loss_blocker(member) or stall_cause for member in members.members}
 
 
 class FailoverAssessment:
@@ -42,29 +42,29 @@ class FailoverAssessment:
         self._primary = primary
         self._members = members
         self._now_ms = now_ms
-        self._own = health.replica.local.store
+        self._own_store = health.replica.local.store
 
     def name(self, member: Member) -> str:
         """Return the member's current node name. The membership keeps the former name of a renamed node."""
-        if member.store == self._own:
+        if member.store == self._own_store:
             return self._replica.local.member.node
         peer = self._replica.peers.known.get(member.store)
         return peer.member.node if peer else member.node
 
-    def without(self, lost: Member) -> Condition | None:
+    def loss_blocker(self, lost: Member) -> Condition | None:
         """Return why writes would stop if the member `lost` failed, or None if the remaining members could continue."""
-        rest = {member: self._vote_blocker(member) for member in self._members.members if member != lost}
-        voting = [member.store for member, why in rest.items() if not why]
-        missing = [why for why in rest.values() if why]
-        one_of_two = len(rest) == 1
-        if one_of_two and (why := missing[0] if missing else self._rename_blocker(*rest)):
-            return why
-        if not one_of_two and not quorum.has_majority(self._members.stores, voting):
-            return Code.BLOCKED_NO_MAJORITY(causes="; ".join(map(str, missing)))
+        vote_blockers = {member: self._vote_blocker(member) for member in self._members.members if member != lost}
+        voting_stores = [member.store for member, blocker in vote_blockers.items() if not blocker]
+        causes = [blocker for blocker in vote_blockers.values() if blocker]
+        one_of_two = len(vote_blockers) == 1
+        if one_of_two and (blocker := causes[0] if causes else self._rename_blocker(*vote_blockers)):
+            return blocker
+        if not one_of_two and not quorum.has_majority(self._members.stores, voting_stores):
+            return Code.BLOCKED_NO_MAJORITY(causes="; ".join(map(str, causes)))
         # The primary survives; with two members it must be able to prove that the peer terminated.
-        if lost.store != self._own:
+        if lost.store != self._own_store:
             return self._health.failover_blocker() if one_of_two else None
-        first, *others = dict.fromkeys(_takeover_blocker(self._replica.peers.known[store]) for store in voting)
+        first, *others = dict.fromkeys(_takeover_blocker(self._replica.peers.known[store]) for store in voting_stores)
         return first.followed_by(*others) if first and all(others) else None
 
     def _rename_blocker(self, member: Member) -> Condition | None:
@@ -78,7 +78,7 @@ class FailoverAssessment:
 
     def _vote_blocker(self, member: Member) -> Condition | None:
         """Return why this member would not acknowledge the next write (silent, diverged or lagging), or None."""
-        if member.store == self._own:
+        if member.store == self._own_store:
             return None
         replica, node = self._replica, self.name(member)
         peer = replica.peers.known.get(member.store)

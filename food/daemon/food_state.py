@@ -99,8 +99,10 @@ def format_food_state(conditions: Sequence[Condition]) -> str:
 
 def conditions_for_peers(conditions: Sequence[Condition]) -> tuple[Condition, ...]:
     """Return the warning and critical conditions to send to other nodes, limited in number and text length."""
-    found = [condition for condition in conditions if condition.severity is not Severity.OK]
-    return tuple(Condition(one.code, one.text[:TEXT_CHARS_MAX], one.kind) for one in found[:CONDITIONS_MAX])
+    problems = [condition for condition in conditions if condition.severity is not Severity.OK]
+    return tuple(
+        Condition(problem.code, problem.text[:TEXT_CHARS_MAX], problem.kind) for problem in problems[:CONDITIONS_MAX]
+    )
 
 
 def summary(health: NodeHealth, now_ms: int) -> str:
@@ -111,18 +113,18 @@ def core_conditions(health: NodeHealth, now_ms: int) -> list[Condition]:
     """Return the node's role, followed by its replication, quota and disk problems, as a list of conditions."""
     replica = health.replica
     divergence, state, is_primary = replica.divergence, replica.local.state, replica.primary is not None
-    found = [*_role_conditions(health, now_ms)]
+    conditions = [*_role_conditions(health, now_ms)]
     if divergence.differing and not divergence.reason:  # otherwise the role's condition already says so
-        found.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
+        conditions.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
     if is_primary and replica.quota.reached:
-        found.append(Code.QUOTA_REACHED())
+        conditions.append(Code.QUOTA_REACHED())
     if is_primary and state.importing:
-        found.append(Code.IMPORT_UNFINISHED())
+        conditions.append(Code.IMPORT_UNFINISHED())
     if is_primary and any(lease in state.leases for lease in RESTORE_LEASES):
-        found.append(Code.RESTORE_UNFINISHED())
+        conditions.append(Code.RESTORE_UNFINISHED())
     if replica.environment.no_space:
-        found.append(Code.NO_SPACE())
-    return found
+        conditions.append(Code.NO_SPACE())
+    return conditions
 
 
 def _role_conditions(health: NodeHealth, now_ms: int) -> Iterator[Condition]:
@@ -138,15 +140,17 @@ def _role_conditions(health: NodeHealth, now_ms: int) -> Iterator[Condition]:
         if health.unpromoted:
             yield health.unpromoted
         return
-    if why := write_stall_condition(health):
-        yield why
+    if stall := write_stall_condition(health):
+        yield stall
         return
-    away, members = [*_away_conditions(replica, now_ms)], len(replica.local.voters)
-    if away and members == 1:
+    away, voter_count = [*_away_conditions(replica, now_ms)], len(replica.local.voters)
+    if away and voter_count == 1:
         yield Code.ALONE(peers=", ".join(map(str, away)))
     else:
         in_sync = len(replica.primary.in_sync(now_ms - replica.environment.isolation_ms))
-        yield (Code.ALL_IN_SYNC if in_sync == members else Code.MEMBERS_NOT_IN_SYNC)(in_sync=in_sync, members=members)
+        yield (Code.ALL_IN_SYNC if in_sync == voter_count else Code.MEMBERS_NOT_IN_SYNC)(
+            in_sync=in_sync, members=voter_count
+        )
         yield from away
     yield from (Code.MEMBER_DEPARTED(node=node) for node in departed_members(replica))
     yield from (renamed_condition(replica, former, node, now_ms) for former, node in renamed_members(replica).items())
@@ -214,9 +218,13 @@ def renamed_members(replica: Replica) -> dict[str, str]:
 
     Such a member still votes, because votes are counted by store ID.
     """
-    present = {store: peer.member.node for store, peer in replica.peers.known.items()}
-    present[replica.local.store] = replica.local.member.node
-    return {m.node: present[m.store] for m in _unlisted(replica) if present.get(m.store) in replica.local.nodes}
+    current_names = {store: peer.member.node for store, peer in replica.peers.known.items()}
+    current_names[replica.local.store] = replica.local.member.node
+    return {
+        member.node: current_names[member.store]
+        for member in _unlisted(replica)
+        if current_names.get(member.store) in replica.local.nodes
+    }
 
 
 def renamed_condition(replica: Replica, former: str, node: str, now_ms: int, *, with_remedy: bool = True) -> Condition:
@@ -227,13 +235,17 @@ def renamed_condition(replica: Replica, former: str, node: str, now_ms: int, *, 
     """
     local = replica.local
     responsive = replica.peers.recent(now_ms, replica.environment.isolation_ms)
-    peers = [responsive[store] for store in local.voters if store in responsive]
-    primaries = [local.member.node] if replica.primary else [peer.member.node for peer in peers if peer.accepts_writes]
-    successors = [peer for peer in peers if peer.reply.matched and peer.reply.score]
+    responsive_voters = [responsive[store] for store in local.voters if store in responsive]
+    primaries = (
+        [local.member.node]
+        if replica.primary
+        else [peer.member.node for peer in responsive_voters if peer.accepts_writes]
+    )
+    successors = [peer for peer in responsive_voters if peer.reply.matched and peer.reply.score]
     has_successor = bool(successors) if replica.primary else local.is_voter
     can_work = {*local.voters} <= {local.store, *responsive} and (node not in primaries or has_successor)
-    first = "move the role away, " if node in primaries else ""
-    return Code.MEMBER_RENAMED(node=node, former=former, first=first, with_remedy=with_remedy and can_work)
+    first_step = "move the role away, " if node in primaries else ""
+    return Code.MEMBER_RENAMED(node=node, former=former, first=first_step, with_remedy=with_remedy and can_work)
 
 
 def _unlisted(replica: Replica) -> list[Member]:

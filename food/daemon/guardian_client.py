@@ -64,10 +64,10 @@ class GuardianClient:
         self._conditions: list[Condition] = []
         self._summary, self._summary_since_ms = "", now_ms
         # Since when Pacemaker's copy has been out of date, at least intermittently.
-        self._outdated_ms: int | None = None
+        self._outdated_since_ms: int | None = None
         self._attributes = ("", "")  # summary and keys, as last requested
         self._exit_attributes = dict[str, str]()  # what the guardian writes after this daemon has exited
-        self._deposed_ms: int | None = None  # since when this node has been deposed but still promoted
+        self._deposed_since_ms: int | None = None  # since when this node has been deposed but still promoted
         self._status_poller = ClusterStatusPoller(health, now_ms)
         self._now_ms = self._restart_until_ms = now_ms
 
@@ -119,44 +119,44 @@ class GuardianClient:
             if node := self._replica.pair.node_to_check(now_ms):
                 self._pipe.request(look=node, began=self._replica.pair.moment(now_ms))
 
-    def on_peer_check(self, found: guardian_packets.PeerCheck | None, now_ms: int) -> None:
+    def on_peer_check(self, packet: guardian_packets.PeerCheck | None, now_ms: int) -> None:
         """Pass the core the result of a peer check: what Pacemaker and Corosync report about the other node.
 
-        The core uses it to decide whether the peer's daemon has terminated. `found` is None if the check failed.
+        The core uses it to decide whether the peer's daemon has terminated. `packet` is None if the check failed.
         """
         pair = self._replica.pair
-        if found is None:
+        if packet is None:
             pair.on_peer_check(None, now_ms)
             return
         # JSON turned the tuples into lists.
-        process, former, operation, start = found["process"], found["former"], found["operation"], found["began"]
+        process, former, operation, began = packet["process"], packet["former"], packet["operation"], packet["began"]
         check = PeerCheck(
-            node=found["node"],
+            node=packet["node"],
             process=ProcessId(*process) if process else None,
-            ended=found["ended"],
-            stopped=found["stopped"],
-            off=found["off"],
-            absent=found["absent"],
-            fenced=tuple(found["fenced"]),
-            fencing_failed=found["fencing_failed"],
-            fencing_disabled=found["fencing_disabled"],
+            ended=packet["ended"],
+            stopped=packet["stopped"],
+            off=packet["off"],
+            absent=packet["absent"],
+            fenced=tuple(packet["fenced"]),
+            fencing_failed=packet["fencing_failed"],
+            fencing_disabled=packet["fencing_disabled"],
             operation=(operation[0], operation[1]) if operation else None,
-            lost=found["lost"],
-            joins=found["joins"],
-            left=found["left"],
-            maintenance=found["maintenance"],
+            lost=packet["lost"],
+            joins=packet["joins"],
+            left=packet["left"],
+            maintenance=packet["maintenance"],
             former=ProcessId(*former) if former else None,
-            began=Moment(*start) if start else None,
+            began=Moment(*began) if began else None,
         )
-        self.health.fencing_command = found.get("fencing_remedy", "")
+        self.health.fencing_command = packet.get("fencing_remedy", "")
         pair.on_peer_check(check, now_ms)
 
-    def on_cluster_status(self, found: guardian_packets.ClusterStatus | None, now_ms: int) -> None:
+    def on_cluster_status(self, packet: guardian_packets.ClusterStatus | None, now_ms: int) -> None:
         """Update the reasons why Pacemaker would not promote this node, from a newly polled cluster status.
 
-        `found` is None if the poll failed.
+        `packet` is None if the poll failed.
         """
-        self._status_poller.on_result(ClusterStatus(**found) if found else None, now_ms)
+        self._status_poller.on_result(ClusterStatus(**packet) if packet else None, now_ms)
 
     def _poll_cluster_status(self, now_ms: int) -> None:
         poller = self._status_poller
@@ -219,13 +219,13 @@ class GuardianClient:
         action (`acting`). The exit attributes, which the guardian sets after this daemon exits to tell the peer so, are
         sent without delay.
         """
-        text, quiet = self._summary, now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS
-        outdated = (text, self.keys) != self._attributes
-        if outdated and self._outdated_ms is None:
-            self._outdated_ms = now_ms
-        elif quiet and not outdated:
-            self._outdated_ms = None
-        late = self._outdated_ms is not None and now_ms - self._outdated_ms >= ATTRIBUTE_LATE_MS
+        text, is_quiet = self._summary, now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS
+        is_outdated = (text, self.keys) != self._attributes
+        if is_outdated and self._outdated_since_ms is None:
+            self._outdated_since_ms = now_ms
+        elif is_quiet and not is_outdated:
+            self._outdated_since_ms = None
+        is_overdue = self._outdated_since_ms is not None and now_ms - self._outdated_since_ms >= ATTRIBUTE_LATE_MS
         local = self._replica.local
         # A two-member configuration still applies until the membership that replaces it is committed.
         one_of_two = len(local.voters) == 2 or local.extra_quorum_stores
@@ -238,15 +238,17 @@ class GuardianClient:
         if exit_attributes != self._exit_attributes:
             self._exit_attributes = exit_attributes
             self._pipe.request(attributes={}, will=exit_attributes)
-        if outdated and (quiet or late) and not acting:
-            self._attributes, self._outdated_ms = (text, self.keys), None
+        if is_outdated and (is_quiet or is_overdue) and not acting:
+            self._attributes, self._outdated_since_ms = (text, self.keys), None
             # `store` shows an operator a store that was copied or rolled back; `keys`, two nodes with different keys.
             store = store_text(local, "external" if self._external else "")
             texts: dict[str, str | None] = {"state": text, "store": store, "keys": self.keys}
             if one_of_two:
                 texts["ended"] = None
             # Nodes with different keys cannot exchange conditions, so the doctor reads this one from Pacemaker.
-            texts["secret"] = "changed" if any(one.code is Code.SECRET_CHANGED for one in self._conditions) else None
+            texts["secret"] = (
+                "changed" if any(condition.code is Code.SECRET_CHANGED for condition in self._conditions) else None
+            )
             attributes = {f"{self._name}-{name}": value for name, value in texts.items()}
             self._pipe.request(attributes=attributes, will=exit_attributes)
 
@@ -256,11 +258,11 @@ class GuardianClient:
         A deposed primary clears its score at once, which should normally cause the demote.
         """
         if not self._replica.deposed or acting or not self.score_request_finished:
-            self._deposed_ms = None
-        elif self._deposed_ms is None:
-            self._deposed_ms = now_ms
-        elif now_ms - self._deposed_ms >= ROLE_MOVE_MS:
-            self._deposed_ms = now_ms + FAIL_AGAIN_MS
+            self._deposed_since_ms = None
+        elif self._deposed_since_ms is None:
+            self._deposed_since_ms = now_ms
+        elif now_ms - self._deposed_since_ms >= ROLE_MOVE_MS:
+            self._deposed_since_ms = now_ms + FAIL_AGAIN_MS
             reason = self._replica.failure or "another node is primary"
             self._log("error", f"reporting this instance to Pacemaker as failed: {reason}")
             self._pipe.request(fail=reason)

@@ -42,5 +42,5 @@ class Handover:
         if self._member_round is None:
             self._member_round = reply.round
         # The peer's blocker may be that it is not paired yet, or a permanent one, so wait only a few rounds.
-        pairing = reply.failover_blocker and reply.round < self._member_round + PAIRING_ROUNDS
-        return peer.member.node if pairing else ""
+        may_be_pairing = reply.failover_blocker and reply.round < self._member_round + PAIRING_ROUNDS
+        return peer.member.node if may_be_pairing else ""

@@ -27,7 +27,7 @@ class ReadRounds:
         self.due_ms = 0
         self._published: Heartbeat | None = None  # the last broadcast, if it was a heartbeat
         self._fastest: list[str] = []  # the nodes that acknowledged it first
-        self._missing = 0  # how many more acknowledgments make a majority
+        self._missing_acks = 0  # how many more acknowledgments make a majority
 
     def receivers(self, message: Message, now_ms: int) -> Sequence[str]:
         """Return the nodes to which to send a broadcast message now; an empty result means all nodes.
@@ -39,19 +39,21 @@ class ReadRounds:
         if type(message) is not Heartbeat:
             self._published = None
             return ()
-        if last and not self._missing and now_ms < self.due_ms and message[:3] == last[:3]:  # only its round is new
+        if (
+            last and not self._missing_acks and now_ms < self.due_ms and message[:3] == last[:3]
+        ):  # only its round is new
             self.held = message
             return self._fastest
         voters = self._local.voters
         self.held, self.due_ms = None, now_ms + HELD_MS
         self._published = message if len(voters) > 2 else None
-        self._fastest, self._missing = [], quorum.majority(voters) - 1
+        self._fastest, self._missing_acks = [], quorum.majority(voters) - 1
         return ()
 
     def on_ack(self, sender: Member, ack: Ack) -> None:
         last = self._published
-        if not self._missing or not last or ack != (last.epoch, last.last.index, last.round):
+        if not self._missing_acks or not last or ack != (last.epoch, last.last.index, last.round):
             return
         if sender.store in self._local.voters and sender.node not in self._fastest:
             self._fastest.append(sender.node)
-            self._missing -= 1
+            self._missing_acks -= 1

@@ -82,7 +82,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         member_list=members.number if members else 0,
         member_list_pending=local.members_pending,
         had_store=None if members else environment.had_store,
-        members=tuple(_member(health, transport, member, now_ms) for member in _nodes(replica)),
+        members=tuple(_member_status(health, transport, member, now_ms) for member in _listed_members(replica)),
         score=replica.desired_score.score,
         why=reason.text,
         why_code=(unpromoted or reason).code,
@@ -121,23 +121,23 @@ def _primary(replica: Replica, transport: Transport) -> PrimaryAddress | None:
     return None
 
 
-def _nodes(replica: Replica) -> list[Member]:
+def _listed_members(replica: Replica) -> list[Member]:
     """Return the nodes to list in the status: voters and learners first, then all other known nodes.
 
     The others are in Corosync's node list or were temporarily dropped from the membership. Their store ID is "".
     """
     local = replica.local
-    known = list(local.log.members.members) if local.log.members else [local.member]
-    others = (peer.member for peer in replica.peers.known.values() if peer.member.node in local.nodes)
-    known += [member for member in others if member not in known]
-    if local.member not in known:
-        known.append(local.member)
-    names = {member.node for member in known}
+    rows = list(local.log.members.members) if local.log.members else [local.member]
+    replied = (peer.member for peer in replica.peers.known.values() if peer.member.node in local.nodes)
+    rows += [member for member in replied if member not in rows]
+    if local.member not in rows:
+        rows.append(local.member)
+    named_nodes = {member.node for member in rows}
     listed_nodes = dict.fromkeys((*local.nodes, *away_nodes(replica)))
-    return sorted(known) + [Member(node, "") for node in listed_nodes if node not in names]
+    return sorted(rows) + [Member(node, "") for node in listed_nodes if node not in named_nodes]
 
 
-def _member(health: NodeHealth, transport: Transport, member: Member, now_ms: int) -> MemberStatus:
+def _member_status(health: NodeHealth, transport: Transport, member: Member, now_ms: int) -> MemberStatus:
     """Return the status row of one node, with what an operator must do if it is renamed, away or not a voter."""
     replica, local, node = health.replica, health.replica.local, member.node
     members, peer = local.log.members, replica.peers.known.get(member.store)
@@ -150,10 +150,10 @@ def _member(health: NodeHealth, transport: Transport, member: Member, now_ms: in
     voting = members is not None and member in members.members  # by node and store: the node may have been renamed
     away = not voting and node in away_nodes(replica)
     renamed, advice = renamed_members(replica), ""
-    former = next((old for old, new in renamed.items() if new == node), None)
+    former_name = next((old for old, new in renamed.items() if new == node), None)
     can_change = _can_change_members(health, now_ms)
-    if former and not voting:  # the store has a second row, under the name by which it votes
-        rename = renamed_condition(replica, former, node, now_ms, with_remedy=can_change)
+    if former_name and not voting:  # the store has a second row, under the name by which it votes
+        rename = renamed_condition(replica, former_name, node, now_ms, with_remedy=can_change)
         state, advice = rename.preceded_by(state), rename.text
     elif voting and node in departed_members(replica):
         state = Code.MEMBER_DEPARTED(node=node, with_remedy=can_change).preceded_by(state)
@@ -207,25 +207,25 @@ def _this_node(health: NodeHealth, endpoint: str, now_ms: int) -> tuple[MemberSt
 def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus, Condition]:
     reply = peer.reply
     age_ms = now_ms - peer.polled_ms
-    sent_keys = replica.donor.snapshot_progress(peer.member.store)
+    snapshot_progress = replica.donor.snapshot_progress(peer.member.store)
     # Fetches do not count here: the last poll reply may predate a restart of the node.
-    recent = age_ms <= replica.environment.isolation_ms
-    in_sync = reply.matched and recent and not sent_keys
+    reply_is_recent = age_ms <= replica.environment.isolation_ms
+    in_sync = reply.matched and reply_is_recent and not snapshot_progress
     if (fetched_ms := replica.donor.last_fetch_ms(peer.member.store)) is not None:
         age_ms = min(age_ms, now_ms - fetched_ms)  # on a slow link, our polls queue behind snapshot chunks
     lag = max(0, replica.local.log.last.index - reply.last.index)
     if replica.primary:  # thousands of writes may have been acknowledged since that reply
         lag = min(lag, replica.primary.lag_entries(peer.member.store))
-    state = _with_snapshot(Code.IN_SYNC() if in_sync else Code.CATCHING_UP(), sent_keys, now_ms)
-    if differs := _hash_mismatch(replica, peer.member):
-        state = Code.PEER_DIVERGED(entry=differs.entry, there=differs.there, here=differs.here)
+    state = _with_snapshot(Code.IN_SYNC() if in_sync else Code.CATCHING_UP(), snapshot_progress, now_ms)
+    if mismatch := _hash_mismatch(replica, peer.member):
+        state = Code.PEER_DIVERGED(entry=mismatch.entry, there=mismatch.there, here=mismatch.here)
     responsive = age_ms <= replica.environment.isolation_ms
     if not responsive:
         state = Code.PEER_UNREACHABLE(seconds=age_ms // 1000).followed_by(
             replica.pair.termination_cause(peer), separator=", "
         )
     row = MemberStatus(answers=responsive, epoch=reply.promise.number, last=reply.last.index, lag=lag)
-    if recent:  # otherwise its process may have exited, and its role, score and conditions are out of date
+    if reply_is_recent:  # otherwise its process may have exited, and its role, score and conditions are out of date
         row = replace(
             row,
             role=reply.role,
@@ -238,8 +238,8 @@ def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus
 
 
 def _hash_mismatch(replica: Replica, member: Member) -> HashMismatch | None:
-    found = replica.divergence.differing.get(member.node)
-    return HashMismatch(found.index, f"{found.here:016x}", f"{found.there:016x}") if found else None
+    difference = replica.divergence.differing.get(member.node)
+    return HashMismatch(difference.index, f"{difference.here:016x}", f"{difference.there:016x}") if difference else None
 
 
 def _with_snapshot(state: Condition, progress: SnapshotProgress | None, now_ms: int) -> Condition:

@@ -89,8 +89,8 @@ class TickScheduler:
         if now_ms - self._woken_ms < IDLE_AFTER_MS or limit_ms < LIMIT_MS_MIN or replica.candidate:
             return False
         if primary := replica.primary:
-            others = {*replica.local.voters}.difference(primary.in_sync(now_ms - RECENT_CONTACT_MS))
-            return primary.serving and not primary.draining and (not others or self._are_long_silent(others))
+            out_of_sync = {*replica.local.voters}.difference(primary.in_sync(now_ms - RECENT_CONTACT_MS))
+            return primary.serving and not primary.draining and (not out_of_sync or self._are_long_silent(out_of_sync))
         backup = replica.backup
         if backup is not None and now_ms - backup.received_ms < RECENT_CONTACT_MS:
             return not backup.lag_entries

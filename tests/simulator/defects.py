@@ -257,7 +257,7 @@ def longest_log_adopted(original: Any, self: Candidate, sender: Member, sealed: 
     original(self, sender, sealed._replace(last=ByLength(*sealed.last)), now_ms)
 
 
-@defect(Candidate, "_count")
+@defect(Candidate, "_count_votes")
 def unlisted_candidate_leads(original: Any, self: Candidate, now_ms: int) -> None:
     own, members = self._local, self._local.log.members
     if members and own.store not in members.stores and own.store in self._sealed:
@@ -303,7 +303,7 @@ def promise_prevents_bootstrap(original: Any, self: Candidate, *args: Any) -> No
         original(self, *args)
 
 
-@defect(Candidate, "_count")
+@defect(Candidate, "_count_votes")
 def donor_not_awaited(original: Any, self: Candidate, now_ms: int) -> None:
     for store, sealed in self._sealed.items():
         self._sealed[store] = sealed._replace(last=min(sealed.last, self._local.log.last))
@@ -320,7 +320,7 @@ def old_epochs_entries_counted(original: Any, self: Primary) -> None:
                 own.outbox.ready.replies.append((request, result))
 
 
-@defect(Candidate, "_count")
+@defect(Candidate, "_count_votes")
 def adopted_list_not_counted(original: Any, self: Candidate, now_ms: int) -> None:
     """Count seals against the membership that was current when the promotion began."""
     members = self._local.log.members
@@ -525,7 +525,7 @@ def voters_taken_from_corosync() -> list[Any]:
         with replaced(quorum, "has_majority", holds):
             original(self, now_ms)
 
-    return [replaced(ReplicaState, "voters", voters), replaced(Candidate, "_count", count)]
+    return [replaced(ReplicaState, "voters", voters), replaced(Candidate, "_count_votes", count)]
 
 
 @defect(Log, "truncate")

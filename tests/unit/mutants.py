@@ -45,7 +45,7 @@ EQUIVALENT = {
     " this store's own: its numbers are durable here before anybody hears of them",
     "log.Log.append: epoch is last_epoch or epoch >= last_epoch -> epoch >= last_epoch": "the first half only saves the"
     " time of comparing two equal epochs",
-    "log.Log.compact: at > index -> at >= index": "the membership at `index` is then listed twice, harmlessly",
+    "log.Log.compact: since > index -> since >= index": "the membership at `index` is then listed twice, harmlessly",
 }
 
 COMPARISONS: dict[type[ast.cmpop], tuple[type[ast.cmpop], ...]] = {

@@ -35,18 +35,18 @@ NOBODY = ("", -READER_TIMEOUT_MS)
 class Donor:
     def __init__(self, local: ReplicaState, peers: Peers):
         self._local, self._peers = local, peers
-        self._source: SnapshotSender | None = None  # the snapshot being sent
+        self._snapshot: SnapshotSender | None = None  # the snapshot being sent
         self._reader = ""  # the store that it is for
         self._opened_ms = self._read_ms = 0
-        self._timeout_ms = READER_TIMEOUT_MS
-        self._next = NOBODY  # the next store in line for a snapshot, and the time of its request
+        self._reader_timeout_ms = READER_TIMEOUT_MS
+        self._next_reader = NOBODY  # the next store in line for a snapshot, and the time of its request
         self._positions: dict[str, tuple[int, int]] = {}  # by reader: its last index, and the time of its last request
-        self._waiting: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
+        self._deferred: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
         self.throttle = CatchUpThrottle(local)
         self._links: dict[str, ReaderLink] = {}  # by store
         self._backpressure = False  # writes may have to wait for the reader
-        self._installing: int | None = None  # the snapshot's index, from its last chunk until it is installed
-        self._allowed_bytes: int | None = None  # after the install: the limit for `Log.appended_bytes`
+        self._installing_index: int | None = None  # the snapshot's index, from its last chunk until it is installed
+        self._appended_bytes_max: int | None = None  # after the install: the limit for `Log.appended_bytes`
         self._sent_bytes = 0  # size of the last FetchReply to the reader
         self._advanced: tuple[object, int] = (None, 0)  # the reader's latest request, and when it was first made
         self._now_ms = 0  # of the last tick
@@ -71,13 +71,13 @@ class Donor:
                 bytes_max = min(local.budget.read_bytes_per_iteration, bytes_max)
                 entries = log.after(fetch.after, bytes_max)[:LARGE_RANGE_ENTRIES]
             data_bytes = sum(len(entry.data) for entry in entries)
-            size = data_bytes + len(entries) * ITEM_BYTES
-            self.throttle.spend(size)
+            cost_bytes = data_bytes + len(entries) * ITEM_BYTES
+            self.throttle.spend(cost_bytes)
             link.sent(fetch, data_bytes, self._peers.round, now_ms)
             if sender.store == self._reader:
-                self._sent_bytes = size
+                self._sent_bytes = cost_bytes
             local.outbox.log(
-                "debug", f"catch-up: sending entries after log index {fetch.after} to {sender.node}: {size} bytes"
+                "debug", f"catch-up: sending entries after log index {fetch.after} to {sender.node}: {cost_bytes} bytes"
             )
             local.outbox.send(sender.node, FetchReply(fetch.epoch, log.position(fetch.after), entries, local.commit))
 
@@ -95,9 +95,9 @@ class Donor:
         """
         if not self._backpressure or store != self._reader:
             return
-        if self._installing is not None and matched >= self._installing:
+        if self._installing_index is not None and matched >= self._installing_index:
             self._end_installing()
-        if self._allowed_bytes is not None:
+        if self._appended_bytes_max is not None:
             _, requested_ms = self._positions[store]
             self._backpressure = matched < self._local.log.last.index and now_ms - requested_ms <= CAUGHT_UP_MS
 
@@ -116,13 +116,15 @@ class Donor:
 
         The caller must check again that each sender may fetch, because the epoch may have changed.
         """
-        waiting, self._waiting = list(self._waiting.values()), {}
-        return waiting
+        deferred, self._deferred = list(self._deferred.values()), {}
+        return deferred
 
     # --- Snapshots ---
 
-    def _send_chunk(self, sender: Member, fetch: Fetch | FetchChunk, wanted: FetchChunk | None, now_ms: int) -> None:
-        """Send the snapshot chunk `wanted`, or start a new snapshot if that is None or no longer available.
+    def _send_chunk(
+        self, sender: Member, fetch: Fetch | FetchChunk, chunk_request: FetchChunk | None, now_ms: int
+    ) -> None:
+        """Send the snapshot chunk in `chunk_request`, or start a new snapshot if that is None or no longer available.
 
         Send nothing if another node is receiving a snapshot or the rate limit defers the request. Sending also keeps
         the log after the snapshot from being compacted, and enables backpressure on large writes.
@@ -132,32 +134,32 @@ class Donor:
         self._read_ms = now_ms  # a reader that waits for a chunk is not silent
         if not self._may_send(sender, fetch, now_ms):
             return
-        source, chunk, link = self._source, None, self._links[sender.store]
-        if source and wanted and wanted.at == source.at:
+        snapshot, chunk, link = self._snapshot, None, self._links[sender.store]
+        if snapshot and chunk_request and chunk_request.at == snapshot.at:
             gentle = self.throttle.has_clients(now_ms) and not self._is_urgent(sender, fetch)
-            chunk = source.chunk(fetch.epoch, wanted.number, link.chunk_bytes(now_ms, gentle))
-        if source is None or chunk is None:
-            self._close()
-            self._source = source = self._open()
-            self._opened_ms, chunk = now_ms, source.chunk(fetch.epoch, 0)
+            chunk = snapshot.chunk(fetch.epoch, chunk_request.number, link.chunk_bytes(now_ms, gentle))
+        if snapshot is None or chunk is None:
+            self._close_snapshot()
+            self._snapshot = snapshot = self._open_snapshot()
+            self._opened_ms, chunk = now_ms, snapshot.chunk(fetch.epoch, 0)
             self._local.outbox.log(
-                "debug", f"catch-up: sending a snapshot at log index {source.at.index} to {sender.node}"
+                "debug", f"catch-up: sending a snapshot at log index {snapshot.at.index} to {sender.node}"
             )
         assert chunk is not None, "chunk 0 is always available"
-        self._backpressure, self._allowed_bytes = True, None
-        self._installing = chunk.at.index if chunk.final else None
+        self._backpressure, self._appended_bytes_max = True, None
+        self._installing_index = chunk.at.index if chunk.final else None
         self._record_progress((chunk.at, chunk.number), now_ms)
-        self.throttle.spend(source.cost)
-        link.sent(fetch, source.cost, self._peers.round, now_ms)
+        self.throttle.spend(snapshot.cost)
+        link.sent(fetch, snapshot.cost, self._peers.round, now_ms)
         self._keep_log_for(sender.store, chunk.at.index, now_ms)
         self._local.outbox.send(sender.node, chunk)
 
     def snapshot_progress(self, store: str) -> SnapshotProgress | None:
         """Return the progress of the snapshot being sent to the node with this store ID, or None if there is none."""
-        source = self._source
-        if source is None or source.finished or store != self._reader:
+        snapshot = self._snapshot
+        if snapshot is None or snapshot.finished or store != self._reader:
             return None
-        return SnapshotProgress(source.sent_keys, source.keys, self._opened_ms)
+        return SnapshotProgress(snapshot.sent_keys, snapshot.keys, self._opened_ms)
 
     def last_fetch_ms(self, store: str) -> int | None:
         """Return when the node with this store ID last sent a fetch request, or None if it has not recently."""
@@ -170,32 +172,34 @@ class Donor:
         Only one node receives a snapshot at a time, and the first one to be turned away goes next. Taking over from a
         receiver that has fallen silent closes its snapshot.
         """
-        unfinished = self._source is not None and not self._source.finished
-        reading = unfinished and now_ms - self._read_ms < self._timeout_ms
-        if reading and store == self._reader:
+        is_unfinished = self._snapshot is not None and not self._snapshot.finished
+        is_being_read = is_unfinished and now_ms - self._read_ms < self._reader_timeout_ms
+        if is_being_read and store == self._reader:
             return True
-        first, requested_ms = self._next
-        other_is_next = first != store and now_ms - requested_ms < READER_TIMEOUT_MS
-        if reading or other_is_next:
+        next_store, requested_ms = self._next_reader
+        other_is_next = next_store != store and now_ms - requested_ms < READER_TIMEOUT_MS
+        if is_being_read or other_is_next:
             if not other_is_next:
-                self._next = (store, now_ms)
+                self._next_reader = (store, now_ms)
             return False
         if store != self._reader:  # back off, or two slow readers would restart each other forever
-            self._timeout_ms = min(2 * self._timeout_ms, SOURCE_IDLE_MS) if unfinished else READER_TIMEOUT_MS
-            self._close()
-            self._reader, self._next, self._backpressure = store, NOBODY, False
+            self._reader_timeout_ms = (
+                min(2 * self._reader_timeout_ms, SOURCE_IDLE_MS) if is_unfinished else READER_TIMEOUT_MS
+            )
+            self._close_snapshot()
+            self._reader, self._next_reader, self._backpressure = store, NOBODY, False
         return True
 
-    def _open(self) -> SnapshotSender:
+    def _open_snapshot(self) -> SnapshotSender:
         local = self._local
         members = local.log.members_at(local.commit)
         assert members is not None, "a committed log has a membership"
         return SnapshotSender(local.log.position(local.commit), members, local.state.open_view())
 
-    def _close(self) -> None:
-        if self._source:
-            self._source.close()
-            self._source = None
+    def _close_snapshot(self) -> None:
+        if self._snapshot:
+            self._snapshot.close()
+            self._snapshot = None
 
     # --- The log after a snapshot ---
 
@@ -211,17 +215,19 @@ class Donor:
         return advanced
 
     def _on_readers_fetch(self, fetch: Fetch, now_ms: int) -> None:
-        appended = self._local.log.appended_bytes
-        advanced = self._record_progress(fetch.after, now_ms)
-        if fetch.after == self._installing:  # a keepalive while it loads the snapshot, which may be slow
+        appended_bytes = self._local.log.appended_bytes
+        is_new_request = self._record_progress(fetch.after, now_ms)
+        if fetch.after == self._installing_index:  # a keepalive while it loads the snapshot, which may be slow
             self._advanced, self._read_ms = (fetch.after, now_ms), now_ms
-        elif self._installing is not None:
+        elif self._installing_index is not None:
             self._end_installing()
-        elif advanced and self._allowed_bytes is not None:
-            self._allowed_bytes = max(self._allowed_bytes, appended - BURST_BYTES) + self._sent_bytes // 2
+        elif is_new_request and self._appended_bytes_max is not None:
+            self._appended_bytes_max = (
+                max(self._appended_bytes_max, appended_bytes - BURST_BYTES) + self._sent_bytes // 2
+            )
 
     def _end_installing(self) -> None:
-        self._installing, self._allowed_bytes = None, self._local.log.appended_bytes
+        self._installing_index, self._appended_bytes_max = None, self._local.log.appended_bytes
 
     def must_delay_write(self, command: bytes) -> bool:
         """Return whether a large client write must wait because it would outrun a node that is catching up.
@@ -233,13 +239,13 @@ class Donor:
         """
         if not self._backpressure or len(command) < DELAYED_COMMAND_BYTES_MIN:
             return False
-        source, (_, requested_ms) = self._source, self._positions[self._reader]
+        snapshot, (_, requested_ms) = self._snapshot, self._positions[self._reader]
         if self._now_ms - requested_ms > BACKPRESSURE_TIMEOUT_MS or self._now_ms - self._advanced[1] > SOURCE_IDLE_MS:
             return False
-        if self._allowed_bytes is not None:
-            return self._local.log.appended_bytes > self._allowed_bytes
-        return source is not None and self._retention_usage(source) > 0.25 + 0.5 * (source.sent_keys + 1) / (
-            source.keys + 1
+        if self._appended_bytes_max is not None:
+            return self._local.log.appended_bytes > self._appended_bytes_max
+        return snapshot is not None and self._retention_usage(snapshot) > 0.25 + 0.5 * (snapshot.sent_keys + 1) / (
+            snapshot.keys + 1
         )
 
     def tick(self, now_ms: int) -> None:
@@ -247,8 +253,8 @@ class Donor:
         self.throttle.tick(now_ms)
         for store in [s for s, link in self._links.items() if now_ms - link.requested_ms > SOURCE_IDLE_MS]:
             del self._links[store]
-        if self._source and now_ms - self._read_ms > SOURCE_IDLE_MS:
-            self._close()
+        if self._snapshot and now_ms - self._read_ms > SOURCE_IDLE_MS:
+            self._close_snapshot()
         for store in [s for s, (_, requested_ms) in self._positions.items() if now_ms - requested_ms > SOURCE_IDLE_MS]:
             del self._positions[store]
             if store == self._reader:
@@ -263,14 +269,14 @@ class Donor:
         A request that exceeds the catch-up rate limit is queued for the next tick. A retry whose reply may
         still be in flight is dropped.
         """
-        self._waiting.pop(sender.store, None)
+        self._deferred.pop(sender.store, None)
         link = self._links.setdefault(sender.store, ReaderLink(self._local, now_ms))
         peer = self._peers.known.get(sender.store)
         if link.is_in_flight(fetch, peer.reply.round if peer else 0, now_ms):
             return False
         if self._is_urgent(sender, fetch) or self.throttle.allows(now_ms):
             return True
-        self._waiting[sender.store] = (sender, fetch)
+        self._deferred[sender.store] = (sender, fetch)
         return False
 
     def _is_urgent(self, sender: Member, fetch: Fetch | FetchChunk) -> bool:
@@ -286,16 +292,16 @@ class Donor:
 
         They do if the memory for data retained during the transfer fills faster than the keys are sent.
         """
-        source = self._source
-        if source is None or source.finished:
+        snapshot = self._snapshot
+        if snapshot is None or snapshot.finished:
             return False
-        return self._retention_usage(source) * source.keys > source.sent_keys
+        return self._retention_usage(snapshot) * snapshot.keys > snapshot.sent_keys
 
-    def _retention_usage(self, source: SnapshotSender) -> float:
+    def _retention_usage(self, snapshot: SnapshotSender) -> float:
         """Return how full the memory is that retains log entries and overwritten rows during a snapshot transfer.
 
         The result is the higher of the two fractions. At 1, data that the receiver still needs is dropped.
         """
         normal, with_reader = self._local.log_limits_bytes
         log_share = (self._local.log.size - normal) / (with_reader - normal)
-        return max(log_share, source.kept_bytes / self._local.budget.views)
+        return max(log_share, snapshot.kept_bytes / self._local.budget.views)

@@ -39,7 +39,7 @@ class CatchUpThrottle:
         self._last_iteration = (0, 0)  # the last iteration's time, and how many entries it left uncommitted
         self._evaluated = (0, local.commit)  # when, and the commit index then
         self._waited_ms = 0  # since then, by all entries together
-        self._spent = False  # whether catch-up data was sent since then
+        self._has_sent = False  # whether catch-up data was sent since then
         self._baseline_ms = 0.0  # the mean write latency without catch-up traffic
         self._work = (-CLIENTS_MS, local.state.work)  # when `State.work` last changed, and to what
 
@@ -50,21 +50,21 @@ class CatchUpThrottle:
         self._last_iteration = now_ms, self._local.log.last.index - self._local.commit
 
     def tick(self, now_ms: int) -> None:
-        local, (evaluated_ms, commit) = self._local, self._evaluated
+        local, (evaluated_ms, evaluated_commit) = self._local, self._evaluated
         if local.state.work != self._work[1]:
             self._work = now_ms, local.state.work
         if now_ms - evaluated_ms < EVALUATION_MS:
             return
-        writes = local.commit - commit
-        mean_ms = self._waited_ms / max(1, writes)
-        if not self._spent:
-            self._baseline_ms += (mean_ms - self._baseline_ms) / 8 if writes else 0
+        writes = local.commit - evaluated_commit
+        latency_ms = self._waited_ms / max(1, writes)
+        if not self._has_sent:
+            self._baseline_ms += (latency_ms - self._baseline_ms) / 8 if writes else 0
             self.speedup = min(SPEEDUP_FIRST, SPEEDUP_MAX) if writes else SPEEDUP_MAX
-        elif mean_ms > SLOWDOWN_FACTOR * self._baseline_ms + SLOWDOWN_MS:
+        elif latency_ms > SLOWDOWN_FACTOR * self._baseline_ms + SLOWDOWN_MS:
             self.speedup = max(1, self.speedup / 2)
         else:
             self.speedup = min(SPEEDUP_MAX, self.speedup * 1.5)
-        self._evaluated, self._waited_ms, self._spent = (now_ms, local.commit), 0, False
+        self._evaluated, self._waited_ms, self._has_sent = (now_ms, local.commit), 0, False
 
     def has_clients(self, now_ms: int) -> bool:
         return now_ms - self._work[0] < CLIENTS_MS
@@ -77,8 +77,8 @@ class CatchUpThrottle:
         """
         passed_ms = now_ms - (now_ms if self._refilled_ms is None else self._refilled_ms)
         appended_bytes = self._local.log.appended_bytes
-        more = int(passed_ms * BYTES_PER_MS * self.speedup) + appended_bytes - self._appended_bytes
-        self._budget_bytes = min(BURST_BYTES, self._budget_bytes + more)
+        refill_bytes = int(passed_ms * BYTES_PER_MS * self.speedup) + appended_bytes - self._appended_bytes
+        self._budget_bytes = min(BURST_BYTES, self._budget_bytes + refill_bytes)
         self._refilled_ms, self._appended_bytes = now_ms, appended_bytes
         return self._budget_bytes > 0
 
@@ -88,7 +88,7 @@ class CatchUpThrottle:
         Urgent data is sent even if the bucket is empty. The debt is capped, so that later requests do not wait long.
         """
         self._budget_bytes = max(self._budget_bytes - size, -BURST_BYTES)
-        self._spent = True
+        self._has_sent = True
 
 
 class ReaderLink:
@@ -131,8 +131,8 @@ class ReaderLink:
         """
         is_small = self._sent_bytes < 2 * WINDOW_BYTES_MIN
         self._latency_ms = passed_ms if is_small else min(self._latency_ms, passed_ms)
-        carried = self._sent_bytes * (ROUND_MS + 2 * self._latency_ms) // max(1, passed_ms)
-        self._window_bytes = max(WINDOW_BYTES_MIN, min(carried, 2 * self._window_bytes, WINDOW_BYTES_MAX))
+        carried_bytes = self._sent_bytes * (ROUND_MS + 2 * self._latency_ms) // max(1, passed_ms)
+        self._window_bytes = max(WINDOW_BYTES_MIN, min(carried_bytes, 2 * self._window_bytes, WINDOW_BYTES_MAX))
 
     def chunk_bytes(self, now_ms: int, gentle: bool) -> int:
         """Return the next chunk's size limit, which is smaller if `gentle` is set to protect client latency.
@@ -141,11 +141,11 @@ class ReaderLink:
         catching up keeps shrinking. It reaches that size in steps, because the link may not carry a sudden burst.
         """
         log, (index, appended_bytes) = self._local.log, self._log
-        size = self._window_bytes
+        bytes_max = self._window_bytes
         if gentle:
             writes, waited_ms = max(0, log.last.index - index), now_ms - self.sent_ms
-            size = min(size, SMALL_CHUNK_BYTES + writes * BYTES_PER_WRITE + waited_ms * BYTES_PER_WAITED_MS)
-        return max(size, min(2 * (log.appended_bytes - appended_bytes), GROWTH_MAX * self._sent_bytes))
+            bytes_max = min(bytes_max, SMALL_CHUNK_BYTES + writes * BYTES_PER_WRITE + waited_ms * BYTES_PER_WAITED_MS)
+        return max(bytes_max, min(2 * (log.appended_bytes - appended_bytes), GROWTH_MAX * self._sent_bytes))
 
     def sent(self, request: object, size: int, poll_round: int, now_ms: int) -> None:
         log = self._local.log

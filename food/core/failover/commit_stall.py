@@ -26,19 +26,19 @@ class CommitStall:
         self.why: Condition | None = None  # None while commits progress
         self.has_specific_cause = False  # `why` says more than that members are silent
         self.offers_role = False  # the primary offers its role, because another member has a majority without it
-        self._at: object = None  # the epoch and commit index at which an entry waits
-        self._since_ms = 0
+        self._waiting_at: object = None  # the epoch and commit index at which an entry waits
+        self._waiting_since_ms = 0
         self._progress: tuple[object, int] = None, 0  # the members' log and snapshot progress, and since when
-        self._offer_ms = STALL_MS
+        self._offer_after_ms = STALL_MS
         self._yielded_ms: int | None = None
 
     def tick(self, primary: Primary | None, now_ms: int) -> None:
         local = self._local
-        at = (primary.epoch, local.commit) if primary and local.commit < local.log.last.index else None
-        if at != self._at:
-            self._at, self._since_ms = at, now_ms
+        waiting_at = (primary.epoch, local.commit) if primary and local.commit < local.log.last.index else None
+        if waiting_at != self._waiting_at:
+            self._waiting_at, self._waiting_since_ms = waiting_at, now_ms
         self.why, self.has_specific_cause, self.offers_role = None, False, False
-        if primary and at:
+        if primary and waiting_at:
             self._diagnose(primary, now_ms)
 
     def _diagnose(self, primary: Primary, now_ms: int) -> None:
@@ -48,32 +48,32 @@ class CommitStall:
         another member.
         """
         local, donor = self._local, self._donor
-        stores = {*local.voters, *local.extra_quorum_stores} - {local.store}
-        lacking = [store for store in sorted(stores) if primary.matched(store) <= local.commit]
-        held = [(primary.matched(store), donor.snapshot_progress(store)) for store in lacking]
-        if held != self._progress[0] or now_ms == self._since_ms:
-            self._progress = held, now_ms
-        if now_ms - self._since_ms < STALL_MS or not lacking:
+        other_stores = {*local.voters, *local.extra_quorum_stores} - {local.store}
+        lagging = [store for store in sorted(other_stores) if primary.matched(store) <= local.commit]
+        progress = [(primary.matched(store), donor.snapshot_progress(store)) for store in lagging]
+        if progress != self._progress[0] or now_ms == self._waiting_since_ms:
+            self._progress = progress, now_ms
+        if now_ms - self._waiting_since_ms < STALL_MS or not lagging:
             return
-        since_ms = max(self._since_ms + HEARD_AFTER_MS, now_ms - STALL_MS)
-        heard = [store for store in lacking if self._heard_ms(primary, store) >= since_ms]
-        names, idle_ms = ", ".join(map(self._name, heard or lacking)), now_ms - self._progress[1]
-        self.has_specific_cause = bool(heard)
-        if not heard:
+        heard_since_ms = max(self._waiting_since_ms + HEARD_AFTER_MS, now_ms - STALL_MS)
+        responsive = [store for store in lagging if self._heard_ms(primary, store) >= heard_since_ms]
+        names, no_progress_ms = ", ".join(map(self._node_name, responsive or lagging)), now_ms - self._progress[1]
+        self.has_specific_cause = bool(responsive)
+        if not responsive:
             self.why = Code.COMMITS_UNANSWERED(nodes=names)
-        elif idle_ms < STALL_MS:
+        elif no_progress_ms < STALL_MS:
             self.why = Code.COMMITS_AWAIT_CATCH_UP(nodes=names)
         else:
             self.why = Code.ENTRIES_NOT_DELIVERED(nodes=names)
             if self._yielded_ms is not None and now_ms - self._yielded_ms >= FORGET_MS:
-                self._offer_ms, self._yielded_ms = STALL_MS, None
-            self.offers_role = idle_ms >= self._offer_ms and self._is_replaceable(now_ms)
+                self._offer_after_ms, self._yielded_ms = STALL_MS, None
+            self.offers_role = no_progress_ms >= self._offer_after_ms and self._is_replaceable(now_ms)
 
     def _heard_ms(self, primary: Primary, store: str) -> int:
         peer = self._peers.known.get(store)
         return max(primary.last_ack_ms(store), peer.polled_ms if peer else 0, self._donor.last_fetch_ms(store) or 0)
 
-    def _name(self, store: str) -> str:
+    def _node_name(self, store: str) -> str:
         peer, members = self._peers.known.get(store), self._local.log.members
         return peer.member.node if peer else members.node_of(store) if members else store
 
@@ -88,8 +88,8 @@ class CommitStall:
         A demote while the primary was isolated counts too. A network that loses large packets breaks connections from
         time to time, so the same fault can appear as isolation.
         """
-        if self._at and now_ms - self._since_ms >= min(STALL_MS, self._local.environment.isolation_ms):
-            self._yielded_ms, self._offer_ms = now_ms, min(2 * self._offer_ms, OFFER_BACKOFF_MS_MAX)
+        if self._waiting_at and now_ms - self._waiting_since_ms >= min(STALL_MS, self._local.environment.isolation_ms):
+            self._yielded_ms, self._offer_after_ms = now_ms, min(2 * self._offer_after_ms, OFFER_BACKOFF_MS_MAX)
 
     def has_yielded(self, now_ms: int) -> bool:
         """Return whether this node recently gave up the primary role because it could not commit, and can be replaced.

@@ -45,16 +45,16 @@ class FormerPrimary:
 
         `election_started_ms` is when this node became a candidate.
         """
-        served, at_ms = self._last, now_ms + self.wall_clock_offset_ms
-        if served is None:
+        former, at_ms = self._last, now_ms + self.wall_clock_offset_ms
+        if former is None:
             return Promotion(epoch, self._own.node, "", "", at_ms, -1)
-        why = self._fate_of(served, election_started_ms)
-        return Promotion(epoch, self._own.node, served.member.node, why, at_ms, now_ms - served.until_ms)
+        fate = self._fate_of(former, election_started_ms)
+        return Promotion(epoch, self._own.node, former.member.node, fate, at_ms, now_ms - former.until_ms)
 
-    def _fate_of(self, served: LastPrimary, election_started_ms: int) -> str:
-        if served.member == self._own:
+    def _fate_of(self, former: LastPrimary, election_started_ms: int) -> str:
+        if former.member == self._own:
             return "promoted again"
-        peer = self._peers.known.get(served.member.store)
+        peer = self._peers.known.get(former.member.store)
         if peer and peer.polled_ms >= election_started_ms:
-            return "demoted" if peer.reply.own_incarnation == served.incarnation else "started again"
+            return "demoted" if peer.reply.own_incarnation == former.incarnation else "started again"
         return (self._pair.termination_cause(peer) if peer else "") or "no answer"

@@ -50,7 +50,7 @@ class Divergence:
         self.reason: Condition | None = None  # why this member does not vote: its state diverged
         self.differing: dict[str, Difference] = {}  # by node: every other member whose state differs from ours
         self._digests: dict[str, PeerDigest] = {}  # recent ones, by node
-        self._differs_ms: int | None = None  # since when our state has differed from the primary's
+        self._differs_since_ms: int | None = None  # since when our state has differed from the primary's
 
     def digest(self) -> Digest:
         hashes = list(self._own_hashes().items())
@@ -69,39 +69,39 @@ class Divergence:
         agree.
         """
         received = self._digests[sender.node] = PeerDigest(sender, dict(digest.hashes), now_ms)
-        self._digests = {n: peer for n, peer in self._digests.items() if now_ms - peer.received_ms <= RECENT_MS}
-        own = self._own_hashes()
-        self._record_difference(received, own)
-        passed_by_others = {index for peer in self._digests.values() for index in peer.hashes}
-        for index in sorted(own.keys() & passed_by_others, reverse=True):
-            here = own[index]
-            there = {peer.sender: peer.hashes[index] for peer in self._digests.values() if index in peer.hashes}
-            if self._majority_has(here, {**there, self._local.member: here}):
-                self._agrees()
+        self._digests = {node: peer for node, peer in self._digests.items() if now_ms - peer.received_ms <= RECENT_MS}
+        own_hashes = self._own_hashes()
+        self._record_difference(received, own_hashes)
+        peer_indexes = {index for peer in self._digests.values() for index in peer.hashes}
+        for index in sorted(own_hashes.keys() & peer_indexes, reverse=True):
+            own_hash = own_hashes[index]
+            peer_hashes = {peer.sender: peer.hashes[index] for peer in self._digests.values() if index in peer.hashes}
+            if self._majority_has(own_hash, {**peer_hashes, self._local.member: own_hash}):
+                self._on_agreement()
                 return None
-            for other in sorted({*there.values()}):
-                if self._majority_has(other, there):
-                    return self._outvoted(Difference(index, here, other), there, now_ms)
-            if primary in there:
-                if there[primary] == here:
-                    self._agrees()
+            for peer_hash in sorted({*peer_hashes.values()}):
+                if self._majority_has(peer_hash, peer_hashes):
+                    return self._outvoted(Difference(index, own_hash, peer_hash), peer_hashes, now_ms)
+            if primary in peer_hashes:
+                if peer_hashes[primary] == own_hash:
+                    self._on_agreement()
                 else:
-                    self._differs_from_primary(primary, Difference(index, here, there[primary]), now_ms)
+                    self._differs_from_primary(primary, Difference(index, own_hash, peer_hashes[primary]), now_ms)
                 return None
         return None
 
-    def _majority_has(self, value: int, hashes: dict[Member, int]) -> bool:
+    def _majority_has(self, state_hash: int, hashes: dict[Member, int]) -> bool:
         return quorum.has_majority(
-            self._local.voters, {member.store for member, found in hashes.items() if found == value}
+            self._local.voters, {member.store for member, member_hash in hashes.items() if member_hash == state_hash}
         )
 
-    def _record_difference(self, peer: PeerDigest, own: dict[int, int]) -> None:
+    def _record_difference(self, peer: PeerDigest, own_hashes: dict[int, int]) -> None:
         """Track whether a peer's state differs from ours, and log each new difference once."""
-        self.differing = {node: found for node, found in self.differing.items() if node in self._digests}
-        index, node = max(own.keys() & peer.hashes.keys(), default=None), peer.sender.node
+        self.differing = {node: known for node, known in self.differing.items() if node in self._digests}
+        index, node = max(own_hashes.keys() & peer.hashes.keys(), default=None), peer.sender.node
         if index is None:
             return
-        difference = Difference(index, own[index], peer.hashes[index])
+        difference = Difference(index, own_hashes[index], peer.hashes[index])
         if difference.here == difference.there:
             self.differing.pop(node, None)
         else:
@@ -109,23 +109,25 @@ class Divergence:
                 self._local.outbox.log("error", f"divergence detected: the data on {node} differs {difference}")
             self.differing[node] = difference
 
-    def _agrees(self) -> None:
-        self._differs_ms = None
+    def _on_agreement(self) -> None:
+        self._differs_since_ms = None
         if self.reason:
             self._local.outbox.log(
                 "notice", "divergence resolved: the data no longer differs, so this member votes again"
             )
             self.reason = None
 
-    def _outvoted(self, difference: Difference, there: dict[Member, int], now_ms: int) -> str | None:
+    def _outvoted(self, difference: Difference, peer_hashes: dict[Member, int], now_ms: int) -> str | None:
         if now_ms - self._started_ms < START_MS:
             return None
-        names = ", ".join(sorted(member.node for member, found in there.items() if found == difference.there))
+        names = ", ".join(
+            sorted(member.node for member, peer_hash in peer_hashes.items() if peer_hash == difference.there)
+        )
         return f"the data differs from that of {names} {difference}"
 
     def _differs_from_primary(self, primary: Member, difference: Difference, now_ms: int) -> None:
-        if self._differs_ms is None:
-            self._differs_ms = now_ms
-        elif now_ms - self._differs_ms >= TIEBREAK_TIMEOUT_MS and not self.reason:
+        if self._differs_since_ms is None:
+            self._differs_since_ms = now_ms
+        elif now_ms - self._differs_since_ms >= TIEBREAK_TIMEOUT_MS and not self.reason:
             self.reason = Code.DIVERGED(primary=primary.node, difference=difference, node=self._local.member.node)
             self._local.outbox.log("error", self.reason.text)

@@ -112,14 +112,14 @@ class Log:
 
     def members_at(self, index: int) -> MemberList | None:
         """Return the membership in effect at log index `index`."""
-        return next((members for at, members in reversed(self._lists) if at <= index), None)
+        return next((members for entry_index, members in reversed(self._lists) if entry_index <= index), None)
 
     def index_of(self, members: MemberList) -> int:
         """Return the index of the entry that set `members`, or the base index if it was compacted.
 
         `members` must be an object that this log returned.
         """
-        return next(at for at, known in self._lists if known is members)
+        return next(entry_index for entry_index, listed in self._lists if listed is members)
 
     def has(self, position: Position) -> bool:
         """Return whether the log contains `position`, and thus the same prefix (log matching, Raft 5.3)."""
@@ -137,17 +137,17 @@ class Log:
         return tuple(self._entries[start:stop])
 
     def append(self, entries: Iterable[Entry]) -> None:
-        last_epoch, last = self.last
+        last_epoch, last_index = self.last
         for entry in entries:
             index, epoch, kind, data = entry
-            assert index == last + 1, f"entry {index} after {last}: a hole"
+            assert index == last_index + 1, f"entry {index} after {last_index}: a hole"
             assert epoch is last_epoch or epoch >= last_epoch, f"entry {index}: epoch {epoch} after {last_epoch}"
-            last_epoch, last = epoch, index
+            last_epoch, last_index = epoch, index
             self._entries.append(entry)
             self.appended_bytes += ENTRY_BYTES + len(data)
             if kind == MEMBERS:
                 self._lists.append((index, unpack_members(data)))
-        self.last = new(Position, (last_epoch, last))
+        self.last = new(Position, (last_epoch, last_index))
 
     def truncate(self, index: int) -> None:
         """Remove the entries from `index` on, reverting any membership changes among them."""
@@ -164,7 +164,7 @@ class Log:
         assert members is not None, "a committed log has a membership"
         self._remove(0, index - self.base.index)
         self.base = position
-        self._lists = [(index, members), *((at, later) for at, later in self._lists if at > index)]
+        self._lists = [(index, members), *((since, later) for since, later in self._lists if since > index)]
 
     def _remove(self, start: int, stop: int) -> None:
         self._removed_bytes += sum(ENTRY_BYTES + len(entry.data) for entry in self._entries[start:stop])

@@ -43,21 +43,21 @@ def parse(body: list[Any]) -> MembershipChange | None:
 
 
 def next_membership(
-    change: MembershipChange, local: ReplicaState, responsive: Collection[Member], behind: Callable[[str], int]
+    change: MembershipChange, local: ReplicaState, responsive: Collection[Member], lag_entries: Callable[[str], int]
 ) -> MemberList | Result:
     """Return the membership that `change` produces, or a Result if there is nothing to append.
 
     The Result is a refusal, or a success if the change was already made. `responsive` holds the responsive peers.
-    `behind` maps a store ID to that node's lag in entries.
+    `lag_entries` maps a store ID to that node's lag in entries.
     """
     current = local.log.members
     assert current is not None, "a primary's log has a membership"
     if local.log.members_index > local.commit:
         return Result("busy", {"text": "the previous change of members is not committed yet: try again"})
-    present = {local.store, *(member.store for member in responsive)}
+    responsive_stores = {local.store, *(member.store for member in responsive)}
     if change.op == "remove" and change.member.node in current.away and change.number == current.number:
-        new = current.with_members(current.members, change.member.node)  # the node no longer rejoins automatically
-        return _check_both_responsive(current, present) or new
+        proposed = current.with_members(current.members, change.member.node)  # the node no longer rejoins automatically
+        return _check_both_responsive(current, responsive_stores) or proposed
     if (change.member in current.members) == (change.op == "add"):
         return Result(0, current)  # already done: the first reply was lost, or another operator did it
     if change.number != current.number:
@@ -69,8 +69,12 @@ def next_membership(
         members = _without_removed(change.member, current, local)
     if isinstance(members, Result):
         return members
-    new = current.with_members(members, change.member.node)
-    return _check_both_responsive(current, present) or _check_committable(change, new, present, behind) or new
+    proposed = current.with_members(members, change.member.node)
+    return (
+        _check_both_responsive(current, responsive_stores)
+        or _check_committable(change, proposed, responsive_stores, lag_entries)
+        or proposed
+    )
 
 
 def _with_added(
@@ -107,31 +111,36 @@ def _check_both_responsive(current: MemberList, present: Collection[str]) -> Res
 
 
 def _check_committable(
-    change: MembershipChange, new: MemberList, present: Collection[str], behind: Callable[[str], int]
+    change: MembershipChange,
+    proposed: MemberList,
+    responsive_stores: Collection[str],
+    lag_entries: Callable[[str], int],
 ) -> Result | None:
     """Return a refusal if the new membership lacks a responsive, caught-up majority, else None.
 
     With `force`, the majority only has to be responsive. A member that is being added must have caught up even then.
     Adding it can raise the number of acknowledgments that a commit needs, and it cannot supply one while it lags.
     """
-    silent = [member.node for member in new.members if member.store not in present]
-    if not quorum.has_majority(new.stores, present):
-        without = "without" if change.op == "remove" else "with"
+    silent = [member.node for member in proposed.members if member.store not in responsive_stores]
+    if not quorum.has_majority(proposed.stores, responsive_stores):
+        preposition = "without" if change.op == "remove" else "with"
         names = ", ".join(silent)
-        return _refuse(f"no answer from {names}: a member list {without} {change.member.node} would lack a majority")
-    lacking = {member: behind(member.store) for member in new.members if member.store in present}
-    late = {member: count for member, count in lacking.items() if count > IN_SYNC_ENTRIES}
-    caught_up = [member.store for member in lacking if member not in late]
-    if change.op == "add" and change.member in late:
-        return _refuse_lagging({change.member: late[change.member]}, advice.NEW_MEMBER_LAGS)
-    if not change.force and not quorum.has_majority(new.stores, caught_up):
-        return _refuse_lagging(late, advice.MAJORITY_LAGS)
+        return _refuse(
+            f"no answer from {names}: a member list {preposition} {change.member.node} would lack a majority"
+        )
+    lags = {member: lag_entries(member.store) for member in proposed.members if member.store in responsive_stores}
+    lagging = {member: lag for member, lag in lags.items() if lag > IN_SYNC_ENTRIES}
+    caught_up = [member.store for member in lags if member not in lagging]
+    if change.op == "add" and change.member in lagging:
+        return _refuse_lagging({change.member: lagging[change.member]}, advice.NEW_MEMBER_LAGS)
+    if not change.force and not quorum.has_majority(proposed.stores, caught_up):
+        return _refuse_lagging(lagging, advice.MAJORITY_LAGS)
     return None
 
 
-def _refuse_lagging(late: dict[Member, int], template: str) -> Result:
-    lags = ", ".join(f"{member.node} is {count} entries behind" for member, count in sorted(late.items()))
-    return Result("behind", {"text": template.format(lags=lags), "behind": max(late.values())})
+def _refuse_lagging(lagging: dict[Member, int], template: str) -> Result:
+    lags = ", ".join(f"{member.node} is {lag} entries behind" for member, lag in sorted(lagging.items()))
+    return Result("behind", {"text": template.format(lags=lags), "behind": max(lagging.values())})
 
 
 def _refuse(text: str) -> Result:
@@ -156,16 +165,16 @@ def set_bootstrap_nodes(names: Iterable[str], local: ReplicaState) -> Result:
     the same names. It is also the consent that a node which once had a store needs to bootstrap (protocol.md, M10). The
     setting lasts until this process exits.
     """
-    node, nodes = local.member.node, local.nodes
+    node, corosync_nodes = local.member.node, local.nodes
     named = tuple(sorted(set(names)))
-    unknown = sorted(set(named) - set(nodes))
+    unknown = sorted(set(named) - set(corosync_nodes))
     if local.log.last != START or local.log.members:
         return _refuse(f"{node} has data: its cluster is already bootstrapped")
     if unknown:
         return _refuse(f"Corosync's node list of {node} lacks {', '.join(unknown):.200}")
     if node not in named:
         return _refuse(f"{node} is not one of the named bootstrap nodes")
-    local.bootstrap.operator_nodes = None if named == nodes else named
+    local.bootstrap.operator_nodes = None if named == corosync_nodes else named
     local.bootstrap.requested = True
     local.outbox.log("notice", f"bootstrap requested by an operator, nodes: {', '.join(named)}")
     return Result(0, list(named))

@@ -54,9 +54,9 @@ class Peers:
         self.round += 1
         self._polled_ms[self.round] = now_ms
         self._polled_ms.pop(self.round - ROUNDS_KEPT_MAX, None)
-        copy = self._local.copied_from  # our cluster's nodes would mistake a copy for a restart of the original
+        is_copy = self._local.copied_from  # our cluster's nodes would mistake a copy for a restart of the original
         for node in self._local.peers():
-            if copy and node not in self._foreign_ms:
+            if is_copy and node not in self._foreign_ms:
                 continue
             self._local.outbox.send(node, Poll(self._local.incarnation, self.round))
         return self.round
@@ -141,10 +141,10 @@ class Peers:
         self._record_start(sender, poll.incarnation)
 
     def _record_start(self, sender: Member, incarnation: str) -> None:
-        number, former = start_number(incarnation), self.latest_starts.get(sender.store, 0)
-        if number > former:
-            self.latest_starts[sender.store] = number
-            if former:
+        start, latest_start = start_number(incarnation), self.latest_starts.get(sender.store, 0)
+        if start > latest_start:
+            self.latest_starts[sender.store] = start
+            if latest_start:
                 self.log_versions.pop(sender.store, None)  # the node may have restarted with another version
 
     def on_votes(self, store: str, votes: bool) -> None:
@@ -162,7 +162,7 @@ class Peers:
         elif node in self._local.nodes:
             self._foreign_ms[node] = now_ms
 
-    def foreign_store_condition(self, now_ms: int, max_ms: int) -> Condition | None:
+    def foreign_store_condition(self, now_ms: int, age_ms_max: int) -> Condition | None:
         """Return a condition if the local store seems to belong to another cluster than its peers, else None.
 
         That is assumed if at least as many nodes have data of another cluster as have data of ours. Without this check,
@@ -171,13 +171,17 @@ class Peers:
         """
         if not self._foreign_ms:
             return None
-        foreign = sorted(node for node, at_ms in self._foreign_ms.items() if now_ms - at_ms <= max_ms)
-        ours = {peer.member.node for peer in self.recent(now_ms, max_ms).values()} | {self._local.member.node}
-        if not foreign or len(foreign) < len(ours - {*foreign}):
+        foreign_nodes = sorted(node for node, seen_ms in self._foreign_ms.items() if now_ms - seen_ms <= age_ms_max)
+        our_nodes = {peer.member.node for peer in self.recent(now_ms, age_ms_max).values()} | {self._local.member.node}
+        if not foreign_nodes or len(foreign_nodes) < len(our_nodes - {*foreign_nodes}):
             return None
-        return Code.FOREIGN_STORE(nodes=", ".join(foreign))
+        return Code.FOREIGN_STORE(nodes=", ".join(foreign_nodes))
 
-    def recent(self, now_ms: int, max_ms: int) -> dict[str, Peer]:
-        """Return the peers, by store ID, that replied to a poll at most `max_ms` old and have not diverged."""
+    def recent(self, now_ms: int, age_ms_max: int) -> dict[str, Peer]:
+        """Return the peers, by store ID, that replied to a poll at most `age_ms_max` old and have not diverged."""
         known = self.known.items()
-        return {s: peer for s, peer in known if now_ms - peer.polled_ms <= max_ms and s not in self.not_voting}
+        return {
+            store: peer
+            for store, peer in known
+            if now_ms - peer.polled_ms <= age_ms_max and store not in self.not_voting
+        }

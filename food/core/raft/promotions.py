@@ -41,10 +41,10 @@ def with_barrier(promotions: Sequence[Promotion], barrier: Entry) -> tuple[Promo
         fields = unpack_one(barrier.data, len(Promotion._fields))
     except ValueError:
         return tuple(promotions)
-    known = promotions[-1].epoch if promotions else 0
+    last_epoch = promotions[-1].epoch if promotions else 0
     match fields:
         case [str(node), str(former), str(why), at_ms, int(unserved_ms)] if is_uint63(at_ms) and (
-            barrier.epoch.number > known
+            barrier.epoch.number > last_epoch
         ):
             added = Promotion(barrier.epoch.number, node, former, why, at_ms, unserved_ms)
             return (*promotions, added)[-KEPT_MAX:]

@@ -50,7 +50,7 @@ COMPACT_ENTRIES_MAX = 2_000  # removed per flush, in addition to as many as that
 HASH_EVERY_ENTRIES = 1_000  # the state's hash is kept at each multiple of this index, to be compared with other nodes'
 HASHES_KEPT_MAX = 64
 # Between watchdog heartbeats: a large transaction takes up to 0.12 s, and many may commit at once.
-BEAT_EVERY_ENTRIES = 4
+HEARTBEAT_EVERY_ENTRIES = 4
 FREED_ROWS_MAX = 100_000  # between two heartbeats
 LOST_REVISIONS = 10**9  # skipped after `survive`; more than an abandoned store can have issued, so none repeats
 
@@ -199,8 +199,8 @@ class ReplicaState:
         former = log.members_at(log.members_index - 1)
         if former is None or len(former.members) != 2:
             return ()
-        left = {member.node for member in {*former.members} - {*log.members.members}}
-        if left & {*log.members.away}:
+        removed_nodes = {member.node for member in {*former.members} - {*log.members.members}}
+        if removed_nodes & {*log.members.away}:
             return ()
         return tuple(store for store in former.stores if (former.number, store) != self.quorum_exemption)
 
@@ -210,10 +210,10 @@ class ReplicaState:
 
     def quorum_value(self, values: Mapping[str, int]) -> int:
         """Return the greatest value, such as a matched index, that a quorum of stores has reached."""
-        found = quorum.majority_value(self.voters, values)
+        reached = quorum.majority_value(self.voters, values)
         for store in self.extra_quorum_stores:
-            found = min(found, values.get(store, 0))
-        return found
+            reached = min(reached, values.get(store, 0))
+        return reached
 
     @property
     def log_limits_bytes(self) -> tuple[int, int]:
@@ -325,9 +325,9 @@ class ReplicaState:
             return self.exports.query(self.state, args)
         if op == "history" and not args:
             return Result(0, [list(promotion) for promotion in self.promotions])
-        before = self.state.read_bytes
+        bytes_before = self.state.read_bytes
         result = self.state.query(op, args)
-        self.iteration.read_bytes += self.state.read_bytes - before
+        self.iteration.read_bytes += self.state.read_bytes - bytes_before
         return result
 
     def advance(self, commit: int) -> list[tuple[int, Result]]:
@@ -338,11 +338,11 @@ class ReplicaState:
         assert commit <= self.log.last.index, f"commit {commit} beyond the log's end {self.log.last.index}"
         self.commit_target = max(self.commit_target, commit)
         results: list[tuple[int, Result]] = []
-        apply, before = self.state.apply, self.state.work
-        stop_at = before + self.iteration.left_for_commands
+        apply, work_before = self.state.apply, self.state.work
+        work_max = work_before + self.iteration.left_for_commands
         for entry in self.log.between(self.commit, commit):
             index, _, kind, data = entry
-            if self.state.work >= stop_at:
+            if self.state.work >= work_max:
                 break
             if kind == COMMAND:
                 results.append((index, apply(index, data)))
@@ -356,11 +356,11 @@ class ReplicaState:
                     self.promotions = self._save.promotions = with_barrier(self.promotions, entry)
             if index % HASH_EVERY_ENTRIES == 0:
                 self._keep_state_hash(index)
-            if index % BEAT_EVERY_ENTRIES == 0:
+            if index % HEARTBEAT_EVERY_ENTRIES == 0:
                 self.feed_watchdog()
         assert self.commit <= self.state.applied <= max(self.commit, commit)
         self.commit = self.state.applied
-        self.iteration.on_applied(self.state.work - before)
+        self.iteration.on_applied(self.state.work - work_before)
         return results
 
     def _on_committed_members(self, index: int, data: bytes) -> MemberList:
@@ -402,12 +402,14 @@ class ReplicaState:
         `state` is ignored, and the real state is loaded from disk after the save. This must then be the last step
         before `take_ready`.
         """
-        at = snapshot.at
-        assert at.index > self.commit, f"snapshot at {at.index} is not above commit {self.commit}"
-        assert self._staged and self._staged[0] == at == Position(at.epoch, state.applied), "another snapshot is staged"
-        suffix = self.log.reset(at, snapshot.members)
+        position = snapshot.at
+        assert position.index > self.commit, f"snapshot at {position.index} is not above commit {self.commit}"
+        assert self._staged and self._staged[0] == position == Position(position.epoch, state.applied), (
+            "another snapshot is staged"
+        )
+        suffix = self.log.reset(position, snapshot.members)
         self._save.install(snapshot, list(suffix))
-        self.commit, self._flushed_index, self._staged = at.index, at.index, None
+        self.commit, self._flushed_index, self._staged = position.index, position.index, None
         self.state_hashes = {}  # they were the former state's
         self.unloaded, self.staged_only = self.staged_only, False
         if not self.unloaded:
@@ -472,19 +474,21 @@ class ReplicaState:
 
         The change history is saved first, and the log is compacted afterwards.
         """
-        behind, appended = self.state.applied - self._flushed_index, self.log.appended_bytes
-        few = behind < FLUSH_ENTRIES and appended - self._flushed_bytes < min(FLUSH_BYTES, self.budget.replies)
-        few = few and self.state.changed_keys < behind + FLUSH_KEYS
+        unflushed_entries, appended_bytes = self.state.applied - self._flushed_index, self.log.appended_bytes
+        few = unflushed_entries < FLUSH_ENTRIES and appended_bytes - self._flushed_bytes < min(
+            FLUSH_BYTES, self.budget.replies
+        )
+        few = few and self.state.changed_keys < unflushed_entries + FLUSH_KEYS
         if now_ms - self._flushed_ms < (1 if self._postponed else FLUSH_MS if few else 0):
             return
-        written_bytes = appended - self._flushed_bytes
-        self._flushed_ms, self._flushed_bytes = now_ms, appended
-        if behind and not self._save_history(HISTORY_SAVE_BYTES + written_bytes):
+        written_bytes = appended_bytes - self._flushed_bytes
+        self._flushed_ms, self._flushed_bytes = now_ms, appended_bytes
+        if unflushed_entries and not self._save_history(HISTORY_SAVE_BYTES + written_bytes):
             return
-        if behind or self.environment.sweep_due:
+        if unflushed_entries or self.environment.sweep_due:
             self._flushed_index = self.state.applied
             self._save.changes = self.state.take_changes()
-        self._compact(COMPACT_ENTRIES_MAX + behind)
+        self._compact(COMPACT_ENTRIES_MAX + unflushed_entries)
 
     def _save_history(self, bytes_max: int) -> bool:
         """Add up to about `bytes_max` of unsaved change history to the next disk write; return whether that is all.
@@ -502,13 +506,15 @@ class ReplicaState:
 
     def _compact(self, entries_max: int) -> None:
         """Discard old entries that no peer is likely to fetch, at most `entries_max` to keep the iteration short."""
-        log, (kept, for_reader) = self.log, self.log_limits_bytes
-        upto = max(self._flushed_index - KEEP_ENTRIES, log.compaction_index(kept, entries_max))
+        log, (kept_bytes, kept_for_reader_bytes) = self.log, self.log_limits_bytes
+        last_discarded = max(self._flushed_index - KEEP_ENTRIES, log.compaction_index(kept_bytes, entries_max))
         if self.keep_after is not None:
-            upto = min(upto, max(self.keep_after, log.compaction_index(for_reader, entries_max)))
-        upto = min(upto, self._flushed_index, log.base.index + entries_max)
-        if upto > log.base.index:
-            log.compact(upto)
-            members = log.members_at(upto)
+            last_discarded = min(
+                last_discarded, max(self.keep_after, log.compaction_index(kept_for_reader_bytes, entries_max))
+            )
+        last_discarded = min(last_discarded, self._flushed_index, log.base.index + entries_max)
+        if last_discarded > log.base.index:
+            log.compact(last_discarded)
+            members = log.members_at(last_discarded)
             assert members is not None, "a committed log has a membership"
             self._save.compact = (log.base, members)

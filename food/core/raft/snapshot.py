@@ -60,10 +60,10 @@ class SnapshotSender:
         self._items = view.items()
         self._packer = msgpack.Packer(autoreset=False)
         self._view = view
-        revision, state_hash, *newer = view.numbers
+        revision, state_hash, *newer_metadata = view.numbers
         header = [pack_members(members), revision, state_hash, *view.size]
         if view.numbers.log_version > 1:  # older versions reject a longer header
-            header += newer
+            header += newer_metadata
         self._number, self._data, self._final = 0, msgpack.packb(header), False
         self.cost = 0  # of the last chunk, in bytes
         self.sent_keys, self.keys = 0, view.size[1]
@@ -76,31 +76,31 @@ class SnapshotSender:
         if self._view.aborted:
             return None
         if number == self._number + 1 and not self._final:
-            self._number, (self._data, self._final) = number, self._next(min(bytes_max, CHUNK_BYTES_MAX))
+            self._number, (self._data, self._final) = number, self._encode_next(min(bytes_max, CHUNK_BYTES_MAX))
         if number != self._number:
             return None
         return Chunk(epoch, self.at, number, self._final, self._data)
 
-    def _next(self, bytes_max: int) -> tuple[bytes, bool]:
+    def _encode_next(self, bytes_max: int) -> tuple[bytes, bool]:
         """Encode the next items, possibly none; return the data and whether the snapshot is complete."""
-        size, keys, final, pack = 0, 0, True, self._packer.pack
+        cost_bytes, keys, final, pack = 0, 0, True, self._packer.pack
         for item in self._items:
             if item:
                 pack(item)
-                size += ITEM_BYTES + len(item[1])
+                cost_bytes += ITEM_BYTES + len(item[1])
                 if type(item[0]) is bytes:
                     keys += 1
-                    size += len(item[0])
+                    cost_bytes += len(item[0])
             else:
-                size += SKIPPED_KEY_BYTES
-            if size >= bytes_max:
+                cost_bytes += SKIPPED_KEY_BYTES
+            if cost_bytes >= bytes_max:
                 final = False
                 break
         if final:
             self.close()
         data = self._packer.bytes()
         self._packer.reset()
-        self.cost, self.sent_keys = size, self.sent_keys + keys
+        self.cost, self.sent_keys = cost_bytes, self.sent_keys + keys
         return data, final
 
     @property
@@ -128,15 +128,15 @@ class SnapshotReceiver:
         self.at = at
         self.next = 1
         match unpack_one(header, ITEM_PARTS_MAX):
-            case [bytes(members), revision, int(state_hash), records, keys, *newer] if all(
-                map(is_uint63, (revision, records, keys, *newer))
+            case [bytes(members), revision, int(state_hash), records, keys, *newer_metadata] if all(
+                map(is_uint63, (revision, records, keys, *newer_metadata))
             ):
-                numbers = StateMetadata(revision, state_hash, *newer[:2])
+                numbers = StateMetadata(revision, state_hash, *newer_metadata[:2])
                 self.snapshot = SnapshotHeader(at, unpack_members(members), numbers, records, keys)
             case _:
                 raise ValueError("invalid snapshot from a peer: its first chunk is not a header")
         self._builder = StateBuilder()
-        self._last = b""
+        self._last_key = b""
         self._discarded_keys = 0  # keys dropped by `discard_rows`
 
     @property
@@ -168,16 +168,16 @@ class SnapshotReceiver:
         for item in unpack_all(chunk.data, ITEM_PARTS_MAX):
             if type(item) is list and tuple(map(type, item)) in ROW_TYPES:  # `match` takes three times as long
                 unsigned = item[2:5]  # all numbers but the lease
-                if item[0] <= self._last or min(unsigned) < 0 or max(item[2:]) > NUMBER_MAX:
+                if item[0] <= self._last_key or min(unsigned) < 0 or max(item[2:]) > NUMBER_MAX:
                     raise ValueError("invalid snapshot item: a key is out of order, or has a number out of range")
-                self._last = item[0]
+                self._last_key = item[0]
                 self._builder.add(*item)
                 staged.rows.append(tuple(item))
                 continue
             match item:
-                case [int(number), bytes(packed)] if is_int64(number) and number not in self._builder.records:
-                    self._builder.records[number] = packed
-                    staged.records.append((number, packed))
+                case [int(record_id), bytes(packed)] if is_int64(record_id) and record_id not in self._builder.records:
+                    self._builder.records[record_id] = packed
+                    staged.records.append((record_id, packed))
                 case _:
                     raise ValueError(
                         "invalid snapshot item from a peer: it is malformed, or repeats a session or lease ID"

@@ -43,11 +43,11 @@ NO_PROOF = {
 class Candidate:
     """One promotion attempt, which retries with higher epochs until it wins, fails or reaches its deadline."""
 
-    def __init__(self, local: ReplicaState, pair: Pair, round_: int, now_ms: int, deadline_ms: int):
+    def __init__(self, local: ReplicaState, pair: Pair, poll_round: int, now_ms: int, deadline_ms: int):
         self._local = local
         self._pair = pair
         self.started_ms = now_ms
-        self._round = round_  # replies to earlier polls do not count
+        self._poll_round = poll_round  # replies to earlier polls do not count
         self.deadline_ms = deadline_ms
         self._isolation_ms = local.environment.isolation_ms
         self._majority_ms = now_ms  # when a majority last replied, or no reply was expected
@@ -55,12 +55,12 @@ class Candidate:
         self._replies: dict[str, PollReply] = {}  # by store, as are the next two
         self._sealed: dict[str, Sealed] = {}
         self._members: dict[str, Member] = {local.store: local.member}
-        self._highest = local.promise.number  # the highest epoch number seen
+        self._highest_epoch = local.promise.number  # the highest epoch number seen
         self._fetcher: Fetcher | None = None
         self._matched = 0  # up to here our log equals the donor's
-        self._silent: set[str] = set()  # donors that timed out
-        self._timeout_ms = DONOR_TIMEOUT_MS  # the promote's deadline bounds it
-        self._logged_missing = ""
+        self._timed_out_donors: set[str] = set()  # donors that timed out
+        self._donor_timeout_ms = DONOR_TIMEOUT_MS  # the promote's deadline bounds it
+        self._logged_wait = ""
         self.epoch: Epoch | None = None  # None while polling
         # The membership that opens the epoch, if any: at bootstrap, or when this member continues alone.
         self.first_membership: MemberList | None = None
@@ -72,9 +72,9 @@ class Candidate:
     def begin(self, now_ms: int) -> None:
         members = self._local.log.members
         if members and not self._local.is_voter and not self._pair.forced_membership:
-            self.failed = _unlisted(members)  # fail early: its Seals would only disrupt the others
+            self.failed = _describe_non_voter(members)  # fail early: its Seals would only disrupt the others
             return
-        self._debug(f"polling the other nodes, log ends at {_describe(self._local.log.last)}")
+        self._debug(f"polling the other nodes, log ends at {_describe_position(self._local.log.last)}")
         self._pair.expedite_peer_check(now_ms)
         self._poll(now_ms)
         self._seal_if_answered(now_ms)  # a cluster of one has nobody to wait for
@@ -82,15 +82,15 @@ class Candidate:
     def _poll(self, now_ms: int) -> None:
         self._sent_ms = now_ms
         for node in self._local.peers():
-            self._local.outbox.send(node, Poll(self._local.incarnation, self._round))
+            self._local.outbox.send(node, Poll(self._local.incarnation, self._poll_round))
 
     def on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
-        if self.epoch is None and reply.incarnation == self._local.incarnation and reply.round >= self._round:
+        if self.epoch is None and reply.incarnation == self._local.incarnation and reply.round >= self._poll_round:
             if sender.store not in self._replies:
                 self._debug(f"{sender.node} answered, promised epoch {reply.promise.number}")
             self._members[sender.store] = sender
             self._replies[sender.store] = reply
-            self._highest = max(self._highest, reply.promise.number, reply.last.epoch.number)
+            self._highest_epoch = max(self._highest_epoch, reply.promise.number, reply.last.epoch.number)
             if self._local.log.members is None and reply.last != START:
                 self.failed = f"this node is empty, but {sender.node} has data: it must catch up before it is promoted"
             else:
@@ -116,11 +116,11 @@ class Candidate:
         local = self._local
         if not self._may_proceed({local.store, *self._replies}, now_ms):
             return
-        number = max(self._highest, local.promise.number, local.log.last.epoch.number) + 1
-        self.epoch = Epoch(number, local.store)
+        epoch_number = max(self._highest_epoch, local.promise.number, local.log.last.epoch.number) + 1
+        self.epoch = Epoch(epoch_number, local.store)
         self._majority_ms = now_ms
         local.promise_epoch(self.epoch)  # the Seals leave after the save, when this promise is durable
-        self._debug(f"requesting promises for epoch {number}")
+        self._debug(f"requesting promises for epoch {epoch_number}")
         self._sealed = {}
         self._send_seals(now_ms)
 
@@ -137,21 +137,23 @@ class Candidate:
         if self.epoch:
             local = self._local
             self._sealed[local.store] = Sealed(self.epoch, local.log.last, 0, local.bootstrap.advertised_nodes)
-            self._count(now_ms)
+            self._count_votes(now_ms)
 
     def on_sealed(self, sender: Member, sealed: Sealed, now_ms: int) -> None:
         if sealed.epoch == self.epoch:
             if sender.store not in self._sealed:
-                self._debug(f"{sender.node} promised epoch {sealed.epoch.number}, log ends at {_describe(sealed.last)}")
+                self._debug(
+                    f"{sender.node} promised epoch {sealed.epoch.number}, log ends at {_describe_position(sealed.last)}"
+                )
             self._members[sender.store] = sender
             self._sealed[sender.store] = sealed
-            self._count(now_ms)
+            self._count_votes(now_ms)
 
     def on_refused(self, refused: Refused, now_ms: int) -> None:
         """Restart the election with a higher epoch number after a peer refused to vote for the current one."""
         if self.epoch and refused.promise.number >= self.epoch.number:
             self._debug(f"epoch {self.epoch.number} refused, a peer promised epoch {refused.promise.number}: retrying")
-            self._highest = max(self._highest, refused.promise.number)
+            self._highest_epoch = max(self._highest_epoch, refused.promise.number)
             self.epoch = None
             self._replies, self._fetcher, self._majority_ms = {}, None, now_ms
             if refused.promise.candidate < self._local.store:
@@ -161,14 +163,14 @@ class Candidate:
 
     # --- 3. Adopt the best log, then count again in the member list of that log. ---
 
-    def _count(self, now_ms: int) -> None:
+    def _count_votes(self, now_ms: int) -> None:
         """Count the votes, and set `won` or `failed`, or else fetch a voter's more up-to-date log."""
         local = self._local
         if local.store not in self._sealed:
             return  # our own promise is not durable yet
         # A vote counts only once our log is at least as up to date as the voter's (P3). If the donor dies before its
         # log has arrived, we need a majority without it.
-        counted = {
+        counted_stores = {
             store for store, sealed in self._sealed.items() if store == local.store or sealed.last <= local.log.last
         }
         members = local.log.members
@@ -176,15 +178,15 @@ class Candidate:
             self.first_membership, self.won = self._pair.forced_membership, True
         elif members is None:
             self._try_bootstrap()
-        elif not local.is_quorum(counted):
+        elif not local.is_quorum(counted_stores):
             self.first_membership = self._pair.membership_without_peer(now_ms)
             self.won = self.first_membership is not None
         elif not local.is_voter:
-            self.failed = _unlisted(members)
+            self.failed = _describe_non_voter(members)
         else:
             self.won = not self._pair.leadership_blocker(self.started_ms)
         if not self.won and not self.failed:
-            self._fetch_better(counted, now_ms)
+            self._fetch_newer_log(counted_stores, now_ms)
 
     def _try_bootstrap(self) -> None:
         """Win a new cluster's first election once every bootstrap node has voted with an empty log.
@@ -193,36 +195,36 @@ class Candidate:
         after voting: the first membership lists the store IDs that voted, so the new disk does not count as a member.
         """
         local = self._local
-        sealed = {self._members[store]: reply for store, reply in self._sealed.items()}
-        if any(reply.last != START for reply in sealed.values()):
+        votes = {self._members[store]: vote for store, vote in self._sealed.items()}
+        if any(vote.last != START for vote in votes.values()):
             return
-        if former := next((m.node for m, reply in sorted(sealed.items()) if reply.nodes == HAD_STORE), None):
-            self.failed = advice.VOTER_HAD_STORE.format(node=former)
+        if emptied_node := next((voter.node for voter, vote in sorted(votes.items()) if vote.nodes == HAD_STORE), None):
+            self.failed = advice.VOTER_HAD_STORE.format(node=emptied_node)
             return
         nodes = local.bootstrap.nodes
-        different = next((m.node for m, reply in sorted(sealed.items()) if reply.nodes != nodes), None)
-        if different:
-            self.failed = f"{different} has another node list than {', '.join(nodes)}: not bootstrapping"
+        differing_node = next((voter.node for voter, vote in sorted(votes.items()) if vote.nodes != nodes), None)
+        if differing_node:
+            self.failed = f"{differing_node} has another node list than {', '.join(nodes)}: not bootstrapping"
             return
-        if sorted(member.node for member in sealed) != list(nodes):
+        if sorted(member.node for member in votes) != list(nodes):
             return
         assert not local.bootstrap.refused, "a node that had a store bootstraps only on request"
-        self.first_membership = MemberList(1, f"{local.store}-{local.incarnation}", tuple(sorted(sealed)))
+        self.first_membership = MemberList(1, f"{local.store}-{local.incarnation}", tuple(sorted(votes)))
         self.won = True
 
-    def _fetch_better(self, counted: set[str], now_ms: int) -> None:
+    def _fetch_newer_log(self, counted_stores: set[str], now_ms: int) -> None:
         """Fetch entries from a voter whose log is more up to date than ours, if there is one."""
-        better = {store: sealed.last for store, sealed in self._sealed.items() if store not in counted}
-        if not better:
+        newer_logs = {store: sealed.last for store, sealed in self._sealed.items() if store not in counted_stores}
+        if not newer_logs:
             return
-        if self._fetcher and now_ms - self._fetcher.progress_ms >= self._timeout_ms:
+        if self._fetcher and now_ms - self._fetcher.progress_ms >= self._donor_timeout_ms:
             # The donor may just be slow, and restarting with the same timeout would never finish.
-            self._debug(f"fetch from {self._fetcher.source.node} timed out after {self._timeout_ms} ms")
-            self._timeout_ms *= 2
-            self._silent.add(self._fetcher.source.store)
+            self._debug(f"fetch from {self._fetcher.source.node} timed out after {self._donor_timeout_ms} ms")
+            self._donor_timeout_ms *= 2
+            self._timed_out_donors.add(self._fetcher.source.store)
             self._fetcher = None
-        if self._fetcher is None or self._fetcher.source.store not in better:
-            donor = self._best_donor(better)
+        if self._fetcher is None or self._fetcher.source.store not in newer_logs:
+            donor = self._best_donor(newer_logs)
             assert self.epoch is not None
             self._fetcher = Fetcher(self._local, self.epoch, donor, now_ms)
             self._matched = self._local.commit  # the best log has all committed entries; the rest may differ
@@ -232,11 +234,13 @@ class Candidate:
             )
         self._fetcher.request(self._matched, now_ms)
 
-    def _best_donor(self, better: dict[str, Position]) -> Member:
+    def _best_donor(self, newer_logs: dict[str, Position]) -> Member:
         """Return the responsive voter with the most up-to-date log; if all have timed out, consider all again."""
-        if not better.keys() - self._silent:
-            self._silent.clear()
-        return self._members[max(better.keys() - self._silent, key=lambda store: (better[store], store))]
+        if not newer_logs.keys() - self._timed_out_donors:
+            self._timed_out_donors.clear()
+        return self._members[
+            max(newer_logs.keys() - self._timed_out_donors, key=lambda store: (newer_logs[store], store))
+        ]
 
     def on_fetch_reply(self, sender: Member, message: FetchReply, now_ms: int) -> None:
         """Merge entries fetched from a voter with a more up-to-date log, then recount the votes.
@@ -249,21 +253,21 @@ class Candidate:
         matched = self._local.merge(message.prev, message.entries, self._matched)
         if matched is not None:
             self._matched = max(self._matched, matched)
-        self._count(now_ms)
+        self._count_votes(now_ms)
 
     def on_chunk(self, sender: Member, chunk: Chunk, now_ms: int) -> None:
         if self._fetcher and self._fetcher.source == sender:
             installed: Position | None = self._fetcher.on_chunk(chunk, now_ms)
             if installed:
                 self._matched = installed.index
-                self._count(now_ms)
+                self._count_votes(now_ms)
 
     # --- Time ---
 
     def tick(self, now_ms: int) -> None:
         # Check the promotion's timeouts, and resend requests that have no reply.
-        awaits_checks = self._pair.can_take_over() or self._pair.awaits_peer_check(self.started_ms)
-        if awaits_checks or (self.epoch and self._may_proceed({*self._sealed}, now_ms)):
+        awaits_pacemaker = self._pair.can_take_over() or self._pair.awaits_peer_check(self.started_ms)
+        if awaits_pacemaker or (self.epoch and self._may_proceed({*self._sealed}, now_ms)):
             self._majority_ms = now_ms
         if self.epoch is None:
             self._seal_if_answered(now_ms)  # proof of the peer's termination may have arrived
@@ -273,14 +277,14 @@ class Candidate:
             # Pacemaker restarts daemons that died only after this promote has ended: do not wait for them.
             self.failed = f"isolated: {self._describe_missing_replies()}"
         elif now_ms - self._sent_ms >= RESEND_MS:
-            if (missing := self.describe_wait()) != self._logged_missing:
-                self._logged_missing = missing
-                self._debug(f"waiting: {missing}")
+            if (wait := self.describe_wait()) != self._logged_wait:
+                self._logged_wait = wait
+                self._debug(f"waiting: {wait}")
             if self.epoch is None:
                 self._poll(now_ms)
             else:
                 self._send_seals(now_ms)
-                self._count(now_ms)
+                self._count_votes(now_ms)
 
     def describe_wait(self) -> str:
         """Describe what the promotion is waiting for: a voter's newer log, or replies from named members."""
@@ -290,12 +294,14 @@ class Candidate:
 
     def _describe_missing_replies(self) -> str:
         local = self._local
-        if waits := self._pair.leadership_blocker(self.started_ms):
-            return waits.text
-        answered = {local.store, *(self._sealed if self.epoch else self._replies)}
-        names = {self._members[store].node for store in answered if store in self._members}
-        wanted = {m.node for m in local.log.members.members} if local.log.members else set(local.bootstrap.nodes)
-        silent = ", ".join(sorted(wanted - names))
+        if blocker := self._pair.leadership_blocker(self.started_ms):
+            return blocker.text
+        answered_stores = {local.store, *(self._sealed if self.epoch else self._replies)}
+        answered_nodes = {self._members[store].node for store in answered_stores if store in self._members}
+        expected_nodes = (
+            {member.node for member in local.log.members.members} if local.log.members else set(local.bootstrap.nodes)
+        )
+        silent = ", ".join(sorted(expected_nodes - answered_nodes))
         step = "vote" if self.epoch else "pre-vote"
         no_proof = NO_PROOF.get(self._pair.fencing, "")
         return f"no answer from {silent} ({step}){no_proof}" if silent else f"waiting for a majority ({step})"
@@ -304,9 +310,9 @@ class Candidate:
         self._local.outbox.log("debug", f"promotion: {text}")
 
 
-def _describe(position: Position) -> str:
+def _describe_position(position: Position) -> str:
     return f"entry {position.index} of epoch {position.epoch.number}"
 
 
-def _unlisted(members: MemberList) -> str:
+def _describe_non_voter(members: MemberList) -> str:
     return f"this node's store is not in member list version {members.number}: only a voting member can be primary"

@@ -47,11 +47,11 @@ PENDING_MAX = 20_000
 # uncommitted entries would grow without bound.
 LOG_BYTES_MAX = 1024 * 1024 * 1024
 READ_MS_MAX = 2_000  # or `isolation_ms`, which an operator raises for slow members
-NEED_KEYS = ("enable", "load", "add_key")  # auth commands that require encryption keys
-BEGIN_IMPORT = (imports.BEGIN, replacement.BEGIN)
-MUST_FIT = (*BEGIN_IMPORT, replacement.SAVED)  # commands that are refused unless the whole import fits
+AUTH_OPS_NEEDING_KEYS = ("enable", "load", "add_key")  # auth commands that require encryption keys
+BEGIN_IMPORT_OPS = (imports.BEGIN, replacement.BEGIN)
+OPS_THAT_MUST_FIT = (*BEGIN_IMPORT_OPS, replacement.SAVED)  # commands that are refused unless the whole import fits
 # Refusals that depend on the stored state, which a caller without permission must not learn.
-REVEALING = (Reason.KEPT_SIZE, Reason.IMPORTING, Reason.OTHER_IMPORT, Reason.NOT_EMPTY)
+REVEALING_REASONS = (Reason.KEPT_SIZE, Reason.IMPORTING, Reason.OTHER_IMPORT, Reason.NOT_EMPTY)
 PLAINTEXT = Result("refused", {"text": advice.USERS_NEED_KEYS, "reason": Reason.PLAINTEXT})
 
 
@@ -78,7 +78,7 @@ class Primary:
         self._acked_round: dict[str, int] = {}
         self._last_ack_ms: dict[str, int] = {}
         self._started_ms = now_ms
-        self._heartbeat_ms = now_ms - HEARTBEAT_MS
+        self._last_heartbeat_ms = now_ms - HEARTBEAT_MS
         self._round = 0
         self._reads_next: list[PendingRead] = []  # they wait for the next round, never for one in progress
         self._reads_sent: deque[tuple[int, list[PendingRead]]] = deque()  # (round, its reads)
@@ -86,8 +86,8 @@ class Primary:
         self.pending: dict[int, object] = {}  # the request that waits for an entry to be committed, by its index
         self._admission = Admission(local, quota or Quota(local))
         self.leases = LeaseClock(local.state.leases)
-        self._grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
-        self._import_begins = 0  # index of the newest command that may begin an import
+        self._pending_grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
+        self._import_begin_index = 0  # index of the newest command that may begin an import
         self.log_version = local.state.log_version  # once everything in the log is applied
         self.rejoin_index = (0, 0)  # the index and time of the membership entry that let a member rejoin
         self.barrier = local.log.last.index + 1  # index of this epoch's first entry, of whichever kind
@@ -133,24 +133,24 @@ class Primary:
                 return local.outbox.reply(request, refusal)
             raise
         except InvalidCommand as error:
-            refused = Result(error.code, error.fields)
-            if error.fields.get("reason") in REVEALING:
-                return self._refuse_by_sizes(request, command, caller, refused)
-            return local.outbox.reply(request, refused)
-        if op == "auth" and local.environment.plaintext and args[0] in NEED_KEYS:
+            refusal = Result(error.code, error.fields)
+            if error.fields.get("reason") in REVEALING_REASONS:
+                return self._refuse_if_authorized(request, command, caller, refusal)
+            return local.outbox.reply(request, refusal)
+        if op == "auth" and local.environment.plaintext and args[0] in AUTH_OPS_NEEDING_KEYS:
             return local.outbox.reply(request, PLAINTEXT)
-        if op in MUST_FIT and (refusal := self._import_refusal(op, args)):
-            return self._refuse_by_sizes(request, command, caller, refusal)
+        if op in OPS_THAT_MUST_FIT and (refusal := self._import_refusal(op, args)):
+            return self._refuse_if_authorized(request, command, caller, refusal)
         if substitute := restore_guard.substitute(local.state, caller, op, args):
             return self._append_substitute(request, command, caller, substitute)
         if refusal := self._admission.check_write(command, op, args):
-            return self._refuse_by_sizes(request, command, caller, refusal)
+            return self._refuse_if_authorized(request, command, caller, refusal)
         index = self._append(COMMAND, caller + command if local.state.log_version >= ON_DEMAND_VERSION else command)
         self.pending[index] = request
         if op == "grant":
-            self._grants[args[0]] = index
-        elif op in BEGIN_IMPORT:
-            self._import_begins = index
+            self._pending_grants[args[0]] = index
+        elif op in BEGIN_IMPORT_OPS:
+            self._import_begin_index = index
         elif op == "revoke" and restore_guard.orphans_grant_lease(local.state, args[0]):
             self._append(COMMAND, revoke_command(RESTORE_GRANT_LEASE))
         return None
@@ -170,7 +170,7 @@ class Primary:
             return None
         return PLAINTEXT if args[-1] and self._local.environment.plaintext else self._admission.check_import(args)
 
-    def _refuse_by_sizes(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
+    def _refuse_if_authorized(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
         """Send `refusal`, which rejects a write as too large or over the quota, if the caller may make that write.
 
         Such a refusal depends on the sizes of stored keys, which a caller without permission must not learn. For that
@@ -185,8 +185,8 @@ class Primary:
         ):
             return self._local.outbox.reply(request, refusal)
         needs_root = op in IMPORT_OPS + REPLACE_OPS
-        harmless = restore_guard.DENY if needs_root else ["txn", *access.as_refused_txn(op, args)]
-        return self._append_substitute(request, command, caller, harmless)
+        no_op = restore_guard.DENY if needs_root else ["txn", *access.as_refused_txn(op, args)]
+        return self._append_substitute(request, command, caller, no_op)
 
     def _append_substitute(self, request: object, command: bytes, caller: bytes, substitute: Sequence[Any]) -> None:
         """Append the operation `substitute` in place of a client's command; the client gets its result as the reply.
@@ -207,12 +207,12 @@ class Primary:
         if self._reads_waiting >= PENDING_MAX:
             return self._refuse(request, "busy", f"{PENDING_MAX} reads are already waiting: try again")
         match op, args:
-            case "renew", [int(number)]:
+            case "renew", [int(lease_id)]:
                 if refusal := self._local.check_read_access(
                     caller, op, args
                 ):  # check now: the renewal takes effect before the reply
                     return self._local.outbox.reply(request, refusal)
-                self.leases.on_renewal(number, now_ms)
+                self.leases.on_renewal(lease_id, now_ms)
         self._reads_waiting += 1
         self._reads_next.append(PendingRead(request, op, args, now_ms, caller))
         return None
@@ -227,8 +227,13 @@ class Primary:
         if not self.serving or local.log.members_index > local.commit:
             return "the previous membership change or this primary's first entry is not committed yet: try again"
         changed = {*current.members} ^ {*members.members} or {*current.away} - {*members.away}
-        twice = len(set(members.stores)) < len(members.stores)
-        if len(changed) != 1 or twice or members.number != current.number + 1 or members.cluster != current.cluster:
+        has_duplicate = len(set(members.stores)) < len(members.stores)
+        if (
+            len(changed) != 1
+            or has_duplicate
+            or members.number != current.number + 1
+            or members.cluster != current.cluster
+        ):
             return "invalid membership change: exactly one member must change, and the list's number must rise by one"
         if local.store not in members.stores:
             return "the primary cannot remove itself"
@@ -287,11 +292,13 @@ class Primary:
         if self._local.state.importing:
             self.leases.restart()  # holders may be unable to renew, so the TTLs start at the first tick after it (I3)
             return
-        if self._import_begins > self._local.commit:
+        if self._import_begin_index > self._local.commit:
             return  # the import would refuse the revoke
-        self._grants = {number: index for number, index in self._grants.items() if index > self._local.commit}
-        for number in self.leases.tick(now_ms, self._grants):
-            self._append(Kind.COMMAND, revoke_command(number))
+        self._pending_grants = {
+            lease_id: index for lease_id, index in self._pending_grants.items() if index > self._local.commit
+        }
+        for lease_id in self.leases.tick(now_ms, self._pending_grants):
+            self._append(Kind.COMMAND, revoke_command(lease_id))
 
     def step_down(self) -> None:
         """Fail all pending requests because the leadership is over; pending writes get "outcome unknown"."""
@@ -322,9 +329,9 @@ class Primary:
         if self._reads_next:
             self._round += 1
             self._reads_sent.append((self._round, self._reads_next))
-            self._reads_next, self._heartbeat_ms = [], now_ms - HEARTBEAT_MS
-        if now_ms - self._heartbeat_ms >= HEARTBEAT_MS:
-            self._heartbeat_ms = now_ms
+            self._reads_next, self._last_heartbeat_ms = [], now_ms - HEARTBEAT_MS
+        if now_ms - self._last_heartbeat_ms >= HEARTBEAT_MS:
+            self._last_heartbeat_ms = now_ms
             heartbeat = Heartbeat(self.epoch, self._published, self._local.commit, self._round)
             self._local.outbox.ready.publish.append(heartbeat)
         while self._reads_sent and self._is_overdue(self._reads_sent[0][1][0], now_ms):
@@ -372,10 +379,10 @@ class Primary:
     def maybe_commit(self) -> None:
         """Commit the entries that a quorum holds, if the last is from this epoch, and reply to their clients."""
         local = self._local
-        held = local.quorum_value({**self._matched, local.store: self._saved})
-        if held <= local.commit or local.log.entry(held).epoch != self.epoch:
+        quorum_index = local.quorum_value({**self._matched, local.store: self._saved})
+        if quorum_index <= local.commit or local.log.entry(quorum_index).epoch != self.epoch:
             return
-        self.commit_and_reply(held)
+        self.commit_and_reply(quorum_index)
 
     def commit_and_reply(self, commit: int) -> None:
         for index, result in self._local.advance(commit):
@@ -392,13 +399,13 @@ class Primary:
         if not self._reads_sent:
             return
         local = self._local
-        confirmed = local.quorum_value({**self._acked_round, local.store: self._round})
-        while self._reads_sent and self._reads_sent[0][0] <= confirmed and local.promise == self.epoch:
-            round_, reads = self._reads_sent[0][0], self._pop_reads()
-            for number, read in enumerate(reads):
+        confirmed_round = local.quorum_value({**self._acked_round, local.store: self._round})
+        while self._reads_sent and self._reads_sent[0][0] <= confirmed_round and local.promise == self.epoch:
+            read_round, reads = self._reads_sent[0][0], self._pop_reads()
+            for served, read in enumerate(reads):
                 if local.readers_must_wait:  # the rest waits for the next loop iteration
-                    self._reads_sent.appendleft((round_, reads[number:]))
-                    self._reads_waiting += len(reads) - number
+                    self._reads_sent.appendleft((read_round, reads[served:]))
+                    self._reads_waiting += len(reads) - served
                     return
                 local.outbox.reply(read.request, self._query(read, now_ms))
 
@@ -406,12 +413,12 @@ class Primary:
         if refusal := self._local.check_read_access(read.caller, read.op, read.args):
             return refusal
         match read.op, read.args:
-            case "renew", [int(number)]:
-                return Result(0, self.leases.renewed(number, read.since_ms, now_ms))
-            case "lease", [int(number)]:
-                found = self.leases.describe(number, read.since_ms, now_ms)
-                self._local.state.work += len(found[2]) if found else 0
-                return Result(0, found)
+            case "renew", [int(lease_id)]:
+                return Result(0, self.leases.renewed(lease_id, read.since_ms, now_ms))
+            case "lease", [int(lease_id)]:
+                lease = self.leases.describe(lease_id, read.since_ms, now_ms)
+                self._local.state.work += len(lease[2]) if lease else 0
+                return Result(0, lease)
             case "leases", ["by end"]:
                 self._local.state.work += len(self._local.state.leases)
                 return Result(0, self.leases.ids_by_expiry(now_ms))
@@ -428,8 +435,8 @@ class Primary:
         """Return the latest time by which a quorum, including this node, had been heard from."""
         local = self._local
         stores = (*local.voters, *local.extra_quorum_stores)
-        heard = {store: self.last_ack_ms(store) for store in stores}
-        return local.quorum_value({**heard, local.store: now_ms})
+        heard_ms = {store: self.last_ack_ms(store) for store in stores}
+        return local.quorum_value({**heard_ms, local.store: now_ms})
 
     def is_isolated(self, now_ms: int) -> bool:
         return now_ms - self.quorum_contact_ms(now_ms) > self._local.environment.isolation_ms
@@ -439,13 +446,13 @@ class Primary:
 
         A backup is in sync if it sent an Ack after `since_ms` and lags by at most IN_SYNC_ENTRIES.
         """
-        enough = self._local.log.last.index - IN_SYNC_ENTRIES
-        heard, matched = self._last_ack_ms, self._matched
+        matched_min = self._local.log.last.index - IN_SYNC_ENTRIES
+        last_ack_ms, matched = self._last_ack_ms, self._matched
         return [
             store
             for store in self._local.voters
             if store == self._local.store
-            or (heard.get(store, since_ms) > since_ms and matched.get(store, -1) >= enough)
+            or (last_ack_ms.get(store, since_ms) > since_ms and matched.get(store, -1) >= matched_min)
         ]
 
     def matched(self, store: str) -> int:

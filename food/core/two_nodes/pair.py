@@ -86,7 +86,7 @@ class Pair:
         self._absent_ms: dict[str, int] = {}  # by node: the start of the last check that found no daemon there
         self._polled_ms: dict[str, int] = {}  # by node: when it last polled this process
         # By store: the process that is waiting to rejoin, and since when.
-        self._returned: dict[str, tuple[ProcessId, int]] = {}
+        self._awaiting_rejoin: dict[str, tuple[ProcessId, int]] = {}
         self._checked_ms: dict[str, int] = {}  # by node: when its last check began
         self._check_ended_ms: int | None = None  # None: the next check is due at once
         self._check_deadline_ms = 0  # until then, the last check's result may still arrive
@@ -153,13 +153,13 @@ class Pair:
         peer = self._peers.known[member.store]
         if self._is_evicted(member.node):
             return False
-        process, since_ms = self._returned.get(member.store, (None, now_ms))
+        process, since_ms = self._awaiting_rejoin.get(member.store, (None, now_ms))
         if process != _process(peer):
             since_ms = now_ms
-        self._returned[member.store] = _process(peer), since_ms
+        self._awaiting_rejoin[member.store] = _process(peer), since_ms
         return self._seen_running(peer) or now_ms - since_ms >= SEEN_WITHIN_MS
 
-    def _returning(self, now_ms: int) -> Peer | None:
+    def _returning_peer(self, now_ms: int) -> Peer | None:
         """Return a peer that was dropped from the membership and replies again, but that Pacemaker does not show yet.
 
         Return None if there is no such peer. Only a primary lets nodes rejoin, so also return None if this process
@@ -168,8 +168,10 @@ class Pair:
         members = self._local.log.members
         if members is None or self._membership_at_start:
             return None
-        peers = (peer for peer in self._peers.known.values() if peer.member.node in members.away)
-        return next((p for p in peers if now_ms - p.polled_ms < SILENT_MS and not self._seen_running(p)), None)
+        away_peers = (peer for peer in self._peers.known.values() if peer.member.node in members.away)
+        return next(
+            (peer for peer in away_peers if now_ms - peer.polled_ms < SILENT_MS and not self._seen_running(peer)), None
+        )
 
     # --- Terminated ---
 
@@ -188,13 +190,13 @@ class Pair:
         elif check.process:
             self._absent_ms.pop(check.node, None)
 
-    def on_goodbye(self, sender: Member, ended: Goodbye, now_ms: int) -> None:
+    def on_goodbye(self, sender: Member, goodbye: Goodbye, now_ms: int) -> None:
         """Accept a peer's Goodbye, its last message at a clean shutdown, as proof that its process has terminated.
 
         A fenced node cannot send anything. So if the peer's process had already been reported as fenced, the report was
         false: that is recorded, and logged as FALSE PROOF.
         """
-        process = _process_id(sender, ended.incarnation)
+        process = _process_id(sender, goodbye.incarnation)
         if self._proofs.termination_cause(sender.node, process) == "fenced":
             self._record_false_proof(sender.node, process, "fenced", now_ms)
         self._proofs.prove(
@@ -208,8 +210,8 @@ class Pair:
         from the membership because of that report, the removal stays in effect (protocol.md, T8).
         """
         process = _process_id(sender, reply.own_incarnation)
-        if how := self._proofs.on_poll_reply(sender.node, process, reply.round):
-            self._record_false_proof(sender.node, process, how, now_ms)
+        if cause := self._proofs.on_poll_reply(sender.node, process, reply.round):
+            self._record_false_proof(sender.node, process, cause, now_ms)
 
     def _record_false_proof(self, node: str, process: ProcessId, cause: str, now_ms: int) -> None:
         last = self.false_proof
@@ -436,12 +438,12 @@ class Pair:
         """Make the next promotion drop all other members and change the cluster ID; return the dropped nodes."""
         local = self._local
         # Include the membership number, because this process may have named the former cluster too.
-        name = f"{local.store}-{local.incarnation}-{members.number + 1}"
+        cluster_id = f"{local.store}-{local.incarnation}-{members.number + 1}"
         committed = local.committed_members or members  # it still names a member whose removal is in progress
         abandoned = {member.node for member in (*members.members, *committed.members)} | {*members.away}
         self.forced_membership = MemberList(
             members.number + 1,
-            name,
+            cluster_id,
             (local.member,),
             tuple(sorted(abandoned - {local.member.node})),
             (members.cluster, *members.replaces),
@@ -499,7 +501,7 @@ class Pair:
         This applies only to a process that started as the only member. It must not lead while such a node may run a
         daemon with a newer membership.
         """
-        checks = (self._last_checks.get(node) for node in self._unanswered())
+        checks = (self._last_checks.get(node) for node in self._unanswered_nodes())
         return any(check is None or check.began is None or check.began.ms < since_ms for check in checks)
 
     def on_lead(self) -> None:
@@ -548,14 +550,14 @@ class Pair:
         if this node is the only member, the nodes that have never replied. Of those, choose the one that was queried
         least recently.
         """
-        peer, nodes = self.paired_peer(), self._unanswered()
+        peer, nodes = self.paired_peer(), self._unanswered_nodes()
         if peer and not self.termination_cause(peer):
             nodes.append(peer.member.node)
-        elif returning := self._returning(now_ms):
+        elif returning := self._returning_peer(now_ms):
             return returning.member.node
         return min(nodes, key=lambda node: self._checked_ms.get(node, -1), default=None)
 
-    def _unanswered(self) -> list[str]:
+    def _unanswered_nodes(self) -> list[str]:
         """Return the nodes that have never replied to a poll; empty unless this process started as the only member."""
         members, own = self._local.log.members, self._local.member
         if members is None or self._local.voters != (own.store,) or members.number != self._membership_at_start:
@@ -565,7 +567,7 @@ class Pair:
 
     def _is_check_urgent(self, now_ms: int) -> bool:
         # A member whose single-member list is uncommitted is still paired, but also waits for the other nodes.
-        return bool(self._unanswered() or self.silent_peer(now_ms))
+        return bool(self._unanswered_nodes() or self.silent_peer(now_ms))
 
     def _check_interval_ms(self, now_ms: int) -> int:
         if not self._is_check_urgent(now_ms):
@@ -576,11 +578,17 @@ class Pair:
                 if was_silent or not self.paired_peer() or self.failover_blocker()
                 else PEER_CHECK_HEALTHY_MS
             )
-        long = self._checks_since_ms is not None and now_ms - self._checks_since_ms >= LONG_SILENT_MS
-        if not self._unanswered():
-            return PEER_CHECK_IDLE_MS if long else PEER_CHECK_MS  # an operator may confirm the fencing at any time
+        has_waited_long = self._checks_since_ms is not None and now_ms - self._checks_since_ms >= LONG_SILENT_MS
+        if not self._unanswered_nodes():
+            return (
+                PEER_CHECK_IDLE_MS if has_waited_long else PEER_CHECK_MS
+            )  # an operator may confirm the fencing at any time
         other_nodes = max(1, len(self._local.nodes) - 1)  # a sole member checks each silent node in turn
-        return min(PEER_CHECK_HEALTHY_MS, ABSENT_MS // 2 // other_nodes) if long else PEER_CHECK_MS // other_nodes
+        return (
+            min(PEER_CHECK_HEALTHY_MS, ABSENT_MS // 2 // other_nodes)
+            if has_waited_long
+            else PEER_CHECK_MS // other_nodes
+        )
 
 
 def _process_id(sender: Member, incarnation: str) -> ProcessId:

@@ -148,7 +148,7 @@ class TerminationProofs:
     """A tracker that decides which daemon processes on peer nodes have provably terminated.
 
     It collects reports that a process was stopped or fenced, and discards them if the process replies to a later poll.
-    In all methods, `round_` is the sequence number of the last poll that this process has sent (peers.py).
+    In all methods, `poll_round` is the sequence number of the last poll that this process has sent (peers.py).
     """
 
     def __init__(self) -> None:
@@ -156,46 +156,46 @@ class TerminationProofs:
         self._records: dict[tuple[str, ProcessId], ProcessRecord] = {}
 
     def seen_running(self, node: str, process: ProcessId) -> bool:
-        return self._known(node, process).baseline is not None
+        return self._lookup(node, process).baseline is not None
 
     def termination_cause(self, node: str, process: ProcessId) -> str:
-        proof = self._known(node, process).proof
+        proof = self._lookup(node, process).proof
         return proof.how if proof else ""
 
     def is_self_reported(self, node: str, process: ProcessId) -> bool:
-        proof = self._known(node, process).proof
+        proof = self._lookup(node, process).proof
         return proof is not None and proof.self_reported
 
     def has_fencing_failed(self, process: ProcessId, check: PeerCheck) -> bool:
         """Return whether the node's last fencing attempt failed after `process` was first seen running."""
-        record = self._known(check.node, process)
+        record = self._lookup(check.node, process)
         return record.baseline is not None and check.fencing_failed not in ("", record.fencing_failed)
 
-    def on_peer_check(self, check: PeerCheck, round_: int) -> None:
-        began_round = check.began.round if check.began else round_
+    def on_peer_check(self, check: PeerCheck, poll_round: int) -> None:
+        began_round = check.began.round if check.began else poll_round
         if check.former:
-            self.prove(check.node, check.former, Termination("stopped", began_round, round_, self_reported=True))
+            self.prove(check.node, check.former, Termination("stopped", began_round, poll_round, self_reported=True))
         if check.process and check.ended:
-            self.prove(check.node, check.process, Termination("stopped", began_round, round_, self_reported=True))
+            self.prove(check.node, check.process, Termination("stopped", began_round, poll_round, self_reported=True))
         elif check.process and check.operation and not check.stopped:  # after a stop, somebody started it by hand
-            record = self._record(check.node, check.process)
+            record = self._lookup_or_add(check.node, check.process)
             if record.baseline is None:  # only once: a later check may already include the fencing that kills it
                 record.baseline, record.fencing_failed = Baseline.of(check), check.fencing_failed
         for (node, process), record in list(self._records.items()):
             if node == check.node and record.baseline is not None:
-                if how := _termination_cause(record.baseline, check):
-                    self.prove(node, process, Termination(how, began_round, round_, self_reported=False))
-                self._record_observation(record, Baseline.of(check), round_)
+                if cause := _termination_cause(record.baseline, check):
+                    self.prove(node, process, Termination(cause, began_round, poll_round, self_reported=False))
+                self._record_observation(record, Baseline.of(check), poll_round)
 
-    def prove(self, node: str, process: ProcessId, end: Termination) -> None:
-        """Record the report `end` that a peer's process has terminated.
+    def prove(self, node: str, process: ProcessId, termination: Termination) -> None:
+        """Record the report `termination` that a peer's process has terminated.
 
         If there is an earlier report, and the process has not replied to any poll sent since, that report is still
         valid and is kept instead. In both cases, remember whether the process or its supervisor confirmed the exit.
         """
-        record = self._record(node, process)
-        first = record.proof or end
-        record.end = first._replace(self_reported=first.self_reported or end.self_reported)
+        record = self._lookup_or_add(node, process)
+        kept = record.proof or termination
+        record.end = kept._replace(self_reported=kept.self_reported or termination.self_reported)
 
     def on_poll_reply(self, node: str, process: ProcessId, answered_round: int) -> str:
         """Record that `process` replied to poll number `answered_round`, and discard older evidence of its termination.
@@ -204,25 +204,25 @@ class TerminationProofs:
         after the Pacemaker query had finished disproves its report. The process could have answered an earlier poll and
         then terminated.
         """
-        record = self._known(node, process)
+        record = self._lookup(node, process)
         record.answered_round = max(record.answered_round, answered_round)
         while record.unanswered and record.unanswered[0][0] < answered_round:
             _merge_oldest_observation(record)
         if record.end is None or record.end.ended_round >= answered_round:
             return ""
-        false_report, record.end = record.end.how, None
-        return false_report
+        refuted_cause, record.end = record.end.how, None
+        return refuted_cause
 
-    def _record_observation(self, record: ProcessRecord, seen: Baseline, round_: int) -> None:
+    def _record_observation(self, record: ProcessRecord, seen: Baseline, poll_round: int) -> None:
         if not record.unanswered or record.unanswered[-1][1] != seen:
-            record.unanswered.append((round_, seen))
+            record.unanswered.append((poll_round, seen))
         if len(record.unanswered) > UNANSWERED_MAX:
             _merge_oldest_observation(record)
 
-    def _known(self, node: str, process: ProcessId) -> ProcessRecord:
+    def _lookup(self, node: str, process: ProcessId) -> ProcessRecord:
         return self._records.get((node, process)) or ProcessRecord()
 
-    def _record(self, node: str, process: ProcessId) -> ProcessRecord:
+    def _lookup_or_add(self, node: str, process: ProcessId) -> ProcessRecord:
         record = self._records.setdefault((node, process), ProcessRecord())
         if len(self._records) > PROCESSES_MAX:
             del self._records[next(iter(self._records))]
