@@ -466,11 +466,9 @@ class Condition:
         return f"Condition({self.code}, {self.text!r})"
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Condition) and (self.code, self.kind, self.text) == (
-            other.code,
-            other.kind,
-            other.text,
-        )
+        if not isinstance(other, Condition):
+            return False
+        return (self.code, self.kind, self.text) == (other.code, other.kind, other.text)
 
     def __hash__(self) -> int:
         return hash((self.code, self.text))

@@ -496,6 +496,7 @@ class Replica:
             self.local.outbox.send(sender.node, Refused(self.local.promise, led))
 
     def _on_refused(self, sender: Member, refused: Refused, now_ms: int) -> None:
+        """Handle a peer's refusal of our epoch: a candidate retries, and a primary steps down or replaces its epoch."""
         if self.candidate:
             self.candidate.on_refused(refused, now_ms)
         primary = self.primary
@@ -505,11 +506,10 @@ class Replica:
             self._step_down(f"superseded: {sender.node} follows a primary of epoch {refused.promise.number}")
         elif primary.serving and not primary.draining and self._has_no_rival(now_ms):
             # The sender promised a candidate that failed, and would refuse this epoch forever (protocol.md, P7).
-            number = primary.epoch.number
-            self.local.outbox.log(
-                "notice",
-                f"new election: {sender.node} voted for a failed candidate, so the primary must replace epoch {number}",
+            cause = (
+                f"{sender.node} voted for a failed candidate, so the primary must replace epoch {primary.epoch.number}"
             )
+            self.local.outbox.log("notice", f"new election: {cause}")
             self._start_reelection(primary, now_ms)
 
     def _has_no_rival(self, now_ms: int) -> bool:
@@ -564,6 +564,7 @@ class Replica:
         return self.backup
 
     def _on_fetched(self, sender: Member, message: FetchReply | Chunk, now_ms: int) -> None:
+        """Pass fetched entries or a snapshot chunk to the backup or the candidate that requested them."""
         if message.epoch != self.local.promise:
             return  # a late reply from an older epoch
         if self.backup and self.backup.primary == sender:
@@ -588,7 +589,8 @@ class Replica:
         """
         if message.epoch != self.local.promise:
             return self._refuse(sender)
-        if sender.store != message.epoch.candidate and not (self.primary and self.primary.epoch == message.epoch):
+        leads_epoch = self.primary is not None and self.primary.epoch == message.epoch
+        if not leads_epoch and sender.store != message.epoch.candidate:
             return None
         if isinstance(message, Fetch):
             return self.donor.on_fetch(sender, message, now_ms)
@@ -624,6 +626,7 @@ class Replica:
             self.former_primary.record(self.backup.primary, self.backup.received_ms)
 
     def _tick_primary(self, primary: Primary, now_ms: int) -> None:
+        """Step down after a timed-out promotion or a finished demote; otherwise do the primary's periodic work."""
         if not primary.serving and now_ms >= self._promote_deadline_ms:
             self._step_down("promotion timed out: no majority acknowledged the epoch's first entry")
         elif self._drain_until_ms is not None and (not primary.pending or now_ms >= self._drain_until_ms):

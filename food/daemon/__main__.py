@@ -48,6 +48,7 @@ PR_SET_PDEATHSIG = 1  # prctl(2)
 
 
 def main() -> int:
+    """Set up the process, run the daemon, report a failure's reason to the guardian, and return the exit status."""
     if not __debug__:
         print("food's assertions guard its data: do not run it under python -O", file=sys.stderr)
         return 1

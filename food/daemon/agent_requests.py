@@ -38,6 +38,7 @@ HANDOVER_SHARE = 0.6  # for letting the peer of a two-node cluster rejoin before
 DRAIN_SHARE = 0.2  # for writes in flight when a primary is demoted
 REPLY_SHARE = 0.95  # the agent always gets a reply by then, before Pacemaker kills it
 DRAIN_MS_MAX = 2_000
+NOT_EXTERNAL = "cannot adopt or release a daemon that Pacemaker itself started"
 
 Reply = Callable[[bytes], None]
 Outcome = tuple[int, str]  # an OCF exit code, and the reason for an operator
@@ -69,7 +70,6 @@ class AgentRequests:
         self.replica = replica
         self.pipe = pipe
         self.guardian = guardian
-        self.adopted = not external
         self.degraded = False  # the resource parameter: whether monitor returns the OCF degraded codes
         self._external = external
         self._log = log
@@ -85,7 +85,7 @@ class AgentRequests:
             "reload": self._reload,
             "status": self._status,
         }
-        self._allow_promotion(not external)
+        replica.environment = replica.environment._replace(adopted=not external)
 
     @property
     def busy(self) -> bool:
@@ -134,7 +134,7 @@ class AgentRequests:
     # --- Requests that span several loop iterations ---
 
     def _promote(self, request: Request, now_ms: int) -> None:
-        if not self.adopted:
+        if not self.replica.environment.adopted:
             send_reply(request.reply, OCF_NOT_RUNNING, Code.NOT_ADOPTED().text)
             return
         self._log("notice", f"promote {request.origin_text}")
@@ -175,7 +175,7 @@ class AgentRequests:
 
     def _adopt(self, request: Request, now_ms: int) -> None:
         if not self._external:
-            self._refuse_not_external(request)
+            send_reply(request.reply, OCF_ERR_ARGS, NOT_EXTERNAL)
             return
         if any(isinstance(action, Release) for action in self._pending):
             send_reply(request.reply, OCF_ERR_GENERIC, "cannot start: the previous stop action is still running")
@@ -190,27 +190,19 @@ class AgentRequests:
         Pacemaker started refuses the request.
         """
         if not self._external:
-            self._refuse_not_external(request)
+            send_reply(request.reply, OCF_ERR_ARGS, NOT_EXTERNAL)
             return
         self._log("notice", f"release {request.origin_text}")
         self.guardian.enabled = False  # the guardian deletes this node's attributes, so write no more of them
         self._step_down(request, now_ms)
         self._pending.append(Release(request, now_ms))
 
-    @staticmethod
-    def _refuse_not_external(request: Request) -> None:
-        send_reply(request.reply, OCF_ERR_ARGS, "cannot adopt or release a daemon that Pacemaker itself started")
-
-    def _allow_promotion(self, allowed: bool) -> None:
-        self.replica.environment = self.replica.environment._replace(adopted=allowed)
-
     def on_adopted(self, name: str | None) -> None:
         """Record that Pacemaker resource `name` now manages this externally started daemon; None if none does.
 
         Promotion and updates of the score and node attributes are enabled only while a resource manages it.
         """
-        self.adopted = name is not None
-        self._allow_promotion(self.adopted)
+        self.replica.environment = self.replica.environment._replace(adopted=name is not None)
         self._log("notice", f"adopted by resource {name}" if name else "released: continuing without Pacemaker")
         if name is None:
             self.guardian.enabled = False
@@ -220,6 +212,7 @@ class AgentRequests:
     # --- Requests with an immediate reply ---
 
     def _monitor(self, request: Request, now_ms: int) -> None:
+        """Reply with this node's OCF status, and pass changed resource parameters on to the guardian."""
         if request.fields.get("probe") is True:
             # A probe may find a running primary that Pacemaker did not know. Without a score it would be demoted.
             self.guardian.resend_score()
@@ -241,7 +234,7 @@ class AgentRequests:
         expected to restart this node.
         """
         replica, health = self.replica, self.guardian.health
-        if not self.adopted:
+        if not self.replica.environment.adopted:
             return OCF_NOT_RUNNING, Code.NOT_ADOPTED().text
         if replica.deposed:
             self.guardian.on_failure()
@@ -355,7 +348,7 @@ class Adopt(PendingAction):
     def outcome(self, agent: AgentRequests, is_overdue: bool) -> Outcome | None:
         if agent.pipe.is_pending(self._request_number) and not is_overdue:
             return None
-        if agent.adopted:
+        if agent.replica.environment.adopted:
             return OCF_SUCCESS, ""
         why = agent.pipe.error(self._request_number) or "timed out"
         return OCF_ERR_GENERIC, f"cannot adopt the externally started daemon: {why}"
@@ -376,7 +369,7 @@ class Release(PendingAction):
             self._request_number = agent.pipe.request(release=True)
         if not is_overdue and (not self._request_number or agent.pipe.is_pending(self._request_number)):
             return None
-        if not agent.adopted:
+        if not agent.replica.environment.adopted:
             return OCF_SUCCESS, ""
         why = agent.pipe.error(self._request_number) or "timed out"
         return OCF_ERR_GENERIC, f"cannot release the externally started daemon: {why}"

@@ -57,15 +57,13 @@ class ClusterStatusPoller:
         result to `on_result`.
         """
         replica = self._health.replica
-        if (
-            not _is_eligible(self._health)
-            or not _could_become_primary(replica, now_ms)
-            or _has_primary_or_candidate(replica, now_ms)
-        ):
+        is_eligible = _is_eligible(self._health)
+        is_ready = is_eligible and _could_become_primary(replica, now_ms)
+        if not is_ready or _has_primary_or_candidate(replica, now_ms):
             self.unpromoted, self._last_unpromoted, self._no_primary_since_ms = None, None, None
         elif self._no_primary_since_ms is None:
             self._no_primary_since_ms = self._polled_ms = now_ms
-        if not _is_eligible(self._health):
+        if not is_eligible:
             self.promotion_blocker, self._blocked_since_ms, self._polled_ms = None, None, now_ms
         urgent = any(
             since is not None and now_ms - since < LONG_MS

@@ -222,6 +222,7 @@ class Daemon:
             self.send(node, Goodbye(self.replica.local.incarnation))
 
     def _receive(self, ready: set[Any], now_ms: int) -> None:
+        """Handle the input of each socket in `ready`: first the guardian's, then the peers', clients' and agent's."""
         transport = self._transport
         if self._pipe.fileno() in ready:
             self._receive_from_guardian(now_ms)
@@ -252,7 +253,8 @@ class Daemon:
     def _receive_from_clients(self, socket: zmq.Socket[bytes], now_ms: int) -> None:
         requests = 0
         for frames in self._transport.receive(socket, self._transport.reply_backlog):
-            requests += (handled := self._client_requests.handle(socket, frames, now_ms))
+            handled = self._client_requests.handle(socket, frames, now_ms)
+            requests += handled
             self._count_handled(handled)
             if requests >= BATCH_MAX:
                 break
@@ -310,6 +312,7 @@ class Daemon:
     # --- The guardian: settings, keys and the cluster's nodes ---
 
     def _receive_from_guardian(self, now_ms: int) -> None:
+        """Apply the guardian's packets. food/shared/wire/guardian_packets.py describes their fields."""
         for packet in self._pipe.receive():
             if packet.get("error"):
                 self._logger.warning(

@@ -55,16 +55,20 @@ class FailoverAssessment:
         """Return why writes would stop if the member `lost` failed, or None if the remaining members could continue."""
         vote_blockers = {member: self._vote_blocker(member) for member in self._members.members if member != lost}
         voting_stores = [member.store for member, blocker in vote_blockers.items() if not blocker]
-        causes = [blocker for blocker in vote_blockers.values() if blocker]
-        one_of_two = len(vote_blockers) == 1
-        if one_of_two and (blocker := causes[0] if causes else self._rename_blocker(*vote_blockers)):
-            return blocker
-        if not one_of_two and not quorum.has_majority(self._members.stores, voting_stores):
-            return Code.BLOCKED_NO_MAJORITY(causes="; ".join(map(str, causes)))
-        # The primary survives; with two members it must be able to prove that the peer terminated.
+        if len(vote_blockers) == 1:  # one of two members
+            (survivor,) = vote_blockers
+            if blocker := vote_blockers[survivor] or self._rename_blocker(survivor):
+                return blocker
+            if survivor.store == self._own_store:  # it must be able to prove that the peer terminated
+                return self._health.failover_blocker()
+        elif not quorum.has_majority(self._members.stores, voting_stores):
+            causes = [blocker.text for blocker in vote_blockers.values() if blocker]
+            return Code.BLOCKED_NO_MAJORITY(causes="; ".join(causes))
         if lost.store != self._own_store:
-            return self._health.failover_blocker() if one_of_two else None
-        first, *others = dict.fromkeys(_takeover_blocker(self._replica.peers.known[store]) for store in voting_stores)
+            return None
+        # The primary is lost. One backup that can take over is enough.
+        peers = self._replica.peers.known
+        first, *others = dict.fromkeys(_takeover_blocker(peers[store]) for store in voting_stores)
         return first.followed_by(*others) if first and all(others) else None
 
     def _rename_blocker(self, member: Member) -> Condition | None:

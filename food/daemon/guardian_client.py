@@ -117,7 +117,7 @@ class GuardianClient:
             self._request_attributes(now_ms, acting)
             self._report_deposed(now_ms, acting)
             if node := self._replica.pair.node_to_check(now_ms):
-                self._pipe.request(look=node, began=self._replica.pair.moment(now_ms))
+                self._pipe.request(look=node, began=self._replica.pair.moment(now_ms))  # a peer check
 
     def on_peer_check(self, packet: guardian_packets.PeerCheck | None, now_ms: int) -> None:
         """Pass the core the result of a peer check: what Pacemaker and Corosync report about the other node.
@@ -262,7 +262,7 @@ class GuardianClient:
         elif self._deposed_since_ms is None:
             self._deposed_since_ms = now_ms
         elif now_ms - self._deposed_since_ms >= ROLE_MOVE_MS:
-            self._deposed_since_ms = now_ms + FAIL_AGAIN_MS
+            self._deposed_since_ms = now_ms + FAIL_AGAIN_MS  # delays the next report
             reason = self._replica.failure or "another node is primary"
             self._log("error", f"reporting this instance to Pacemaker as failed: {reason}")
             self._pipe.request(fail=reason)

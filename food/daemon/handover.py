@@ -32,7 +32,8 @@ class Handover:
         responsive = replica.peers.recent(now_ms, RESPONSIVE_MS)
         if len(members.members) == 1:
             returned = [peer.member.node for peer in responsive.values() if peer.member.node in members.away]
-            return ", ".join(returned or (members.away if now_ms - self._started_ms < FIRST_REPLY_MS else ()))
+            may_still_reply = members.away if now_ms - self._started_ms < FIRST_REPLY_MS else ()
+            return ", ".join(returned or may_still_reply)
         peer = next((responsive[store] for store in members.stores if store in responsive), None)
         if peer is None:
             return ""

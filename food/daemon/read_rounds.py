@@ -39,9 +39,8 @@ class ReadRounds:
         if type(message) is not Heartbeat:
             self._published = None
             return ()
-        if (
-            last and not self._missing_acks and now_ms < self.due_ms and message[:3] == last[:3]
-        ):  # only its round is new
+        # With the same epoch, last position and commit index as the last broadcast, only the read round is new.
+        if last and not self._missing_acks and now_ms < self.due_ms and message[:3] == last[:3]:
             self.held = message
             return self._fastest
         voters = self._local.voters

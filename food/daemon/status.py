@@ -205,6 +205,7 @@ def _this_node(health: NodeHealth, endpoint: str, now_ms: int) -> tuple[MemberSt
 
 
 def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus, Condition]:
+    """Return the status row of a peer from its last poll reply, and its state, such as in sync or unreachable."""
     reply = peer.reply
     age_ms = now_ms - peer.polled_ms
     snapshot_progress = replica.donor.snapshot_progress(peer.member.store)

@@ -48,22 +48,22 @@ class Donor:
         self._installing_index: int | None = None  # the snapshot's index, from its last chunk until it is installed
         self._appended_bytes_max: int | None = None  # after the install: the limit for `Log.appended_bytes`
         self._sent_bytes = 0  # size of the last FetchReply to the reader
-        self._advanced: tuple[object, int] = (None, 0)  # the reader's latest request, and when it was first made
+        self._latest_request: object = None  # the reader's
+        self._progress_ms = 0  # when it first made that request
         self._now_ms = 0  # of the last tick
 
     # --- Requests ---
 
     def on_fetch(self, sender: Member, fetch: Fetch, now_ms: int) -> None:
+        """Send the entries after `fetch.after` if the rate limit allows it, or a snapshot if they were compacted."""
         local, log = self._local, self._local.log
         if sender.store == self._reader:
             self._on_readers_fetch(fetch, now_ms)
         if sender.store in self._positions:
             self._keep_log_for(sender.store, fetch.after, now_ms)
         if self._needs_snapshot(fetch.after):
-            self._send_chunk(sender, fetch, None, now_ms)
-        elif fetch.after <= log.last.index:
-            if not self._may_send(sender, fetch, now_ms):
-                return
+            self._send_chunk(sender, fetch, now_ms)
+        elif fetch.after <= log.last.index and self._may_send(sender, fetch, now_ms):
             link = self._links[sender.store]
             bytes_max = link.chunk_bytes(now_ms, gentle=False)
             entries = log.after(fetch.after, min(RANGE_BYTES_MAX, bytes_max))
@@ -85,7 +85,7 @@ class Donor:
         if sender.store in self._positions:
             self._keep_log_for(sender.store, fetch.at.index, now_ms)
         if self._needs_snapshot(0):
-            self._send_chunk(sender, fetch, fetch, now_ms)
+            self._send_chunk(sender, fetch, now_ms)
 
     def on_ack(self, store: str, matched: int, now_ms: int) -> None:
         """Process a backup's Ack, and stop delaying client writes once it no longer needs to catch up.
@@ -121,10 +121,8 @@ class Donor:
 
     # --- Snapshots ---
 
-    def _send_chunk(
-        self, sender: Member, fetch: Fetch | FetchChunk, chunk_request: FetchChunk | None, now_ms: int
-    ) -> None:
-        """Send the snapshot chunk in `chunk_request`, or start a new snapshot if that is None or no longer available.
+    def _send_chunk(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> None:
+        """Send the snapshot chunk that a FetchChunk names; for a Fetch or an unavailable chunk, start a new snapshot.
 
         Send nothing if another node is receiving a snapshot or the rate limit defers the request. Sending also keeps
         the log after the snapshot from being compacted, and enables backpressure on large writes.
@@ -135,9 +133,9 @@ class Donor:
         if not self._may_send(sender, fetch, now_ms):
             return
         snapshot, chunk, link = self._snapshot, None, self._links[sender.store]
-        if snapshot and chunk_request and chunk_request.at == snapshot.at:
+        if snapshot and isinstance(fetch, FetchChunk) and fetch.at == snapshot.at:
             gentle = self.throttle.has_clients(now_ms) and not self._is_urgent(sender, fetch)
-            chunk = snapshot.chunk(fetch.epoch, chunk_request.number, link.chunk_bytes(now_ms, gentle))
+            chunk = snapshot.chunk(fetch.epoch, fetch.number, link.chunk_bytes(now_ms, gentle))
         if snapshot is None or chunk is None:
             self._close_snapshot()
             self._snapshot = snapshot = self._open_snapshot()
@@ -209,16 +207,16 @@ class Donor:
 
     def _record_progress(self, request: object, now_ms: int) -> bool:
         """Record what the snapshot's receiver requested, and return whether the request is new and not a retry."""
-        advanced = request != self._advanced[0]
-        if advanced:
-            self._advanced = request, now_ms
-        return advanced
+        is_new = request != self._latest_request
+        if is_new:
+            self._latest_request, self._progress_ms = request, now_ms
+        return is_new
 
     def _on_readers_fetch(self, fetch: Fetch, now_ms: int) -> None:
         appended_bytes = self._local.log.appended_bytes
         is_new_request = self._record_progress(fetch.after, now_ms)
         if fetch.after == self._installing_index:  # a keepalive while it loads the snapshot, which may be slow
-            self._advanced, self._read_ms = (fetch.after, now_ms), now_ms
+            self._progress_ms = self._read_ms = now_ms
         elif self._installing_index is not None:
             self._end_installing()
         elif is_new_request and self._appended_bytes_max is not None:
@@ -240,13 +238,14 @@ class Donor:
         if not self._backpressure or len(command) < DELAYED_COMMAND_BYTES_MIN:
             return False
         snapshot, (_, requested_ms) = self._snapshot, self._positions[self._reader]
-        if self._now_ms - requested_ms > BACKPRESSURE_TIMEOUT_MS or self._now_ms - self._advanced[1] > SOURCE_IDLE_MS:
+        if self._now_ms - requested_ms > BACKPRESSURE_TIMEOUT_MS or self._now_ms - self._progress_ms > SOURCE_IDLE_MS:
             return False
         if self._appended_bytes_max is not None:
             return self._local.log.appended_bytes > self._appended_bytes_max
-        return snapshot is not None and self._retention_usage(snapshot) > 0.25 + 0.5 * (snapshot.sent_keys + 1) / (
-            snapshot.keys + 1
-        )
+        if snapshot is None:
+            return False
+        sent_share = (snapshot.sent_keys + 1) / (snapshot.keys + 1)
+        return self._retention_usage(snapshot) > 0.25 + 0.5 * sent_share
 
     def tick(self, now_ms: int) -> None:
         self._now_ms = now_ms

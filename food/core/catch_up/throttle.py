@@ -41,7 +41,7 @@ class CatchUpThrottle:
         self._waited_ms = 0  # since then, by all entries together
         self._has_sent = False  # whether catch-up data was sent since then
         self._baseline_ms = 0.0  # the mean write latency without catch-up traffic
-        self._work = (-CLIENTS_MS, local.state.work)  # when `State.work` last changed, and to what
+        self._work, self._client_ms = local.state.work, -CLIENTS_MS  # `State.work`, and when a client last raised it
 
     def record_iteration(self, now_ms: int) -> None:
         """Add up how long uncommitted entries have waited, from which the throttle estimates mean write latency."""
@@ -50,9 +50,10 @@ class CatchUpThrottle:
         self._last_iteration = now_ms, self._local.log.last.index - self._local.commit
 
     def tick(self, now_ms: int) -> None:
+        """Every EVALUATION_MS, adapt the rate to the write latency, or learn its baseline if no data was sent."""
         local, (evaluated_ms, evaluated_commit) = self._local, self._evaluated
-        if local.state.work != self._work[1]:
-            self._work = now_ms, local.state.work
+        if local.state.work != self._work:
+            self._work, self._client_ms = local.state.work, now_ms
         if now_ms - evaluated_ms < EVALUATION_MS:
             return
         writes = local.commit - evaluated_commit
@@ -67,7 +68,7 @@ class CatchUpThrottle:
         self._evaluated, self._waited_ms, self._has_sent = (now_ms, local.commit), 0, False
 
     def has_clients(self, now_ms: int) -> bool:
-        return now_ms - self._work[0] < CLIENTS_MS
+        return now_ms - self._client_ms < CLIENTS_MS
 
     def allows(self, now_ms: int) -> bool:
         """Refill the token bucket, and return whether catch-up data may be sent now.

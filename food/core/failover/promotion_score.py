@@ -278,7 +278,8 @@ class Hysteresis:
 
     def __init__(self) -> None:
         self.current = DesiredScore(None, Code.STARTING())
-        self._better: tuple[DesiredScore, int] | None = None  # a pending higher score, and since when
+        self._pending: DesiredScore | None = None  # a higher score that waits for the hold time
+        self._pending_since_ms = 0
         self._hold_ms = 0  # a process shows its first score at once
         self._raised_ms = 0
 
@@ -290,18 +291,18 @@ class Hysteresis:
         """
         current = self.current
         if desired.score == current.score and desired.if_replaceable == current.if_replaceable:
-            self.current, self._better = desired, None
+            self.current, self._pending = desired, None
         elif at_once or _rank(desired) < _rank(current):
             if current.score is not None and desired.score is None and not at_once:
                 flapping = now_ms - self._raised_ms < HOLD_MS_MAX
                 self._hold_ms = min(max(self._hold_ms * 2, HOLD_MS), HOLD_MS_MAX) if flapping else HOLD_MS
-            self.current, self._better = desired, None
-        elif self._better is None:
-            self._better = (desired, now_ms)
-        elif _rank(desired) <= _rank(self._better[0]):
-            self._better = (desired, self._better[1])  # only the lowest has applied for the whole hold time
-        if self._better and now_ms - self._better[1] >= self.hold_ms:
-            self.current, self._better, self._raised_ms = self._better[0], None, now_ms
+            self.current, self._pending = desired, None
+        elif self._pending is None:
+            self._pending, self._pending_since_ms = desired, now_ms
+        elif _rank(desired) <= _rank(self._pending):
+            self._pending = desired  # only the lowest has applied for the whole hold time
+        if self._pending and now_ms - self._pending_since_ms >= self.hold_ms:
+            self.current, self._pending, self._raised_ms = self._pending, None, now_ms
 
     @property
     def hold_ms(self) -> int:

@@ -91,9 +91,8 @@ class Divergence:
         return None
 
     def _majority_has(self, state_hash: int, hashes: dict[Member, int]) -> bool:
-        return quorum.has_majority(
-            self._local.voters, {member.store for member, member_hash in hashes.items() if member_hash == state_hash}
-        )
+        agreeing = {member.store for member, member_hash in hashes.items() if member_hash == state_hash}
+        return quorum.has_majority(self._local.voters, agreeing)
 
     def _record_difference(self, peer: PeerDigest, own_hashes: dict[int, int]) -> None:
         """Track whether a peer's state differs from ours, and log each new difference once."""

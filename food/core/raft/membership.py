@@ -52,14 +52,15 @@ def next_membership(
     """
     current = local.log.members
     assert current is not None, "a primary's log has a membership"
-    if local.log.members_index > local.commit:
+    if local.members_pending:
         return Result("busy", {"text": "the previous change of members is not committed yet: try again"})
     responsive_stores = {local.store, *(member.store for member in responsive)}
     if change.op == "remove" and change.member.node in current.away and change.number == current.number:
         proposed = current.with_members(current.members, change.member.node)  # the node no longer rejoins automatically
         return _check_both_responsive(current, responsive_stores) or proposed
-    if (change.member in current.members) == (change.op == "add"):
-        return Result(0, current)  # already done: the first reply was lost, or another operator did it
+    is_already_done = (change.member in current.members) == (change.op == "add")
+    if is_already_done:
+        return Result(0, current)  # the first reply was lost, or another operator did it
     if change.number != current.number:
         text = f"the member list is now number {current.number}, not {change.number}: read it again"
         return Result("list_changed", {"text": text})
@@ -80,6 +81,7 @@ def next_membership(
 def _with_added(
     added: Member, current: MemberList, local: ReplicaState, responsive: Collection[Member]
 ) -> tuple[Member, ...] | Result:
+    """Return the current members and `added`, or a refusal if it is listed already, unknown or unresponsive."""
     node, store = added
     if any(member.node == node for member in current.members):
         return _refuse(advice.FORMER_STORE_IS_MEMBER.format(node=node))

@@ -93,7 +93,8 @@ class Peers:
         """Record a poll reply; return an error text if it shows that our store was rolled back or copied."""
         if reply.incarnation != self._local.incarnation:
             return None
-        if reply.round > self._replaced_round.get(sender.store, reply.round):  # it runs after all: protocol.md, T8
+        replaced_round = self._replaced_round.get(sender.store)
+        if replaced_round is not None and reply.round > replaced_round:  # it runs after all: protocol.md, T8
             del self.replaced[sender.store], self._replaced_round[sender.store]
             self._local.outbox.log(
                 "error",

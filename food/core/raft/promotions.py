@@ -41,11 +41,10 @@ def with_barrier(promotions: Sequence[Promotion], barrier: Entry) -> tuple[Promo
         fields = unpack_one(barrier.data, len(Promotion._fields))
     except ValueError:
         return tuple(promotions)
-    last_epoch = promotions[-1].epoch if promotions else 0
+    if barrier.epoch.number <= (promotions[-1].epoch if promotions else 0):
+        return tuple(promotions)
     match fields:
-        case [str(node), str(former), str(why), at_ms, int(unserved_ms)] if is_uint63(at_ms) and (
-            barrier.epoch.number > last_epoch
-        ):
+        case [str(node), str(former), str(why), at_ms, int(unserved_ms)] if is_uint63(at_ms):
             added = Promotion(barrier.epoch.number, node, former, why, at_ms, unserved_ms)
             return (*promotions, added)[-KEPT_MAX:]
     return tuple(promotions)

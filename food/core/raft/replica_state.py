@@ -82,6 +82,7 @@ class ReplicaState:
     """
 
     def __init__(self, recovered: Recovered, nonce: str, environment: Environment, budget: MemoryBudget = LARGE):
+        """Adopt the state from disk, record this start, and replay the log up to the saved commit index."""
         self.member = recovered.member
         self.store = recovered.member.store
         self.incarnation = incarnation(recovered.starts, nonce)
@@ -158,9 +159,8 @@ class ReplicaState:
 
         A store is a copy if it records the name of another node that is still in Corosync's list.
         """
-        return (
-            self._recorded_node if self._recorded_node in self.nodes and self._recorded_node != self.member.node else ""
-        )
+        node = self._recorded_node
+        return node if node in self.nodes and node != self.member.node else ""
 
     def record_node_name(self) -> None:
         """Persist this node's name in the store, so that a copy on another node can be detected.
@@ -475,13 +475,17 @@ class ReplicaState:
         The change history is saved first, and the log is compacted afterwards.
         """
         unflushed_entries, appended_bytes = self.state.applied - self._flushed_index, self.log.appended_bytes
-        few = unflushed_entries < FLUSH_ENTRIES and appended_bytes - self._flushed_bytes < min(
-            FLUSH_BYTES, self.budget.replies
-        )
-        few = few and self.state.changed_keys < unflushed_entries + FLUSH_KEYS
-        if now_ms - self._flushed_ms < (1 if self._postponed else FLUSH_MS if few else 0):
-            return
         written_bytes = appended_bytes - self._flushed_bytes
+        is_small = (
+            unflushed_entries < FLUSH_ENTRIES
+            and written_bytes < min(FLUSH_BYTES, self.budget.replies)
+            and self.state.changed_keys < unflushed_entries + FLUSH_KEYS
+        )
+        interval_ms = FLUSH_MS if is_small else 0
+        if self._postponed:
+            interval_ms = 1  # save the rest of the history in the next iteration, not in this one
+        if now_ms - self._flushed_ms < interval_ms:
+            return
         self._flushed_ms, self._flushed_bytes = now_ms, appended_bytes
         if unflushed_entries and not self._save_history(HISTORY_SAVE_BYTES + written_bytes):
             return
@@ -501,8 +505,9 @@ class ReplicaState:
         if self._postponed > 2 * recent.bytes_max // HISTORY_SAVE_BYTES:  # it grows faster than it is saved
             recent.skip_unsaved()
         self._save.history = recent.take_unsaved(self.state.revision, bytes_max)
-        self._postponed = self._postponed + 1 if self._save.history.revision is None else 0
-        return not self._postponed
+        is_complete = self._save.history.revision is not None
+        self._postponed = 0 if is_complete else self._postponed + 1
+        return is_complete
 
     def _compact(self, entries_max: int) -> None:
         """Discard old entries that no peer is likely to fetch, at most `entries_max` to keep the iteration short."""

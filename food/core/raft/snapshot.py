@@ -76,7 +76,8 @@ class SnapshotSender:
         if self._view.aborted:
             return None
         if number == self._number + 1 and not self._final:
-            self._number, (self._data, self._final) = number, self._encode_next(min(bytes_max, CHUNK_BYTES_MAX))
+            self._number = number
+            self._data, self._final = self._encode_next(min(bytes_max, CHUNK_BYTES_MAX))
         if number != self._number:
             return None
         return Chunk(epoch, self.at, number, self._final, self._data)
@@ -88,10 +89,10 @@ class SnapshotSender:
             if item:
                 pack(item)
                 cost_bytes += ITEM_BYTES + len(item[1])
-                if type(item[0]) is bytes:
+                if type(item[0]) is bytes:  # (key, value, ...); a session or lease is (ID, data)
                     keys += 1
                     cost_bytes += len(item[0])
-            else:
+            else:  # a key that is not part of the snapshot
                 cost_bytes += SKIPPED_KEY_BYTES
             if cost_bytes >= bytes_max:
                 final = False
@@ -125,6 +126,7 @@ class SnapshotReceiver:
     """
 
     def __init__(self, at: Position, header: bytes):
+        """Begin receiving the snapshot taken at log position `at`; `header` is the data of chunk 0."""
         self.at = at
         self.next = 1
         match unpack_one(header, ITEM_PARTS_MAX):
@@ -167,10 +169,10 @@ class SnapshotReceiver:
         staged = StagedChunk(self.at, chunk.number, [], [])
         for item in unpack_all(chunk.data, ITEM_PARTS_MAX):
             if type(item) is list and tuple(map(type, item)) in ROW_TYPES:  # `match` takes three times as long
-                unsigned = item[2:5]  # all numbers but the lease
-                if item[0] <= self._last_key or min(unsigned) < 0 or max(item[2:]) > NUMBER_MAX:
+                key, unsigned = item[0], item[2:5]  # all numbers but the lease
+                if key <= self._last_key or min(unsigned) < 0 or max(item[2:]) > NUMBER_MAX:
                     raise ValueError("invalid snapshot item: a key is out of order, or has a number out of range")
-                self._last_key = item[0]
+                self._last_key = key
                 self._builder.add(*item)
                 staged.rows.append(tuple(item))
                 continue

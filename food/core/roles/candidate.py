@@ -85,6 +85,7 @@ class Candidate:
             self._local.outbox.send(node, Poll(self._local.incarnation, self._poll_round))
 
     def on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
+        """Count a reply to this candidate's poll as a pre-vote, and request votes once there are enough."""
         if self.epoch is None and reply.incarnation == self._local.incarnation and reply.round >= self._poll_round:
             if sender.store not in self._replies:
                 self._debug(f"{sender.node} answered, promised epoch {reply.promise.number}")
@@ -142,9 +143,8 @@ class Candidate:
     def on_sealed(self, sender: Member, sealed: Sealed, now_ms: int) -> None:
         if sealed.epoch == self.epoch:
             if sender.store not in self._sealed:
-                self._debug(
-                    f"{sender.node} promised epoch {sealed.epoch.number}, log ends at {_describe_position(sealed.last)}"
-                )
+                last = _describe_position(sealed.last)
+                self._debug(f"{sender.node} promised epoch {sealed.epoch.number}, log ends at {last}")
             self._members[sender.store] = sender
             self._sealed[sender.store] = sealed
             self._count_votes(now_ms)
@@ -265,10 +265,10 @@ class Candidate:
     # --- Time ---
 
     def tick(self, now_ms: int) -> None:
-        # Check the promotion's timeouts, and resend requests that have no reply.
+        """Fail at the deadline or after `isolation_ms` without a majority; otherwise resend unanswered requests."""
         awaits_pacemaker = self._pair.can_take_over() or self._pair.awaits_peer_check(self.started_ms)
         if awaits_pacemaker or (self.epoch and self._may_proceed({*self._sealed}, now_ms)):
-            self._majority_ms = now_ms
+            self._majority_ms = now_ms  # no reply is missing, so this time does not count as isolation
         if self.epoch is None:
             self._seal_if_answered(now_ms)  # proof of the peer's termination may have arrived
         if now_ms >= self.deadline_ms:

@@ -121,7 +121,8 @@ class Primary:
         if not self.serving or self.draining:
             return self._refuse(request, "not_primary", "the primary is changing: try again")
         local = self._local
-        if len(self.pending) >= PENDING_MAX or (size := local.log.size) >= LOG_BYTES_MAX or size >= local.budget.log:
+        log_bytes = local.log.size
+        if len(self.pending) >= PENDING_MAX or log_bytes >= LOG_BYTES_MAX or log_bytes >= local.budget.log:
             return self._refuse(request, "busy", f"{len(self.pending)} writes are already waiting: try again")
         try:
             op, args = local.state.check(command)
@@ -129,7 +130,8 @@ class Primary:
             if local.state.access.in_use and local.state.check_access(caller, access.ONLY_ROOT):
                 # Only the role root may prevent a downgrade (protocol.md, U4).
                 return self._append_substitute(request, command, caller, restore_guard.DENY)
-            if refusal := self._import_refusal(*decode_committed(command)[3:]):
+            *_, op, args = decode_committed(command)
+            if refusal := self._import_refusal(op, args):
                 return local.outbox.reply(request, refusal)
             raise
         except InvalidCommand as error:
@@ -162,13 +164,15 @@ class Primary:
         replacement is checked again before it deletes keys, because leases may have grown until writes were blocked.
         """
         if op == replacement.BEGIN:
-            return self._admission.check_replacement(*args[3:5])
+            key_count, size_bytes = args[3:5]
+            return self._admission.check_replacement(key_count, size_bytes)
         if op == replacement.SAVED:
             announced = self._local.state.imported.replacement
             return self._admission.check_replacement(announced.keys, announced.size)
         if op != imports.BEGIN:
             return None
-        return PLAINTEXT if args[-1] and self._local.environment.plaintext else self._admission.check_import(args)
+        brings_users = args[-1]
+        return PLAINTEXT if brings_users and self._local.environment.plaintext else self._admission.check_import(args)
 
     def _refuse_if_authorized(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
         """Send `refusal`, which rejects a write as too large or over the quota, if the caller may make that write.
@@ -177,12 +181,10 @@ class Primary:
         caller, append a no-op that needs the same permissions. Applying it gives the usual "permission denied".
         """
         state = self._local.state
-        op, args = decode_committed(command)[3:]
-        if (
-            op == "grant"
-            or not state.access.in_use
-            or not state.check_access(caller, access.command_requirements(op, args, b""))
-        ):
+        *_, op, args = decode_committed(command)
+        needs_permission = op != "grant" and state.access.in_use
+        is_denied = needs_permission and state.check_access(caller, access.command_requirements(op, args, b""))
+        if not is_denied:
             return self._local.outbox.reply(request, refusal)
         needs_root = op in IMPORT_OPS + REPLACE_OPS
         no_op = restore_guard.DENY if needs_root else ["txn", *access.as_refused_txn(op, args)]
@@ -208,9 +210,8 @@ class Primary:
             return self._refuse(request, "busy", f"{PENDING_MAX} reads are already waiting: try again")
         match op, args:
             case "renew", [int(lease_id)]:
-                if refusal := self._local.check_read_access(
-                    caller, op, args
-                ):  # check now: the renewal takes effect before the reply
+                # Check now, because the renewal takes effect before the reply.
+                if refusal := self._local.check_read_access(caller, op, args):
                     return self._local.outbox.reply(request, refusal)
                 self.leases.on_renewal(lease_id, now_ms)
         self._reads_waiting += 1
@@ -224,16 +225,12 @@ class Primary:
         """
         local, current = self._local, self._local.log.members
         assert current is not None
-        if not self.serving or local.log.members_index > local.commit:
+        if not self.serving or local.members_pending:
             return "the previous membership change or this primary's first entry is not committed yet: try again"
         changed = {*current.members} ^ {*members.members} or {*current.away} - {*members.away}
         has_duplicate = len(set(members.stores)) < len(members.stores)
-        if (
-            len(changed) != 1
-            or has_duplicate
-            or members.number != current.number + 1
-            or members.cluster != current.cluster
-        ):
+        is_successor = members.number == current.number + 1 and members.cluster == current.cluster
+        if len(changed) != 1 or has_duplicate or not is_successor:
             return "invalid membership change: exactly one member must change, and the list's number must rise by one"
         if local.store not in members.stores:
             return "the primary cannot remove itself"
@@ -329,19 +326,21 @@ class Primary:
         if self._reads_next:
             self._round += 1
             self._reads_sent.append((self._round, self._reads_next))
-            self._reads_next, self._last_heartbeat_ms = [], now_ms - HEARTBEAT_MS
+            self._reads_next = []
+            self._last_heartbeat_ms = now_ms - HEARTBEAT_MS  # the new round's heartbeat is due at once
         if now_ms - self._last_heartbeat_ms >= HEARTBEAT_MS:
             self._last_heartbeat_ms = now_ms
             heartbeat = Heartbeat(self.epoch, self._published, self._local.commit, self._round)
             self._local.outbox.ready.publish.append(heartbeat)
-        while self._reads_sent and self._is_overdue(self._reads_sent[0][1][0], now_ms):
+        while self._reads_sent and self._is_oldest_read_overdue(now_ms):
             for read in self._pop_reads():
                 text = "no majority of the members answers: the data may be out of date"
                 self._refuse(read.request, "no_quorum", text)
         self._serve_reads(now_ms)  # a primary that is the only member waits for no echo
 
-    def _is_overdue(self, read: PendingRead, now_ms: int) -> bool:
-        return now_ms - read.since_ms > max(READ_MS_MAX, self._local.environment.isolation_ms)
+    def _is_oldest_read_overdue(self, now_ms: int) -> bool:
+        _, reads = self._reads_sent[0]
+        return now_ms - reads[0].since_ms > max(READ_MS_MAX, self._local.environment.isolation_ms)
 
     def _publish_entries(self) -> None:
         log, ready = self._local.log, self._local.outbox.ready
@@ -363,12 +362,11 @@ class Primary:
         self._serve_reads(now_ms)
 
     def on_ack(self, sender: Member, ack: Ack, now_ms: int) -> None:
+        """Record a backup's matched index and read round, then commit entries and serve reads if possible."""
         store = sender.store
         if ack.matched > self._local.log.last.index:
-            text = (
-                f"invalid acknowledgment ignored: {sender.node} reports entry {ack.matched}, which was never appended"
-            )
-            return self._local.outbox.log("error", text)
+            cause = f"{sender.node} reports entry {ack.matched}, which was never appended"
+            return self._local.outbox.log("error", f"invalid acknowledgment ignored: {cause}")
         self._matched[store] = max(self._matched.get(store, 0), ack.matched)
         self._acked_round[store] = max(self._acked_round.get(store, 0), ack.round)
         self._last_ack_ms[store] = now_ms

@@ -153,8 +153,8 @@ class Pair:
         peer = self._peers.known[member.store]
         if self._is_evicted(member.node):
             return False
-        process, since_ms = self._awaiting_rejoin.get(member.store, (None, now_ms))
-        if process != _process(peer):
+        waiting_process, since_ms = self._awaiting_rejoin.get(member.store, (None, now_ms))
+        if waiting_process != _process(peer):  # a new process waits anew
             since_ms = now_ms
         self._awaiting_rejoin[member.store] = _process(peer), since_ms
         return self._seen_running(peer) or now_ms - since_ms >= SEEN_WITHIN_MS
@@ -182,10 +182,12 @@ class Pair:
             self._last_checks.clear()
             return
         began = check.began or self.moment(now_ms)
-        self._last_checks[check.node], self._check_duration_ms = check._replace(began=began), now_ms - began.ms
+        self._last_checks[check.node] = check._replace(began=began)
+        self._check_duration_ms = now_ms - began.ms
         self._proofs.on_peer_check(check, self._peers.round)
         absent = check.ended if check.process else check.absent
-        if absent and self._polled_ms.get(check.node, began.ms) <= began.ms:
+        has_polled_since = self._polled_ms.get(check.node, began.ms) > began.ms
+        if absent and not has_polled_since:
             self._absent_ms[check.node] = began.ms
         elif check.process:
             self._absent_ms.pop(check.node, None)
@@ -199,9 +201,8 @@ class Pair:
         process = _process_id(sender, goodbye.incarnation)
         if self._proofs.termination_cause(sender.node, process) == "fenced":
             self._record_false_proof(sender.node, process, "fenced", now_ms)
-        self._proofs.prove(
-            sender.node, process, Termination("stopped", self._peers.round, self._peers.round, self_reported=True)
-        )
+        poll_round = self._peers.round
+        self._proofs.prove(sender.node, process, Termination("stopped", poll_round, poll_round, self_reported=True))
 
     def _refute(self, sender: Member, reply: PollReply, now_ms: int) -> None:
         """Discard evidence of the sender's termination that its poll reply disproves.
@@ -428,11 +429,10 @@ class Pair:
         if terminated is None or members is None or not self._local.members_pending:
             return False
         self._mark_peer_evicted()
-        former_exemption, self._local.quorum_exemption = (
-            self._local.quorum_exemption,
-            (members.number, terminated.store),
-        )
-        return self._local.quorum_exemption != former_exemption
+        exemption = members.number, terminated.store
+        is_new = exemption != self._local.quorum_exemption
+        self._local.quorum_exemption = exemption
+        return is_new
 
     def survive(self, members: MemberList) -> tuple[str, ...]:
         """Make the next promotion drop all other members and change the cluster ID; return the dropped nodes."""
@@ -535,7 +535,7 @@ class Pair:
             self._checks_since_ms = now_ms
         if self.silent_peer(now_ms):
             self._silent_ms = now_ms
-        if node is None or now_ms < self._check_deadline_ms:
+        if node is None or now_ms < self._check_deadline_ms:  # or the last check may still deliver its result
             return None
         if self._check_ended_ms is not None and now_ms - self._check_ended_ms < self._check_interval_ms(now_ms):
             return None
@@ -570,25 +570,19 @@ class Pair:
         return bool(self._unanswered_nodes() or self.silent_peer(now_ms))
 
     def _check_interval_ms(self, now_ms: int) -> int:
+        """Return the time between peer checks: short while a failover waits for one, long while all is well."""
         if not self._is_check_urgent(now_ms):
             # A fence agent that has only woken a suspended machine reports after that machine has answered again.
             was_silent = self._silent_ms is not None and now_ms - self._silent_ms < LONG_SILENT_MS
-            return (
-                PEER_CHECK_IDLE_MS
-                if was_silent or not self.paired_peer() or self.failover_blocker()
-                else PEER_CHECK_HEALTHY_MS
-            )
+            is_degraded = not self.paired_peer() or self.failover_blocker()
+            return PEER_CHECK_IDLE_MS if was_silent or is_degraded else PEER_CHECK_HEALTHY_MS
         has_waited_long = self._checks_since_ms is not None and now_ms - self._checks_since_ms >= LONG_SILENT_MS
-        if not self._unanswered_nodes():
-            return (
-                PEER_CHECK_IDLE_MS if has_waited_long else PEER_CHECK_MS
-            )  # an operator may confirm the fencing at any time
+        if not self._unanswered_nodes():  # the peer is silent, and an operator may confirm its fencing at any time
+            return PEER_CHECK_IDLE_MS if has_waited_long else PEER_CHECK_MS
         other_nodes = max(1, len(self._local.nodes) - 1)  # a sole member checks each silent node in turn
-        return (
-            min(PEER_CHECK_HEALTHY_MS, ABSENT_MS // 2 // other_nodes)
-            if has_waited_long
-            else PEER_CHECK_MS // other_nodes
-        )
+        if has_waited_long:
+            return min(PEER_CHECK_HEALTHY_MS, ABSENT_MS // 2 // other_nodes)
+        return PEER_CHECK_MS // other_nodes
 
 
 def _process_id(sender: Member, incarnation: str) -> ProcessId:

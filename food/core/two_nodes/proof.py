@@ -172,6 +172,7 @@ class TerminationProofs:
         return record.baseline is not None and check.fencing_failed not in ("", record.fencing_failed)
 
     def on_peer_check(self, check: PeerCheck, poll_round: int) -> None:
+        """Record what a peer check shows: exits that the guardian reports, a running process, or a stop or fencing."""
         began_round = check.began.round if check.began else poll_round
         if check.former:
             self.prove(check.node, check.former, Termination("stopped", began_round, poll_round, self_reported=True))
