@@ -17,11 +17,11 @@ import pytest
 from scores.pacemaker_model import PacemakerModel
 from support.marks import only_long
 
-from food.core import replica
 from food.core.failover import promotion_score
 from food.core.failover.promotion_score import SCORE_IN_SYNC, DesiredScore
 from food.core.raft import quorum
 from food.core.replica import Replica
+from food.daemon.score_reason import explain
 from food.guardian import pacemaker
 from food.guardian.controllers.base import Job
 from food.guardian.controllers.default_score import DefaultScoreController
@@ -510,13 +510,13 @@ def lagging_is_as_good_as_in_sync() -> Iterator[None]:
 
 @contextmanager
 def in_sync_although(word: str) -> Iterator[None]:
-    original = promotion_score._backup_score
+    original = promotion_score.backup_score
 
     def generous(*args: Any) -> DesiredScore:
         found = original(*args)
-        return DesiredScore(SCORE_IN_SYNC, found.reason) if word in found.why else found
+        return DesiredScore(SCORE_IN_SYNC, found.reason) if word in explain(found.reason, "").text else found
 
-    with patch.object(promotion_score, "_backup_score", generous):
+    with patch.object(promotion_score, "backup_score", generous):
         yield
 
 
@@ -530,7 +530,9 @@ def cut_off_keeps_its_score() -> AbstractContextManager[None]:
 
 @contextmanager
 def primary_of_two_yields_to_dead_peer() -> Iterator[None]:
-    with patch.object(replica, "quorum", SimpleNamespace(has_majority=quorum.has_majority, majority=lambda stores: 0)):
+    with patch.object(
+        promotion_score, "quorum", SimpleNamespace(has_majority=quorum.has_majority, majority=lambda stores: 0)
+    ):
         yield
 
 
