@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import msgpack
 from sortedcontainers import SortedList
 
+from food.conditions import advice
 from food.conditions.refusals import Reason
 from food.core.state import access, historical_reads, imports, key_hash, replacement, transaction, users
 from food.core.state.access import AccessControl, Rights
@@ -187,7 +188,7 @@ class State:
         elif op in REPLACE_OPS:
             replacement.check(self, op, args)
         elif MIN_LOG_VERSION.get(op, 1) > self.log_version:
-            raise InvalidCommand("refused", f"{op} needs a newer log version: upgrade food on every member")
+            raise InvalidCommand("refused", advice.OPERATION_TOO_NEW.format(op=op))
         elif op == "txn":
             transaction.check(self, args)
         elif op == "grant":

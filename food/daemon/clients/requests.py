@@ -54,7 +54,7 @@ WRONG_FORM = (
 SMALL_BYTES = 1_024  # replies up to this size are never refused, and requests need no reservation
 # A client that is looking for the primary polls every 100 ms. A node that becomes primary notifies it at once.
 SEEKING, SEEKING_MS, SEEKERS_MAX = 1, 150, 1_000
-REPEATABLE = frozenset("rse")  # the read-only request kinds
+READ_ONLY_KINDS = frozenset("rse")
 UNREAD = Result("busy", {"text": "this node has too many replies that clients have not read yet: try again"})
 NO_MEMORY = Result("busy", {"text": "this node has no memory for another large write while others run: try again"})
 
@@ -129,37 +129,34 @@ class ClientRequests:
         credential = route.pop() if len(route) > 1 and route[-1].startswith(MAGIC) else b""
         caller = callers.UNKNOWN  # identifying the caller takes 5 % of a write's time
         if self._replica.local.state.log_version >= ON_DEMAND_VERSION:
-            origin = None if type(socket) is sockets.socket else reader.origin
+            origin = None if type(socket) is sockets.socket else reader.origin  # gateway.sock has no ZeroMQ frames
             local = origin is None or socket is self._transport.local_clients
             caller = self._current_identities().caller(local, origin, credential)
         try:
-            found = unpack_request(frames[-1])
-            if not _is_request(found):
+            decoded = unpack_request(frames[-1])
+            if not _is_request(decoded):
                 raise InvalidFrame("malformed request: a request is [id, kind, body]")
         except InvalidFrame as error:
             self._refuse(ClientRequest(socket, route, 0, reader=reader), error)
             return 1
-        number, kind, body = found
-        now_s, size = self._received_s, sum(map(len, frames))
-        request = new(ClientRequest, (socket, route, number, kind, now_s, reader, caller, 0, None))
-        if (
-            kind != "b"
-            or type(body) is not list
-            or not 0 < len(body) <= BATCH_PARTS_MAX
-            or not all(map(_is_request, body))
-        ):
-            self._dispatch(request, self._handlers, body, size, now_ms)
+        request_id, kind, body = decoded
+        received_s, size = self._received_s, sum(map(len, frames))
+        # `new` builds the tuple faster than its constructor. The last two fields are `reserved` and `batch`.
+        request = new(ClientRequest, (socket, route, request_id, kind, received_s, reader, caller, 0, None))
+        is_batch = kind == "b" and type(body) is list and 0 < len(body) <= BATCH_PARTS_MAX
+        if not (is_batch and all(map(_is_request, body))):
+            self._dispatch(request, self._handlers, body, size, now_ms)  # this also refuses a malformed batch
             return 1
         size //= len(body)
-        for number, kind, part in body:
-            one = new(ClientRequest, (socket, route, number, kind, now_s, reader, caller, 0, request))
-            self._dispatch(one, self._part_handlers, part, size, now_ms)
+        for part_id, part_kind, part_body in body:
+            part = new(ClientRequest, (socket, route, part_id, part_kind, received_s, reader, caller, 0, request))
+            self._dispatch(part, self._part_handlers, part_body, size, now_ms)
         return len(body)
 
     def _dispatch(self, request: ClientRequest, handlers: Handlers, body: Any, size: int, now_ms: int) -> None:
         """Run the handler for one request.
 
-        A large write or repeatable read gets "busy" instead if too many unread replies are queued for the client.
+        A large write or read gets "busy" instead if too many unread replies are queued for the client.
         Until its reply is sent, a large read reserves `size` (the request's length) in the client's reply backlog, and
         a write the expected size of its reply. A malformed request gets "bad_request".
         """
@@ -170,12 +167,12 @@ class ClientRequests:
                 raise InvalidFrame(WRONG_FORM)
             if kind == "w":
                 size = expected_bytes(self._replica.local.state, body) if type(body) is bytes else 0
-            if size <= SMALL_BYTES or not (kind == "w" or kind in REPEATABLE):
+            if size <= SMALL_BYTES or not (kind == "w" or kind in READ_ONLY_KINDS):
                 return handler(request, body, now_ms)
             assert request.reader
             if not self._backlog.has_capacity(request.reader, size):
                 return self.reply(request, UNREAD)
-            handler(request._replace(reserved=size), body, now_ms)
+            handler(request._replace(reserved=size), body, now_ms)  # `reply` releases the reservation
             return self._backlog.reserve(request.reader, size)
         except InvalidFrame as error:
             return self._refuse(request, error)
@@ -275,6 +272,7 @@ class ClientRequests:
                 self.reply(self._primary_waiters.popleft()[1], status)
 
     def _status(self, now_ms: int) -> Result:
+        """Return the reply to a status request: the node's status, with this process's counters and latencies."""
         saves, writes, reads = self._store.saves, self._latencies["w"], self._latencies["r"]
         status = replace(
             node_status(self._health, self._transport, now_ms),
@@ -299,11 +297,11 @@ class ClientRequests:
         if request.socket is not self._transport.local_clients:
             raise InvalidFrame("encryption keys can be requested only on a node's local client.sock")
         keys = self._transport.keys
-        found = client_keys(keys) if keys else None
-        given = found and {"server": found.server, "secret": found.secret}
-        if given and request.reader and self._current_identities().is_trusted(request.reader.origin):
-            given["proof"] = self._identities.proof
-        self.reply(request, Result(0, given))
+        curve_keys = client_keys(keys) if keys else None
+        reply_value = curve_keys and {"server": curve_keys.server, "secret": curve_keys.secret}
+        if reply_value and request.reader and self._current_identities().is_trusted(request.reader.origin):
+            reply_value["proof"] = self._identities.proof
+        self.reply(request, Result(0, reply_value))
 
     def reply(self, request: ClientRequest, result: Result) -> None:
         """Encode a result and send it to the request's client, and update the latency and denial counters.
@@ -319,14 +317,16 @@ class ClientRequests:
             value = add_denial_detail(value)
         elif status == "not_primary":
             value = value | self._primary_hint()
-        frame, reader = pack([request.id, status, value]), request.reader
+        frame = pack([request.id, status, value])
+        reader = request.reader
         if reader and request.reserved:
             self._backlog.reserve(reader, -request.reserved)
         if reader and status == 0 and len(frame) > SMALL_BYTES:
-            if request.kind in REPEATABLE and not self._backlog.has_capacity(reader, len(frame)):
+            if request.kind in READ_ONLY_KINDS and not self._backlog.has_capacity(reader, len(frame)):
                 return self.reply(request._replace(reserved=0), UNREAD)
             if request.kind == "w" and len(frame) > request.reserved and self._backlog.is_over_limit(reader):
-                frame = pack([request.id, 0, [*value[:2], None]])  # omit the reads, as for a retried transaction
+                revision, succeeded, _ = value  # only a transaction has a large result
+                frame = pack([request.id, 0, [revision, succeeded, None]])  # no reads, as after a retry
         if status == 0 and (latency := self._latencies.get(request.kind)):
             self._replied_s = self._replied_s or time.monotonic()
             latency.observe(self._replied_s - request.received_s)
