@@ -91,5 +91,4 @@ class Adoption:
             "notice", f"released by resource {self._instance.resource}: the daemon keeps running outside Pacemaker"
         )
         self._instance.resource, self.cleanup_pending = "", False
-        self._files.remove_attribute_names()
-        self._files.remove("adopted")
+        self._files.mark_cleared()

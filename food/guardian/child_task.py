@@ -19,19 +19,20 @@ class ChildTask:
     def is_running(self) -> bool:
         return self._pid != 0
 
-    def start(self, work: Callable[[], str], stdout: int = -1) -> None:
+    def start(self, work: Callable[[], str], stdout: int = -1) -> bool:
         """Fork a child process that runs `work` and writes the returned string to a pipe.
 
-        The child inherits only the descriptor `stdout`, as its standard output. Raises OSError if the fork fails, for
-        lack of memory or because of too many processes.
+        The child inherits only the descriptor `stdout`, as its standard output. Return False if memory, processes or
+        descriptors have run out; the caller then tries again later.
         """
-        read_end, write_end = os.pipe()
+        pipe: tuple[int, ...] = ()
         try:
+            read_end, write_end = pipe = os.pipe()
             pid = os.fork()
         except OSError:
-            os.close(read_end)
-            os.close(write_end)
-            raise
+            for descriptor in pipe:
+                os.close(descriptor)
+            return False
         if pid == 0:
             try:
                 signal.set_wakeup_fd(-1)
@@ -44,6 +45,7 @@ class ChildTask:
                 os._exit(0)  # the child must never return into the guardian's loop
         os.close(write_end)
         self._pid, self._result_pipe = pid, read_end
+        return True
 
     def on_child_exit(self, pid: int) -> str | None:
         """Return the task's result if `pid` is its process, else None. It is "" if the task was killed or raised."""

@@ -62,6 +62,5 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "", *,
     files.remove("moving")
     if not orphans_exited or not reconciler.is_cleared(now):  # an orphaned tool may restore what was deleted
         return False
-    files.remove("attributes")
-    files.remove("adopted")
+    files.mark_cleared()
     return True

@@ -45,14 +45,13 @@ class DaemonLink:
         instance: Instance,
         *,
         identity: str,
-        external: bool,
         reload: Callable[[dict[str, object]], None],
         would_change: Callable[[dict[str, object]], bool],
         log: Callable[[str, str], None],
     ) -> None:
         self._daemon, self._reconciler, self._files = daemon, reconciler, files
         self._adoption, self._bootstrap_record, self._instance = adoption, bootstrap_record, instance
-        self._identity, self._external = identity, external
+        self._identity = identity
         self._reload, self._would_change, self._log = reload, would_change, log
         self._pauses = RecentPauses()
         # The values last sent to the daemon:
@@ -78,7 +77,7 @@ class DaemonLink:
         message: ToGuardian = json.loads(packet)
         if "beat" in message:
             self._reconciler.watchdog.on_heartbeat(now)
-            if self._external:
+            if self._reconciler.external:
                 notify_systemd()
         if "voters" in message:  # the membership has changed
             voters, away = [*map(str, message["voters"])], [*map(str, message["away"])]
@@ -234,5 +233,5 @@ class DaemonLink:
                 self._daemon.send({"paused_s": longest_s})
         for peer_check in outbox.peer_checks:
             self._daemon.send({"look": peer_check})
-        for status in self._reconciler.cluster_status.take_results():
+        for status in outbox.cluster_statuses:
             self._daemon.send({"survey": status})

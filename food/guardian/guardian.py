@@ -53,7 +53,6 @@ from food.guardian.startup.preflight import (
     EXIT_OK,
     StartRefused,
     acquire_lock,
-    acquire_shared_lock,
     has_parent_exited,
     keys_packet,
     make_owned_directory,
@@ -128,12 +127,7 @@ class Guardian:
     def new_link(self) -> DaemonLink:
         parts = self.daemon, self.reconciler, self.files, self.adoption, self.bootstrap_record, self.instance
         return DaemonLink(
-            *parts,
-            identity=self.identity,
-            external=self.external,
-            reload=self.reload,
-            would_change=self.would_change,
-            log=self.log,
+            *parts, identity=self.identity, reload=self.reload, would_change=self.would_change, log=self.log
         )
 
     def log(self, level: str, text: str) -> None:
@@ -187,7 +181,8 @@ class Guardian:
 
         This also acquires the shared lock that CLI subprocesses inherit, by which a later guardian detects orphans.
         """
-        self.cli_runner.lock = acquire_shared_lock(self.files.file(locks.TOOLS_LOCK))
+        refusal = "cannot start food: {}, which is not food; terminate that process"
+        self.cli_runner.lock = acquire_lock(self.files.file(locks.TOOLS_LOCK), refusal, shared=True)
         self.files.load_attribute_names(prefixes(self.identity, self.instance.resource))
         self.reconciler.attributes.restore_names(self.files.attributes)
 
@@ -219,8 +214,7 @@ class Guardian:
         for name in ("moving", *SOCKETS):
             self.files.remove(name)
         if self.reconciler.is_cleared(time.monotonic()) and not self.adoption.cleanup_pending:
-            self.files.remove("attributes")
-            self.files.remove("adopted")  # last, because this file tells the next guardian to clean up
+            self.files.mark_cleared()
         self.crash_reporter.stop()
         reason = self.reconciler.reason
         self.log("warning" if reason else "notice", "guardian exiting" + (f": {reason}" if reason else ""))

@@ -4,7 +4,6 @@ The sockets of journald and syslog do not block. A file on a hung disk does, and
 reads. Lines for those are queued, and written by a child process.
 """
 
-import contextlib
 import os
 import time
 
@@ -32,10 +31,8 @@ class QueuedLogger(Logger):
 
     def flush(self) -> None:
         """Fork a writer for the queued lines, unless the previous one is still running."""
-        if self._lines and not self._writer.is_running:
-            with contextlib.suppress(OSError):  # the next call tries again
-                self._writer.start(self._write_lines, stdout=self._descriptor())
-                self._lines = []
+        if self._lines and not self._writer.is_running and self._writer.start(self._write_lines, self._descriptor()):
+            self._lines = []
 
     def _write_lines(self) -> str:
         for line in self._lines:

@@ -3,7 +3,6 @@
 That reads the key file and looks up its owner, so it may wait for a disk or for a directory service.
 """
 
-import contextlib
 import json
 from collections.abc import Mapping
 
@@ -64,8 +63,7 @@ class Reload:
             self.condition = Code.SETTING_REPLACED(detail=detail)
         if not self._task.is_running and now >= self._start_at:
             self._start_at = now + RETRY_S
-            with contextlib.suppress(OSError):
-                self._task.start(lambda: self._resolve(arguments))
+            self._task.start(lambda: self._resolve(arguments))
 
     def _resolve(self, arguments: Mapping[str, object]) -> str:
         try:

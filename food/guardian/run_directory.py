@@ -151,9 +151,11 @@ class RunDirectory:
         """Write the current node attribute names to the `attributes` file. Raises OSError on failure."""
         self._replace("attributes", "\n".join(self.attributes).encode())
 
-    def remove_attribute_names(self) -> None:
+    def mark_cleared(self) -> None:
+        """Record that Pacemaker no longer has this node's promotion score and attributes."""
         self.attributes = []
         self.remove("attributes")
+        self.remove("adopted")  # last, because this file tells the next guardian to clean up
 
     # File I/O
 

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.wire.guardian_packets import PeerCheck
+    from food.shared.wire.guardian_packets import ClusterStatus, PeerCheck
 
 RETRY_FIRST_S = 0.2
 RETRY_S_MAX = 10.0
@@ -60,12 +60,13 @@ class JobResult:
 class Outbox:
     """Replies, log lines and results that the controllers and the reconciler queue for the guardian to deliver."""
 
-    __slots__ = ("failures", "lines", "peer_checks", "reason", "replies")
+    __slots__ = ("cluster_statuses", "failures", "lines", "peer_checks", "reason", "replies")
 
     def __init__(self) -> None:
         self.replies: list[tuple[int, str | None]] = []  # (ID of the daemon's request, error or None)
         self.lines: list[tuple[str, str]] = []  # (log level, text)
         self.peer_checks: list[PeerCheck | None] = []  # results for the daemon; None if a tool failed
+        self.cluster_statuses: list[ClusterStatus | None] = []  # summaries of crm_mon; None if it failed
         self.reason = ""  # why the daemon is not up yet, for the agent to report if its start times out
         self.failures = 0  # number of new daemon failures, for the metrics
 
@@ -79,6 +80,7 @@ class Outbox:
         self.replies.clear()
         self.lines.clear()
         self.peer_checks.clear()
+        self.cluster_statuses.clear()
         self.reason, self.failures = "", 0
 
 
@@ -107,9 +109,8 @@ class Backoff:
         if self.failures == 1:
             self._first_failure_at = now
             self._outbox.log("warning", f"{self._operation} failed: {error}; retrying")
-        self.is_persistent = (
-            self.failures >= PERSISTENT_FAILURES or now - self._first_failure_at >= PERSISTENT_FAILURE_S
-        )
+        failing_s = now - self._first_failure_at
+        self.is_persistent = self.failures >= PERSISTENT_FAILURES or failing_s >= PERSISTENT_FAILURE_S
 
     def on_success(self) -> None:
         if self.failures:

@@ -29,7 +29,6 @@ class ClusterStatusController(Controller):
         super().__init__(outbox)
         self._instance = instance
         self._is_requested = False
-        self._results: list[ClusterStatus | None] = []
         self._backoff = Backoff("asking Pacemaker whether it would promote this node", outbox)
 
     def request(self, request_id: int) -> None:
@@ -48,15 +47,10 @@ class ClusterStatusController(Controller):
         self._is_requested = False
         if isinstance(result.value, list):
             self._backoff.on_success()
-            self._results.append(summarize_status(result.value, self._instance))
+            self._outbox.cluster_statuses.append(summarize_status(result.value, self._instance))
         else:
             self._backoff.on_failure(now, result.error)
-            self._results.append(None)
-
-    def take_results(self) -> list[ClusterStatus | None]:
-        """Return and clear the crm_mon summaries not yet sent to the daemon. None stands for a failed run."""
-        results, self._results = self._results, []
-        return results
+            self._outbox.cluster_statuses.append(None)
 
 
 def summarize_status(elements: list[Element], instance: Instance) -> ClusterStatus:
@@ -84,11 +78,8 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
             if fields.get("name", "").lower() == instance.node.lower():
                 own_resource, own_ancestors = parent_fields, dict(ancestors)
     enclosing_ids = {_plain_id(fields) for fields in own_ancestors.values()}
-    own_bans = (
-        ban
-        for ban in bans
-        if ban.get("resource") in enclosing_ids and ban.get("node", "").lower() == instance.node.lower()
-    )
+    bans_here = [ban for ban in bans if ban.get("node", "").lower() == instance.node.lower()]
+    own_bans = [ban for ban in bans_here if ban.get("resource") in enclosing_ids]
     clone = own_ancestors.get("clone", {})
     own_ban_id = next((ban.get("id", "") for ban in own_bans if ban.get("weight") == str(-INFINITY)), "")
     return {

@@ -210,9 +210,8 @@ class NodeListController(Controller):
         return sorted(name for name in self.addresses if name != self._instance.node)
 
     def _set_nodes(self, nodes: list[Node], now: float) -> None:
-        changed = [(node.name, node.hosts) for node in nodes] != [
-            (node.name, node.hosts) for node in self._listed_nodes
-        ]
+        previous = [(node.name, node.hosts) for node in self._listed_nodes]
+        changed = previous != [(node.name, node.hosts) for node in nodes]
         if changed or now > self._resolve_at:
             self._resolved_before |= self._resolved
             self._resolved.clear()  # the previous addresses stay in use until all are resolved again

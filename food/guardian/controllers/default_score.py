@@ -62,10 +62,8 @@ class DefaultScoreController(Controller):
             return
         if not self._nodes_to_check:
             self._check_at = now + CHECK_S
-            self._nodes_to_check = [
-                self._instance.node,
-                *(node for node in self._nodes.peer_names() if node in self._peers),
-            ]
+            listed_peers = [node for node in self._nodes.peer_names() if node in self._peers]
+            self._nodes_to_check = [self._instance.node, *listed_peers]
         node = self._nodes_to_check[0]
         yield Job("set_default_score" if node == self._node_without_score else "get_default_score", node)
 

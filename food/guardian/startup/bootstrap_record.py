@@ -53,8 +53,7 @@ class BootstrapRecord:
         A child process does the write, so this does not block. Call it repeatedly: a failed write is retried.
         """
         if self.had_store and not self._written and not self._writer.is_running and now >= self._write_at:
-            with contextlib.suppress(OSError):  # the next call tries again
-                self._writer.start(self._write)
+            self._writer.start(self._write)
 
     def on_child_exit(self, pid: int, now: float) -> bool:
         """Return whether `pid` was the child that records on disk that this node has had cluster data.

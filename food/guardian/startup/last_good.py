@@ -138,8 +138,7 @@ class LastGoodParameters:
         config = valid_values(self._config, PERSISTED_CONFIG)
         if self._writer.is_running or now < self._write_at or (values, config) == self._written:
             return
-        with contextlib.suppress(OSError):  # the next call tries again
-            self._writer.start(lambda: write(self.path, {**values, "config": config}))
+        if self._writer.start(lambda: write(self.path, {**values, "config": config})):
             self._last_good_values, self._last_good_config = values, config
             self._written = values, config
 

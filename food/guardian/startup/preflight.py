@@ -176,26 +176,12 @@ def has_parent_exited() -> bool:
     return any(events & select.POLLERR for _, events in poller.poll(0))
 
 
-def acquire_lock(path: str, refusal: str) -> int:
+def acquire_lock(path: str, refusal: str, *, shared: bool = False) -> int:
+    """Lock a file and return its descriptor, or raise StartRefused. `refusal` has a {} for the lock's holder."""
     try:
-        return locks.acquire(path)
+        return locks.acquire_shared(path) if shared else locks.acquire(path)
     except locks.LockHeld as held:
         raise StartRefused(EXIT_GENERIC, refusal.format(held)) from None
     except OSError as error:
-        raise _cannot_lock(path, error) from None
-
-
-def acquire_shared_lock(path: str) -> int:
-    try:
-        return locks.acquire_shared(path)
-    except locks.LockHeld as held:
-        raise StartRefused(
-            EXIT_GENERIC, f"cannot start food: {held}, which is not food; terminate that process"
-        ) from None
-    except OSError as error:
-        raise _cannot_lock(path, error) from None
-
-
-def _cannot_lock(path: str, error: OSError) -> StartRefused:
-    remedy = REMEDIES.get(error.errno, "remove it")
-    return StartRefused(EXIT_GENERIC, f"{path} cannot be locked: {error.strerror}; {remedy}")
+        remedy = REMEDIES.get(error.errno, "remove it")
+        raise StartRefused(EXIT_GENERIC, f"{path} cannot be locked: {error.strerror}; {remedy}") from None

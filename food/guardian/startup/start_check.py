@@ -7,7 +7,6 @@ not stop a node that has a store from starting, so only this check reports it.
 The check also reads the status file of scheduled backups, because it runs in a child process that may block on a disk.
 """
 
-import contextlib
 import json
 import time
 from collections.abc import Mapping
@@ -40,8 +39,7 @@ class StartCheck:
         """
         if now >= self._check_at and not self._task.is_running:
             self._check_at, self._is_outdated = now + EVERY_S, False
-            with contextlib.suppress(OSError):
-                self._task.start(lambda: _pack(self._conditions(given, running, keys) + _backup_conditions(running)))
+            self._task.start(lambda: _pack(self._conditions(given, running, keys) + _backup_conditions(running)))
 
     def expedite(self) -> None:
         """Make the check of whether food could restart due now, because the parameters have changed.
@@ -77,10 +75,9 @@ class StartCheck:
         if new_keys and keys and new_keys["source"] == keys["source"] and new_keys["name"] != keys["name"]:
             conditions.append(Code.SECRET_CHANGED(file=keys["source"]))
         # With a misspelled data_dir, for example, all nodes would begin with an empty store after a power loss.
-        changes = [
-            format_setting(name, choice.parameters) for name in IN_CONFIG if choice.parameters[name] != running[name]
-        ]
-        return [*conditions, Code.CONFIGURATION_CHANGED(settings=", ".join(changes))] if changes else conditions
+        changed = [name for name in IN_CONFIG if choice.parameters[name] != running[name]]
+        settings = ", ".join(format_setting(name, choice.parameters) for name in changed)
+        return [*conditions, Code.CONFIGURATION_CHANGED(settings=settings)] if changed else conditions
 
 
 def _backup_conditions(running: Mapping[str, Value]) -> list[Condition]:

@@ -144,7 +144,7 @@ class GuardianUnderTest:
     def __init__(self):
         self.sent, self.reconciler = [], Reconciler(0.0, 1500, Instance("food", "n1"), external=False)
         daemon, unused = SimpleNamespace(send=self.sent.append), dict.fromkeys(("reload", "would_change", "log"))
-        self.link = DaemonLink(daemon, self.reconciler, None, None, None, None, identity="", external=False, **unused)
+        self.link = DaemonLink(daemon, self.reconciler, None, None, None, None, identity="", **unused)
         self.link.addresses = {"n1": "10.0.0.1"}
 
     def flush(self, paused_s=0.0):

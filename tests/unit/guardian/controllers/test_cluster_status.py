@@ -31,7 +31,7 @@ def asking(node: str = "n2") -> tuple[Reconciler, Job]:
 def surveyed(output: str, node: str = "n2") -> ClusterStatus:
     reconciler, job = asking(node)
     reconciler.on_job_done(job, 0, output, "", 0.1)
-    (found,) = reconciler.cluster_status.take_results()
+    (found,) = reconciler.outbox.cluster_statuses
     return ClusterStatus(**found)
 
 
@@ -90,6 +90,6 @@ def test_a_node_without_an_instance_has_no_clone() -> None:
 def test_failing_cli_yields_no_status(status: int, output: str) -> None:
     reconciler, job = asking()
     reconciler.on_job_done(job, status, output, "crm_mon: not connected", 0.1)
-    assert reconciler.cluster_status.take_results() == [None]
+    assert reconciler.outbox.cluster_statuses == [None]
     assert "crm_mon: not connected" in reconciler.outbox.lines[-1][1]
     assert reconciler.next_job(0.2) is None, "the daemon asks again if it still wants to know"
