@@ -37,6 +37,14 @@ MEMBERS_TOO_OLD = "{need}: upgrade or start food on {nodes}"
 REMOVE_IF_LOST = "; if {node} is lost for good, run foodctl member remove {node}"
 USERS_NEED_KEYS = "clients cannot be authenticated without encryption keys: unset the parameter plaintext first"
 
+# --- Restores ---
+
+# This text goes into the log and into replicated results, so it must not be reworded.
+GRANT_OUTSTANDING = (
+    "this lease marks an unfinished restore, which has given the shared key the role root: finish the restore, or run"
+    " foodctl restore --give-up on a node (food newer than 0.3.0)"
+)
+
 # --- Promotion and fencing ---
 
 VOTER_HAD_STORE = "{node} once had data: not bootstrapping an empty cluster; see crm_mon -A1"

@@ -13,15 +13,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from food.conditions.advice import GRANT_OUTSTANDING
 from food.core.state import callers, growth, imports
 from food.core.state.machine import State
 from food.core.state.users import ROOT, SHARED
 from food.shared.wire.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE, RESTORE_LEASES
 
-GRANT_OUTSTANDING = (
-    "this lease marks an unfinished restore, which has given the shared key the role root: finish the restore, or run"
-    " foodctl restore --give-up on a node (food newer than 0.3.0)"
-)
 # Commands that change nothing. A refusal goes through the log, so that a repeated write keeps its first result.
 DENY = [imports.END, ""]  # needs the role root
 REFUSE = ["txn", [], [["refuse", GRANT_OUTSTANDING]], []]
