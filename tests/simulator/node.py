@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from food.core.environment import Environment
+from food.core.failover.promotion_score import DesiredScore
 from food.core.iteration import finish_iteration
 from food.core.memory_budget import LARGE
 from food.core.raft.membership import MembershipChange
@@ -86,6 +87,11 @@ class Node:
     def running(self) -> Replica:
         assert self.replica is not None
         return self.replica
+
+    @property
+    def explained_score(self) -> DesiredScore:
+        """The promotion score, with the reason that an operator sees."""
+        return self.running.desired_score._replace(reason=self.health.score_reason)
 
     @property
     def now(self) -> int:

@@ -385,7 +385,7 @@ class Simulation:
 
     def _describe_nodes(self) -> str:
         return "; ".join(
-            f"{node.name} {node.running.role} commit {node.running.local.commit} {node.running.desired_score}"
+            f"{node.name} {node.running.role} commit {node.running.local.commit} {node.explained_score}"
             for node in self.nodes
             if node.up
         )

@@ -20,6 +20,7 @@ TESTS = sorted((ROOT / "tests").rglob("*.py"))
 RUNS_TESTS = "faults/test_store_defects.py"  # it runs tests of the store, each with a defect, and they must fail
 CORE = sorted((ROOT / "food/core").rglob("*.py"))
 MODULES_MAX = 32  # in one folder
+REPLICATED_TEXTS = {"state", "restore_guard.py"}  # in the core
 ADVICE = re.compile(r"\b(foodctl|pcs|crm_\w+|systemctl|handbook)\b|--[a-z]|[:;,] (check|run|restart|upgrade) ")
 
 # Maps a package to what it may import from food. Packages of different processes share code only via `shared`.
@@ -151,9 +152,9 @@ def test_core_uses_no_io_or_eval_builtins(path: Path) -> None:
     assert not names & {"open", "print", "input", "exec", "eval", "__import__", "breakpoint"}
 
 
-@pytest.mark.parametrize("path", [path for path in CORE if path.parent.name != "state"], ids=name_of)
+@pytest.mark.parametrize("path", [path for path in CORE if not REPLICATED_TEXTS & {*path.parts[-2:]}], ids=name_of)
 def test_the_core_gives_operators_no_advice(path: Path) -> None:
-    """Remedies belong in food/conditions. The state machine is exempt, because its results' bytes must not change."""
+    """Remedies belong in food/conditions. Texts in replicated commands and results are exempt: they cannot change."""
     nodes = [*ast.walk(ast.parse(path.read_text()))]
     docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
     texts = [str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]

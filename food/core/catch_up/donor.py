@@ -242,10 +242,7 @@ class Donor:
             return False
         if self._appended_bytes_max is not None:
             return self._local.log.appended_bytes > self._appended_bytes_max
-        if snapshot is None:
-            return False
-        sent_share = (snapshot.sent_keys + 1) / (snapshot.keys + 1)
-        return self._retention_usage(snapshot) > 0.25 + 0.5 * sent_share
+        return snapshot is not None and self._retention_usage(snapshot) > _retention_share_max(snapshot)
 
     def tick(self, now_ms: int) -> None:
         self._now_ms = now_ms
@@ -304,3 +301,7 @@ class Donor:
         normal, with_reader = self._local.log_limits_bytes
         log_share = (self._local.log.size - normal) / (with_reader - normal)
         return max(log_share, snapshot.kept_bytes / self._local.budget.views)
+
+
+def _retention_share_max(snapshot: SnapshotSender) -> float:
+    return 0.25 + 0.5 * (snapshot.sent_keys + 1) / (snapshot.keys + 1)

@@ -406,8 +406,9 @@ class Pair:
     def on_continue_alone(self, members: MemberList) -> None:
         """Log that this node is about to lead with `members`, if that list drops nodes, and evict a terminated peer."""
         if members.away:
-            text = f"continuing ALONE without {', '.join(members.away)}: on one disk only"
-            self._local.outbox.log("warning", f"member list version {members.number}: {text}")
+            away = ", ".join(members.away)
+            text = f"member list version {members.number}: continuing ALONE without {away}: on one disk only"
+            self._local.outbox.log("warning", text)
         self._mark_peer_evicted()
 
     def _mark_peer_evicted(self) -> None:

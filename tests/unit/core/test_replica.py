@@ -109,7 +109,7 @@ def test_a_primary_that_is_cut_off_clears_its_score_where_others_could_lead(
     """With two members, clearing the score does not help: the peer cannot lead alone."""
     sim = bootstrapped(size)
     sim.run(2_000, "n1")
-    wish = sim.replica("n1").desired_score
+    wish = sim.node("n1").explained_score
     assert (wish.score, wish.reason.code, wish.if_replaceable) == (score, code, score is None)
 
 
@@ -120,7 +120,7 @@ def test_an_isolated_primary_clears_its_score_if_the_list_of_two_is_not_committe
     for _ in range(30):
         sim.tick("n1")
         sim.drop()
-    wish = sim.replica("n1").desired_score
+    wish = sim.node("n1").explained_score
     assert (wish.score, wish.reason.code, wish.if_replaceable) == (None, Code.NO_MAJORITY, True)
     sim.run(1_000, "n2", "n3")
     sim.demote("n1")
@@ -325,7 +325,7 @@ def test_no_score_is_shown_while_the_manager_must_not_promote() -> None:
     sim.run(1_000)
     sim.node("n2").change_environment(adopted=False)
     sim.tick("n2")
-    assert sim.replica("n2").desired_score == DesiredScore(None, Code.NOT_ADOPTED().followed_by(Code.IN_SYNC()))
+    assert sim.node("n2").explained_score == DesiredScore(None, Code.NOT_ADOPTED().followed_by(Code.IN_SYNC()))
     sim.node("n2").change_environment(adopted=True)
     sim.tick("n2")
     assert sim.replica("n2").desired_score.score == 100, "at once, because it was no measurement that may flap"

@@ -203,7 +203,7 @@ def test_each_case_has_its_score_and_reason(case: str) -> None:
 
 
 def score_of(sim: ScriptedSimulation, name: str) -> DesiredScore:
-    return sim.replica(name).desired_score._replace(reason=sim.score_reason(name))
+    return sim.node(name).explained_score
 
 
 # --- Real nodes, driven by hand ---

@@ -175,7 +175,7 @@ def test_a_node_that_returns_first_waits_for_the_other() -> None:
     sim.start("n2")
     sim.show_terminated("n2", "n1")
     sim.run(1_500, "n2")
-    desired = sim.replica("n2").desired_score
+    desired = sim.node("n2").explained_score
     assert (desired.score, desired.reason) == (None, Code.PEER_NOT_SEEN(node="n1"))
     sim.promote("n2", "n2", ms=4_000)
     sim.run(5_000, "n2")
@@ -382,7 +382,7 @@ def test_the_primary_keeps_its_score_while_a_change_waits_for_the_other_member(o
     sim.drop()
     sim.run(3_000, "n1")
     assert sim.replica("n1").local.members_pending
-    assert sim.replica("n1").desired_score == (1000, Code.PEER_SILENT(node="n2").stopping_writes(), False)
+    assert sim.node("n1").explained_score == (1000, Code.PEER_SILENT(node="n2").stopping_writes(), False)
 
 
 def test_a_primary_that_restarts_says_that_a_removal_waits() -> None:
