@@ -1,4 +1,4 @@
-"""What sets a cluster's quota, and the messages and remedies for a store that does not fit it."""
+"""What limits a store's size, the quota or the disk, and the messages and remedies for a store that does not fit."""
 
 from __future__ import annotations
 
@@ -32,6 +32,19 @@ class QuotaLimit(NamedTuple):
         remedy = f"give {self.node} more memory" if self.node else "raise quota_mib"
         text = f"the import needs {format_mib(import_bytes)}, and the quota is {format_mib(self.bytes)}, {self.reason}"
         return f"{text}: {remedy}, or leave keys out with --without"
+
+
+class DiskSpace(NamedTuple):
+    """The free space in a node's data directory, and how much of it must stay free."""
+
+    node: str
+    directory: str
+    left_mib: int
+    reserve_mib: int
+
+    def describe(self, remedy: str = "free disk space there, or delete keys") -> str:
+        space = f"{self.left_mib} MiB are left for {self.directory} on {self.node}, {self.reserve_mib} are reserved"
+        return f"no space: {space}: {remedy}"
 
 
 def describe_undersized_member(node: str, quota_bytes: int, store_bytes: int) -> str:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from food.conditions.quota import DiskSpace
+
 # The most that the core's clock advances per loop iteration (food/daemon/clock.py). A message that arrives during an
 # iteration may be this much newer than the iteration's timestamp.
 ITERATION_MS_MAX = 400
@@ -16,7 +18,7 @@ class Environment(NamedTuple):
     isolation_ms: int  # a node that has not reached a majority for this long is isolated
     adopted: bool = True  # a Pacemaker resource owns this daemon. If not, it must not be promoted
     agent_broken: bool = False  # the resource agent could not promote or demote this node
-    no_space: str = ""  # why commands that need disk space are refused
+    no_space: DiskSpace | None = None  # set while the disk is so full that commands that need space are refused
     log_version: int = 1  # the newest log version that this release can apply: food/core/state/commands.py
     plaintext: bool = False  # there are no encryption keys, so connections are not authenticated
     sweep_due: bool = False  # the store holds many outdated rows, which the next flush removes

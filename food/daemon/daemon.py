@@ -17,6 +17,7 @@ import zmq
 
 from food import __version__
 from food.conditions.catalog import Code
+from food.conditions.quota import DiskSpace
 from food.core import iteration
 from food.core.environment import Environment
 from food.core.memory_budget import MIB
@@ -410,16 +411,13 @@ class Daemon:
         if self._store.history.warning:
             self._logger.warning(self._store.history.warning)
             self._store.history.warning = ""
-        left_mib, reserve_mib = space.left_bytes // MIB, space.reserve_bytes // MIB
-        text = f"{left_mib} MiB are left for {self._data_dir} on {self._node}, {reserve_mib} are reserved"
+        disk = DiskSpace(self._node, str(self._data_dir), space.left_bytes // MIB, space.reserve_bytes // MIB)
         if space.low and not environment.no_space:
-            self._logger.warning(
-                f"no space: {text}: free some disk space; until then this node, if primary,"
-                " accepts no writes except deletes"
-            )
+            remedy = "free some disk space; until then this node, if primary, accepts no writes except deletes"
+            self._logger.warning(disk.describe(remedy))
         elif environment.no_space and not space.low:
             self._logger.notice("disk space recovered: this node no longer refuses writes for lack of disk space")
-        no_space = f"no space: {text}: free disk space there, or delete keys" if space.low else ""
+        no_space = disk if space.low else None
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
         self._health.inodes = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
         if new_bytes > IDLE_WRITE_BYTES_MAX or self._memory.pressure.quota is not None:

@@ -15,6 +15,7 @@ from unittest.mock import patch
 
 import pytest
 from scores.pacemaker_model import PacemakerModel
+from simulator.node import NO_SPACE
 from support.marks import only_long
 
 from food.core.failover import promotion_score
@@ -127,7 +128,7 @@ def degraded(model: PacemakerModel) -> None:
 
 
 def no_space(model: PacemakerModel) -> None:
-    model.sim.node("n1").change_environment(no_space="no space")
+    model.sim.node("n1").change_environment(no_space=NO_SPACE)
 
 
 def dies_as_its_node_goes_on_standby(model: PacemakerModel) -> None:

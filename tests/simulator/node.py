@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from food.conditions.quota import DiskSpace
 from food.core.environment import Environment
 from food.core.failover.promotion_score import DesiredScore
 from food.core.iteration import finish_iteration
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 ISOLATION_MS = 1_000
 TICK_MS = 50
 NEVER = 1 << 60  # a poll round that is never reached
-NO_SPACE = "no space (simulated)"
+NO_SPACE = DiskSpace("n1", "/data", left_mib=3, reserve_mib=256)
 # The process crashes before one of these steps. "saved" is after the save, before anything is sent.
 CRASH_POINTS = ("publish", "save", "saved", "send", "reply")
 
@@ -242,7 +243,7 @@ class Node:
                 replica.step(item[0], item[1], now)
             if self.sim.now >= self._tick_due_ms:
                 self._tick_due_ms = self.sim.now + TICK_MS
-                no_space = NO_SPACE if self.sim.now < self.low_space_until_ms else ""
+                no_space = NO_SPACE if self.sim.now < self.low_space_until_ms else None
                 if no_space != replica.environment.no_space:
                     self.change_environment(no_space=no_space)
                 replica.tick(now)

@@ -88,7 +88,7 @@ class Admission:
 
     def _check_disk(self) -> Result | None:
         no_space = self._local.environment.no_space
-        return Result("no_space", {"text": no_space}) if no_space else None
+        return Result("no_space", {"text": no_space.describe()}) if no_space else None
 
     def _check_total(self, total_bytes: int) -> Result | None:
         limit = self._quota.limit

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgpack
 import pytest
 from simulator.disk import Disk
-from simulator.node import Frame
+from simulator.node import NO_SPACE, Frame
 from simulator.scripted import ScriptedSimulation
 from unit.core.clusters import bootstrapped
 
@@ -345,7 +345,7 @@ def test_a_broken_agent_blocks_failover_and_costs_its_score_only_on_a_backup() -
 def test_backup_reports_its_blocker_and_primary_ignores_its_full_disk() -> None:
     sim = bootstrapped(3)
     for node in sim.nodes:
-        node.change_environment(no_space="no space: 3 MiB are left")
+        node.change_environment(no_space=NO_SPACE)
     sim.node("n3").change_environment(adopted=False)
     assert [node.health.failover_blocker() for node in sim.nodes] == [
         None,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from simulator.node import NO_SPACE
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
 from food.conditions.catalog import Code, Condition
@@ -98,7 +99,7 @@ def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch
     ("cause", "why"),
     [
         ({"adopted": False}, Code.BLOCKED_NOT_ADOPTED(node="{0}").text),
-        ({"no_space": "no space: 3 MiB are left"}, Code.BLOCKED_NO_SPACE(node="{0}").text),
+        ({"no_space": NO_SPACE}, Code.BLOCKED_NO_SPACE(node="{0}").text),
         ({"promotion_blocker": Code.UNSPECIFIED(detail="it is banned")}, "it is banned"),
         ({"cib_update_error": Code.PACEMAKER_TOOL_FAILS(detail="its orders fail")}, "its orders fail"),
     ],
@@ -150,7 +151,7 @@ def test_one_of_two_that_was_renamed_really_cannot_continue_alone() -> None:
 
 def test_full_disk_on_the_primary_is_no_failover_blocker() -> None:
     sim = paired()
-    change(sim, "n1", no_space="no space: 3 MiB are left")
+    change(sim, "n1", no_space=NO_SPACE)
     assert blocked(sim) == {}
 
 

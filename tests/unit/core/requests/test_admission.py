@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from simulator.node import NO_SPACE
 from support.blank import append, blank_state
 from support.commands import command
 from support.long import LONG
@@ -163,7 +164,7 @@ def test_a_write_that_may_have_been_executed_is_never_refused(store, lacking):
     if lacking == "quota":
         store.set_quota(1_000)
     else:
-        store.local.environment = store.local.environment._replace(no_space="no space")
+        store.local.environment = store.local.environment._replace(no_space=NO_SPACE)
     assert store.propose(*first, session=session, seq=1) == store.propose(*second, session=session, seq=2) == 0
     assert store.propose(*third, session=session, seq=3) == store.propose(*third) == "no_space"
     assert store.propose(*third, session=1, seq=1) == 0  # its session is gone, so the outcome is unknown

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from simulator.node import NO_SPACE
 from support.blank import blank_state
 from support.commands import command, put
 
@@ -100,7 +101,7 @@ def test_nothing_is_served_before_the_barrier_commits() -> None:
 
 
 def test_without_space_only_commands_that_need_none_are_accepted(led: Led) -> None:
-    led.local.environment = led.local.environment._replace(no_space="no space")
+    led.local.environment = led.local.environment._replace(no_space=NO_SPACE)
     for op in (["put", b"k", b"v"], ["cas", b"k", 0, b"v"], ["open"], ["del", b"k"], ["close", 3]):
         led.primary.propose(op[0], command(*op))
     led.turn()

@@ -2,6 +2,7 @@
 
 import msgpack
 import pytest
+from simulator.node import NO_SPACE
 from support.commands import command, copy_of
 from support.imports import NONE, RAISED, Content, content, rows_and_leases
 from support.users import ALICE, NOBODY, SHARED, WITH_ALICE, MachineWithAuth
@@ -164,8 +165,9 @@ def test_what_is_refused_does_not_raise_the_logs_version(node):
     assert reason(node.write(*SOME._replace(users=TABLE).begin())) == "plaintext"
     node.set_quota(growth.of_import(SOME.begin()[1:]) - 1)
     assert "quota_mib" in node.write(*SOME.begin()).value["text"]
-    node.replica.environment = node.replica.environment._replace(no_space="the disk is full")
-    assert node.write(*SOME.begin()) == ("no_space", {"text": "the disk is full"})
+    node.replica.environment = node.replica.environment._replace(no_space=NO_SPACE)
+    text = "no space: 3 MiB are left for /data on n1, 256 are reserved: free disk space there, or delete keys"
+    assert node.write(*SOME.begin()) == ("no_space", {"text": text})
     assert node.state.log_version < ON_DEMAND_VERSION
 
 

@@ -2,6 +2,7 @@
 
 import msgpack
 import pytest
+from simulator.node import NO_SPACE
 from support.commands import command, copy_of
 from support.imports import content, rows_and_leases
 from support.users import ALICE, WITH_ALICE
@@ -220,15 +221,15 @@ def test_new_keys_must_fit_beside_the_leases_but_not_beside_the_old_keys(node):
 
 
 def test_full_disk_refuses_the_first_deletion_but_not_the_way_back(node):
-    def set_full(why):
-        node.replica.environment = node.replica.environment._replace(no_space=why)
+    def set_full(space):
+        node.replica.environment = node.replica.environment._replace(no_space=space)
 
     saved, *clears, rows, _, _ = steps(node)
-    set_full("the disk is full")
+    set_full(NO_SPACE)
     assert node.write(*saved).status == node.write(*begin(node)).status == "no_space"
-    set_full("")
+    set_full(None)
     node.run([saved, *clears])
-    set_full("the disk is full")
+    set_full(NO_SPACE)
     assert node.write(*rows).status == "no_space" and node.write(*begin(node, OLD)).status == 0
 
 

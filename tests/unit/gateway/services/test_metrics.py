@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 from prometheus_client import CollectorRegistry, Histogram
+from simulator.node import NO_SPACE
 from simulator.scripted import paired
 from support.statuses import report
 from unit.gateway.state_daemons import StateDaemons
@@ -103,7 +104,7 @@ def test_only_the_primary_says_whether_a_failover_would_work(transport: Transpor
 
 def test_nearly_full_disk_is_reported(transport: Transport) -> None:
     replica = one_of_two(BOTH)
-    replica.environment = replica.environment._replace(no_space="no space: 200 MiB are left")
+    replica.environment = replica.environment._replace(no_space=NO_SPACE)
     assert page(replica, transport)["food_no_space"] == 1
 
 
