@@ -19,6 +19,7 @@ PROCESS_BYTES = 96 * MIB
 HISTORY_BYTES_MAX, HISTORY_PART = 256 * MIB, 14  # for the default; a 4 GiB node reaches the maximum
 KEPT_LOG_BYTES_MAX, KEPT_LOG_PART = 64 * MIB, 16
 READER_LOG_BYTES_MAX, READER_LOG_PART = 512 * MIB, 16
+# Committed entries take at most half of this. Without a majority, uncommitted entries would grow without bound.
 LOG_BYTES_MAX = 1024 * MIB
 SPARE_PART = 8
 VIEWS_PART = 16

@@ -34,10 +34,7 @@ from food.core.catch_up.donor import Donor
 from food.core.environment import Environment
 from food.core.failover.commit_stall import CommitStall
 from food.core.failover.former_primary import LONG_MS, FormerPrimary
-from food.core.failover.promotion_score import (
-    DesiredScore,
-    ScoreKeeper,
-)
+from food.core.failover.promotion_score import DesiredScore, ScoreKeeper
 from food.core.raft import quorum
 from food.core.raft.divergence import START_MS, Divergence
 from food.core.raft.membership import (
@@ -378,9 +375,7 @@ class Replica:
         if sender.node == self.local.member.node or now_ms - self._started_ms < START_MS:
             return
         belongs_to_sender = sender.node == self.local.copied_from
-        only_sender_leads = self.primary is None and isinstance(
-            message, Append | Heartbeat
-        )  # the sender has newer writes
+        only_sender_leads = self.primary is None and isinstance(message, Append | Heartbeat)  # it has newer writes
         loses_empty_tie = self.local.log.last == START and sender.node < self.local.member.node
         if belongs_to_sender or only_sender_leads or loses_empty_tie:
             raise StoreUnusable(f"this data directory is a copy of the one in use on {sender.node}")

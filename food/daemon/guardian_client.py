@@ -128,25 +128,14 @@ class GuardianClient:
         if packet is None:
             pair.on_peer_check(None, now_ms)
             return
-        # JSON turned the tuples into lists.
-        process, former, operation, began = packet["process"], packet["former"], packet["operation"], packet["began"]
-        check = PeerCheck(
-            node=packet["node"],
-            process=ProcessId(*process) if process else None,
-            ended=packet["ended"],
-            stopped=packet["stopped"],
-            off=packet["off"],
-            absent=packet["absent"],
-            fenced=tuple(packet["fenced"]),
-            fencing_failed=packet["fencing_failed"],
-            fencing_disabled=packet["fencing_disabled"],
-            operation=(operation[0], operation[1]) if operation else None,
-            lost=packet["lost"],
-            joins=packet["joins"],
-            left=packet["left"],
-            maintenance=packet["maintenance"],
-            former=ProcessId(*former) if former else None,
-            began=Moment(*began) if began else None,
+        fields = dict(packet)
+        sent = PeerCheck._make(fields[name] for name in PeerCheck._fields)
+        check = sent._replace(  # JSON turned the tuples into lists
+            process=ProcessId(*sent.process) if sent.process else None,
+            fenced=tuple(sent.fenced),
+            operation=(sent.operation[0], sent.operation[1]) if sent.operation else None,
+            former=ProcessId(*sent.former) if sent.former else None,
+            began=Moment(*sent.began) if sent.began else None,
         )
         self.health.fencing_command = packet.get("fencing_remedy", "")
         pair.on_peer_check(check, now_ms)

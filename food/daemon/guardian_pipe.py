@@ -92,7 +92,9 @@ class GuardianPipe:
             raise GuardianExited(
                 f"the guardian (supervisor) is not reading the daemon's messages: {UNSENT_MAX} are queued"
             )
-        self._unsent.append({name: _shortened(value) for name, value in fields.items()})
+        self._unsent.append(
+            {name: value[:TEXT_CHARS_MAX] if isinstance(value, str) else value for name, value in fields.items()}
+        )
         self._flush()
 
     def send_exit_reason(self, reason: str) -> None:
@@ -117,7 +119,3 @@ class GuardianPipe:
             except OSError:
                 raise GuardianExited("the daemon's supervisor process (guardian) has exited") from None
             self._unsent.pop(0)
-
-
-def _shortened(value: Any) -> Any:
-    return value[:TEXT_CHARS_MAX] if isinstance(value, str) else value

@@ -190,13 +190,13 @@ class Donor:
 
     def _open_snapshot(self) -> SnapshotSender:
         local = self._local
-        members = local.log.members_at(local.commit)
+        members = local.committed_members
         assert members is not None, "a committed log has a membership"
         return SnapshotSender(local.log.position(local.commit), members, local.state.open_view())
 
     def _close_snapshot(self) -> None:
         if self._snapshot:
-            self._snapshot.close()
+            self._snapshot.view.close()
             self._snapshot = None
 
     # --- The log after a snapshot ---
@@ -300,7 +300,7 @@ class Donor:
         """
         normal, with_reader = self._local.log_limits_bytes
         log_share = (self._local.log.size - normal) / (with_reader - normal)
-        return max(log_share, snapshot.kept_bytes / self._local.budget.views)
+        return max(log_share, snapshot.view.kept_bytes / self._local.budget.views)
 
 
 def _retention_share_max(snapshot: SnapshotSender) -> float:

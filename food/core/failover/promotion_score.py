@@ -301,13 +301,9 @@ class Hysteresis:
             self._pending, self._pending_since_ms = desired, now_ms
         elif _rank(desired) <= _rank(self._pending):
             self._pending = desired  # only the lowest has applied for the whole hold time
-        if self._pending and now_ms - self._pending_since_ms >= self.hold_ms:
+        hold_ms = self._hold_ms if self.current.score is None else HOLD_MS
+        if self._pending and now_ms - self._pending_since_ms >= hold_ms:
             self.current, self._pending, self._raised_ms = self._pending, None, now_ms
-
-    @property
-    def hold_ms(self) -> int:
-        """How long the desired score must stay higher than the published one before it is published."""
-        return self._hold_ms if self.current.score is None else HOLD_MS
 
 
 def _rank(desired: DesiredScore) -> int:

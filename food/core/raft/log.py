@@ -34,8 +34,8 @@ def unpack_members(data: bytes) -> MemberList:
     match unpack_one(data, MEMBERS_MAX):
         case [number, str(cluster), [*members]] if is_uint63(number):
             return MemberList(number, cluster, tuple(map(_member, members)))
-        case [number, str(cluster), [*members], [*away], [*replaces]] if is_uint63(number) and _are_names(
-            away + replaces
+        case [number, str(cluster), [*members], [*away], [*replaces]] if is_uint63(number) and all(
+            type(name) is str for name in away + replaces
         ):
             return MemberList(number, cluster, tuple(map(_member, members)), tuple(away), tuple(replaces))
     raise ValueError("malformed membership entry in the log: expected [version, cluster ID, members]")
@@ -51,10 +51,6 @@ def unpack_version(data: bytes) -> int:
     if not data.isdigit() or len(data) > VERSION_DIGITS_MAX:
         raise ValueError("malformed format version entry in the log: expected a decimal number")
     return int(data)
-
-
-def _are_names(values: list[Any]) -> bool:
-    return all(type(value) is str for value in values)
 
 
 def _member(value: Any) -> Member:

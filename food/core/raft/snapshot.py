@@ -59,12 +59,13 @@ class SnapshotSender:
         self.at = at
         self._items = view.items()
         self._packer = msgpack.Packer(autoreset=False)
-        self._view = view
+        self.view = view  # while it is open, the state retains old versions of the rows that change
         revision, state_hash, *newer_metadata = view.numbers
         header = [pack_members(members), revision, state_hash, *view.size]
         if view.numbers.log_version > 1:  # older versions reject a longer header
             header += newer_metadata
-        self._number, self._data, self._final = 0, msgpack.packb(header), False
+        self._number, self._data = 0, msgpack.packb(header)
+        self.finished = False  # the final chunk has been produced
         self.cost = 0  # of the last chunk, in bytes
         self.sent_keys, self.keys = 0, view.size[1]
 
@@ -73,14 +74,14 @@ class SnapshotSender:
 
         Also return None if the snapshot was aborted. A chunk may exceed `bytes_max` by one item.
         """
-        if self._view.aborted:
+        if self.view.aborted:
             return None
-        if number == self._number + 1 and not self._final:
+        if number == self._number + 1 and not self.finished:
             self._number = number
-            self._data, self._final = self._encode_next(min(bytes_max, CHUNK_BYTES_MAX))
+            self._data, self.finished = self._encode_next(min(bytes_max, CHUNK_BYTES_MAX))
         if number != self._number:
             return None
-        return Chunk(epoch, self.at, number, self._final, self._data)
+        return Chunk(epoch, self.at, number, self.finished, self._data)
 
     def _encode_next(self, bytes_max: int) -> tuple[bytes, bool]:
         """Encode the next items, possibly none; return the data and whether the snapshot is complete."""
@@ -98,25 +99,11 @@ class SnapshotSender:
                 final = False
                 break
         if final:
-            self.close()
+            self.view.close()
         data = self._packer.bytes()
         self._packer.reset()
         self.cost, self.sent_keys = cost_bytes, self.sent_keys + keys
         return data, final
-
-    @property
-    def kept_bytes(self) -> int:
-        """The memory held by old versions of rows that changed before they were sent."""
-        return self._view.kept_bytes
-
-    @property
-    def finished(self) -> bool:
-        """Whether the final chunk has been produced."""
-        return self._final
-
-    def close(self) -> None:
-        """Release the snapshot, so that the state no longer retains old versions of changed rows for it."""
-        self._view.close()
 
 
 class SnapshotReceiver:

@@ -58,7 +58,7 @@ class Candidate:
         self._highest_epoch = local.promise.number  # the highest epoch number seen
         self._fetcher: Fetcher | None = None
         self._matched = 0  # up to here our log equals the donor's
-        self._timed_out_donors: set[str] = set()  # donors that timed out
+        self._timed_out_donors: set[str] = set()
         self._donor_timeout_ms = DONOR_TIMEOUT_MS  # the promote's deadline bounds it
         self._logged_wait = ""
         self.epoch: Epoch | None = None  # None while polling

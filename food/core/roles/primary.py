@@ -43,9 +43,6 @@ from food.shared.wire.unpack import new
 HEARTBEAT_MS = 100
 APPEND_BYTES_MAX = 512 * 1024
 PENDING_MAX = 20_000
-# The memory limit for the log. Committed entries take at most half of it (replica_state.py). Without a majority,
-# uncommitted entries would grow without bound.
-LOG_BYTES_MAX = 1024 * 1024 * 1024
 READ_MS_MAX = 2_000  # or `isolation_ms`, which an operator raises for slow members
 AUTH_OPS_NEEDING_KEYS = ("enable", "load", "add_key")  # auth commands that require encryption keys
 BEGIN_IMPORT_OPS = (imports.BEGIN, replacement.BEGIN)
@@ -121,8 +118,7 @@ class Primary:
         if not self.serving or self.draining:
             return self._refuse(request, "not_primary", "the primary is changing: try again")
         local = self._local
-        log_bytes = local.log.size
-        if len(self.pending) >= PENDING_MAX or log_bytes >= LOG_BYTES_MAX or log_bytes >= local.budget.log:
+        if len(self.pending) >= PENDING_MAX or local.log.size >= local.budget.log:
             return self._refuse(request, "busy", f"{len(self.pending)} writes are already waiting: try again")
         try:
             op, args = local.state.check(command)

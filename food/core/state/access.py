@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from food.conditions.refusals import Reason
 from food.core.state import callers, users
-from food.core.state.commands import BATCHED_QUERIES_MAX, KEY_BYTES_MAX, InvalidCommand, is_valid_gets
+from food.core.state.commands import BATCHED_QUERIES_MAX, KEY_BYTES_MAX, InvalidCommand, Result, is_valid_gets
 from food.core.state.leases import Lease
 from food.core.state.transaction import check_structure, span
 from food.core.state.users import READ, WRITE, Table
@@ -25,7 +25,6 @@ KEY_CHARS_MAX = 120  # of a key quoted in a refusal
 ANYBODY, USER, ROOT, LEASE_READ, LEASE_WRITE = 10, 11, 12, 13, 14  # kinds of requirement, besides READ and WRITE
 
 Requirement = tuple[int, Any, Any]  # (kind, start, end); for LEASE_*, start is the lease ID, or None for all leases
-Refusal = tuple[str, dict[str, str]]  # the status and value of a `Result`
 ONLY_ROOT: list[Requirement] = [(ROOT, None, None)]
 ANY_USER: list[Requirement] = [(USER, None, None)]
 
@@ -65,18 +64,18 @@ class Rights(NamedTuple):
     user: str = ""
     unrestricted: bool = False  # the caller has the root role, or authentication is disabled
     ranges: tuple[Ranges, ...] = ()  # indexed by READ and WRITE
-    refusal: Refusal | None = None  # set if the caller is not a valid user
+    refusal: Result | None = None  # set if the caller is not a valid user
 
 
-def _denied(reason: Reason, text: str) -> Refusal:
-    return "denied", {"text": text, "reason": reason}
+def _denied(reason: Reason, text: str) -> Result:
+    return Result("denied", {"text": text, "reason": reason})
 
 
 NO_USER = _denied(Reason.NO_USER, "users are on, and this request names none: log in, or use a key")
 STALE_LOGIN = _denied(Reason.OLD_LOGIN, "the user has been deleted, or has got another password: log in again")
 KEY_REVOKED = _denied(Reason.PERMISSION, "this key has been withdrawn: foodctl client-key --user makes another one")
 FOREIGN_SESSION = _denied(Reason.PERMISSION, "this session is another client's")
-AUTH_JUST_ENABLED: Refusal = "busy", {"text": "users have just been turned on: ask again"}
+AUTH_JUST_ENABLED = Result("busy", {"text": "users have just been turned on: ask again"})
 
 
 class AccessControl:
@@ -130,7 +129,7 @@ class AccessControl:
         writable = Ranges.of(permission for permission in granted if permission.kind != READ)
         return Rights(sender, name, unrestricted=users.ROOT in user.roles, ranges=(readable, writable))
 
-    def check(self, rights: Rights, needs: Iterable[Requirement], leases: Mapping[int, Lease]) -> Refusal | None:
+    def check(self, rights: Rights, needs: Iterable[Requirement], leases: Mapping[int, Lease]) -> Result | None:
         """Return the refusal for the first requirement that `rights` does not meet, or None.
 
         Do not call this if `rights.unrestricted` is set.
@@ -162,7 +161,7 @@ class AccessControl:
         return all(ranges.cover(key, key + b"\0") for key in keys)
 
 
-def _permission_denied(rights: Rights, kind: int, what: str) -> Refusal:
+def _permission_denied(rights: Rights, kind: int, what: str) -> Result:
     verb = "read" if kind == READ else "write"
     return _denied(Reason.PERMISSION, f"the user {rights.user!r} may not {verb} {what}: foodctl role grant allows it")
 

@@ -1,4 +1,4 @@
-"""The format of commands: their arguments, their limits, and the log version that each requires.
+"""The format of commands: their arguments, results and limits, and the log version that each requires.
 
 A command is msgpack [session, seq, done, op, args…] (wire-protocol.md).
 
@@ -9,7 +9,7 @@ once all members support the next version. Until then, newer operations are refu
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgpack
 
@@ -88,6 +88,13 @@ OPS: dict[str, list[type]] = {
 
 # The types of all parts of a well-formed command: one comparison checks them together.
 _SHAPES: dict[str, list[type]] = {op: [int, int, int, str, *types] for op, types in OPS.items()}
+
+
+class Result(NamedTuple):
+    """The outcome of a command or query: status 0 and a value, or an error code and a map with a text."""
+
+    status: int | str
+    value: Any
 
 
 class InvalidCommand(ValueError):

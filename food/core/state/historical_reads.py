@@ -7,10 +7,9 @@ from itertools import islice
 from typing import Any, Protocol
 
 from food.core.state.change_block import KeyIndex, index_range
-from food.core.state.commands import SCAN_MAX
+from food.core.state.commands import SCAN_MAX, Result
 from food.core.state.imports import Import
 from food.core.state.recent_changes import RecentChanges
-from food.core.state.result import Result
 from food.core.state.rows import Keys, Row, keys_in
 from food.shared.wire.queries import Page
 

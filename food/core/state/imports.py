@@ -37,13 +37,13 @@ from food.core.state.commands import (
     TTL_MS_MIN,
     InvalidCommand,
     NeedsVersion,
+    Result,
     check_key,
     check_value,
     has_types,
     refused,
 )
 from food.core.state.leases import LEASES_MAX, Lease
-from food.core.state.result import Result
 from food.core.state.rows import HASH_BYTES, Keys, Row, keys_in
 from food.core.state.transaction import CHANGED_KEYS_MAX, LEASE_KEYS_MAX
 from food.core.state.users import Table

@@ -12,9 +12,9 @@ from typing import Any, Protocol
 
 from food.core.state import historical_reads
 from food.core.state.access import AccessControl
+from food.core.state.commands import Result
 from food.core.state.historical_reads import check_revision
 from food.core.state.leases import Lease
-from food.core.state.result import Result
 from food.shared.wire import queries
 from food.shared.wire.unpack import is_uint63
 

@@ -46,10 +46,10 @@ from food.core.state.commands import (
     decode,
     is_valid_gets,
 )
+from food.core.state.commands import Result as Result
 from food.core.state.imports import NO_IMPORT, Import
 from food.core.state.leases import LEASES_MAX, Lease, pack_record, record_of, unpack_record
 from food.core.state.recent_changes import RecentChanges
-from food.core.state.result import Result as Result
 from food.core.state.rows import (
     HASH_OF_ROW,
     NUMBERS_OF_ROW,
@@ -300,7 +300,7 @@ class State:
             return refusal
         closing = self.sessions.get(args[0]) if op == "close" else None
         if closing and closing.owner not in (b"", rights.sender) and not self._may_use_any_session(rights):
-            return Result(*access.FOREIGN_SESSION)
+            return access.FOREIGN_SESSION
         result = self._execute(index, op, args)
         if op == "open":
             self.sessions[result.value].owner = rights.sender
@@ -314,7 +314,7 @@ class State:
     def _refusal(self, rights: Rights, needs: Iterable[access.Requirement]) -> Result | None:
         refusal = self.access.check(rights, needs, self.leases)
         self.work, self.access.work = self.work + self.access.work, 0
-        return Result(*refusal) if refusal else None
+        return refusal
 
     def _execute(self, index: int, op: str, args: list[Any]) -> Result:
         """Execute a command, with fast paths for a put and a compare-and-put. A refusal changes nothing."""

@@ -260,26 +260,17 @@ class View:
     def items(self) -> Iterator[tuple[Any, ...]]:
         """Yield the contents of this point-in-time view as the items of a snapshot.
 
-        First come sessions, leases and other records as (number, packed bytes), then the keys as (key, value,
+        First come sessions, leases and other records as (number, packed bytes), then the keys in order as (key, value,
         metadata…). A key created after the view was opened yields (), so that the caller can limit the work of
         skipping such keys.
         """
         yield from self._records.items()
-        for key, row in self.rows():
-            yield (key, *row.stored) if row else ()
-
-    def rows(self) -> Iterator[tuple[bytes, Row | None]]:
-        """Yield (key, row) in key order, with each row as it was when this point-in-time view was opened.
-
-        A key created since then is yielded with the row None, so that the caller can limit the work of skipping such
-        keys.
-        """
         while self._keys_left and (stride := self._next_keys(VIEW_STRIDE_KEYS)):
             for key in stride:
                 self._next_key = key + b"\0"
                 row = self._release(key) if key in self._kept else self._rows[key]
                 self._keys_left -= row is not None
-                yield key, row
+                yield (key, *row.stored) if row else ()
 
     def take(self, bytes_max: int, row_bytes: int) -> tuple[list[bytes], list[Row | None], int]:
         """Read the next batch of keys as they were when this point-in-time view of the store was opened.

@@ -16,8 +16,7 @@ from food.client.errors import FoodError, Refused, error_from_reply
 from food.conditions.refusals import ConnectionRefusal, Reason
 from food.core.state import access, transaction
 from food.core.state.callers import Caller
-from food.core.state.commands import VALUE_BYTES_MAX, InvalidCommand
-from food.core.state.result import Result
+from food.core.state.commands import VALUE_BYTES_MAX, InvalidCommand, Result
 from food.daemon.clients.denials import Denials
 from food.daemon.clients.requests import ClientRequest, ClientRequests
 from food.gateway.backend.caller import GATEWAY

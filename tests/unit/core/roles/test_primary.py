@@ -208,9 +208,9 @@ def test_waiting_writes_are_bounded(led: Led, monkeypatch: pytest.MonkeyPatch) -
     assert led.answers == [(2, "busy")]
 
 
-def test_the_memory_for_waiting_writes_is_bounded(led: Led, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_memory_for_waiting_writes_is_bounded(led: Led) -> None:
     """Without a majority, a few thousand large values would take all memory."""
-    monkeypatch.setattr(primary_module, "LOG_BYTES_MAX", 2_500)
+    led.local.budget = led.local.budget._replace(log=2_500)
     for number in range(3):
         led.primary.propose(number, put(value=b"v" * 1_000))
     led.ready()

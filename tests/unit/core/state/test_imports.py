@@ -10,6 +10,7 @@ from unit.core.sole_node import ALL, Node, reason
 
 from food.core.state import growth, imports, leases
 from food.core.state.commands import ON_DEMAND_VERSION
+from food.core.state.rows import Row
 
 SOME, OTHER = content(1), content(2)
 TABLE = MachineWithAuth().state.access.packed
@@ -85,7 +86,7 @@ def test_import_commands_are_idempotent(halfway):
 def test_a_snapshot_for_another_node_shows_the_import_as_it_was(halfway):
     view, before = halfway.state.open_view(), {**halfway.state.rows}
     halfway.run([*SOME.chunks(), ("import_give_up",)])
-    assert {key: row for key, row in view.rows() if row} == before
+    assert {item[0]: Row.of(*item) for item in view.items() if item and type(item[0]) is bytes} == before
 
 
 def test_two_imports_do_not_mix(halfway):
