@@ -41,5 +41,8 @@ def clean_up_when_mounted(mount: str) -> None:
 
 
 def is_mounted(path: str) -> bool:
-    with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
-        return any(line.split()[4].replace("\\040", " ") == path for line in file)
+    escaped = os.fsencode(path)
+    for byte in b"\\ \t\n":  # the kernel writes these in octal. The backslash goes first, as the others add one
+        escaped = escaped.replace(bytes([byte]), b"\\%03o" % byte)
+    with open("/proc/self/mountinfo", "rb") as file:
+        return any(line.split(b" ")[4] == escaped for line in file)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import signal
@@ -16,6 +17,7 @@ from agent import (
     command_line,
     daemon_client,
     diagnosis,
+    late_mount,
     ocf,
     parameters,
     processes,
@@ -178,3 +180,20 @@ def test_a_killed_primary_that_cannot_exit_is_reported_in_its_role(run_dir, is_d
     if is_demoted:
         (run_dir / "demoted").touch()
     assert workarounds.masked_code_of_killed_primary() == code
+
+
+@pytest.mark.parametrize(
+    ("path", "field"),
+    [
+        ("/mnt/a b", rb"/mnt/a\040b"),
+        ("/mnt/a\tb\nc", rb"/mnt/a\011b\012c"),
+        (r"/mnt/a\040b", rb"/mnt/a\134040b"),
+        ("/mnt/a\rb\udcff", b"/mnt/a\rb\xff"),  # the kernel escapes neither
+    ],
+)
+def test_mount_point_with_special_characters_is_recognized(monkeypatch, path: str, field: bytes) -> None:
+    mountinfo = b"21 1 8:1 / / rw - ext4 /dev/sda1 rw\n22 21 8:2 / %b rw - ext4 /dev/sda2 rw\n" % field
+    monkeypatch.setattr(late_mount, "open", lambda *_: io.BytesIO(mountinfo), raising=False)
+    assert late_mount.is_mounted(path)
+    assert not late_mount.is_mounted("/mnt/a")
+    assert late_mount.is_mounted("/mnt/a b") == (path == "/mnt/a b")
