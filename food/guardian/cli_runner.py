@@ -29,11 +29,6 @@ EXIT_FAILED = 1
 class CliProcess:
     """A running CLI tool. It gets its own process group, because crm_master is a shell script with children."""
 
-    __slots__ = (
-        "_error_tail", "_output", "_poller", "_stderr", "_stdout", "_wakeups_left",
-        "deadline", "limit_s", "name", "overflowed", "pid", "status",
-    )  # fmt: skip
-
     def __init__(self, argv: Sequence[str], now: float, limit_s: float, lock: int, poller: select.poll) -> None:
         """Start the tool, which holds the descriptor `lock` open while it runs, and register its pipes with `poller`.
 

@@ -21,8 +21,6 @@ EVENTS_MAX = 1_000  # per node, so that a peer check fits into a packet. Pacemak
 class FencingRecord:
     """One node's fencing history: a checksum per successful event, and when the latest attempt failed, if it did."""
 
-    __slots__ = ("failed", "succeeded")
-
     def __init__(self, events: list[dict[str, str]]) -> None:
         """Summarize the node's fence events. Raises ValueError if a timestamp is invalid."""
         from zlib import crc32
@@ -40,8 +38,6 @@ class FencingRecord:
 
 class FencingHistory:
     """The completed fencing attempts of all nodes. Only `off` and `reboot` count, as they terminate processes."""
-
-    __slots__ = ("_events",)
 
     def __init__(self, elements: list[Element]) -> None:
         self._events = [
@@ -86,8 +82,6 @@ def _utc(text: str) -> str:
 
 class NodeState:
     """A node's status in the CIB, and the cluster options that decide whether it would be fenced."""
-
-    __slots__ = ("_operations", "attributes", "id", "left", "lost", "off", "online", "options")
 
     def __init__(self, elements: list[Element]) -> None:
         """Interpret the elements that the query `get_node_state` selects."""
@@ -230,8 +224,6 @@ MEMBERS, COROSYNC_2_MEMBERS = "runtime.members.", "runtime.totem.pg.mrp.srp.memb
 
 class Membership:
     """Corosync's runtime membership. Unlike the copy in the CIB, it cannot be replaced by an older version."""
-
-    __slots__ = ("_values",)
 
     def __init__(self, values: dict[str, str]) -> None:
         self._values = values

@@ -17,8 +17,6 @@ EXIT_NOT_FOUND = 127  # the tool itself is missing
 class Instance:
     """The resource and node names that identify an instance to Pacemaker's tools. A name is empty while unknown."""
 
-    __slots__ = ("has_crm_master", "node", "resource")
-
     def __init__(self, resource: str, node: str = "") -> None:
         self.resource = resource
         self.node = node

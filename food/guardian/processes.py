@@ -16,8 +16,6 @@ SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD)
 class Owner:
     """The user that the daemon runs as. With uid None, it runs as the guardian's user."""
 
-    __slots__ = ("gid", "name", "uid")
-
     def __init__(self, name: str, uid: int | None, gid: int | None) -> None:
         self.name = name
         self.uid = uid

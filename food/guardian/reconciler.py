@@ -67,8 +67,6 @@ OPPOSITES |= {delete: write for write, delete in OPPOSITES.items()}
 class JobKind:
     """How to run one kind of job: its effect, command builder, output parser and result handler."""
 
-    __slots__ = ("command", "effect", "on_result", "parse")
-
     def __init__(
         self,
         effect: str,

@@ -19,8 +19,6 @@ SLOW_S = 10.0  # a reload that takes longer is reported
 class ReloadResult:
     """The parameters and encryption keys to use, and the warnings. If `parameters` is None, the old ones stay."""
 
-    __slots__ = ("conditions", "keys", "parameters")
-
     def __init__(
         self, parameters: dict[str, Value] | None, keys: dict[str, str] | None, conditions: list[Condition]
     ) -> None:

@@ -28,8 +28,6 @@ LOST = object()  # the CIB lost a value that attrd still has: it must be deleted
 class Job:
     """One invocation of a CLI tool. `kind` names the operation, such as "set_score"."""
 
-    __slots__ = ("kind", "name", "value", "why")
-
     def __init__(self, kind: str, name: str = "", value: int | str | None = None, *, why: str = "") -> None:
         self.kind = kind
         self.name = name  # the attribute, node or host that the job is about
@@ -48,8 +46,6 @@ class Job:
 class JobResult:
     """The outcome of a job. `value` is the parsed output of a query, and `error` describes a failure."""
 
-    __slots__ = ("error", "status", "succeeded", "value")
-
     def __init__(self, succeeded: bool, value: object, status: int, error: str) -> None:
         self.succeeded = succeeded
         self.value = value
@@ -59,8 +55,6 @@ class JobResult:
 
 class Outbox:
     """Replies, log lines and results that the controllers and the reconciler queue for the guardian to deliver."""
-
-    __slots__ = ("cluster_statuses", "failures", "lines", "peer_checks", "reason", "replies")
 
     def __init__(self) -> None:
         self.replies: list[tuple[int, str | None]] = []  # (ID of the daemon's request, error or None)

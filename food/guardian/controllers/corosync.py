@@ -20,8 +20,6 @@ NAMES_UNKNOWN = "Corosync's node list lacks names, and Pacemaker's cannot be rea
 class Node:
     """A node in corosync.conf: its name in the cluster, and its address on each link, which may be a host name."""
 
-    __slots__ = ("hosts", "id", "ip_version", "local", "name")
-
     def __init__(self, entry: dict[str, str], hosts: list[str], local: bool, ip_version: str) -> None:
         self.id = entry.get("nodeid", "")
         # Empty if Pacemaker calls the node by its `uname -n`, which Corosync does not know.

@@ -44,8 +44,6 @@ WRITTEN = "written"
 class EffectiveParameters:
     """The parameter values in effect, the cluster's secret, and a message for each value that was replaced."""
 
-    __slots__ = ("parameters", "refused", "secret")
-
     def __init__(self, parameters: dict[str, Value], secret: Secret | None, refused: list[str]) -> None:
         self.parameters = parameters
         self.secret = secret

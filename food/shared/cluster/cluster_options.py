@@ -40,8 +40,6 @@ def score(text: str | None) -> int:
 class NvSet:
     """A set of name-value pairs in the CIB, such as a cluster_property_set."""
 
-    __slots__ = ("has_rule", "id", "score", "values")
-
     def __init__(self, fields: dict[str, str], *, has_rule: bool = False) -> None:
         """Create an empty set from its XML attributes."""
         self.id = fields.get("id", "")
@@ -62,8 +60,6 @@ def by_precedence(sets: list[NvSet]) -> list[NvSet]:
 
 class ClusterOptions:
     """The cluster options of one CIB. Rules are not evaluated, so a set with a rule may or may not apply."""
-
-    __slots__ = ("_first_in_document", "_sets", "feature_set")
 
     def __init__(self, feature_set: str, sets: list[NvSet]) -> None:
         """Take the CIB's attribute crm_feature_set, and its cluster_property_sets in document order."""
