@@ -30,7 +30,6 @@ class LockHeld(Exception):
 
     def __init__(self, path: str, pid: int) -> None:
         super().__init__(f"{path} is held by process {pid or 'unknown'}")
-        self.pid = pid
 
 
 def acquire(path: str) -> int:

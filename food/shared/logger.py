@@ -67,9 +67,6 @@ class Logger:
     def set_level(self, level: str) -> None:
         self.level = PRIORITIES[level]
 
-    def info(self, text: str) -> None:
-        self.log("info", text)
-
     def notice(self, text: str) -> None:
         self.log("notice", text)
 
@@ -114,14 +111,6 @@ class Logger:
         path = JOURNAL_SOCKET if self._native else SYSLOG_SOCKET
         with contextlib.suppress(OSError):
             self._socket.connect(path)
-
-    def close(self) -> None:
-        if self._socket is not None:
-            self._socket.close()
-            self._socket = None
-        if self._file >= 0:
-            os.close(self._file)
-            self._file = -1
 
 
 def escape_control_chars(text: str) -> str:

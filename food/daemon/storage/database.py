@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from pathlib import Path
 from typing import Any
@@ -122,11 +122,8 @@ class Database:
         assert self._connection is not None
         self._connection.executemany(statement, rows)
 
-    def rows(self, query: str) -> Iterator[Any]:
-        return iter(self.execute(query))
-
     def tables(self) -> list[str]:
-        return [name for (name,) in self.rows("SELECT name FROM sqlite_master WHERE type = 'table'")]
+        return [name for (name,) in self.execute("SELECT name FROM sqlite_master WHERE type = 'table'")]
 
     def replace_rows(self, table: str, rows: Iterable[tuple[int, bytes]]) -> None:
         """Insert or replace (number, data) rows in a table, adding each row's checksum."""

@@ -185,7 +185,7 @@ class Salvage(Store):
         self._check_pages()
         builder = StateBuilder()
         has_segments = stored_format >= FORMAT
-        stored_rows = Segments(self._db).newest_first() if has_segments else self._db.rows("SELECT * FROM state")
+        stored_rows = Segments(self._db).newest_first() if has_segments else self._db.execute("SELECT * FROM state")
         for key, value, *numbers in stored_rows:
             row = None if value is None else Row.of(key, value, *numbers)
             is_newest = self.rows.add_first(key, row)

@@ -76,7 +76,7 @@ class Segments:
             yield from _unpack(*segment)
 
     def _newest_segments(self) -> Iterator[tuple[int, bytes, bytes]]:
-        return self._db.rows(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC")
+        return self._db.execute(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC")
 
     def flush(self, changes: Changes, log_bytes: int, thorough: bool = False) -> None:
         """Append the changed keys to the table, and garbage-collect its oldest segments (batches of rows).

@@ -192,7 +192,7 @@ class Store:
         for name in {*self._db.tables()} - {"meta", "log", "state", "sessions"}:  # staged and discarded tables
             self._db.execute(f"DROP TABLE {name}")
         self._db.execute(f"CREATE TABLE {SEGMENTS}")
-        self._segments.append(self._db.rows("SELECT * FROM state"))
+        self._segments.append(self._db.execute("SELECT * FROM state"))
         self._db.execute("DROP TABLE state")
 
     def _recover(self, member: Member, starts: int) -> Recovered:
@@ -208,7 +208,7 @@ class Store:
                 f"the database has inconsistent log positions: compacted to {base}, applied {applied},"
                 f" commit {commit}, last {log.last}, promised epoch {promise}"
             )
-        meta = {name: self._get(name) for (name,) in self._db.rows("SELECT name FROM meta")}  # verifies every row
+        meta = {name: self._get(name) for (name,) in self._db.execute("SELECT name FROM meta")}  # verifies every row
         known_starts = {
             name.removeprefix(SEEN): tuple(last_start) for name, last_start in meta.items() if name.startswith(SEEN)
         }
@@ -250,7 +250,7 @@ class Store:
 
     def _saved_entries(self) -> Iterator[tuple[int, tuple[Entry, ...]]]:
         """Verify each row of the log table, and yield (commit index when it was saved, its entries)."""
-        for first, last, data, stored_sum in self._db.rows("SELECT first, last, data, sum FROM log ORDER BY first"):
+        for first, last, data, stored_sum in self._db.execute("SELECT first, last, data, sum FROM log ORDER BY first"):
             verify(first, data, stored_sum, f"log entries {first} to {last}")
             commit, entries = _unpack_log_row(first, data)
             if entries[-1].index != last:
@@ -296,7 +296,7 @@ class Store:
 
     def _restore_state(self, state: State, builder: StateBuilder) -> None:
         """Fill `state` with the keys in `builder`, and with the stored sessions, leases, users and metadata."""
-        for number, data, stored_sum in self._db.rows("SELECT id, data, sum FROM sessions"):
+        for number, data, stored_sum in self._db.execute("SELECT id, data, sum FROM sessions"):
             verify(number, data, stored_sum, _record_name(number))
             builder.records[number] = data
         applied, revision, state_hash, *version_2_fields = self._get("state")

@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 
 import msgpack
 
-from food.shared.wire.unpack import describe_unpack_error, unpackb
+from food.shared.wire.unpack import UNPACK_ERRORS, describe_unpack_error, unpackb
 
 FRAME_BYTES_MAX = 2 * 1024 * 1024  # of a request by a client or by the agent, and of its reply
 # The most items in one array or map. msgpack allocates them all as soon as it reads the header, and a frame can nest up
@@ -82,7 +82,7 @@ def _unpack(frame: bytes, limit_bytes: int, options: Mapping[str, Any]) -> Any:
         return unpackb(frame, options)
     except InvalidFrame:
         raise
-    except (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException) as error:
+    except UNPACK_ERRORS as error:
         raise InvalidFrame(
             f"message of {len(frame)} bytes is not valid in food's msgpack protocol: {describe_unpack_error(error)}"
         ) from None

@@ -21,6 +21,7 @@ NUMBER_MAX = 2**63 - 1  # SQLite's largest integer
 LEAK_BYTES_MAX = 128 * 1024 * 1024
 # estimated leak of a failed decode: per nesting level, and per byte (empty maps leak more)
 LEVEL_BYTES, LEVELS_MAX, ITEM_BYTES = 80, 1024, 8
+UNPACK_ERRORS = (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException)
 
 # tests/unit/shared/wire/test_unpack.py shows that 1.2.4 does not leak. The fix may be in an earlier version.
 leaks = msgpack.version < (1, 2, 4)
@@ -54,8 +55,8 @@ def unpack_one(data: bytes, items_max: int) -> Any:
     """Decode exactly one value, whose arrays and maps have at most `items_max` items, or raise ValueError."""
     try:
         return unpackb(data, _limits(items_max))
-    except _REFUSALS as error:
-        raise _refusal(error) from None
+    except UNPACK_ERRORS as error:
+        raise ValueError(describe_unpack_error(error)) from None
 
 
 def unpack_all(data: bytes, items_max: int) -> Iterator[Any]:
@@ -68,16 +69,9 @@ def unpack_all(data: bytes, items_max: int) -> Iterator[Any]:
         unpacker = kind(max_buffer_size=len(data) + 1, **_limits(items_max))
         unpacker.feed(data)
         yield from unpacker
-    except _REFUSALS as error:
+    except UNPACK_ERRORS as error:
         _count_leak(data)
-        raise _refusal(error) from None
-
-
-_REFUSALS = (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException)
-
-
-def _refusal(error: Exception) -> ValueError:
-    return ValueError(describe_unpack_error(error))
+        raise ValueError(describe_unpack_error(error)) from None
 
 
 def describe_unpack_error(error: Exception) -> str:

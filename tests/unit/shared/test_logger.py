@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from pathlib import Path
 
@@ -15,9 +16,9 @@ def test_without_a_log_service_lines_go_to_a_file(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(logger, "LOG_DIRECTORY", str(tmp_path))
     monkeypatch.setattr(logger, "sockets", list)
     log = Logger("food", "daemon", "notice")
-    log.info("too detailed for this level")
+    log.log("info", "too detailed for this level")
     log.notice("two\nlines \x1b[31m")
-    log.close()
+    os.close(log._file)
     (line,) = (tmp_path / "food.log").read_text().splitlines()
     assert line.endswith(" notice: food daemon: two lines \\x1b[31m")
 
@@ -33,4 +34,4 @@ def test_a_full_socket_drops_lines_instead_of_waiting(monkeypatch: pytest.Monkey
         for _ in range(10_000):
             log.warning("x" * 1_000)
         assert service.recv(8_192).endswith(b": food guardian: first")
-        log.close()
+        log._socket.close()

@@ -49,7 +49,7 @@ def test_segments_hold_the_state_and_not_much_more(tmp_path: Path, monkeypatch: 
         bound = segments.STORED_MAX * (state.bytes + segments.ROW_BYTES * len(state.rows)) + segments.SLACK_BYTES
         brought = sum(len(entry.data) + segments.ROW_BYTES for entry in log)
         brought += len(msgpack.packb(copied[-1]))
-        heads = 8 * len(list(store._db.rows("SELECT number FROM segments")))
+        heads = 8 * len(list(store._db.execute("SELECT number FROM segments")))
         assert store._segments.stored_bytes == stored_bytes(store) <= bound + brought + heads
         if rng.random() < 0.1:
             store.close()

@@ -114,7 +114,7 @@ def test_a_store_of_the_second_format_is_read(tmp_path: Path) -> None:
         found = reopen(tmp_path)
         assert found.state.rows == state.rows and list(found.state.keys) == list(state.keys)
     with closing(Store(tmp_path, "n1")) as store:
-        names = {name for (name,) in store._db.rows("SELECT name FROM sqlite_master WHERE type = 'table'")}
+        names = {name for (name,) in store._db.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
     assert names == {"meta", "log", "segments", "sessions"}
     (more,) = put_entries(3_001, 1)
     state.apply(3_001, more.data)
