@@ -103,8 +103,7 @@ class Authenticator:
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]]):
         self.refused: Counter[str] = Counter()
-        self._recent: deque[tuple[float, str]] = deque()  # (time, reason)
-        self._recent_by_reason: Counter[str] = Counter()
+        self._recent: deque[tuple[float, str]] = deque(maxlen=RECENT_MAX)  # (time, reason)
         self._context = context
         self._admitted: Mapping[bytes, Set[bytes]] = {}  # public keys by ZAP domain
         self._client_key = b""
@@ -188,18 +187,11 @@ class Authenticator:
         Only the newest RECENT_MAX refusals are counted. Older ones expire, so that they cannot hide new ones.
         """
         while self._recent and self._recent[0][0] < time.monotonic() - RECENT_S:
-            self._drop_oldest()
-        return +self._recent_by_reason
-
-    def _drop_oldest(self) -> None:
-        _, reason = self._recent.popleft()
-        self._recent_by_reason[reason] -= 1
+            self._recent.popleft()
+        return Counter(reason for _, reason in self._recent)
 
     def _count(self, reason: str, where: str) -> None:
-        if len(self._recent) == RECENT_MAX:
-            self._drop_oldest()
         self._recent.append((time.monotonic(), reason))
-        self._recent_by_reason[reason] += 1
         text = f"{where}: {reason}"
         self.refused[
             text if text in self.refused or len(self.refused) < KINDS_MAX else f"from other addresses: {reason}"
