@@ -12,12 +12,14 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from food.install import Refused, durable, files, hardening, python
+from food.install import Refused, durable, files, python
+from food.shared.host import fapolicyd, firewalld
 
 ROOT = Path("/")
 USER = "food"
 DATA = Path("/var/lib/food")
 RUN = Path("/run/food")
+DEFAULT_PORTS = (9999, 10000, 10001)
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"  # after `su`, root's PATH may lack useradd
 
 
@@ -40,7 +42,7 @@ def install(interpreter: str) -> Iterator[str]:
     files.put(ROOT, files.LOCAL, interpreter, version)
     _reload_systemd()
     yield from warnings
-    yield from hardening.warnings(interpreter)
+    yield from hardening_warnings(interpreter)
     if not _find_command("crm_attribute"):
         yield "Pacemaker's commands are missing here: install Pacemaker and Corosync"
     for name in _running():
@@ -79,6 +81,23 @@ def remove() -> Iterator[str]:
         if _exists(grp.getgrnam):
             _run("groupdel", USER)
     yield "food is removed"
+
+
+def hardening_warnings(interpreter: str) -> Iterator[str]:
+    """Yield what fapolicyd and firewalld need after an installation, without changing either."""
+    if fapolicyd.is_running():
+        yield (
+            "fapolicyd runs here, and does not trust the files that were just installed. Before food starts or"
+            f" restarts, run: {fapolicyd.command_to_trust(interpreter)}"
+        )
+    # The clone may not exist yet, so its ports and peers are unknown. The doctor checks those.
+    with suppress(firewalld.UnknownFirewall):
+        firewall = firewalld.Firewall()
+        if closed := firewall.closed(DEFAULT_PORTS, None):
+            yield (
+                "firewalld blocks food's default ports. Unless the clone has another `port`, open them in the zone of"
+                f" the cluster's network: {firewalld.command_to_open(firewall.zones_for(None)[0], closed)}"
+            )
 
 
 def refuse_if_packaged() -> None:

@@ -17,7 +17,7 @@ from food.foodctl.doctor.checks.run import examine_host
 from food.foodctl.facts import sbd_config
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.pacemaker.cib import Cib
-from food.install import hardening as installer
+from food.install.node import hardening_warnings
 from food.shared.host import fapolicyd, firewalld
 
 NOW = 1_800_000_000
@@ -70,7 +70,7 @@ def test_what_cannot_be_determined_is_no_finding(tmp_path, monkeypatch):
     (tmp_path / "firewall-cmd").write_text("#!/bin/sh\nexit 252\n")  # "not running"
     (tmp_path / "firewall-cmd").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert summary(facts_with()) == "" and not [*installer.warnings("python")]
+    assert summary(facts_with()) == "" and not [*hardening_warnings("python")]
 
 
 # firewalld
@@ -173,10 +173,10 @@ def test_ports_that_a_reboot_would_close_are_reported(monkeypatch):
 
 def test_the_installer_warns_only_if_no_zone_in_use_has_the_default_ports(monkeypatch):
     run_firewalld(monkeypatch, zone("trusted", TRUSTED))
-    [warning] = installer.warnings("python")
+    [warning] = hardening_warnings("python")
     assert warning.endswith(ALL)
     run_firewalld(monkeypatch, zone("trusted", TRUSTED, "sources: 10.0.0.0/24"))
-    assert not [*installer.warnings("python")]
+    assert not [*hardening_warnings("python")]
 
 
 # sbd
