@@ -354,6 +354,8 @@ class Daemon:
         self._ticks.watchdog_ms = self._settings.get("watchdog_ms") or LIMIT_MS_MIN
         self._memory.configure(self._settings)
         self._update_memory_budget()
+        self._transport.set_budget(self._store.budget)
+        self._client_requests.memory.bytes_max = self._store.budget.replies
         self._memory.warn_if_quota_exceeds_memory()
         self._agent_requests.degraded = bool(self._settings.get("degraded"))
         self._client_requests.failover_s = self._settings.get("failover_s")

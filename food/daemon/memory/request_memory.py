@@ -27,7 +27,7 @@ class RequestMemory:
     """Grants clients short-lived memory reservations for large writes."""
 
     def __init__(self, bytes_max: int):
-        self._bytes_max = bytes_max
+        self.bytes_max = bytes_max
         self.reservations: list[Reservation] = []
         self.memory_left = COPIES * bytes_max  # bytes by which the process can still grow
 
@@ -40,7 +40,7 @@ class RequestMemory:
         if size > FRAME_BYTES_MAX or len(self.reservations) >= RESERVATIONS_MAX:
             return False
         reserved = sum(reservation.size for reservation in self.reservations)
-        fits = reserved + unapplied + size <= min(self._bytes_max, self.memory_left // COPIES)
+        fits = reserved + unapplied + size <= min(self.bytes_max, self.memory_left // COPIES)
         is_alone = not reserved and unapplied <= UNAPPLIED_FREE_BYTES
         if not (fits or is_alone):
             return False

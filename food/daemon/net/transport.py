@@ -197,6 +197,11 @@ class Transport:
         for socket in (self.published, self.peers, self.clients):
             self._watch(int(socket.FD), socket)
 
+    def set_budget(self, budget: MemoryBudget) -> None:
+        """Apply a new budget to replies and connections. The sockets' queue lengths stay until the next start."""
+        self.reply_backlog.bytes_max = budget.replies
+        self._connections_max = memory.connections_max(budget.memory)
+
     def _admits(self, address: str, connections: int) -> bool:
         """Return whether to accept a new client connection from `address`, given the number that are open.
 

@@ -1,6 +1,7 @@
 """Daemons with little memory, and writers that never stop. The limit is RLIMIT_DATA, which needs no root."""
 
 import mmap
+import resource
 import subprocess
 import sys
 import threading
@@ -9,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from support.daemons import Cluster, client, wait_for_same_state
+from support.daemons import Cluster, client, query_node, wait_for_same_state
 from support.marks import only_long, only_release
 from support.memory import limited
 from support.waiting import eventually
@@ -150,3 +151,15 @@ def test_the_store_stops_growing_while_the_daemons_siblings_take_the_memory():
             eventually("the quota is lowered", lambda: food.status().primary.usage.quota < MIB)
             assert not accepts()
         eventually("writes are accepted again", accepts)
+
+
+def test_a_reload_applies_a_new_memory_limit_to_large_writes():
+    budget = MemoryBudget.of(256 * MIB)
+    with Cluster(1, PORT, limited(512)) as cluster, client(cluster) as food:
+        cluster.promote("n1")
+        node = cluster["n1"]
+        resource.prlimit(node.process.pid, resource.RLIMIT_DATA, (budget.memory, budget.memory))
+        node.send(settings=node.settings)
+        eventually("the quota is lowered", lambda: food.status().primary.usage.quota == budget.quota)
+        statuses = [query_node(node, [1, "i", MIB])[1] for _ in range(budget.replies // MIB + 1)]
+        assert statuses == [0] * (budget.replies // MIB) + ["busy"]

@@ -14,6 +14,7 @@ from support.long import size
 from support.waiting import eventually
 
 from food.conditions.refusals import ConnectionRefusal
+from food.core.memory_budget import MIB, MemoryBudget
 from food.daemon.net import authenticator
 from food.daemon.net.authenticator import encrypt_listener
 from food.daemon.net.transport import Transport, receive
@@ -229,6 +230,13 @@ def test_only_recent_refusals_are_shown(run_dir: Path, monkeypatch: pytest.Monke
         assert node.authenticator.recent_refusals == {ConnectionRefusal.SILENT: 1}
         monkeypatch.setattr(authenticator, "RECENT_S", -1.0)
         assert not node.authenticator.recent_refusals
+
+
+def test_new_budget_changes_the_limits_of_connections_and_replies(run_dir):
+    with opened(run_dir) as node:
+        assert node._admits(THERE, 1_501)
+        node.set_budget(MemoryBudget.of(256 * MIB))
+        assert not node._admits(THERE, 1_501) and node.reply_backlog.bytes_max == 8 * MIB
 
 
 def test_connection_limit_exempts_clients_on_cluster_nodes(run_dir):
