@@ -20,7 +20,7 @@ from support.paths import AGENT
 from food import __version__
 from food.foodctl.doctor.checks import run
 from food.foodctl.facts import fence_delays, gather, scheduler
-from food.foodctl.facts.model import Facts, FoodResource, Forecast, SbdTimeouts
+from food.foodctl.facts.model import Facts, FoodResource, Forecast, Sbd
 from food.foodctl.interface import print_result
 from food.foodctl.pacemaker import cli
 from food.foodctl.pacemaker.cib import Cib, Resource
@@ -46,7 +46,7 @@ class FileCluster:
         monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: FoodResource(resource, {}))
         monkeypatch.setattr(run, "examine_host", lambda _: ())
         monkeypatch.setattr(gather, "ask_fencer", lambda _: ())
-        monkeypatch.setattr(gather, "read_sbd_timeouts", lambda _: SbdTimeouts(self.msgwait_s))
+        monkeypatch.setattr(gather, "read_sbd", lambda _: Sbd(self.msgwait_s))
         monkeypatch.setattr(gather, "run", self._run)
         monkeypatch.setattr(
             command, "_wait_and_report", lambda options, _, __, fields: int(not print_result(options, "", fields))

@@ -19,7 +19,7 @@ from food.client.users import ROOT, SHARED
 from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
 from food.foodctl.facts import causes, fence_devices, sbd_config, scheduler
 from food.foodctl.facts.model import Certificates, Facts, FoodResource, food_resources
-from food.foodctl.facts.sbd_config import read_sbd_timeouts
+from food.foodctl.facts.sbd_config import read_sbd
 from food.foodctl.health import probe
 from food.foodctl.members import nodes_with_data
 from food.foodctl.pacemaker.cib import Cib, Resource, score
@@ -62,10 +62,9 @@ def add_surroundings(facts: Facts) -> Facts:
     """Add the facts that come from the scheduler, the fencer, the quorum device, sbd and corosync.conf."""
     facts = scheduler.add_forecast(facts)
     votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
-    facts = dataclasses.replace(facts, sbd=read_sbd_timeouts(facts.cib))
     with suppress(UnreadableFile):
         facts = dataclasses.replace(facts, corosync_conf=read_text(COROSYNC_CONF, CONFIG_BYTES_MAX, strict=False))
-    return dataclasses.replace(facts, device_votes=votes, fencer=dict(ask_fencer(facts)))
+    return dataclasses.replace(facts, device_votes=votes, sbd=read_sbd(facts.cib), fencer=dict(ask_fencer(facts)))
 
 
 def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:

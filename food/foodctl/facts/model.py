@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from food.conditions.catalog import Condition
-from food.foodctl.pacemaker.cib import Cib, Resource
+from food.foodctl.pacemaker.cib import Cib, Resource, seconds
 from food.foodctl.pacemaker.commands import Commands
 from food.shared.cluster.pause_threshold import TOTEM_PREFIX
+
+SBD_WATCHDOG_S = 5  # sbd's default, except on s390
 
 
 class Certificates(NamedTuple):
@@ -73,11 +76,35 @@ class Forecast(NamedTuple):
     fencing_delays_s: Mapping[str, int]  # by node: the priority-fencing-delay that applies before it is fenced
 
 
-class SbdTimeouts(NamedTuple):
-    """The timeouts of sbd that the CIB does not hold."""
+class SbdConfig(NamedTuple):
+    files: list[str]  # those that sbd.service reads; the last one takes precedence
+    settings: dict[str, str]  # as sbd gets them at its next start
+    ignored: dict[str, dict[str, str]]  # by path: the settings in a usual file that sbd.service does not read
+    start_timeout_s: int = 0  # of sbd.service; 0 if there is no limit
+    enabled: bool = True  # whether Pacemaker's unit requires sbd's
+
+    @property
+    def disks(self) -> list[str]:
+        return self._option("d") or re.findall(r"[^;\s]+", self.settings.get("SBD_DEVICE", ""))
+
+    @property
+    def watchdog_s(self) -> int:
+        """The watchdog timeout that applies without a disk."""
+        given = [self.settings.get("SBD_WATCHDOG_TIMEOUT"), *self._option("1")]
+        return int(seconds(given[-1])) or SBD_WATCHDOG_S
+
+    def _option(self, letter: str) -> list[str]:
+        """Return the values of an option in SBD_OPTS, which takes precedence over the other settings."""
+        return re.findall(rf"(?<!\S)-{letter}\s*(\S+)", self.settings.get("SBD_OPTS", ""))
+
+
+class Sbd(NamedTuple):
+    """The settings of sbd that the CIB does not hold."""
 
     msgwait_s: dict[str, float]  # by the id of the fence device; missing if its disks cannot be read
     watchdog_s: float = 0.0  # SBD_WATCHDOG_TIMEOUT; 0 if it is not known
+    config: SbdConfig | None = None  # None without sbd, or if it cannot be determined
+    header: Mapping[str, int] = {}  # the timeouts on the disks in `config`, such as "watchdog" and "msgwait"
 
 
 class Totem(NamedTuple):
@@ -117,7 +144,7 @@ class Facts:
     # None if the scheduler could not be queried.
     locations: Sequence[Location] | None = None
     forecast: Forecast | None = None
-    sbd: SbdTimeouts = field(default_factory=lambda: SbdTimeouts({}))
+    sbd: Sbd = field(default_factory=lambda: Sbd({}))
 
     @property
     def commands(self) -> Commands:

@@ -9,42 +9,19 @@ import re
 import shlex
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import NamedTuple
+from functools import cache
 
 from food.client.errors import Unavailable
 from food.foodctl.facts import fence_agents, fence_devices
-from food.foodctl.facts.model import SbdTimeouts
+from food.foodctl.facts.model import Sbd, SbdConfig
 from food.foodctl.pacemaker.cib import Cib, seconds
 from food.foodctl.pacemaker.cli import run
 from food.shared.unit_options import read_statements
 
 USUAL_FILES = ("/etc/default/sbd", "/etc/sysconfig/sbd")
-WATCHDOG_S = 5  # sbd's default, except on s390
 SYNC_TIMEOUT_MS = 30_000  # the default of quorum.device.sync_timeout
 DUMP_S = 5.0  # sbd's own I/O timeout is 3 s
 SYSTEMD_UNITS_S = {"h": 3600, "min": 60, "s": 1}
-
-
-class SbdConfig(NamedTuple):
-    files: list[str]  # those that sbd.service reads; the last one takes precedence
-    settings: dict[str, str]  # as sbd gets them at its next start
-    ignored: dict[str, dict[str, str]]  # by path: the settings in a usual file that sbd.service does not read
-    start_timeout_s: int = 0  # of sbd.service; 0 if there is no limit
-    enabled: bool = True  # whether Pacemaker's unit requires sbd's
-
-    @property
-    def disks(self) -> list[str]:
-        return self._option("d") or re.findall(r"[^;\s]+", self.settings.get("SBD_DEVICE", ""))
-
-    @property
-    def watchdog_s(self) -> int:
-        """The watchdog timeout that applies without a disk."""
-        given = [self.settings.get("SBD_WATCHDOG_TIMEOUT"), *self._option("1")]
-        return int(seconds(given[-1])) or WATCHDOG_S
-
-    def _option(self, letter: str) -> list[str]:
-        """Return the values of an option in SBD_OPTS, which takes precedence over the other settings."""
-        return re.findall(rf"(?<!\S)-{letter}\s*(\S+)", self.settings.get("SBD_OPTS", ""))
 
 
 def read_config() -> SbdConfig | None:
@@ -65,30 +42,31 @@ def read_config() -> SbdConfig | None:
     return None
 
 
-def read_disk_timeouts(disks: list[str]) -> dict[str, int]:
-    """Return the timeouts, such as "watchdog" and "msgwait", in the header of the first disk that can be read.
-
-    sbd requires equal headers.
-    """
-    for disk in disks:
-        with suppress(Unavailable):
-            if timeouts := re.findall(r"\((\w+)\) *: *(\d+)", run("sbd", "-d", disk, "dump", timeout_s=DUMP_S)):
-                return {name: int(value) for name, value in timeouts}
-    return {}
+def _read_header(disk: str) -> dict[str, int]:
+    """Return the timeouts, such as "watchdog" and "msgwait", in a disk's header, or {} if it cannot be read."""
+    try:
+        dump = run("sbd", "-d", disk, "dump", timeout_s=DUMP_S)
+    except Unavailable:
+        return {}
+    return {name: int(value) for name, value in re.findall(r"\((\w+)\) *: *(\d+)", dump)}
 
 
-def read_sbd_timeouts(cib: Cib) -> SbdTimeouts:
-    """Return the timeouts of sbd that the CIB does not hold."""
+def read_sbd(cib: Cib) -> Sbd:
+    """Read this node's sbd configuration, and the headers of the disks that it or a fence device names."""
     config = read_config() if fence_devices.has_sbd(cib) else None
-    settings = config.settings if config else {}
+    settings, read_once = config.settings if config else {}, cache(_read_header)
+
+    def header(disks: list[str]) -> dict[str, int]:
+        return next(filter(None, map(read_once, disks)), {})  # sbd requires equal headers, so any readable one will do
+
     msgwait_s = {}
     for device in fence_devices.devices(cib):
         if device.agent in fence_agents.SBD:
             given = device.parameters.get("devices") or device.parameters.get("sbd_device")
             disks = re.findall(r"[^,;\s]+", given or settings.get("SBD_DEVICE", ""))
-            if disk_msgwait_s := read_disk_timeouts(disks).get("msgwait"):
+            if disk_msgwait_s := header(disks).get("msgwait"):
                 msgwait_s[device.id] = float(disk_msgwait_s)
-    return SbdTimeouts(msgwait_s, seconds(settings.get("SBD_WATCHDOG_TIMEOUT")))
+    return Sbd(msgwait_s, seconds(settings.get("SBD_WATCHDOG_TIMEOUT")), config, header(config.disks if config else []))
 
 
 def _read_settings(path: str) -> dict[str, str]:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from food.foodctl.doctor.estimate.pause_model import TRANSITION_DELAY, UPDATES_PENDING_S, Fencing, Settings, pause_terms
 from food.foodctl.facts import fence_agents, fence_delays, fence_devices, locations
-from food.foodctl.facts.model import Facts, FoodResource, SbdTimeouts, Totem
+from food.foodctl.facts.model import Facts, FoodResource, Sbd, Totem
 from food.foodctl.pacemaker.cib import Cib, Resource, is_false, seconds
 
 QUORUM_DEVICE_TIMEOUT_MS = 10_000  # the default of quorum.device.timeout
@@ -215,7 +215,7 @@ def _kdump_timeout_s(cib: Cib, device: Resource) -> float:
     return min(seconds(device.parameters.get("timeout")) or KDUMP_TIMEOUT_S, limit_s)
 
 
-def _watchdog_timeout_s(cib: Cib, sbd: SbdTimeouts) -> float:
+def _watchdog_timeout_s(cib: Cib, sbd: Sbd) -> float:
     """Return stonith-watchdog-timeout. For a negative value, Pacemaker takes twice SBD_WATCHDOG_TIMEOUT."""
     timeout_s = seconds(cib.option("stonith-watchdog-timeout"))
     if timeout_s < 0 and not sbd.watchdog_s:

@@ -10,8 +10,7 @@ from food.foodctl.doctor.checks import sbd_quorum
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import fence_devices
 from food.foodctl.facts.locations import is_pair
-from food.foodctl.facts.model import Facts
-from food.foodctl.facts.sbd_config import SbdConfig, read_config, read_disk_timeouts
+from food.foodctl.facts.model import Facts, SbdConfig
 from food.foodctl.pacemaker.cib import is_true, seconds
 from food.foodctl.pacemaker.commands import join_commands
 
@@ -21,7 +20,8 @@ START_S_MIN, START_S = 15, 60  # the time that sbd needs to start after its dela
 
 
 def examine(facts: Facts) -> Iterator[Finding]:
-    if not fence_devices.has_sbd(facts.cib) or not (config := read_config()):
+    config, header = facts.sbd.config, facts.sbd.header
+    if not config:
         return
     path = config.files[-1]
     for other, settings in config.ignored.items():
@@ -32,7 +32,6 @@ def examine(facts: Facts) -> Iterator[Finding]:
                 f"sbd on {facts.local} reads {path}, so {', '.join(names)} in {other} has no effect",
                 f"On every node, move the settings that you need to {path}, and delete {other}",
             )
-    header = read_disk_timeouts(config.disks)
     if not config.disks:
         yield from sbd_quorum.examine_diskless(facts, config.watchdog_s)
     elif "watchdog" in header and is_true(config.settings.get("SBD_PACEMAKER", "yes")):

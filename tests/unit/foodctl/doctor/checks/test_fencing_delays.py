@@ -9,7 +9,7 @@ import pytest
 from support.misconfigurations import facts_of, recorded
 
 from food.foodctl.doctor.checks import quorum
-from food.foodctl.facts.model import Facts, SbdTimeouts
+from food.foodctl.facts.model import Facts, Sbd
 
 OLD, NEW = "3.20.1", "3.20.5"  # the feature sets of Pacemaker 3.0.1 and 3.0.2
 
@@ -43,7 +43,7 @@ def test_the_delays_that_crmsh_sets_are_shortened() -> None:
 
 def test_no_command_shortens_the_delay_that_a_slow_device_needs() -> None:
     def with_sbd(facts: Facts) -> dict[str, list[str]]:
-        return commands(dataclasses.replace(facts, sbd=SbdTimeouts({"fencing": 30.0})))
+        return commands(dataclasses.replace(facts, sbd=Sbd({"fencing": 30.0})))
 
     assert commands(cluster("32s", pcmk_delay_base="n1:1s")) == {"long-fencing-delay": [""]}
     assert with_sbd(cluster("32s", pcmk_delay_base="n1:1s")) == {}

@@ -7,13 +7,14 @@ import hashlib
 import os
 import pwd
 import subprocess
+from dataclasses import replace
 from xml.etree import ElementTree
 
 import pytest
 
 from food.client.errors import Unavailable
+from food.foodctl.doctor.checks import run as checks
 from food.foodctl.doctor.checks.host import firewall, hardening
-from food.foodctl.doctor.checks.run import examine_host
 from food.foodctl.facts import sbd_config
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.pacemaker.cib import Cib
@@ -46,6 +47,10 @@ def facts_with(nodes: int = 2, links: int = 1, agent: str = "fence_sbd", rule: s
         keys[f"nodelist.node.{place}.name"] = name
         keys |= {f"nodelist.node.{place}.ring{link}_addr": f"10.0.{link}.{place + 1}" for link in range(links)}
     return Facts(cib, keys, [FoodResource(food_resources(cib)[0], {}, names)], NOW, "")
+
+
+def examine_host(facts):
+    return checks.examine_host(replace(facts, sbd=sbd_config.read_sbd(facts.cib)))
 
 
 def summary(facts: Facts) -> str:

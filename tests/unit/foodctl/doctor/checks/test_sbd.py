@@ -68,10 +68,10 @@ class Node:
         text = CIB.format(fenced_after_s=self.fenced_after_s, device=DISK * bool(self.disk_watchdog_s))
         cib = Cib(ElementTree.fromstring(text))
         foods = [FoodResource(food_resources(cib)[0], {}, ["n1", "n2"])]
-        facts = Facts(cib, self.corosync, foods, 0, "", device_votes=True)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(sbd_config, "run", self.run)
             patch.setattr(sbd_config, "USUAL_FILES", ())
+            facts = Facts(cib, self.corosync, foods, 0, "", device_votes=True, sbd=sbd_config.read_sbd(cib))
             return next((one for one in (*quorum.examine(facts), *sbd.examine(facts)) if one.name == name), None)
 
     def follow(self, finding: Finding) -> None:

@@ -26,8 +26,8 @@ from food.foodctl.doctor.estimate.failover_time import Timeouts, application_tim
 from food.foodctl.doctor.estimate.pause import Estimate, NoEstimate, Pause, estimate_pause
 from food.foodctl.doctor.estimate.pause_model import Fencing, Settings, pause_terms
 from food.foodctl.facts import gather, sbd_config
-from food.foodctl.facts.model import Facts, Forecast, Outage, SbdTimeouts
-from food.foodctl.facts.sbd_config import read_sbd_timeouts
+from food.foodctl.facts.model import Facts, Forecast, Outage, Sbd
+from food.foodctl.facts.sbd_config import read_sbd
 from food.foodctl.members import Done
 from food.foodctl.pacemaker.cib import Cib
 from food.shared.wire.schema import from_wire
@@ -42,7 +42,7 @@ RECIPE_KNET = {
     "runtime.config.totem.interface.0.knet_ping_timeout": "1500",
     "totem.interface.0.knet_pong_count": "1",
 }
-NO_SBD = SbdTimeouts({})
+NO_SBD = Sbd({})
 
 
 def cluster(
@@ -73,11 +73,11 @@ def cluster(
     )
 
 
-def pause(facts: Facts, sbd: SbdTimeouts = NO_SBD) -> Pause:
+def pause(facts: Facts, sbd: Sbd = NO_SBD) -> Pause:
     return estimate_pause(dataclasses.replace(facts, sbd=sbd))
 
 
-def loss(facts: Facts, node: str = "n1", sbd: SbdTimeouts = NO_SBD) -> Estimate:
+def loss(facts: Facts, node: str = "n1", sbd: Sbd = NO_SBD) -> Estimate:
     return next(one for one in pause(facts, sbd).estimates if one.node == node)
 
 
@@ -174,10 +174,10 @@ def test_a_device_delay_below_one_second_decides_no_fence_race(delay, dangers):
 
 
 def test_sbd_waits_for_msgwait_or_the_watchdog_timeout() -> None:
-    disk = loss(cluster(DISK), sbd=SbdTimeouts({"sbd": 30}))
+    disk = loss(cluster(DISK), sbd=Sbd({"sbd": 30}))
     assert (waits(disk), disk.plus_fence_device) == ({"priority_fencing_delay": 5, "sbd_msgwait": 30}, False)
     for options, expected_s in (({}, 10), ({"stonith-watchdog-timeout": "20s"}, 20), (AUTOMATIC, 14)):
-        estimate = loss(cluster(WATCHDOG, options=options), sbd=SbdTimeouts({}, watchdog_s=7))
+        estimate = loss(cluster(WATCHDOG, options=options), sbd=Sbd({}, watchdog_s=7))
         assert (waits(estimate), estimate.plus_fence_device) == ({"watchdog_timeout": expected_s}, False)
 
 
@@ -187,7 +187,10 @@ def test_three_nodes_without_fencing_promote_at_once() -> None:
 
 
 def test_the_timeouts_of_sbd_come_from_its_disk_and_its_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    dumps = []
+
     def run(*argv: str, timeout_s: float) -> str:
+        dumps.append(argv[2])
         if argv != ("sbd", "-d", "/dev/b", "dump"):
             raise Unavailable("sbd: exit code 1")
         return "Timeout (watchdog) : 15\nTimeout (msgwait)  : 30\n"
@@ -199,7 +202,10 @@ def test_the_timeouts_of_sbd_come_from_its_disk_and_its_file(monkeypatch: pytest
     parameters = next(one for one in cib.resources if one.id == "sbd").parameters
     for devices, expected in (("/dev/a", {}), ("/dev/a,/dev/b", {"sbd": 30}), ("", {"sbd": 30})):
         parameters["devices"] = devices
-        assert read_sbd_timeouts(cib) == (expected, 15)
+        dumps.clear()
+        sbd = read_sbd(cib)
+        assert (sbd.msgwait_s, sbd.watchdog_s, sbd.header) == (expected, 15, {"watchdog": 15, "msgwait": 30})
+        assert dumps == ["/dev/a", "/dev/b"]
 
 
 def test_missing_estimate_has_reason() -> None:
@@ -247,7 +253,7 @@ def test_failover_s_covers_the_longest_waits_the_fence_device_and_a_margin() -> 
     assert recommended(cluster(TWO, device={"pcmk_delay_max": "31s"})) == 23 + 29
     assert recommended(cluster(TWO, keys=QUORUM_DEVICE)) == 28
     assert (recommended(cluster(THREE)), recommended(cluster("fencing off, three nodes"))) == (17, 12)
-    disk = dataclasses.replace(cluster(DISK), sbd=SbdTimeouts({"sbd": 30}))
+    disk = dataclasses.replace(cluster(DISK), sbd=Sbd({"sbd": 30}))
     assert recommended(disk) == recommended(disk, 30) == 47
     assert recommended(cluster(TWO, options={"priority-fencing-delay": "2h"})) == 3600
 
