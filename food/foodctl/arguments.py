@@ -11,7 +11,9 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from food.foodctl.interface import USAGE
+from food.client.text import display_text
+from food.foodctl.interface import USAGE, argument_bytes
+from food.foodctl.messages import warn
 from food.shared.wire.unpack import NUMBER_MAX
 
 WAIT_S_MAX = 1_000_000  # largest accepted timeout
@@ -58,6 +60,35 @@ def add_private_file_argument(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "file", nargs="?", help="write to this new file, readable only by its owner (default, or -: standard output)"
     )
+
+
+def warn_about_wildcards(options: argparse.Namespace) -> None:
+    """Warn of each key prefix on the command line that contains `*`, which is not a wildcard.
+
+    It is not an error, because keys may contain that character.
+    """
+    for prefix in _prefixes(options):
+        if "*" in prefix:
+            literal = display_text(argument_bytes(prefix))
+            meant = display_text(argument_bytes(prefix.partition("*")[0])) or "''"
+            warn(
+                f"* is not a wildcard: the prefix {literal} matches only keys that contain the * itself."
+                f" The prefix {meant} matches whatever follows"
+            )
+
+
+def _prefixes(options: argparse.Namespace) -> list[str]:
+    """Return all key prefixes on the command line.
+
+    These are the values of --without, the PREFIX argument unless --exact is given, and the KEY argument with --prefix.
+    """
+    prefixes: list[str] = [*getattr(options, "without", ())]
+    match getattr(options, "prefix", None):
+        case True:
+            prefixes.append(options.key)
+        case str(prefix) if not getattr(options, "exact", False):
+            prefixes.append(prefix)
+    return prefixes
 
 
 # argparse prints the message of an ArgumentTypeError. For a ValueError it would only print the function's name.

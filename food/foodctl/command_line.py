@@ -21,13 +21,12 @@ from food.foodctl import (
     coordination,
     key_commands,
     member_commands,
+    pacemaker_commands,
     status_commands,
-    switchover_arguments,
     users,
 )
-from food.foodctl.arguments import Commands, positive_seconds
+from food.foodctl.arguments import Commands, positive_seconds, warn_about_wildcards
 from food.foodctl.backups import commands as backup_commands
-from food.foodctl.doctor import arguments as doctor_arguments
 from food.foodctl.interface import (
     COMPARE,
     INTERRUPTED,
@@ -40,9 +39,6 @@ from food.foodctl.interface import (
     report_error,
 )
 from food.foodctl.members import WAIT_S
-from food.foodctl.restart import arguments as restart_arguments
-from food.foodctl.setup import arguments as setup_arguments
-from food.foodctl.wildcards import warn_about_wildcards
 
 SYNOPSIS = "foodctl COMMAND [OPTIONS]"
 COMMANDS = """\
@@ -163,11 +159,9 @@ def parser() -> argparse.ArgumentParser:
     key_commands.add_commands(commands)
     coordination.add_commands(commands)
     backup_commands.add_commands(commands)
-    setup_arguments.add_commands(commands)
+    pacemaker_commands.add_setup(commands)
     status_commands.add_commands(commands)
-    doctor_arguments.add_commands(commands)
-    switchover_arguments.add_commands(commands)
-    restart_arguments.add_commands(commands)
+    pacemaker_commands.add_commands(commands)
     member_commands.add_commands(commands)
     users.add_commands(commands)
     collect.add_commands(commands)

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import IO, Any
 
 from food.client.client import Client
-from food.client.errors import OutcomeUnknown, Unavailable
+from food.client.errors import OutcomeUnknown, Refused, Unavailable
 from food.client.text import display_text, escape_line, printable
 from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.messages import warn
@@ -41,6 +41,21 @@ def write_private_file(path: str | None, text: str) -> None:
         raise FileExistsError(f"{path} already exists: choose another name, or remove it") from None
     with open(descriptor, "w", encoding="utf-8") as file:
         file.write(text)
+
+
+def confirm(options: argparse.Namespace, question: str) -> None:
+    """Ask the operator on the terminal, unless --yes was given. Raise Refused if the answer is not yes.
+
+    The question goes to standard error, so that standard output stays valid JSON. A pipe cannot answer, because it may
+    hold a backup or the rest of a script.
+    """
+    if options.yes:
+        return
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise Refused("nothing was changed: standard input is not a terminal, so add --yes to confirm")
+    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
+        raise Refused("nothing was changed: the answer was not yes")
 
 
 def standard_input() -> IO[bytes]:

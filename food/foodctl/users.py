@@ -411,7 +411,7 @@ def _range(options: argparse.Namespace) -> tuple[bytes, bytes]:
 
 def do_role_grant(options: argparse.Namespace) -> int:
     key, end = _range(options)
-    if b"*" in key + end and not options.prefix:  # wildcards.py covers prefixes
+    if b"*" in key + end and not options.prefix:  # `warn_about_wildcards` covers prefixes
         warn("* is not a wildcard: for all keys that begin with KEY, leave the * out and give --prefix")
     elif not end and key.endswith(b"/"):
         warn(

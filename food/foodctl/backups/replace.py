@@ -27,8 +27,7 @@ from food.conditions.refusals import Reason
 from food.foodctl.backups import etcd_import, restore_plan
 from food.foodctl.backups.replace_saved import SavedFile, open_saved
 from food.foodctl.backups.replace_source import Source, Tally, open_backup, open_snapshot
-from food.foodctl.confirmation import confirm
-from food.foodctl.interface import make_client, print_result
+from food.foodctl.interface import confirm, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
 from food.shared.plurals import pluralize

@@ -12,11 +12,10 @@ from xml.etree import ElementTree
 
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
-from food.foodctl.confirmation import confirm
 from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import read_cib
 from food.foodctl.facts.model import Facts, food_resources
-from food.foodctl.interface import RESTART_S, SWITCHOVER_S, make_client, print_result
+from food.foodctl.interface import RESTART_S, SWITCHOVER_S, confirm, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli, instances
 from food.foodctl.pacemaker.cib import Cib, Resource

@@ -10,7 +10,6 @@ from typing import Any
 
 from food.client.errors import FoodError, Refused, Unavailable
 from food.client.text import escape_line
-from food.foodctl.confirmation import confirm
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.command import ENDANGERED
 from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
@@ -21,6 +20,7 @@ from food.foodctl.interface import (
     REFUSED,
     SETUP_S,
     UNAVAILABLE,
+    confirm,
     print_result,
     report_error,
 )

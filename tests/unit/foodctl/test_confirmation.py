@@ -7,7 +7,7 @@ from contextlib import nullcontext
 import pytest
 
 from food.client.errors import Refused
-from food.foodctl.confirmation import confirm
+from food.foodctl.interface import confirm
 
 
 @pytest.mark.parametrize(

@@ -1,15 +1,21 @@
-"""Findings for an outage: Pacemaker has no quorum, or food should serve and does not.
+"""Findings about the present state: an outage, and the health conditions that the daemons report in food-state.
 
 Invariant: a clone that has run before, is not disabled and does not serve always has a finding of the level `danger`.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
+from food.conditions.catalog import Code
+from food.conditions.entry import Severity
+from food.foodctl.doctor.checks import installation
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import causes
 from food.foodctl.facts.model import Facts, FoodResource
+
+MARKDOWN_LINK = re.compile(r"\[([^]]+)\]\(([^)#]+)[^)]*\)")
 
 
 def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
@@ -21,3 +27,16 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
         text = "; ".join([food.outage_reason, *(cause.text for cause in causes.of_outage(facts, food))])
         text = f"{food.resource.id} does not serve: {text}"
         yield Finding(level, "outage", text, "To see what Pacemaker is doing", "crm_mon -A1f")
+
+
+def examine_conditions(facts: Facts, food: FoodResource) -> Iterator[Finding]:
+    name = food.resource.id
+    for node, condition in food.conditions:
+        if condition.code is Code.SECRET_CHANGED:
+            remedy, command = installation.read_secret_again(facts, food.resource)
+        else:
+            explanation = MARKDOWN_LINK.sub(r"\1 (handbook/\2)", condition.code.value.doc)
+            remedy, command = f"{explanation} To see all nodes", f"foodctl --id {name} status"
+        text = f"{name} on {node} says: {condition.text.rstrip('.')}"
+        level = DANGER if condition.severity is Severity.CRITICAL else WARNING
+        yield Finding(level, "trouble", text, remedy, command)

@@ -9,7 +9,6 @@ from food.foodctl.doctor.checks import (
     failover,
     failover_s,
     fencing,
-    health_conditions,
     installation,
     management,
     outage,
@@ -35,7 +34,7 @@ def run_checks(facts: Facts, *, include_host: bool = False) -> list[Finding]:
         own = [*management.examine(facts, food), *placement.examine(facts, food)]
         findings = [*outage.examine(facts, food), *findings]
         findings += [*own, *failover.examine(facts, food, general + own), *installation.examine(facts, food)]
-        findings += [*health_conditions.examine(facts, food), *failover_s.examine(facts, food)]
+        findings += [*outage.examine_conditions(facts, food), *failover_s.examine(facts, food)]
     return sorted(dict.fromkeys(findings), key=lambda finding: LEVELS.index(finding.level))
 
 

@@ -1,0 +1,107 @@
+"""The arguments of `foodctl setup`, `doctor`, `switchover` and `restart`.
+
+They are apart from the commands' code, which is slow to load, and so is imported only by the command that runs.
+"""
+
+from __future__ import annotations
+
+import argparse
+
+from food.foodctl.arguments import Commands, duration
+from food.foodctl.interface import RESTART_S, SETUP_S
+
+FENCE_S_MAX = 600
+
+
+def add_setup(commands: Commands) -> None:
+    setup = commands.add(
+        "setup",
+        _setup,
+        "Creates the clone with the settings for production, or adds what an existing one lacks. It shows its plan "
+        "and asks, and refuses a cluster in which the doctor would still find a danger. It applies the whole plan or "
+        f"nothing, waits for up to {SETUP_S:g} s or --timeout until a failover would work, and lists what is left to "
+        "do. Run it as root on a node, also again after an interruption. --id names the resource (default: the only "
+        "one, or food).",
+        example="etcd_port=2379",
+    )
+    setup.add_argument(
+        "parameters",
+        nargs="*",
+        metavar="NAME=VALUE",
+        help="a resource parameter; an empty value unsets it. Turning etcd_port on also sets etcd_local=group, unless "
+        "you give etcd_local",
+    )
+    setup.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    setup.add_argument("--dry-run", action="store_true", help="only show the plan")
+    setup.add_argument(
+        "--allow-restart", action="store_true", help="with --yes: permit a change that restarts food on all nodes"
+    )
+    setup.add_argument(
+        "--fence-s",
+        type=duration(FENCE_S_MAX),
+        metavar="SECONDS",
+        help="how long the fence device takes to turn a node off, which determines failover_s and the fencing delay "
+        "of two nodes (default: 3, and 5 until it reports success; with sbd, its msgwait)",
+    )
+    setup.add_argument(
+        "--shorten-delay",
+        action="store_true",
+        help="also lower fencing delays and failover_s if they are longer than the fence device needs",
+    )
+
+
+def add_commands(commands: Commands) -> None:
+    doctor = commands.add(
+        "doctor",
+        _doctor,
+        "Checks the cluster's configuration, and prints one line for each finding, with the command that fixes it. "
+        "Exits with 1 during an outage, or if a finding endangers data or failover. Run it as root on a node; it "
+        "changes nothing.",
+    )
+    doctor.add_argument(
+        "--pause",
+        action="store_true",
+        help="also estimate how long the loss of each node would stop writes, and name settings that shorten it",
+    )
+    switchover = commands.add(
+        "switchover",
+        _switchover,
+        "Asks Pacemaker to promote another node that is in sync, and waits until it serves. It leaves no "
+        "constraint behind. Run it as root on a node.",
+        example="n2",
+    )
+    switchover.add_argument("node", nargs="?", help="the new primary (default: any node that may be promoted)")
+    restart = commands.add(
+        "restart",
+        _restart,
+        "Restarts food on one node at a time, and on the primary last, after a switchover. Before each step it waits "
+        f"until all members are in sync and a failover would work, for up to {RESTART_S:g} s or --timeout. It stops at "
+        "the first node that does not come back. It leaves no constraint behind, and can be run again after an "
+        "interruption. Run it as root on a node.",
+    )
+    restart.add_argument("nodes", nargs="*", metavar="node", help="restart only these nodes (default: all)")
+    restart.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+
+
+def _setup(options: argparse.Namespace) -> int:
+    from food.foodctl.setup.command import do_setup
+
+    return do_setup(options)
+
+
+def _doctor(options: argparse.Namespace) -> int:
+    from food.foodctl.doctor.command import do_doctor
+
+    return do_doctor(options)
+
+
+def _switchover(options: argparse.Namespace) -> int:
+    from food.foodctl.switchover import do_switchover
+
+    return do_switchover(options)
+
+
+def _restart(options: argparse.Namespace) -> int:
+    from food.foodctl.restart.command import do_restart
+
+    return do_restart(options)
