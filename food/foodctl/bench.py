@@ -16,7 +16,6 @@ from array import array
 from collections.abc import Sequence
 from contextlib import closing, nullcontext
 from dataclasses import asdict, dataclass, field
-from typing import Any
 
 from food.client.defaults import TIMEOUT_S
 from food.client.errors import FoodError
@@ -75,9 +74,6 @@ class BenchResult:
             own_cpu_us=round(cpu_s / max(1, len(times)) * 1e6, 1),
             error_texts=list(error_texts),
         )
-
-    def as_map(self) -> dict[str, Any]:
-        return asdict(self)
 
 
 class Stage:
@@ -231,7 +227,7 @@ def do_bench(options: argparse.Namespace) -> int:
         if options.output == "text":
             _print_row(results[-1], with_header=count == options.clients[0])
     if options.output == "json":
-        print(json.dumps([result.as_map() for result in results]))
+        print(json.dumps([asdict(result) for result in results]))
     for text in {text for result in results for text in result.error_texts}:
         warn(text)
     return 0

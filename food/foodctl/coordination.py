@@ -10,6 +10,7 @@ import signal
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
@@ -258,13 +259,13 @@ def _add_lock_and_elect(commands: Commands) -> None:
     usage = "Without a command, it holds the lock until Ctrl-C. Put options before the key."
     lock = commands.add(
         "lock",
-        do_lock,
+        partial(_run_under_lock, is_election=False),
         f"Waits for a lock, runs a command while holding it, and releases it. {usage}",
         example="--wait 60 nightly /usr/local/bin/nightly",
     )
     elect = commands.add(
         "elect",
-        do_elect,
+        partial(_run_under_lock, is_election=True),
         f"Runs a command on one machine at a time: when one dies, another takes over. {usage}",
         example="mailer /usr/local/bin/mailer",
     )
@@ -289,15 +290,7 @@ def _add_lock_and_elect(commands: Commands) -> None:
         )
 
 
-def do_lock(options: argparse.Namespace) -> int:
-    return _run_under_lock(options, options.wait, is_election=False)
-
-
-def do_elect(options: argparse.Namespace) -> int:
-    return _run_under_lock(options, None, is_election=True)
-
-
-def _run_under_lock(options: argparse.Namespace, wait_s: float | None, is_election: bool) -> int:
+def _run_under_lock(options: argparse.Namespace, is_election: bool) -> int:
     """Acquire the lock, run the command, release the lock, and return the command's exit code.
 
     If the lock is lost meanwhile, an election starts over. Nothing that happens after the command has exited changes
@@ -312,7 +305,7 @@ def _run_under_lock(options: argparse.Namespace, wait_s: float | None, is_electi
     try:
         with _interrupt_on_sigterm(), make_client(options) as client, client.lease(options.ttl) as lease:
             while code is None:
-                term = _acquire(options, client, lease, wait_s)
+                term = _acquire(options, client, lease, None if is_election else options.wait)
                 try:
                     if argv:
                         with (
@@ -342,7 +335,7 @@ def _run_under_lock(options: argparse.Namespace, wait_s: float | None, is_electi
 
 def _acquire(options: argparse.Namespace, client: Client, lease: Lease, wait_s: float | None) -> Term:
     """Wait for the lock, also through outages and the loss of the lease. Raise a FoodError only after `wait_s`."""
-    key, name = argument_bytes(options.key), _holder_name(options)
+    key, name = argument_bytes(options.key), argument_bytes(options.name or f"{os.uname().nodename}:{os.getpid()}")
     until_s = time.monotonic() + (math.inf if wait_s is None else wait_s)
     attempt_s, is_explained = 0.0, False
     while True:
@@ -391,11 +384,6 @@ def _release(options: argparse.Namespace, term: Term, lease: Lease) -> None:
             f"the lock {options.key} may stay taken for {lease.ttl_s:g} s after a primary serves again, because its"
             f" release failed: {error}"
         )
-
-
-def _holder_name(options: argparse.Namespace) -> bytes:
-    """Return the value to store in the lock key: --name, or else the host name and PID."""
-    return argument_bytes(options.name or f"{os.uname().nodename}:{os.getpid()}")
 
 
 def _refuse_late_options(options: argparse.Namespace) -> None:

@@ -23,8 +23,8 @@ from typing import IO, Any
 
 from food.client.endpoints import STORE_LOCATION_FILE, dev_run_dir
 from food.foodctl.mounts import mount_of_descriptor, mount_of_directory
+from food.foodctl.progress import MIB
 
-MIB = 1024 * 1024
 RESERVE_BYTES, RESERVE_PART = 256 * MIB, 8  # must equal the daemon's, which foodctl cannot import
 # The daemon counts its pending checkpoint and flush as used space. They take at most this multiple of its files' size.
 PENDING_FACTOR = 3
@@ -80,8 +80,8 @@ class SpaceGuard:
 
 
 class _GuardedFile(io.FileIO):
-    def __init__(self, descriptor: int, mode: str, closefd: bool = True) -> None:
-        super().__init__(descriptor, mode, closefd)
+    def __init__(self, descriptor: int, mode: str) -> None:
+        super().__init__(descriptor, mode)
         self._guard = SpaceGuard(descriptor)
 
     def write(self, data: Any, /) -> int:

@@ -114,13 +114,9 @@ def evaluate_status(status: Status) -> Health:
     if usage:
         perfdata_fields |= {"size": usage.size, "quota": usage.quota}
         quota_warning = describe_quota_warning(usage)
-        text = "; ".join(filter(None, [text, quota_warning]))
     certificates = _certificates(status, time.time())
-    text, perfdata_fields = (
-        "; ".join(filter(None, [text, certificates.text])),
-        {**perfdata_fields, **certificates.perfdata},
-    )
-    text = "; ".join(filter(None, [text, unfinished_import(primary)]))
+    perfdata_fields.update(certificates.perfdata)
+    text = "; ".join(filter(None, [text, quota_warning, certificates.text, unfinished_import(primary)]))
     critical = any(one.severity is Severity.CRITICAL for one in primary.conditions.get(primary.node or "", ()))
     if critical or primary.no_space or primary.full or primary.importing:
         return Health(CRITICAL, text, perfdata_fields)

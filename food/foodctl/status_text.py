@@ -14,6 +14,7 @@ from food.client.status import MemberStatus, NodeStatus, Promotion, Status, Usag
 from food.client.text import printable
 from food.conditions.entry import Kind
 from food.foodctl.members import MembershipView, describe_fault_tolerance
+from food.foodctl.progress import MIB
 from food.shared.wire.roles import Role
 
 NAME_CHARS_MAX = 60
@@ -23,7 +24,6 @@ BLOCKER_CHARS_MAX = 1_000  # the reasons of several nodes, each with its remedy
 REFUSALS_SHOWN_MAX = 40
 SINCE_S_MAX = 10**12
 NEARLY_FULL_PERCENT = 80
-MIB = 1024 * 1024
 
 
 def table(header: list[str], rows: list[list[str]]) -> str:

@@ -31,6 +31,8 @@ import msgpack
 ROOT = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT), str(ROOT / "tests")]
 
+from dataclasses import asdict
+
 from bench.go_headers import GoHeaders
 
 from food.foodctl.bench import BenchResult
@@ -295,7 +297,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         try:
             with closing(Load(options.reads)) as load:
                 load.connect(options.protocol, endpoints, clients, options.value_bytes)
-                results.append(load.run(options.seconds).as_map())
+                results.append(asdict(load.run(options.seconds)))
         except Refused as error:
             print(f"generator: {options.protocol}, {clients} clients: {error}", file=sys.stderr)
             return 1
