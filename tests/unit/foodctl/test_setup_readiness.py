@@ -1,0 +1,56 @@
+"""Tests for the wait with which `foodctl setup` ends, with a scripted scheduler and scripted daemons."""
+
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from food.client.errors import Unavailable
+from food.client.status import Status
+from food.foodctl.facts import gather
+from food.foodctl.facts.model import Facts, FoodResource, food_resources
+from food.foodctl.health import OK, Health
+from food.foodctl.pacemaker import cli
+from food.foodctl.pacemaker.cib import Cib
+from food.foodctl.setup import readiness
+
+CIB = """<cib dc-uuid="1" have-quorum="1"><configuration><resources><clone id="food-clone">
+<primitive id="food" class="ocf" provider="food" type="food"/></clone></resources></configuration>
+<status><node_state uname="n1" in_ccm="true" crmd="online"><lrm><lrm_resources><lrm_resource id="food">
+<lrm_rsc_op operation="start" call-id="1" rc-code="{result}"/>
+</lrm_resource></lrm_resources></lrm></node_state></status></cib>"""
+GRAPH = '<graph><synapse><action_set><rsc_op><primitive id="{}"/></rsc_op></action_set></synapse></graph>'
+HEALTHY = Health(OK, "n1 is primary", status=Status("n1:1", {"n1:1": {"node": "n1", "role": "primary"}}), serves=True)
+
+
+@pytest.fixture
+def wait(monkeypatch, tmp_path):
+    def wait(pending: list[str], timeout_s: float, start_result: int = 0) -> Health:
+        """Wait while the scheduler has an action for each resource in `pending` in turn. The last one stays."""
+
+        def crm_simulate(*argv: str, **_: str) -> None:
+            Path(argv[-1]).write_text(GRAPH.format(pending.pop(0) if pending[1:] else pending[0]))
+
+        cib = Cib(ElementTree.fromstring(CIB.format(result=start_result)))
+        monkeypatch.setattr(cli, "run", crm_simulate)
+        monkeypatch.setattr(gather, "read_cluster", lambda: Facts(cib, {"nodelist.node.0.name": "n1"}, (), 0, ""))
+        monkeypatch.setattr(readiness, "probe", lambda *_, **__: HEALTHY)
+        monkeypatch.setattr(readiness, "POLL_S", 0)
+        return readiness.Readiness(FoodResource(food_resources(cib)[0], {}), str(tmp_path)).wait(timeout_s)
+
+    return wait
+
+
+def test_only_the_actions_of_food_are_awaited(wait):
+    pending = ["food:0", "food", "food2"]
+    assert wait(pending, 60) is HEALTHY and pending == ["food2"]
+
+
+def test_a_timeout_names_pending_actions(wait):
+    with pytest.raises(Unavailable, match="not ready after 0 s: n1 is primary; Pacemaker still has actions"):
+        wait(["food:0"], 0)
+
+
+def test_a_failed_start_ends_the_wait(wait):
+    with pytest.raises(Unavailable, match="resource cleanup food"):
+        wait(["food:0"], 60, start_result=5)
