@@ -50,6 +50,9 @@ PREFIX = Struct(">BL")  # message prefix: compressed flag, length
 RESPONSE = b"\x88" + literal(b"content-type", b"application/grpc")  # 0x88: status 200
 SUCCESS = literal(b"grpc-status", b"0")
 ACCEPTED = literal(b"grpc-accept-encoding", b"gzip")
+# Templates for the three frames around a small response message, with the constant parts already packed.
+_BEFORE, _AFTER = Struct(f">5sL{len(RESPONSE)}sLBLBL"), Struct(f">5sL{len(SUCCESS)}s")
+_OPENS, _CLOSES = frame(HEADERS, END_HEADERS, 0, RESPONSE)[:5], frame(HEADERS, END_HEADERS | END_STREAM, 0, SUCCESS)[:5]
 
 
 class FastPathCall:
@@ -278,15 +281,12 @@ class GrpcCalls:
             return await method.unary(decode(method.request, message))
 
     def _respond(self, stream: Stream, message: bytes) -> None:
-        """Send a unary call's response: all three frames at once if flow control allows that, else one by one."""
-        size = PREFIX.size + len(message)
-        if size <= self._streams.frame_max:
-            frames = (
-                frame(HEADERS, END_HEADERS, stream.id, RESPONSE)
-                + frame(DATA, 0, stream.id, PREFIX.pack(0, len(message)) + message)
-                + frame(HEADERS, END_HEADERS | END_STREAM, stream.id, SUCCESS)
-            )
-            if self._streams.try_send_response(stream, size, frames):
+        streams, stream_id, size = self._streams, stream.id, len(message) + 5
+        if size <= streams.frame_max:
+            before = _BEFORE.pack(_OPENS, stream_id, RESPONSE, size << 8 | DATA, 0, stream_id, 0, size - 5)
+            if streams.try_send_response(
+                stream, size, b"".join((before, message, _AFTER.pack(_CLOSES, stream_id, SUCCESS)))
+            ):
                 return
         self._send_message(stream, message)
         self._end(stream, SUCCESS)
