@@ -132,7 +132,7 @@ def serve(pipe: GuardianPipe) -> str | None:
     except ImportError as error:
         return f"{sys.executable} cannot import a module: {error}: reinstall the package that provides it"
     except AssertionError as error:
-        return f"internal assertion failed, please report it: {error or 'no text'} ({error_location(error)})"
+        return f"internal assertion failed, please report it: {str(error) or 'no text'} ({error_location(error)})"
     except GuardianExited:
         raise
     except Exception as error:
