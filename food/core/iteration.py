@@ -66,7 +66,7 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> None:
         if ready.save is None:
             break
         shell.save(ready.save)
-        if replica.local.unloaded:
+        if replica.local.needs_state_load:
             # A donor retains the log after its snapshot only while the reader keeps sending requests.
             fetches = [(node, message) for node, message in ready.send if isinstance(message, Fetch)]
             replica.local.load(partial(shell.load_state, fetches))

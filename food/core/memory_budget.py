@@ -59,6 +59,7 @@ class MemoryBudget(NamedTuple):
     @classmethod
     def of(cls, memory: int, quota_mib: int | None = None, history_mib: int | None = None) -> MemoryBudget:
         """Divide `memory` bytes among the daemon's uses; `quota_mib` and `history_mib` override the defaults."""
+        # Each *_PART is a divisor: with 8, that use gets one eighth of the memory.
         spare = memory // SPARE_PART
         kept_log = min(KEPT_LOG_BYTES_MAX, memory // KEPT_LOG_PART)
         state_and_history = memory - spare - PROCESS_BYTES - kept_log

@@ -13,7 +13,7 @@ After a failed promotion or a lost leadership, the node is a backup again.
 
 A promotion:
     promote                     creates a Candidate, which polls, requests votes and fetches the best log
-    _check_candidate            checks after each event whether it has won or failed
+    _end_election_if_decided    checks after each event whether it has won or failed
     _lead                       creates the Primary, whose `begin` appends the barrier
     Primary.maybe_commit        commits the barrier; `role` is now "primary"
 
@@ -33,7 +33,7 @@ from food.conditions.catalog import Code, Condition
 from food.core.catch_up.donor import Donor
 from food.core.environment import Environment
 from food.core.failover.commit_stall import CommitStall
-from food.core.failover.former_primary import LONG_MS, FormerPrimary
+from food.core.failover.former_primary import LONG_MS, PrimaryTracker
 from food.core.failover.promotion_score import DesiredScore, ScoreKeeper
 from food.core.raft import quorum
 from food.core.raft.divergence import START_MS, Divergence
@@ -93,15 +93,15 @@ class Replica:
 
     def __init__(self, local: ReplicaState, now_ms: int):
         self.local = local
-        self.peers = Peers(local)
-        self.pair = Pair(local, self.peers)
-        self.divergence = Divergence(local, now_ms)
+        self.peers = Peers(local)  # polls the other nodes
+        self.pair = Pair(local, self.peers)  # decides when one of two members may continue alone
+        self.divergence = Divergence(local, now_ms)  # compares state hashes with the peers
         self.quota = Quota(local)
-        self.donor = Donor(local, self.peers)
+        self.donor = Donor(local, self.peers)  # sends entries and snapshots to lagging nodes
         self.commit_stall = CommitStall(local, self.peers, self.donor)
         self.score = ScoreKeeper(local, self.peers, self.pair, self.divergence, self.commit_stall, now_ms)
         self.watches = Watches(local)
-        self.former_primary = FormerPrimary(local.member, self.peers, self.pair)
+        self.primary_tracker = PrimaryTracker(local.member, self.peers, self.pair)  # for the promotion history
         # At most one is set, except that a candidate remains a Backup while it polls. None is set before the first
         # message from a primary.
         self.backup: Backup | None = None
@@ -117,7 +117,7 @@ class Replica:
         self._drain_until_ms: int | None = None
         self._caught_up_ms = now_ms - LONG_MS  # when this backup last held all that the primary had
         self._refused_stores: set[str] = set()  # stores refused in this iteration: one refusal each is enough
-        self._last_chunk: tuple[Member, Chunk] | None = None  # of a snapshot; deferred to the end of the iteration
+        self._deferred_final_chunk: tuple[Member, Chunk] | None = None  # of a snapshot; installed last in `ready`
 
     @property
     def environment(self) -> Environment:
@@ -160,7 +160,7 @@ class Replica:
 
         `time_ms` is the Unix time, for the promotion history.
         """
-        self.former_primary.wall_clock_offset_ms = time_ms - now_ms
+        self.primary_tracker.wall_clock_offset_ms = time_ms - now_ms
         if self.primary and self.primary.draining:
             self._step_down(None)  # a demote ends a leadership for good: this promote needs a new epoch
         self.failure, self.promoted = None, True
@@ -179,14 +179,14 @@ class Replica:
         poll_round = self.peers.poll(now_ms)
         self.candidate = Candidate(self.local, self.pair, poll_round, now_ms, self._promote_deadline_ms)
         self.candidate.begin(now_ms)
-        self._check_candidate(self.candidate, now_ms)
+        self._end_election_if_decided(self.candidate, now_ms)
 
-    def _check_candidate(self, candidate: Candidate, now_ms: int) -> None:
+    def _end_election_if_decided(self, candidate: Candidate, now_ms: int) -> None:
         """Become primary if the candidate has won, or step down if it has failed."""
         if candidate.epoch:
             self.backup = None  # this member promised its own epoch: the former primary's entries do not count any more
-        if candidate.failed:
-            self._step_down(candidate.failed)
+        if candidate.failure:
+            self._step_down(candidate.failure)
         elif candidate.won:
             self._lead(candidate, now_ms)
 
@@ -197,7 +197,7 @@ class Replica:
         """
         assert candidate.epoch is not None and candidate.epoch == self.local.promise
         self.candidate = None
-        promotion = pack_promotion(self.former_primary.describe(candidate.epoch.number, candidate.started_ms, now_ms))
+        promotion = pack_promotion(self.primary_tracker.promotion(candidate.epoch.number, candidate.started_ms, now_ms))
         self.primary = Primary(self.local, candidate.epoch, now_ms, self.quota)
         if candidate.first_membership:
             self.pair.on_continue_alone(candidate.first_membership)
@@ -282,7 +282,7 @@ class Replica:
 
         If it follows none at present, this is when it last heard from a serving primary.
         """
-        return self._caught_up_ms if self.backup else self.former_primary.last_served_ms
+        return self._caught_up_ms if self.backup else self.primary_tracker.last_served_ms
 
     def change_members(self, request: object, change: MembershipChange, now_ms: int) -> None:
         """Handle an operator's membership change; reply with the new membership once committed, or with a refusal."""
@@ -313,7 +313,7 @@ class Replica:
         command is refused if another node with data replies, or if this member can continue without the command.
         """
         local, pair = self.local, self.pair
-        may_lead_alone = local.is_quorum({local.store}) and not pair.leadership_blocker(pair.absent_since(now_ms))
+        may_lead_alone = local.is_quorum({local.store}) and not pair.leadership_blocker(pair.absence_cutoff_ms(now_ms))
         if refusal := check_survive(local, self.peers.recent(now_ms, RESPONSIVE_MS).values(), may_lead_alone):
             return local.outbox.reply(request, refusal)
         assert local.log.members is not None
@@ -339,7 +339,7 @@ class Replica:
                     self.primary.on_ack(sender, message, now_ms)
                     self.donor.on_ack(sender.store, message.matched, now_ms)
             case Heartbeat() | Append():
-                self._on_published(sender, message, now_ms)
+                self._on_append_or_heartbeat(sender, message, now_ms)
             case Poll():
                 self._on_poll(sender, message, now_ms)
             case PollReply():
@@ -358,13 +358,13 @@ class Replica:
             case Refused():
                 self._on_refused(sender, message, now_ms)
             case Chunk(final=True) if self.local.staged_only:
-                self._last_chunk = sender, message  # installing it leaves no state until the save is done
+                self._deferred_final_chunk = sender, message  # installing it leaves no state until the save is done
             case FetchReply() | Chunk():
                 self._on_fetched(sender, message, now_ms)
             case _:  # Fetch or FetchChunk
                 self._on_fetch(sender, message, now_ms)
         if self.candidate:
-            self._check_candidate(self.candidate, now_ms)
+            self._end_election_if_decided(self.candidate, now_ms)
 
     def _on_same_store(self, sender: Member, message: Message, now_ms: int) -> None:
         """Handle a message from a node with our own store ID, which means that one data directory is a copy.
@@ -409,7 +409,7 @@ class Replica:
             starts=local.starts if reveals_incarnation else 0,
             own_incarnation=local.incarnation if reveals_incarnation else "",
             known_start=local.known_starts.get(sender.store),
-            verdict=int(self.pair.verdict_on(sender, poll)),
+            verdict=int(self.pair.liveness_verdict(sender, poll)),  # is the poller running, terminated or evicted?
             alone=self.pair.is_alone_without(sender.node),
             quota=local.budget.default_quota,
             low_memory_quota=self.environment.low_memory_quota,
@@ -441,8 +441,8 @@ class Replica:
         if self.candidate and self.divergence.reason:
             self._step_down(self.divergence.reason.text)
 
-    def _may_vote_for(self, sender: Member) -> bool:
-        """Return whether this node may vote for or follow `sender`, which requires that our own data is no stale copy.
+    def _is_own_store_verified(self, sender: Member) -> bool:
+        """Return whether peers have confirmed that our store is no stale copy, so we may vote for or follow `sender`.
 
         A data directory that was copied or rolled back has forgotten its votes, and could vote twice. Peers remember
         this daemon's starts, so their replies to status polls expose such a directory (peers.py). This node therefore
@@ -467,23 +467,23 @@ class Replica:
         The vote is sent only after the promise is durable.
         """
         local = self.local
-        if epoch.candidate != sender.store or not self._may_vote_for(sender) or self.divergence.reason:
+        if epoch.candidate != sender.store or not self._is_own_store_verified(sender) or self.divergence.reason:
             return None
         if epoch != local.promise:
             if epoch.number <= local.promise.number:
-                return self._refuse(sender)
-            self._promise(sender, epoch)
+                return self._send_refused(sender)
+            self._step_down_and_promise(sender, epoch)
             local.outbox.log("notice", f"vote granted: to {sender.node} for epoch {epoch.number}")
         return local.outbox.send(
             sender.node, Sealed(epoch, local.log.last, local.log.members_number, local.bootstrap.advertised_nodes)
         )
 
-    def _promise(self, sender: Member, epoch: Epoch) -> None:
+    def _step_down_and_promise(self, sender: Member, epoch: Epoch) -> None:
         self._step_down(f"superseded by {sender.node} in epoch {epoch.number}")
         self.backup = None
         self.local.promise_epoch(epoch)
 
-    def _refuse(self, sender: Member) -> None:
+    def _send_refused(self, sender: Member) -> None:
         """Send Refused, with the promised epoch, to the sender of a stale message, at most once per iteration."""
         if sender.store not in self._refused_stores:
             self._refused_stores.add(sender.store)
@@ -497,7 +497,7 @@ class Replica:
         primary = self.primary
         if not primary or refused.promise.number < primary.epoch.number:
             return
-        if refused.led:
+        if refused.led:  # the sender knows a primary of the epoch that it promised
             self._step_down(f"superseded: {sender.node} follows a primary of epoch {refused.promise.number}")
         elif primary.serving and not primary.draining and self._has_no_rival(now_ms):
             # The sender promised a candidate that failed, and would refuse this epoch forever (protocol.md, P7).
@@ -523,8 +523,8 @@ class Replica:
         self._promote_deadline_ms = now_ms + REELECTION_TIMEOUT_MS
         self._become_candidate(now_ms)
 
-    def _on_published(self, sender: Member, message: Append | Heartbeat, now_ms: int) -> None:
-        backup = self._backup_of(sender, message.epoch, now_ms)
+    def _on_append_or_heartbeat(self, sender: Member, message: Append | Heartbeat, now_ms: int) -> None:
+        backup = self._follow_primary(sender, message.epoch, now_ms)
         if backup is None:
             return
         if isinstance(message, Append):
@@ -534,19 +534,20 @@ class Replica:
         if not backup.lag_entries:
             self._caught_up_ms = now_ms
 
-    def _backup_of(self, sender: Member, epoch: Epoch, now_ms: int) -> Backup | None:
-        """Return the follower state for the primary of `epoch`, creating it if needed; None to ignore its message.
+    def _follow_primary(self, sender: Member, epoch: Epoch, now_ms: int) -> Backup | None:
+        """Become or remain a backup of `sender`, the primary of `epoch`; return that role, or None to ignore it.
 
-        A newer epoch makes this node step down and record that epoch. A stale epoch is answered with Refused.
+        A newer epoch makes this node step down and record that epoch. A stale epoch is answered with Refused. The
+        message is also ignored until peers have confirmed that our store is no stale copy, and in a split brain.
         """
         local = self.local
-        if epoch.candidate != sender.store or not self._may_vote_for(sender):
+        if epoch.candidate != sender.store or not self._is_own_store_verified(sender):
             return None
         if epoch != local.promise:
             if epoch.number <= local.promise.number:
-                self._refuse(sender)
+                self._send_refused(sender)
                 return None
-            self._promise(sender, epoch)  # a majority has sealed it, or nobody could publish in it
+            self._step_down_and_promise(sender, epoch)  # a majority has sealed it, or nobody could publish in it
         if self.backup is None:
             if not self.pair.may_follow(sender):
                 return None
@@ -583,7 +584,7 @@ class Replica:
         them. A request from any other epoch than the promised one is answered with Refused.
         """
         if message.epoch != self.local.promise:
-            return self._refuse(sender)
+            return self._send_refused(sender)
         leads_epoch = self.primary is not None and self.primary.epoch == message.epoch
         if not leads_epoch and sender.store != message.epoch.candidate:
             return None
@@ -607,18 +608,18 @@ class Replica:
             self._on_fetch(sender, fetch, now_ms)
         if self.candidate:
             self.candidate.tick(now_ms)
-            self._check_candidate(self.candidate, now_ms)
+            self._end_election_if_decided(self.candidate, now_ms)
         if self.primary:
             self._tick_primary(self.primary, now_ms)
         self.commit_stall.tick(self.primary, now_ms)
         self._record_serving_primary(now_ms)
-        self._update_score(now_ms, role_changed=self._record_role(now_ms))
+        self._update_score(now_ms, role_changed=self._log_role_change(now_ms))
 
     def _record_serving_primary(self, now_ms: int) -> None:
         if self.primary and self.primary.serving:
-            self.former_primary.record(self.local.member, self.primary.quorum_contact_ms(now_ms))
+            self.primary_tracker.record(self.local.member, self.primary.quorum_contact_ms(now_ms))
         elif self.backup:
-            self.former_primary.record(self.backup.primary, self.backup.received_ms)
+            self.primary_tracker.record(self.backup.primary, self.backup.received_ms)
 
     def _tick_primary(self, primary: Primary, now_ms: int) -> None:
         """Step down after a timed-out promotion or a finished demote; otherwise do the primary's periodic work."""
@@ -632,7 +633,7 @@ class Replica:
                 primary.negotiate_log_version(self.peers.log_versions)
                 primary.revoke_expired_leases(now_ms)
 
-    def _record_role(self, now_ms: int) -> bool:
+    def _log_role_change(self, now_ms: int) -> bool:
         """Log a role change, and return whether there was one."""
         role = self.role
         if role == self._logged_role:
@@ -653,22 +654,22 @@ class Replica:
         The work includes applying deferred commits, replying to watches, and queuing new entries or an Ack. If the
         result includes a Save, make it durable, call `saved`, and then call this method again.
         """
-        assert not self.local.unloaded, "a snapshot was installed, and its state was not loaded"
+        assert not self.local.needs_state_load, "a snapshot was installed, and its state was not loaded"
         if self.local.commit_target > self.local.commit:  # the last iteration ran out of budget while applying
             advance = self.primary.commit_and_reply if self.primary else self.local.advance
             advance(self.local.commit_target)
-        if self._record_role(now_ms):  # a Save has changed it since the tick
+        if self._log_role_change(now_ms):  # a Save has changed it since the tick
             self._update_score(now_ms, role_changed=True)
         self.watches.send_due_replies(now_ms, self._followed_ms)
         if self.primary:
             self.primary.publish(now_ms)
-            self.donor.throttle.record_iteration(now_ms)
+            self.donor.send_throttle.record_iteration(now_ms)
         if self.backup and not self.divergence.reason:
             self.backup.acknowledge()
         self._refused_stores.clear()
         self.local.enforce_view_budget()
-        if self._last_chunk:
-            last_chunk, self._last_chunk = self._last_chunk, None
+        if self._deferred_final_chunk:
+            last_chunk, self._deferred_final_chunk = self._deferred_final_chunk, None
             self._on_fetched(*last_chunk, now_ms)
         return self.local.take_ready(now_ms)
 
@@ -676,6 +677,6 @@ class Replica:
         """Tell the candidate or primary that the last disk write is durable, so that it counts its own vote or log."""
         if self.candidate:
             self.candidate.on_saved(now_ms)
-            self._check_candidate(self.candidate, now_ms)
+            self._end_election_if_decided(self.candidate, now_ms)
         elif self.primary:
             self.primary.on_saved(now_ms)

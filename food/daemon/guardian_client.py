@@ -116,7 +116,7 @@ class GuardianClient:
             self._request_score(self._replica.desired_score)
             self._request_attributes(now_ms, acting)
             self._report_deposed(now_ms, acting)
-            if node := self._replica.pair.node_to_check(now_ms):
+            if node := self._replica.pair.start_due_peer_check(now_ms):
                 self._pipe.request(look=node, began=self._replica.pair.moment(now_ms))  # a peer check
 
     def on_peer_check(self, packet: guardian_packets.PeerCheck | None, now_ms: int) -> None:

@@ -229,7 +229,7 @@ class Cluster:
     # --- Peer checks ---
 
     def peer_check_if_due(self, observer: Node) -> None:
-        name = self.runs_peer_checks and observer.running.pair.node_to_check(observer.now)
+        name = self.runs_peer_checks and observer.running.pair.start_due_peer_check(observer.now)
         if name and observer.name not in self._running_checks:
             self.peer_check(observer, name)
 

@@ -157,7 +157,7 @@ def polling_peer_not_checked(original: Any, self: Replica, sender: Member, poll:
     self.peers.known = heard
 
 
-@defect(Replica, "_may_vote_for")
+@defect(Replica, "_is_own_store_verified")
 def unlisted_store_votes_at_once(original: Any, self: Replica, sender: Member) -> bool:
     return not self.local.is_voter or bool(original(self, sender))
 
@@ -168,7 +168,7 @@ def seal_quorum_below_majority(original: Any, stores: Collection[str], present: 
     return sum(store in present for store in stores) >= len(stores) - quorum.majority(stores) + 1
 
 
-@defect(Replica, "_backup_of")
+@defect(Replica, "_follow_primary")
 def older_epochs_followed(original: Any, self: Replica, sender: Member, epoch: Epoch, now_ms: int) -> Any:
     if epoch.number >= self.local.promise.number or self.primary or self.candidate:
         return original(self, sender, epoch, now_ms)
@@ -190,7 +190,7 @@ def replies_of_other_epochs_accepted(
     original(self, sender, message._replace(epoch=self.local.promise), now_ms)
 
 
-@defect(Candidate, "_seal_if_answered")
+@defect(Candidate, "_request_votes_if_ready")
 def own_seal_counted_before_its_save(original: Any, self: Candidate, now_ms: int) -> None:
     before = self.epoch
     original(self, now_ms)
@@ -198,12 +198,12 @@ def own_seal_counted_before_its_save(original: Any, self: Candidate, now_ms: int
         self.on_saved(now_ms)
 
 
-@defect(Candidate, "_may_proceed")
+@defect(Candidate, "_has_enough_replies")
 def sealed_without_polling(original: Any, self: Candidate, stores: set[str], now_ms: int) -> bool:
     return True
 
 
-@defect(Replica, "_refuse")
+@defect(Replica, "_send_refused")
 def refusal_not_sent(original: Any, self: Replica, sender: Member) -> None:
     return None
 
@@ -260,8 +260,8 @@ def longest_log_adopted(original: Any, self: Candidate, sender: Member, sealed: 
 @defect(Candidate, "_count_votes")
 def unlisted_candidate_leads(original: Any, self: Candidate, now_ms: int) -> None:
     own, members = self._local, self._local.log.members
-    if members and own.store not in members.stores and own.store in self._sealed:
-        counted = {s for s, sealed in self._sealed.items() if s == own.store or sealed.last <= own.log.last}
+    if members and own.store not in members.stores and own.store in self._votes:
+        counted = {s for s, sealed in self._votes.items() if s == own.store or sealed.last <= own.log.last}
         self.won = quorum.has_majority(members.stores, counted)
     if not self.won:
         original(self, now_ms)
@@ -278,13 +278,13 @@ def bootstrap_with_a_node_missing() -> list[Any]:
         return bool(original(self, stores, now_ms))
 
     def found(original: Any, self: Candidate, *args: Any) -> None:
-        here = {self._members[store].node for store in self._sealed}
+        here = {self._members[store].node for store in self._votes}
         if quorum.has_majority(self._local.nodes, here):
             nodes = self._local.bootstrap.operator_nodes = tuple(sorted(here))
-            self._sealed = {store: sealed._replace(nodes=nodes) for store, sealed in self._sealed.items()}
+            self._votes = {store: sealed._replace(nodes=nodes) for store, sealed in self._votes.items()}
         original(self, *args)
 
-    return [replaced(Candidate, "_may_proceed", enough), replaced(Candidate, "_try_bootstrap", found)]
+    return [replaced(Candidate, "_has_enough_replies", enough), replaced(Candidate, "_try_bootstrap", found)]
 
 
 @defect_of_several
@@ -305,15 +305,15 @@ def promise_prevents_bootstrap(original: Any, self: Candidate, *args: Any) -> No
 
 @defect(Candidate, "_count_votes")
 def donor_not_awaited(original: Any, self: Candidate, now_ms: int) -> None:
-    for store, sealed in self._sealed.items():
-        self._sealed[store] = sealed._replace(last=min(sealed.last, self._local.log.last))
+    for store, sealed in self._votes.items():
+        self._votes[store] = sealed._replace(last=min(sealed.last, self._local.log.last))
     original(self, now_ms)
 
 
 @defect(Primary, "maybe_commit")
 def old_epochs_entries_counted(original: Any, self: Primary) -> None:
     own = self._local
-    agreed = quorum.majority_value(own.voters, {**self._matched, own.store: self._saved})
+    agreed = quorum.majority_value(own.voters, {**self._matched, own.store: self._saved_index})
     if agreed > own.commit:
         for index, result in own.advance(agreed):
             if (request := self.pending.pop(index, None)) is not None:
@@ -325,8 +325,8 @@ def adopted_list_not_counted(original: Any, self: Candidate, now_ms: int) -> Non
     """Count seals against the membership that was current when the promotion began."""
     members = self._local.log.members
     first: MemberList | None = vars(self).setdefault("list at first", members)
-    if members and first and self._local.store in self._sealed and self._local.store in members.stores:
-        counted = {s for s, sealed in self._sealed.items() if sealed.last <= self._local.log.last}
+    if members and first and self._local.store in self._votes and self._local.store in members.stores:
+        counted = {s for s, sealed in self._votes.items() if sealed.last <= self._local.log.last}
         if quorum.has_majority(first.stores, counted):
             self.won = True
             return
@@ -418,7 +418,7 @@ def gap_at_the_tail_not_noticed(original: Any, self: Backup, message: Heartbeat,
 @defect(Primary, "_append")
 def counted_before_its_own_save(original: Any, self: Primary, kind: Any, data: bytes) -> int:
     index: int = original(self, kind, data)
-    self._saved = index
+    self._saved_index = index
     self.maybe_commit()
     return index
 
@@ -610,7 +610,7 @@ def membership_confirmed_before_commit(
 @defect(Candidate, "_try_bootstrap")
 def bootstrap_nodes_not_compared(original: Any, self: Candidate) -> None:
     nodes = self._local.bootstrap.nodes
-    self._sealed = {store: sealed._replace(nodes=nodes) for store, sealed in self._sealed.items()}
+    self._votes = {store: sealed._replace(nodes=nodes) for store, sealed in self._votes.items()}
     original(self)
 
 
@@ -728,7 +728,7 @@ def two_outvote_anybody(original: Any, self: Divergence, value: int, hashes: dic
     return sum(found == value for found in hashes.values()) >= 2
 
 
-@defect(Divergence, "_differs_from_primary")
+@defect(Divergence, "_on_mismatch_with_primary")
 def diverged_and_still_voting(original: Any, self: Divergence, *args: Any) -> None:
     return None
 
@@ -752,7 +752,7 @@ def diverged_and_still_sealing(original: Any, self: Replica, *args: Any) -> None
 @defect(transaction, "_run")
 def each_operation_has_a_revision(original: Any, state: Any, *args: Any) -> Any:
     result = original(state, *args)
-    state._finish()
+    state._end_revision()
     return result
 
 
@@ -842,7 +842,7 @@ def a_watch_misses_the_first_change(original: Any, self: RecentChanges, revision
 def events_delivered_twice(original: Any, self: Watches, keys: Any, found: Any) -> None:
     """Resend events that the client already has, when the node was behind that client."""
     for watch in [*self._waiting[keys]]:
-        self._reply(watch, self._result(found, self._local.state.revision, watch.before))
+        self._reply(watch, self._result(found, self._local.state.revision, watch.with_before))
 
 
 @defect(Watches, "_result")
@@ -1071,7 +1071,7 @@ def alone_in_memory_only(original: Any, self: ReplicaState, now_ms: int) -> Read
 def alone_without_a_new_list(original: Any, self: Primary, alone: MemberList) -> None:
     """Count the primary's own disk for both members."""
     for store in self._local.voters:
-        self._matched[store] = self._saved
+        self._matched[store] = self._saved_index
     self.maybe_commit()
 
 
@@ -1099,7 +1099,7 @@ def former_pair_not_in_quorum(original: Any, self: ReplicaState) -> tuple[str, .
 @defect(two_members, "_membership_before_rejoin")
 def committed_rejoin_reverted(original: Any, primary: Primary, local: ReplicaState, now_ms: int) -> MemberList | None:
     """Revert a rejoin even after its membership was committed."""
-    log, (index, since_ms) = local.log, primary.rejoin_index
+    log, (index, since_ms) = local.log, primary.last_rejoin
     assert log.members is not None
     if index != log.members_index or now_ms - since_ms < 200 or now_ms - primary.quorum_contact_ms(now_ms) < 200:
         return None
@@ -1137,12 +1137,12 @@ def replying_store_stays_replaced(original, self, sender, reply):
     return original(self, sender, reply)
 
 
-@defect(Pair, "verdict_on")
+@defect(Pair, "liveness_verdict")
 def evicted_peer_not_informed(original, self, sender, poll):
     return Verdict.RUNNING
 
 
-@defect(Pair, "verdict_on")
+@defect(Pair, "liveness_verdict")
 def unused_proof_not_reported(original, self, sender, poll):
     verdict = original(self, sender, poll)
     return Verdict.RUNNING if verdict == Verdict.TERMINATED else verdict
@@ -1218,7 +1218,7 @@ def an_absence_is_dated_by_its_arrival(original, self, check, now_ms):
     original(self, check._replace(began=check.began._replace(ms=now_ms)) if check and check.began else check, now_ms)
 
 
-@defect(Pair, "absent_since")
+@defect(Pair, "absence_cutoff_ms")
 def slow_peer_check_always_too_old(original, self, now_ms):
     return now_ms - ABSENT_MS
 

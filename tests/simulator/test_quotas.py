@@ -19,7 +19,7 @@ def writes_in_flight_not_counted(self):
     ("method", "defect", "rule", "known_seeds"),
     [
         pytest.param("_recount", writes_in_flight_not_counted, WITHIN_QUOTA, [307], marks=only_long),
-        ("_is_repeated", lambda self, command: False, REFUSED_IS_NOT_DONE, []),
+        ("_is_retry", lambda self, command: False, REFUSED_IS_NOT_DONE, []),
     ],
 )
 def test_missing_quota_rule_is_detected(monkeypatch, method, defect, rule, known_seeds):

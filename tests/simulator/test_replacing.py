@@ -65,7 +65,7 @@ def renewals_are_refused(patch):
 
 def writes_continue_while_saving(patch):
     """The model gets this defect too, because the scripts look up each revision there."""
-    allows, saved = imports.allows, replacement._saved
+    allows, saved = imports.allows, replacement._confirm_saved_copy
     patch.setattr(imports, "allows", lambda running, op: not running.is_partial or allows(running, op))
 
     def trusting(state, record, *args):
@@ -81,7 +81,7 @@ def writes_continue_while_saving(patch):
         result, model.replacing = real(model, op, args), running
         return result
 
-    patch.setattr(replacement, "_saved", trusting)
+    patch.setattr(replacement, "_confirm_saved_copy", trusting)
     patch.setattr(Model, "_execute", execute)
 
 

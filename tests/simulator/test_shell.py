@@ -42,7 +42,7 @@ DEFECTS = {
     "the CLI timeout is fixed": (adaptive_timeout, "TIMEOUT_FACTOR", 0),
     "a stop does not wait for slow tools": (adaptive_timeout.AdaptiveTimeout, "cleanup_timeout_s", 0.0),
     "each request restarts the peer check": (PeerCheckController, "request", restart_check),
-    "a slow peer check is too old for a score": (Pair, "absent_since", lambda _, now_ms: now_ms - ABSENT_MS),
+    "a slow peer check is too old for a score": (Pair, "absence_cutoff_ms", lambda _, now_ms: now_ms - ABSENT_MS),
     "a promote does not wait for its peer check": (Pair, "awaits_peer_check", lambda *_: False),
     "commits are not watched": (CommitStall, "_diagnose", lambda *_: None),
     "the role is not offered": (CommitStall, "_is_replaceable", lambda *_: False),

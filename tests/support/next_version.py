@@ -23,7 +23,7 @@ def with_replace() -> Iterator[None]:
         if op != "replace":
             return original(self, index, op, args)
         self.put(*args)
-        return Result(0, self._finish())
+        return Result(0, self._end_revision())
 
     with ExitStack() as stack:
         stack.enter_context(patch.dict(commands.OPS, replace=[bytes, bytes]))

@@ -23,32 +23,32 @@ RANGE_BYTES_MAX = 256 * 1024
 # A reader gets one FetchReply per loop iteration, in which every client may add an entry. To keep up, a reply with
 # large entries may exceed RANGE_BYTES_MAX.
 LARGE_ENTRY_BYTES, LARGE_RANGE_ENTRIES = 4 * 1024, 64
-READER_TIMEOUT_MS = 1_000  # a reader that is silent this long loses its place to another; doubles each time
+RECEIVER_TIMEOUT_MS = 1_000  # a reader that is silent this long loses its place to another; doubles each time
 BACKPRESSURE_TIMEOUT_MS = 5_000  # writes stop waiting for a reader that is silent this long; its iterations can be slow
 CAUGHT_UP_MS = 700  # a lagging reader fetches again sooner than this, whenever it hears from the primary
 SOURCE_IDLE_MS = 10_000  # this long after the last request, close the snapshot and stop retaining the log
 DELAYED_COMMAND_BYTES_MIN = 1024  # smaller commands are never delayed: a snapshot outruns them, and failovers need them
 
-NOBODY = ("", -READER_TIMEOUT_MS)
+NOBODY = ("", -RECEIVER_TIMEOUT_MS)
 
 
 class Donor:
     def __init__(self, local: ReplicaState, peers: Peers):
         self._local, self._peers = local, peers
         self._snapshot: SnapshotSender | None = None  # the snapshot being sent
-        self._reader = ""  # the store that it is for
-        self._opened_ms = self._read_ms = 0
-        self._reader_timeout_ms = READER_TIMEOUT_MS
-        self._next_reader = NOBODY  # the next store in line for a snapshot, and the time of its request
-        self._positions: dict[str, tuple[int, int]] = {}  # by reader: its last index, and the time of its last request
+        self._receiver = ""  # the store ID of the node that it is for
+        self._opened_ms = self._chunk_requested_ms = 0
+        self._receiver_timeout_ms = RECEIVER_TIMEOUT_MS
+        self._next_receiver = NOBODY  # the next store in line for a snapshot, and the time of its request
+        self._log_holds: dict[str, tuple[int, int]] = {}  # by snapshot receiver: keep the log after (index, as of when)
         self._deferred: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
-        self.throttle = CatchUpThrottle(local)
-        self._links: dict[str, ReaderLink] = {}  # by store
-        self._backpressure = False  # writes may have to wait for the reader
+        self.send_throttle = CatchUpThrottle(local)  # limits catch-up traffic, to protect clients' latency
+        self._links: dict[str, ReaderLink] = {}  # flow control for each fetching node, by store
+        self._backpressure = False  # large client writes may be refused, so that the receiver can catch up
         self._installing_index: int | None = None  # the snapshot's index, from its last chunk until it is installed
-        self._appended_bytes_max: int | None = None  # after the install: the limit for `Log.appended_bytes`
-        self._sent_bytes = 0  # size of the last FetchReply to the reader
-        self._latest_request: object = None  # the reader's
+        self._appended_bytes_max: int | None = None  # after the install: backpressure applies above this log total
+        self._sent_bytes = 0  # size of the last FetchReply to the receiver
+        self._latest_request: object = None  # the receiver's
         self._progress_ms = 0  # when it first made that request
         self._now_ms = 0  # of the last tick
 
@@ -57,13 +57,13 @@ class Donor:
     def on_fetch(self, sender: Member, fetch: Fetch, now_ms: int) -> None:
         """Send the entries after `fetch.after` if the rate limit allows it, or a snapshot if they were compacted."""
         local, log = self._local, self._local.log
-        if sender.store == self._reader:
-            self._on_readers_fetch(fetch, now_ms)
-        if sender.store in self._positions:
+        if sender.store == self._receiver:
+            self._on_receivers_fetch(fetch, now_ms)
+        if sender.store in self._log_holds:
             self._keep_log_for(sender.store, fetch.after, now_ms)
         if self._needs_snapshot(fetch.after):
             self._send_chunk(sender, fetch, now_ms)
-        elif fetch.after <= log.last.index and self._may_send(sender, fetch, now_ms):
+        elif fetch.after <= log.last.index and self._admit_or_defer(sender, fetch, now_ms):
             link = self._links[sender.store]
             bytes_max = link.chunk_bytes(now_ms, gentle=False)
             entries = log.after(fetch.after, min(RANGE_BYTES_MAX, bytes_max))
@@ -72,9 +72,9 @@ class Donor:
                 entries = log.after(fetch.after, bytes_max)[:LARGE_RANGE_ENTRIES]
             data_bytes = sum(len(entry.data) for entry in entries)
             cost_bytes = data_bytes + len(entries) * ITEM_BYTES
-            self.throttle.spend(cost_bytes)
-            link.sent(fetch, data_bytes, self._peers.round, now_ms)
-            if sender.store == self._reader:
+            self.send_throttle.spend(cost_bytes)
+            link.on_sent(fetch, data_bytes, self._peers.round, now_ms)
+            if sender.store == self._receiver:
                 self._sent_bytes = cost_bytes
             local.outbox.log(
                 "debug", f"catch-up: sending entries after log index {fetch.after} to {sender.node}: {cost_bytes} bytes"
@@ -82,7 +82,7 @@ class Donor:
             local.outbox.send(sender.node, FetchReply(fetch.epoch, log.position(fetch.after), entries, local.commit))
 
     def on_fetch_chunk(self, sender: Member, fetch: FetchChunk, now_ms: int) -> None:
-        if sender.store in self._positions:
+        if sender.store in self._log_holds:
             self._keep_log_for(sender.store, fetch.at.index, now_ms)
         if self._needs_snapshot(0):
             self._send_chunk(sender, fetch, now_ms)
@@ -93,12 +93,12 @@ class Donor:
         Large writes are delayed while a backup catches up from a snapshot. That ends once it has installed the
         snapshot, and has either reached the end of the log or stopped fetching.
         """
-        if not self._backpressure or store != self._reader:
+        if not self._backpressure or store != self._receiver:
             return
         if self._installing_index is not None and matched >= self._installing_index:
             self._end_installing()
         if self._appended_bytes_max is not None:
-            _, requested_ms = self._positions[store]
+            _, requested_ms = self._log_holds[store]
             self._backpressure = matched < self._local.log.last.index and now_ms - requested_ms <= CAUGHT_UP_MS
 
     def _needs_snapshot(self, after: int) -> bool:
@@ -128,13 +128,13 @@ class Donor:
         the log after the snapshot from being compacted, and enables backpressure on large writes.
         """
         if not self._acquire_snapshot(sender.store, now_ms):
-            return  # the reader retries
-        self._read_ms = now_ms  # a reader that waits for a chunk is not silent
-        if not self._may_send(sender, fetch, now_ms):
+            return  # the sender retries
+        self._chunk_requested_ms = now_ms  # a reader that waits for a chunk is not silent
+        if not self._admit_or_defer(sender, fetch, now_ms):
             return
         snapshot, chunk, link = self._snapshot, None, self._links[sender.store]
         if snapshot and isinstance(fetch, FetchChunk) and fetch.at == snapshot.at:
-            gentle = self.throttle.has_clients(now_ms) and not self._is_urgent(sender, fetch)
+            gentle = self.send_throttle.has_clients(now_ms) and not self._is_urgent(sender, fetch)
             chunk = snapshot.chunk(fetch.epoch, fetch.number, link.chunk_bytes(now_ms, gentle))
         if snapshot is None or chunk is None:
             self._close_snapshot()
@@ -147,15 +147,15 @@ class Donor:
         self._backpressure, self._appended_bytes_max = True, None
         self._installing_index = chunk.at.index if chunk.final else None
         self._record_progress((chunk.at, chunk.number), now_ms)
-        self.throttle.spend(snapshot.cost)
-        link.sent(fetch, snapshot.cost, self._peers.round, now_ms)
+        self.send_throttle.spend(snapshot.chunk_cost_bytes)
+        link.on_sent(fetch, snapshot.chunk_cost_bytes, self._peers.round, now_ms)
         self._keep_log_for(sender.store, chunk.at.index, now_ms)
         self._local.outbox.send(sender.node, chunk)
 
     def snapshot_progress(self, store: str) -> SnapshotProgress | None:
         """Return the progress of the snapshot being sent to the node with this store ID, or None if there is none."""
         snapshot = self._snapshot
-        if snapshot is None or snapshot.finished or store != self._reader:
+        if snapshot is None or snapshot.finished or store != self._receiver:
             return None
         return SnapshotProgress(snapshot.sent_keys, snapshot.keys, self._opened_ms)
 
@@ -171,21 +171,21 @@ class Donor:
         receiver that has fallen silent closes its snapshot.
         """
         is_unfinished = self._snapshot is not None and not self._snapshot.finished
-        is_being_read = is_unfinished and now_ms - self._read_ms < self._reader_timeout_ms
-        if is_being_read and store == self._reader:
+        is_being_read = is_unfinished and now_ms - self._chunk_requested_ms < self._receiver_timeout_ms
+        if is_being_read and store == self._receiver:
             return True
-        next_store, requested_ms = self._next_reader
-        other_is_next = next_store != store and now_ms - requested_ms < READER_TIMEOUT_MS
+        next_store, requested_ms = self._next_receiver
+        other_is_next = next_store != store and now_ms - requested_ms < RECEIVER_TIMEOUT_MS
         if is_being_read or other_is_next:
             if not other_is_next:
-                self._next_reader = (store, now_ms)
+                self._next_receiver = (store, now_ms)
             return False
-        if store != self._reader:  # back off, or two slow readers would restart each other forever
-            self._reader_timeout_ms = (
-                min(2 * self._reader_timeout_ms, SOURCE_IDLE_MS) if is_unfinished else READER_TIMEOUT_MS
+        if store != self._receiver:  # back off, or two slow readers would restart each other forever
+            self._receiver_timeout_ms = (
+                min(2 * self._receiver_timeout_ms, SOURCE_IDLE_MS) if is_unfinished else RECEIVER_TIMEOUT_MS
             )
             self._close_snapshot()
-            self._reader, self._next_reader, self._backpressure = store, NOBODY, False
+            self._receiver, self._next_receiver, self._backpressure = store, NOBODY, False
         return True
 
     def _open_snapshot(self) -> SnapshotSender:
@@ -202,8 +202,8 @@ class Donor:
     # --- The log after a snapshot ---
 
     def _keep_log_for(self, store: str, index: int, now_ms: int) -> None:
-        self._positions[store] = (index, now_ms)
-        self._local.keep_after = min(after for after, _ in self._positions.values())
+        self._log_holds[store] = (index, now_ms)
+        self._local.keep_log_after = min(after for after, _ in self._log_holds.values())
 
     def _record_progress(self, request: object, now_ms: int) -> bool:
         """Record what the snapshot's receiver requested, and return whether the request is new and not a retry."""
@@ -212,11 +212,11 @@ class Donor:
             self._latest_request, self._progress_ms = request, now_ms
         return is_new
 
-    def _on_readers_fetch(self, fetch: Fetch, now_ms: int) -> None:
+    def _on_receivers_fetch(self, fetch: Fetch, now_ms: int) -> None:
         appended_bytes = self._local.log.appended_bytes
         is_new_request = self._record_progress(fetch.after, now_ms)
         if fetch.after == self._installing_index:  # a keepalive while it loads the snapshot, which may be slow
-            self._progress_ms = self._read_ms = now_ms
+            self._progress_ms = self._chunk_requested_ms = now_ms
         elif self._installing_index is not None:
             self._end_installing()
         elif is_new_request and self._appended_bytes_max is not None:
@@ -237,7 +237,7 @@ class Donor:
         """
         if not self._backpressure or len(command) < DELAYED_COMMAND_BYTES_MIN:
             return False
-        snapshot, (_, requested_ms) = self._snapshot, self._positions[self._reader]
+        snapshot, (_, requested_ms) = self._snapshot, self._log_holds[self._receiver]
         if self._now_ms - requested_ms > BACKPRESSURE_TIMEOUT_MS or self._now_ms - self._progress_ms > SOURCE_IDLE_MS:
             return False
         if self._appended_bytes_max is not None:
@@ -246,20 +246,20 @@ class Donor:
 
     def tick(self, now_ms: int) -> None:
         self._now_ms = now_ms
-        self.throttle.tick(now_ms)
+        self.send_throttle.tick(now_ms)
         for store in [s for s, link in self._links.items() if now_ms - link.requested_ms > SOURCE_IDLE_MS]:
             del self._links[store]
-        if self._snapshot and now_ms - self._read_ms > SOURCE_IDLE_MS:
+        if self._snapshot and now_ms - self._chunk_requested_ms > SOURCE_IDLE_MS:
             self._close_snapshot()
-        for store in [s for s, (_, requested_ms) in self._positions.items() if now_ms - requested_ms > SOURCE_IDLE_MS]:
-            del self._positions[store]
-            if store == self._reader:
+        for store in [s for s, (_, requested_ms) in self._log_holds.items() if now_ms - requested_ms > SOURCE_IDLE_MS]:
+            del self._log_holds[store]
+            if store == self._receiver:
                 self._backpressure = False
-            self._local.keep_after = min((after for after, _ in self._positions.values()), default=None)
+            self._local.keep_log_after = min((after for after, _ in self._log_holds.values()), default=None)
 
     # --- Byte budget ---
 
-    def _may_send(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> bool:
+    def _admit_or_defer(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> bool:
         """Return whether a fetch request may be served now.
 
         A request that exceeds the catch-up rate limit is queued for the next tick. A retry whose reply may
@@ -270,7 +270,7 @@ class Donor:
         peer = self._peers.known.get(sender.store)
         if link.is_in_flight(fetch, peer.reply.round if peer else 0, now_ms):
             return False
-        if self._is_urgent(sender, fetch) or self.throttle.allows(now_ms):
+        if self._is_urgent(sender, fetch) or self.send_throttle.allows(now_ms):
             return True
         self._deferred[sender.store] = (sender, fetch)
         return False

@@ -35,10 +35,10 @@ class CatchUpThrottle:
         self._budget_bytes = BURST_BYTES  # negative after a chunk larger than the remainder
         self._refilled_ms: int | None = None
         self._appended_bytes = local.log.appended_bytes  # at the last refill
-        self.speedup: float = SPEEDUP_MAX
+        self.rate_multiplier: float = SPEEDUP_MAX
         self._last_iteration = (0, 0)  # the last iteration's time, and how many entries it left uncommitted
-        self._evaluated = (0, local.commit)  # when, and the commit index then
-        self._waited_ms = 0  # since then, by all entries together
+        self._last_evaluation = (0, local.commit)  # when, and the commit index then
+        self._total_commit_wait_ms = 0  # since then, by all entries together
         self._has_sent = False  # whether catch-up data was sent since then
         self._baseline_ms = 0.0  # the mean write latency without catch-up traffic
         self._work, self._client_ms = local.state.work, -CLIENTS_MS  # `State.work`, and when a client last raised it
@@ -46,26 +46,26 @@ class CatchUpThrottle:
     def record_iteration(self, now_ms: int) -> None:
         """Add up how long uncommitted entries have waited, from which the throttle estimates mean write latency."""
         iteration_ms, uncommitted = self._last_iteration
-        self._waited_ms += uncommitted * min(now_ms - iteration_ms, EVALUATION_MS)
+        self._total_commit_wait_ms += uncommitted * min(now_ms - iteration_ms, EVALUATION_MS)
         self._last_iteration = now_ms, self._local.log.last.index - self._local.commit
 
     def tick(self, now_ms: int) -> None:
         """Every EVALUATION_MS, adapt the rate to the write latency, or learn its baseline if no data was sent."""
-        local, (evaluated_ms, evaluated_commit) = self._local, self._evaluated
+        local, (evaluated_ms, evaluated_commit) = self._local, self._last_evaluation
         if local.state.work != self._work:
-            self._work, self._client_ms = local.state.work, now_ms
+            self._work, self._client_ms = local.state.work, now_ms  # clients have been active since the last tick
         if now_ms - evaluated_ms < EVALUATION_MS:
             return
         writes = local.commit - evaluated_commit
-        latency_ms = self._waited_ms / max(1, writes)
+        latency_ms = self._total_commit_wait_ms / max(1, writes)
         if not self._has_sent:
             self._baseline_ms += (latency_ms - self._baseline_ms) / 8 if writes else 0
-            self.speedup = min(SPEEDUP_FIRST, SPEEDUP_MAX) if writes else SPEEDUP_MAX
+            self.rate_multiplier = min(SPEEDUP_FIRST, SPEEDUP_MAX) if writes else SPEEDUP_MAX
         elif latency_ms > SLOWDOWN_FACTOR * self._baseline_ms + SLOWDOWN_MS:
-            self.speedup = max(1, self.speedup / 2)
+            self.rate_multiplier = max(1, self.rate_multiplier / 2)
         else:
-            self.speedup = min(SPEEDUP_MAX, self.speedup * 1.5)
-        self._evaluated, self._waited_ms, self._has_sent = (now_ms, local.commit), 0, False
+            self.rate_multiplier = min(SPEEDUP_MAX, self.rate_multiplier * 1.5)
+        self._last_evaluation, self._total_commit_wait_ms, self._has_sent = (now_ms, local.commit), 0, False
 
     def has_clients(self, now_ms: int) -> bool:
         return now_ms - self._client_ms < CLIENTS_MS
@@ -78,7 +78,7 @@ class CatchUpThrottle:
         """
         passed_ms = now_ms - (now_ms if self._refilled_ms is None else self._refilled_ms)
         appended_bytes = self._local.log.appended_bytes
-        refill_bytes = int(passed_ms * BYTES_PER_MS * self.speedup) + appended_bytes - self._appended_bytes
+        refill_bytes = int(passed_ms * BYTES_PER_MS * self.rate_multiplier) + appended_bytes - self._appended_bytes
         self._budget_bytes = min(BURST_BYTES, self._budget_bytes + refill_bytes)
         self._refilled_ms, self._appended_bytes = now_ms, appended_bytes
         return self._budget_bytes > 0
@@ -148,7 +148,7 @@ class ReaderLink:
             bytes_max = min(bytes_max, SMALL_CHUNK_BYTES + writes * BYTES_PER_WRITE + waited_ms * BYTES_PER_WAITED_MS)
         return max(bytes_max, min(2 * (log.appended_bytes - appended_bytes), GROWTH_MAX * self._sent_bytes))
 
-    def sent(self, request: object, size: int, poll_round: int, now_ms: int) -> None:
+    def on_sent(self, request: object, size: int, poll_round: int, now_ms: int) -> None:
         log = self._local.log
         self._request, self._sent_bytes, self._poll_round, self.sent_ms = request, size, poll_round, now_ms
         self._log = log.last.index, log.appended_bytes

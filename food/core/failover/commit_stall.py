@@ -16,7 +16,7 @@ from food.core.roles.primary import Primary
 STALL_MS = 5_000  # without a commit, while an entry waits for one
 HEARD_AFTER_MS = 2_000  # a member last heard earlier in the stall may have died when it began
 # If this node is not at fault, the role would circulate forever, so the delay before each offer doubles.
-OFFER_BACKOFF_MS_MAX, FORGET_MS = 600_000, 3_600_000
+OFFER_BACKOFF_MS_MAX, BACKOFF_RESET_MS = 600_000, 3_600_000
 YIELD_MS = 10_000  # show no score this long after the demote; with the longest log, this node would win again
 
 
@@ -67,7 +67,7 @@ class CommitStall:
             self.why = Code.COMMITS_AWAIT_CATCH_UP(nodes=names)
         else:
             self.why = Code.ENTRIES_NOT_DELIVERED(nodes=names)
-            if self._yielded_ms is not None and now_ms - self._yielded_ms >= FORGET_MS:
+            if self._yielded_ms is not None and now_ms - self._yielded_ms >= BACKOFF_RESET_MS:
                 self._offer_after_ms, self._yielded_ms = STALL_MS, None
             self.offers_role = no_progress_ms >= self._offer_after_ms and self._is_replaceable(now_ms)
 

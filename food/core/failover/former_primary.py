@@ -20,7 +20,7 @@ class LastPrimary(NamedTuple):
     until_ms: int
 
 
-class FormerPrimary:
+class PrimaryTracker:
     def __init__(self, own: Member, peers: Peers, pair: Pair):
         self._own = own
         self._peers = peers
@@ -40,7 +40,7 @@ class FormerPrimary:
         peer = self._peers.known.get(primary.store)
         self._last = LastPrimary(primary, peer.reply.own_incarnation if peer else "", until_ms)
 
-    def describe(self, epoch: int, election_started_ms: int, now_ms: int) -> Promotion:
+    def promotion(self, epoch: int, election_started_ms: int, now_ms: int) -> Promotion:
         """Build the promotion history's record for this node: the previous primary, its fate and the outage.
 
         `election_started_ms` is when this node became a candidate.

@@ -78,12 +78,12 @@ class ScoreInputs(NamedTuple):
     silent_peer: str  # the peer in a two-member cluster, if it has stopped replying
     fencing: FencingOutlook  # whether fencing can prove that peer's termination
     can_take_over: bool  # this member may continue alone once the peer's termination is proven
-    survives: bool  # an operator ran `foodctl member survive`
+    survive_requested: bool  # an operator ran `foodctl member survive`
     leadership_blocker: Condition | None  # why a member whose list names no other must not lead yet
     handing_over: bool  # it was demoted a moment ago
     diverged: Condition | None  # why its state counts as wrong
     in_sync: bool
-    foreign: Condition | None  # set if its store is another node's or cluster's, or after a split brain
+    store_conflict: Condition | None  # set if its store is another node's or cluster's, or after a split brain
     member: Member
     members: MemberList | None  # None before bootstrap
     bootstrap_nodes: tuple[str, ...]
@@ -135,7 +135,7 @@ def backup_score(inputs: ScoreInputs) -> DesiredScore:
     """
     if inputs.diverged:
         return DesiredScore(None, inputs.diverged)
-    if inputs.survives:
+    if inputs.survive_requested:
         return DesiredScore(SCORE_ELIGIBLE, Code.SURVIVING())
     if inputs.members is None:
         if _may_bootstrap(inputs):
@@ -146,8 +146,8 @@ def backup_score(inputs: ScoreInputs) -> DesiredScore:
     for peer in inputs.peers.values():
         if _leads_with_newer_list(peer, inputs.members):
             return DesiredScore(None, Code.MEMBER_LIST_OUTDATED(node=peer.member.node))
-    if inputs.foreign:
-        return DesiredScore(None, inputs.foreign)
+    if inputs.store_conflict:
+        return DesiredScore(None, inputs.store_conflict)
     if inputs.leadership_blocker:
         return DesiredScore(None, inputs.leadership_blocker)
     if not inputs.reaches_majority:
@@ -233,12 +233,12 @@ class ScoreKeeper:
             silent_peer=silent.member.node if (silent := pair.silent_peer(now_ms)) else "",
             fencing=pair.fencing,
             can_take_over=pair.can_take_over(),
-            survives=pair.forced_membership is not None,
-            leadership_blocker=pair.leadership_blocker(pair.absent_since(now_ms)),
+            survive_requested=pair.forced_membership is not None,
+            leadership_blocker=pair.leadership_blocker(pair.absence_cutoff_ms(now_ms)),
             handing_over=self.hysteresis.current.score == SCORE_PRIMARY and now_ms - self.demoted_ms < HANDOVER_MS,
             diverged=self._divergence.reason,
             in_sync=self._is_in_sync(backup, caught_up_ms, peers, now_ms),
-            foreign=self.store_conflict(now_ms),
+            store_conflict=self.store_conflict(now_ms),
             member=local.member,
             members=local.log.members,
             bootstrap_nodes=local.bootstrap.nodes,

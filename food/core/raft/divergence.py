@@ -77,16 +77,16 @@ class Divergence:
             own_hash = own_hashes[index]
             peer_hashes = {peer.sender: peer.hashes[index] for peer in self._digests.values() if index in peer.hashes}
             if self._majority_has(own_hash, {**peer_hashes, self._local.member: own_hash}):
-                self._on_agreement()
+                self._clear_divergence()
                 return None
             for peer_hash in sorted({*peer_hashes.values()}):
                 if self._majority_has(peer_hash, peer_hashes):
-                    return self._outvoted(Difference(index, own_hash, peer_hash), peer_hashes, now_ms)
+                    return self._outvoted_reason(Difference(index, own_hash, peer_hash), peer_hashes, now_ms)
             if primary in peer_hashes:
                 if peer_hashes[primary] == own_hash:
-                    self._on_agreement()
+                    self._clear_divergence()
                 else:
-                    self._differs_from_primary(primary, Difference(index, own_hash, peer_hashes[primary]), now_ms)
+                    self._on_mismatch_with_primary(primary, Difference(index, own_hash, peer_hashes[primary]), now_ms)
                 return None
         return None
 
@@ -108,7 +108,7 @@ class Divergence:
                 self._local.outbox.log("error", f"divergence detected: the data on {node} differs {difference}")
             self.differing[node] = difference
 
-    def _on_agreement(self) -> None:
+    def _clear_divergence(self) -> None:
         self._differs_since_ms = None
         if self.reason:
             self._local.outbox.log(
@@ -116,7 +116,7 @@ class Divergence:
             )
             self.reason = None
 
-    def _outvoted(self, difference: Difference, peer_hashes: dict[Member, int], now_ms: int) -> str | None:
+    def _outvoted_reason(self, difference: Difference, peer_hashes: dict[Member, int], now_ms: int) -> str | None:
         if now_ms - self._started_ms < START_MS:
             return None
         names = ", ".join(
@@ -124,7 +124,7 @@ class Divergence:
         )
         return f"the data differs from that of {names} {difference}"
 
-    def _differs_from_primary(self, primary: Member, difference: Difference, now_ms: int) -> None:
+    def _on_mismatch_with_primary(self, primary: Member, difference: Difference, now_ms: int) -> None:
         if self._differs_since_ms is None:
             self._differs_since_ms = now_ms
         elif now_ms - self._differs_since_ms >= TIEBREAK_TIMEOUT_MS and not self.reason:

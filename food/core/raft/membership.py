@@ -57,7 +57,7 @@ def next_membership(
     responsive_stores = {local.store, *(member.store for member in responsive)}
     if change.op == "remove" and change.member.node in current.away and change.number == current.number:
         proposed = current.with_members(current.members, change.member.node)  # the node no longer rejoins automatically
-        return _check_both_responsive(current, responsive_stores) or proposed
+        return _check_pair_responsive(current, responsive_stores) or proposed
     is_already_done = (change.member in current.members) == (change.op == "add")
     if is_already_done:
         return Result(0, current)  # the first reply was lost, or another operator did it
@@ -72,7 +72,7 @@ def next_membership(
         return members
     proposed = current.with_members(members, change.member.node)
     return (
-        _check_both_responsive(current, responsive_stores)
+        _check_pair_responsive(current, responsive_stores)
         or _check_committable(change, proposed, responsive_stores, lag_entries)
         or proposed
     )
@@ -100,7 +100,7 @@ def _without_removed(removed: Member, current: MemberList, local: ReplicaState) 
     return tuple(member for member in current.members if member != removed)
 
 
-def _check_both_responsive(current: MemberList, present: Collection[str]) -> Result | None:
+def _check_pair_responsive(current: MemberList, present: Collection[str]) -> Result | None:
     """Refuse a membership change if the cluster has exactly two members and one is unresponsive; else return None.
 
     `present` holds the responsive store IDs. Such a change commits only once both members have it (protocol.md, T6).

@@ -93,7 +93,7 @@ class Peers:
         """Record a poll reply; return an error text if it shows that our store was rolled back or copied."""
         if reply.incarnation != self._local.incarnation:
             return None
-        replaced_round = self._replaced_round.get(sender.store)
+        replaced_round = self._replaced_round.get(sender.store)  # set once its node has shown another store
         if replaced_round is not None and reply.round > replaced_round:  # it runs after all: protocol.md, T8
             del self.replaced[sender.store], self._replaced_round[sender.store]
             self._local.outbox.log(
@@ -129,7 +129,7 @@ class Peers:
         report the same count, the first one is remembered.
         """
         if starts > self._local.known_starts.get(store, (0, ""))[0]:
-            self._local.record(store, starts, incarnation)
+            self._local.persist_metadata(store, starts, incarnation)
 
     def _was_incarnation(self, starts: int, incarnation: str) -> bool:
         """Return whether this disk records that start number `starts` of its daemon had the ID `incarnation`.

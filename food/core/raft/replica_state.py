@@ -49,8 +49,8 @@ KEEP_FOR_READER_BYTES = 512 * 1024 * 1024  # the limit while a backup is receivi
 COMPACT_ENTRIES_MAX = 2_000  # removed per flush, in addition to as many as that flush covers
 HASH_EVERY_ENTRIES = 1_000  # the state's hash is kept at each multiple of this index, to be compared with other nodes'
 HASHES_KEPT_MAX = 64
-# Between watchdog heartbeats: a large transaction takes up to 0.12 s, and many may commit at once.
-HEARTBEAT_EVERY_ENTRIES = 4
+# A large transaction takes up to 0.12 s, and many may commit at once.
+FEED_WATCHDOG_EVERY_ENTRIES = 4
 FREED_ROWS_MAX = 100_000  # between two heartbeats
 LOST_REVISIONS = 10**9  # skipped after `survive`; more than an abandoned store can have issued, so none repeats
 
@@ -84,7 +84,7 @@ class ReplicaState:
     def __init__(self, recovered: Recovered, nonce: str, environment: Environment, budget: MemoryBudget = LARGE):
         """Adopt the state from disk, record this start, and replay the log up to the saved commit index."""
         self.member = recovered.member
-        self.store = recovered.member.store
+        self.store = recovered.member.store  # the data directory's ID
         self.incarnation = incarnation(recovered.starts, nonce)
         self.environment = environment
         self.budget = budget  # the daemon replaces it at a reload
@@ -94,35 +94,35 @@ class ReplicaState:
         self.outbox = Outbox()
         self.iteration = IterationBudget()
         self.starts = recovered.starts
-        self.promise = recovered.promise
+        self.promise = recovered.promise  # Raft's currentTerm and votedFor
         self.log = recovered.log
         self.state = recovered.state
         self.exports = Exports(self.incarnation)
         self.state_hashes: dict[int, int] = {}  # by applied index, ascending: see HASH_EVERY_ENTRIES
-        self.known_starts = recovered.known_starts  # by store: how often it was started, and its incarnation then
-        self.promotions = recovered.promotions
-        self.keep_after: int | None = None  # somebody is about to fetch the entries after this index
-        # The number of a two-member list, and the store ID of its member whose process has terminated.
+        self.known_starts = recovered.known_starts  # by store: (starts, incarnation); also other local metadata
+        self.promotion_history = recovered.promotions  # the whole cluster's, from the log
+        self.keep_log_after: int | None = None  # somebody is about to fetch the entries after this index
+        # (number of a two-member list, store ID): a pending change of that list commits without this terminated member.
         self.quorum_exemption: tuple[int, str] | None = None
-        self._voters_of: MemberList | None = None
+        self._cached_membership: MemberList | None = None
         self._voters: tuple[str, ...] = ()
-        self._save = Save()
+        self._save = Save()  # the next disk write
         self._staged: tuple[Position, int] | None = None  # the staged snapshot's position and last chunk number
         self.staged_only = False  # the incoming snapshot's rows are only on disk: see `install`
-        self.unloaded = False  # such a snapshot was installed, but `state` is still the old one: see `load`
+        self.needs_state_load = False  # such a snapshot was installed, but `state` is still the old one
         self.commit_target = 0  # Raft's commitIndex; ahead of `commit` only while `advance` is out of budget
-        self._flushed_ms = self._flushed_bytes = 0
+        self._flushed_ms = self._flushed_bytes = 0  # a flush writes the applied state to disk
         self._flushed_index = self.state.applied
-        self._postponed = 0  # for how many iterations the flush has waited for the history
+        self._flush_delays = 0  # for how many iterations the flush has waited for the watch history to be saved
         self.state.recent.resize(budget.history)
         # This must be durable before any peer hears of this incarnation. If a peer remembers one that is not recorded
         # here, the disk was copied or rolled back. Counting starts is not enough: an older copy could catch up by
         # restarting.
-        self.record(f"{self.store} {self.starts}", self.starts, self.incarnation)
-        self.require_version(recovered.state.log_version)
+        self.persist_metadata(f"{self.store} {self.starts}", self.starts, self.incarnation)
+        self.require_supported_version(recovered.state.log_version)
         for entry in recovered.log.between(recovered.log.base.index, recovered.log.last.index):
             if entry.kind == VERSION:
-                self.require_version(unpack_version(entry.data))
+                self.require_supported_version(unpack_version(entry.data))
         # After a restart the state is replayed up to the saved commit index, never past it.
         self.commit = self.state.applied
         if self.committed_members:
@@ -143,9 +143,9 @@ class ReplicaState:
     @property
     def voters(self) -> tuple[str, ...]:
         """The store IDs of the current membership, cached because every message needs them; empty before bootstrap."""
-        if self.log.members is not self._voters_of:
-            self._voters_of = self.log.members
-            self._voters = self._voters_of.stores if self._voters_of else ()
+        if self.log.members is not self._cached_membership:
+            self._cached_membership = self.log.members
+            self._voters = self._cached_membership.stores if self._cached_membership else ()
         return self._voters
 
     @property
@@ -170,7 +170,7 @@ class ReplicaState:
         """
         if self._recorded_node != self.member.node and not self.copied_from:
             self._recorded_node = self.member.node
-            self.record(f"{self.store} node", self.starts, self.member.node)
+            self.persist_metadata(f"{self.store} node", self.starts, self.member.node)
 
     @property
     def members_pending(self) -> bool:
@@ -239,11 +239,11 @@ class ReplicaState:
         added = list(entries)
         for entry in added:
             if entry.kind == VERSION:
-                self.require_version(unpack_version(entry.data))
+                self.require_supported_version(unpack_version(entry.data))
         self.log.append(added)
         self._save.entries += added
 
-    def require_version(self, version: int) -> None:
+    def require_supported_version(self, version: int) -> None:
         """Raise LogTooNew if this release cannot apply the given log version."""
         if version > self.environment.log_version:
             raise LogTooNew(version)
@@ -324,7 +324,7 @@ class ReplicaState:
         if op == "export":
             return self.exports.query(self.state, args)
         if op == "history" and not args:
-            return Result(0, [list(promotion) for promotion in self.promotions])
+            return Result(0, [list(promotion) for promotion in self.promotion_history])
         bytes_before = self.state.read_bytes
         result = self.state.query(op, args)
         self.iteration.read_bytes += self.state.read_bytes - bytes_before
@@ -353,10 +353,10 @@ class ReplicaState:
                 if kind == MEMBERS:
                     results.append((index, Result(0, self._on_committed_members(index, data))))
                 else:
-                    self.promotions = self._save.promotions = with_barrier(self.promotions, entry)
+                    self.promotion_history = self._save.promotions = with_barrier(self.promotion_history, entry)
             if index % HASH_EVERY_ENTRIES == 0:
                 self._keep_state_hash(index)
-            if index % HEARTBEAT_EVERY_ENTRIES == 0:
+            if index % FEED_WATCHDOG_EVERY_ENTRIES == 0:
                 self.feed_watchdog()
         assert self.commit <= self.state.applied <= max(self.commit, commit)
         self.commit = self.state.applied
@@ -411,8 +411,8 @@ class ReplicaState:
         self._save.install(snapshot, list(suffix))
         self.commit, self._flushed_index, self._staged = position.index, position.index, None
         self.state_hashes = {}  # they were the former state's
-        self.unloaded, self.staged_only = self.staged_only, False
-        if not self.unloaded:
+        self.needs_state_load, self.staged_only = self.staged_only, False
+        if not self.needs_state_load:
             self.load(lambda: state)
 
     def load(self, read: Callable[[], State]) -> None:
@@ -429,7 +429,7 @@ class ReplicaState:
             self.feed_watchdog()
         self.state = State()
         del rows
-        self.state, self.unloaded = read(), False
+        self.state, self.needs_state_load = read(), False
         members = self.committed_members
         assert members is not None and self.state.applied == self.commit, "this is not the state that was installed"
         self.state.set_session_base(members.cluster)
@@ -437,7 +437,7 @@ class ReplicaState:
 
     # --- Records ---
 
-    def record(self, key: str, number: int, text: str) -> None:
+    def persist_metadata(self, key: str, number: int, text: str) -> None:
         """Persist a (number, text) pair of local metadata under `key`, with the next disk write.
 
         The pairs are kept in `known_starts`: daemon start counts, this node's name and the peers' quotas.
@@ -453,7 +453,7 @@ class ReplicaState:
         """
         self.iteration.on_ready(self.state.work)
         self.exports.on_iteration(self.state.work)
-        if not self.unloaded:
+        if not self.needs_state_load:
             self._flush(now_ms)
         if self._staged and self._staged[0].index <= self.commit:
             self.stage(StagedChunk(START, 0, [], []))  # entries have overtaken the staged snapshot: discard it
@@ -482,19 +482,19 @@ class ReplicaState:
             and self.state.changed_keys < unflushed_entries + FLUSH_KEYS
         )
         interval_ms = FLUSH_MS if is_small else 0
-        if self._postponed:
+        if self._flush_delays:
             interval_ms = 1  # save the rest of the history in the next iteration, not in this one
         if now_ms - self._flushed_ms < interval_ms:
             return
         self._flushed_ms, self._flushed_bytes = now_ms, appended_bytes
-        if unflushed_entries and not self._save_history(HISTORY_SAVE_BYTES + written_bytes):
+        if unflushed_entries and not self._try_save_all_history(HISTORY_SAVE_BYTES + written_bytes):
             return
-        if unflushed_entries or self.environment.sweep_due:
+        if unflushed_entries or self.environment.sweep_due:  # storage removes outdated rows during a flush
             self._flushed_index = self.state.applied
             self._save.changes = self.state.take_changes()
         self._compact(COMPACT_ENTRIES_MAX + unflushed_entries)
 
-    def _save_history(self, bytes_max: int) -> bool:
+    def _try_save_all_history(self, bytes_max: int) -> bool:
         """Add up to about `bytes_max` of unsaved change history to the next disk write; return whether that is all.
 
         The keys may be flushed to disk only once all of it is saved. Otherwise, after a restart, the history would end
@@ -502,20 +502,20 @@ class ReplicaState:
         skipped.
         """
         recent = self.state.recent
-        if self._postponed > 2 * recent.bytes_max // HISTORY_SAVE_BYTES:  # it grows faster than it is saved
+        if self._flush_delays > 2 * recent.bytes_max // HISTORY_SAVE_BYTES:  # it grows faster than it is saved
             recent.skip_unsaved()
         self._save.history = recent.take_unsaved(self.state.revision, bytes_max)
         is_complete = self._save.history.revision is not None
-        self._postponed = 0 if is_complete else self._postponed + 1
+        self._flush_delays = 0 if is_complete else self._flush_delays + 1
         return is_complete
 
     def _compact(self, entries_max: int) -> None:
         """Discard old entries that no peer is likely to fetch, at most `entries_max` to keep the iteration short."""
         log, (kept_bytes, kept_for_reader_bytes) = self.log, self.log_limits_bytes
         last_discarded = max(self._flushed_index - KEEP_ENTRIES, log.compaction_index(kept_bytes, entries_max))
-        if self.keep_after is not None:
+        if self.keep_log_after is not None:
             last_discarded = min(
-                last_discarded, max(self.keep_after, log.compaction_index(kept_for_reader_bytes, entries_max))
+                last_discarded, max(self.keep_log_after, log.compaction_index(kept_for_reader_bytes, entries_max))
             )
         last_discarded = min(last_discarded, self._flushed_index, log.base.index + entries_max)
         if last_discarded > log.base.index:

@@ -66,7 +66,7 @@ class SnapshotSender:
             header += newer_metadata
         self._number, self._data = 0, msgpack.packb(header)
         self.finished = False  # the final chunk has been produced
-        self.cost = 0  # of the last chunk, in bytes
+        self.chunk_cost_bytes = 0  # of the last chunk
         self.sent_keys, self.keys = 0, view.size[1]
 
     def chunk(self, epoch: Epoch, number: int, bytes_max: int = CHUNK_BYTES_MAX) -> Chunk | None:
@@ -102,7 +102,7 @@ class SnapshotSender:
             self.view.close()
         data = self._packer.bytes()
         self._packer.reset()
-        self.cost, self.sent_keys = cost_bytes, self.sent_keys + keys
+        self.chunk_cost_bytes, self.sent_keys = cost_bytes, self.sent_keys + keys
         return data, final
 
 

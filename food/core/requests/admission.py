@@ -31,8 +31,8 @@ from food.core.state.machine import Result
 SMALL_BYTES = 4 * 1024  # the largest growth that may use the reserve
 FEW_KEYS = 8
 UNKNOWN = 2**63  # the size bound before the first recount
-HEARTBEAT_EVERY_ENTRIES = 64
-UNDECIDED = Result(
+FEED_WATCHDOG_EVERY_ENTRIES = 64
+BUSY_NEAR_QUOTA = Result(
     "busy", {"text": "the store is nearly full, and writes in flight may use the remaining space: try again"}
 )
 
@@ -61,7 +61,7 @@ class Admission:
         """
         if self._local.environment.no_space and needs_space(op, args):
             self._recount()
-            return None if self._is_repeated(command) else self._check_disk()
+            return None if self._is_retry(command) else self._check_disk()
         new_bound = self._size_bound + growth.upper_bound(op, args)
         if new_bound <= self._quota.limit.bytes:  # far from the quota, every write ends here
             self._size_bound = self._reserve_start = new_bound
@@ -117,11 +117,11 @@ class Admission:
                 self._keys_freed_by_pending.update(freed_keys)
                 self._pending_frees.append((self._local.log.last.index + 1, {*freed_keys}))
             return None
-        if self._is_repeated(command):
+        if self._is_retry(command):
             return None
         fits_applied_state = growth.size(state) + growth_bytes <= size_max
         if conflicts_with_pending or fits_applied_state:
-            return UNDECIDED
+            return BUSY_NEAR_QUOTA
         return self._quota.refuse(growth_bytes)
 
     def _reserve_for(self, op: str, args: list[Any], growth_bytes: int) -> int:
@@ -147,8 +147,8 @@ class Admission:
         """Recompute the upper bound on the store's size from the applied state and the writes in flight.
 
         Between recounts, the bound grows with each write and ignores deletions. A recount scans all entries in flight.
-        To limit that cost, only discard committed entries until half of those from the last recount are applied; each
-        entry is then scanned about twice.
+        To limit that cost, it is skipped until half of those from the last recount are applied; each entry is then
+        scanned about twice.
         """
         local, state = self._local, self._local.state
         while self._pending_frees and self._pending_frees[0][0] <= local.commit:
@@ -167,7 +167,7 @@ class Admission:
                 longest_values[key] = max(longest_values.get(key, 0), len(value))
         self._size_bound += sum(max(0, growth.of_put(state, key, length)) for key, length in longest_values.items())
 
-    def _is_repeated(self, command: bytes) -> bool:
+    def _is_retry(self, command: bytes) -> bool:
         """Return whether the command retries a write that may have been executed or is still in the log.
 
         Such a retry changes nothing, so it needs no space.
@@ -188,7 +188,7 @@ class Admission:
     def _commands_after(self, index: int) -> Iterator[tuple[int, tuple[int, int, int, str, list[Any]]]]:
         local = self._local
         for entry in local.log.between(index, local.log.last.index):
-            if entry.index % HEARTBEAT_EVERY_ENTRIES == 0:
+            if entry.index % FEED_WATCHDOG_EVERY_ENTRIES == 0:
                 local.feed_watchdog()
             if entry.kind == COMMAND:
                 yield entry.index, decode_committed(entry.data)

@@ -65,7 +65,7 @@ class Quota:
         # Persist it, because this node may restart while the peer is down.
         quota = reply.quota if reply.quota < local.budget.default_quota else 0
         if quota != self._quota_of(sender.node):
-            local.record(f"{sender.node} quota", quota, "")
+            local.persist_metadata(f"{sender.node} quota", quota, "")
 
     def _quota_of(self, node: str) -> int:
         """Return the quota in bytes that another node's memory allows, or 0 if it is unknown or not below ours."""
@@ -97,7 +97,7 @@ class Quota:
         budget, own_node = local.budget, local.member.node
         smallest = QuotaLimit(budget.default_quota, own_node)
         low_memory_quotas = {own_node: local.environment.low_memory_quota}
-        for node in self._members():
+        for node in self._member_nodes():
             if 0 < (quota := self._quota_of(node)) < smallest.bytes:
                 smallest = QuotaLimit(quota, node)
             if (report := self._reported.get(node)) and now_ms - report.at_ms <= RESPONSIVE_MS:
@@ -109,7 +109,7 @@ class Quota:
             if low_quota is not None and low_quota < self.limit.bytes:
                 self.limit = QuotaLimit(low_quota, node, low_memory=True)
 
-    def _members(self) -> list[str]:
+    def _member_nodes(self) -> list[str]:
         """Return the current node names of the voters, and of the dropped members that will rejoin automatically."""
         members = self._local.log.members
         if members is None:

@@ -20,8 +20,8 @@ from food.core.state.users import ROOT, SHARED
 from food.shared.wire.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE, RESTORE_LEASES
 
 # Commands that change nothing. A refusal goes through the log, so that a repeated write keeps its first result.
-DENY = [imports.END, ""]  # needs the role root
-REFUSE = ["txn", [], [["refuse", GRANT_OUTSTANDING]], []]
+ROOT_ONLY_NO_OP = [imports.END, ""]
+REFUSED_NO_OP = ["txn", [], [["refuse", GRANT_OUTSTANDING]], []]
 
 
 def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Sequence[Any] | None:
@@ -39,11 +39,11 @@ def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Seq
     rights = state.access.rights(caller)
     is_revoke_by_shared_key = op == "revoke" and rights.sender == callers.SHARED
     if not (rights.unrestricted or is_revoke_by_shared_key):
-        return DENY
-    if op == "revoke" and is_grant_outstanding(state):
+        return ROOT_ONLY_NO_OP  # fails with "permission denied"
+    if op == "revoke" and has_temporary_root(state):  # the restore gave the shared key the role root
         # Before the first key, a restore replaces RESTORE_LEASE with its own. The other lease keeps the record.
         is_replacing_marker = args[0] != RESTORE_GRANT_LEASE and not state.rows
-        return None if is_replacing_marker else REFUSE
+        return None if is_replacing_marker else REFUSED_NO_OP
     return None
 
 
@@ -60,7 +60,7 @@ def orphans_grant_lease(state: State, revoked: int) -> bool:
     )
 
 
-def is_grant_outstanding(state: State) -> bool:
+def has_temporary_root(state: State) -> bool:
     """Return whether the clients' shared key still has the role root that an unfinished restore gave it."""
     table = state.access.table
     return RESTORE_GRANT_LEASE in state.leases and table.is_customized and ROOT in table.users[SHARED].roles

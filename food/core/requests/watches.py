@@ -44,7 +44,7 @@ class Watch:
     request: object
     keys: Span
     after: int  # changes after this revision are wanted; rises while a scan finds nothing
-    before: bool  # whether each event also has the row before the change
+    with_before: bool  # whether each event also has the row before the change
     since_ms: int
     caller: bytes
     answered: bool = False
@@ -75,13 +75,13 @@ class ChangesByKey:
 class Watches:
     def __init__(self, local: ReplicaState):
         self._local = local
-        self._new: list[Watch] = []  # watches whose history scan is incomplete
+        self._to_scan: list[Watch] = []  # watches whose history scan is incomplete
         self._waiting: dict[Span, dict[Watch, None]] = {}  # these have missed nothing up to the revision `_seen`
         self._seen = 0
-        self._ranges: dict[Span, None] = {}  # the keys of `_waiting` that are more than one key
+        self._waiting_ranges: dict[Span, None] = {}  # the keys of `_waiting` that are more than one key
         self._by_arrival: deque[Watch] = deque()  # both kinds, oldest first, and some that were answered already
         self._reply_budget_bytes = 0  # left in this iteration
-        self._unanswered = 0
+        self._unanswered_count = 0
 
     def add(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         """Register a watch request, or reply immediately if it cannot wait.
@@ -93,7 +93,7 @@ class Watches:
             case [bytes(), _] if self._local.state.imported.is_partial:  # a running watch waits for "compacted"
                 result = self._local.state.imported.refusal
             case [bytes(), end] if end is None or type(end) is bytes:
-                result = self._authorize(caller, (args[0], end), self._watched(self._local.state.revision, []))
+                result = self._authorize(caller, (args[0], end), self._ok_result(self._local.state.revision, []))
             case [str(cluster), bytes(first), end, after, *options] if (
                 (end is None or type(end) is bytes) and is_uint63(after) and [*map(type, options)] in ([], [bool])
             ):
@@ -102,14 +102,14 @@ class Watches:
                 elif cluster != self._cluster:
                     text = "this revision is another cluster's: read the keys again, and watch from there"
                     result = Result("compacted", {"text": text, "revision": 0})
-                elif self._unanswered >= WATCHES_MAX:
+                elif self._unanswered_count >= WATCHES_MAX:
                     text = f"this node has reached its limit of {WATCHES_MAX} watches: try another node"
                     result = Result("busy", {"text": text})
                 else:
                     watch = Watch(request, (first, end), after, options == [True], now_ms, caller)
-                    self._new.append(watch)
+                    self._to_scan.append(watch)
                     self._by_arrival.append(watch)
-                    self._unanswered += 1
+                    self._unanswered_count += 1
                     return
             case _:
                 text = "invalid watch request: expected [from, to] or [cluster, from, to, after, before]"
@@ -119,7 +119,7 @@ class Watches:
     @property
     def budget_exhausted(self) -> bool:
         """Whether the last loop iteration reached its byte limit for watch replies, and left watches unserved."""
-        return self._reply_budget_bytes <= 0 and bool(self._new) and bool(self._by_arrival)
+        return self._reply_budget_bytes <= 0 and bool(self._to_scan) and bool(self._by_arrival)
 
     def send_due_replies(self, now_ms: int, followed_ms: int) -> None:
         """Reply to the watches whose keys have changed or whose wait has timed out.
@@ -137,11 +137,11 @@ class Watches:
         if self._waiting and self._seen < max(state.recent.since, last_jump_end):
             for watch in chain.from_iterable(self._waiting.values()):
                 watch.after = max(watch.after, self._seen)
-                self._new.append(watch)
-            self._waiting, self._ranges = {}, {}
+                self._to_scan.append(watch)
+            self._waiting, self._waiting_ranges = {}, {}
         elif self._waiting and self._seen < state.revision:
             self._scan_changes()
-        self._seen = state.revision
+        self._seen = state.revision  # the waiting watches have missed nothing up to here
         self._scan_history()
         if now_ms - followed_ms > self._local.environment.isolation_ms:
             for watch in [watch for watch in self._by_arrival if not watch.answered]:
@@ -160,23 +160,23 @@ class Watches:
         for key in changes.keys:
             if (single_key := (key, key + b"\0")) in self._waiting:
                 self._notify(single_key, changes.of(single_key))
-        for keys in [*self._ranges]:
+        for keys in [*self._waiting_ranges]:
             if in_range := changes.of(keys):
                 self._notify(keys, in_range)
 
     def _notify(self, keys: Span, changes: list[Change]) -> None:
         results: dict[bool, Result] = {}  # the same for all clients that watch these keys
         for watch in [*self._waiting[keys]]:
-            if self._reply_budget_bytes <= 0 and (watch.after > self._seen or watch.before not in results):
+            if self._reply_budget_bytes <= 0 and (watch.after > self._seen or watch.with_before not in results):
                 self._stop_waiting(watch)
                 watch.after = max(watch.after, self._seen)
-                self._new.append(watch)
+                self._to_scan.append(watch)
             elif watch.after <= self._seen:
-                if watch.before not in results:
-                    results[watch.before] = self._result(changes, self._local.state.revision, watch.before)
-                self._reply(watch, results[watch.before])
+                if watch.with_before not in results:
+                    results[watch.with_before] = self._result(changes, self._local.state.revision, watch.with_before)
+                self._reply(watch, results[watch.with_before])
             elif later := _after(changes, watch.after):  # the client was ahead of this node
-                self._reply(watch, self._result(later, self._local.state.revision, watch.before))
+                self._reply(watch, self._result(later, self._local.state.revision, watch.with_before))
 
     def _result(self, changes: Sequence[Change], revision: int, with_before: bool) -> Result:
         """Build a watch reply from `changes`, which are complete up to `revision`.
@@ -206,7 +206,7 @@ class Watches:
                 text = f"revision {last_revision} has more changes than fit in a reply: read the keys again"
                 return Result("compacted", {"text": text, "revision": last_revision})
             events = [[event, None] for event, _ in events]  # they fit without the previous rows
-        return self._watched(revision, events)
+        return self._ok_result(revision, events)
 
     # --- What has changed since the revision that a new watch names ---
 
@@ -217,11 +217,11 @@ class Watches:
         """
         # How many changes may still be scanned and sent in this iteration.
         scan_budget, send_budget = SCAN_BACK_MAX, SCAN_BACK_MAX
-        for watch in self._new:
-            if not watch.answered and (refusal := self._compacted(watch.after)):
+        for watch in self._to_scan:
+            if not watch.answered and (refusal := self._check_compacted(watch.after)):
                 self._reply(watch, refusal)
-        queue = deque(sorted((watch for watch in self._new if not watch.answered), key=AFTER))
-        self._new = []
+        queue = deque(sorted((watch for watch in self._to_scan if not watch.answered), key=AFTER))
+        self._to_scan = []
         while queue and scan_budget > 0 and send_budget > 0 and self._reply_budget_bytes > 0:
             changes = self._changes_for(queue[0], scan_budget)
             scan_budget -= changes.scan_cost
@@ -231,9 +231,9 @@ class Watches:
                 missed = _after(changes.of(watch.keys), watch.after)
                 send_budget -= 1 + len(missed)
                 self._advance_watch(watch, missed, scanned_to)
-        self._new += queue
+        self._to_scan += queue
 
-    def _compacted(self, after: int) -> Result | None:
+    def _check_compacted(self, after: int) -> Result | None:
         """Return a "compacted" result if this node cannot list all changes after revision `after`, else None."""
         recent = self._local.state.recent
         if after < self._local.state.imported.since:  # a key may have gone back to an older revision
@@ -270,21 +270,21 @@ class Watches:
         If there are none, queue the watch for a further scan, or let it wait for new changes if the scan is complete.
         """
         if missed:
-            self._reply(watch, self._result(missed, revision, watch.before))
+            self._reply(watch, self._result(missed, revision, watch.with_before))
         elif revision < self._local.state.revision:
             watch.after = revision
-            self._new.append(watch)
+            self._to_scan.append(watch)
         else:
             self._waiting.setdefault(watch.keys, {})[watch] = None
             first, end = watch.keys
             if end != first + b"\0":
-                self._ranges[watch.keys] = None
+                self._waiting_ranges[watch.keys] = None
 
     # --- Replies ---
 
     def _reply(self, watch: Watch, result: Result) -> None:
         watch.answered = True
-        self._unanswered -= 1
+        self._unanswered_count -= 1
         self._local.outbox.reply(watch.request, self._authorize(watch.caller, watch.keys, result))
         self._stop_waiting(watch)
 
@@ -293,7 +293,7 @@ class Watches:
             del waiting[watch]
             if not waiting:
                 del self._waiting[watch.keys]
-                self._ranges.pop(watch.keys, None)
+                self._waiting_ranges.pop(watch.keys, None)
 
     def _authorize(self, caller: bytes, keys: Span, result: Result) -> Result:
         """Return `result` if the caller may still read `keys`, else a refusal, so that lost permissions apply at once.
@@ -315,9 +315,9 @@ class Watches:
             self._reply(watch, Result("no_quorum", {"text": "this node has not caught up: try another node"}))
         else:  # a new watch's history was scanned only up to `after`
             revision = self._seen if watch in self._waiting.get(watch.keys, {}) else watch.after
-            self._reply(watch, self._watched(revision, []))
+            self._reply(watch, self._ok_result(revision, []))
 
-    def _watched(self, revision: int, events: list[Any]) -> Result:
+    def _ok_result(self, revision: int, events: list[Any]) -> Result:
         reply: WatchResult = self._cluster, revision, events
         return Result(0, [*reply])
 

@@ -6,7 +6,7 @@
 3. Fetch the most up-to-date log among the voters (`on_fetch_reply`, `on_chunk`), and recount the votes under that log's
    membership. Raft would reject a candidate with a stale log instead.
 
-The outcome is in `won` or `failed`. A candidate creates no entries; primary.py appends the epoch's first one.
+The outcome is in `won` or `failure`. A candidate creates no entries; primary.py appends the epoch's first one.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Candidate:
         self._majority_ms = now_ms  # when a majority last replied, or no reply was expected
         self._sent_ms = now_ms
         self._replies: dict[str, PollReply] = {}  # by store, as are the next two
-        self._sealed: dict[str, Sealed] = {}
+        self._votes: dict[str, Sealed] = {}
         self._members: dict[str, Member] = {local.store: local.member}
         self._highest_epoch = local.promise.number  # the highest epoch number seen
         self._fetcher: Fetcher | None = None
@@ -65,19 +65,19 @@ class Candidate:
         # The membership that opens the epoch, if any: at bootstrap, or when this member continues alone.
         self.first_membership: MemberList | None = None
         self.won = False
-        self.failed: str | None = None
+        self.failure: str | None = None
 
     # --- 1. Poll. This promises nothing, so an isolated candidate cannot disrupt a healthy primary. ---
 
     def begin(self, now_ms: int) -> None:
         members = self._local.log.members
         if members and not self._local.is_voter and not self._pair.forced_membership:
-            self.failed = _describe_non_voter(members)  # fail early: its Seals would only disrupt the others
+            self.failure = _describe_non_voter(members)  # fail early: its Seals would only disrupt the others
             return
         self._debug(f"polling the other nodes, log ends at {_describe_position(self._local.log.last)}")
         self._pair.expedite_peer_check(now_ms)
         self._poll(now_ms)
-        self._seal_if_answered(now_ms)  # a cluster of one has nobody to wait for
+        self._request_votes_if_ready(now_ms)  # a cluster of one has nobody to wait for
 
     def _poll(self, now_ms: int) -> None:
         self._sent_ms = now_ms
@@ -93,11 +93,11 @@ class Candidate:
             self._replies[sender.store] = reply
             self._highest_epoch = max(self._highest_epoch, reply.promise.number, reply.last.epoch.number)
             if self._local.log.members is None and reply.last != START:
-                self.failed = f"this node is empty, but {sender.node} has data: it must catch up before it is promoted"
+                self.failure = f"this node is empty, but {sender.node} has data: it must catch up before it is promoted"
             else:
-                self._seal_if_answered(now_ms)
+                self._request_votes_if_ready(now_ms)
 
-    def _may_proceed(self, stores: set[str], now_ms: int) -> bool:
+    def _has_enough_replies(self, stores: set[str], now_ms: int) -> bool:
         """Return whether replies from the members with these store IDs are enough to proceed with the election.
 
         That takes a quorum, or every bootstrap node in a new cluster. In a two-member cluster, no reply is needed once
@@ -113,22 +113,22 @@ class Candidate:
 
     # --- 2. Seal: each member durably promises to refuse older epochs, and reports its last log position. ---
 
-    def _seal_if_answered(self, now_ms: int) -> None:
+    def _request_votes_if_ready(self, now_ms: int) -> None:
         local = self._local
-        if not self._may_proceed({local.store, *self._replies}, now_ms):
+        if not self._has_enough_replies({local.store, *self._replies}, now_ms):
             return
         epoch_number = max(self._highest_epoch, local.promise.number, local.log.last.epoch.number) + 1
         self.epoch = Epoch(epoch_number, local.store)
         self._majority_ms = now_ms
         local.promise_epoch(self.epoch)  # the Seals leave after the save, when this promise is durable
         self._debug(f"requesting promises for epoch {epoch_number}")
-        self._sealed = {}
+        self._votes = {}
         self._send_seals(now_ms)
 
     def _send_seals(self, now_ms: int) -> None:
         self._sent_ms = now_ms
         assert self.epoch is not None
-        sealed_nodes = {self._members[store].node for store in self._sealed}
+        sealed_nodes = {self._members[store].node for store in self._votes}
         for node in self._local.peers():
             if node not in sealed_nodes:
                 self._local.outbox.send(node, Seal(self.epoch))
@@ -137,16 +137,16 @@ class Candidate:
         """Count this candidate's vote for itself, now that the vote is on disk."""
         if self.epoch:
             local = self._local
-            self._sealed[local.store] = Sealed(self.epoch, local.log.last, 0, local.bootstrap.advertised_nodes)
+            self._votes[local.store] = Sealed(self.epoch, local.log.last, 0, local.bootstrap.advertised_nodes)
             self._count_votes(now_ms)
 
     def on_sealed(self, sender: Member, sealed: Sealed, now_ms: int) -> None:
         if sealed.epoch == self.epoch:
-            if sender.store not in self._sealed:
+            if sender.store not in self._votes:
                 last = _describe_position(sealed.last)
                 self._debug(f"{sender.node} promised epoch {sealed.epoch.number}, log ends at {last}")
             self._members[sender.store] = sender
-            self._sealed[sender.store] = sealed
+            self._votes[sender.store] = sealed
             self._count_votes(now_ms)
 
     def on_refused(self, refused: Refused, now_ms: int) -> None:
@@ -164,14 +164,14 @@ class Candidate:
     # --- 3. Adopt the best log, then count again in the member list of that log. ---
 
     def _count_votes(self, now_ms: int) -> None:
-        """Count the votes, and set `won` or `failed`, or else fetch a voter's more up-to-date log."""
+        """Count the votes, and set `won` or `failure`, or else fetch a voter's more up-to-date log."""
         local = self._local
-        if local.store not in self._sealed:
+        if local.store not in self._votes:
             return  # our own promise is not durable yet
         # A vote counts only once our log is at least as up to date as the voter's (P3). If the donor dies before its
         # log has arrived, we need a majority without it.
         counted_stores = {
-            store for store, sealed in self._sealed.items() if store == local.store or sealed.last <= local.log.last
+            store for store, sealed in self._votes.items() if store == local.store or sealed.last <= local.log.last
         }
         members = local.log.members
         if self._pair.forced_membership:
@@ -182,10 +182,10 @@ class Candidate:
             self.first_membership = self._pair.membership_without_peer(now_ms)
             self.won = self.first_membership is not None
         elif not local.is_voter:
-            self.failed = _describe_non_voter(members)
+            self.failure = _describe_non_voter(members)
         else:
             self.won = not self._pair.leadership_blocker(self.started_ms)
-        if not self.won and not self.failed:
+        if not self.won and not self.failure:
             self._fetch_newer_log(counted_stores, now_ms)
 
     def _try_bootstrap(self) -> None:
@@ -195,16 +195,16 @@ class Candidate:
         after voting: the first membership lists the store IDs that voted, so the new disk does not count as a member.
         """
         local = self._local
-        votes = {self._members[store]: vote for store, vote in self._sealed.items()}
+        votes = {self._members[store]: vote for store, vote in self._votes.items()}
         if any(vote.last != START for vote in votes.values()):
             return
         if emptied_node := next((voter.node for voter, vote in sorted(votes.items()) if vote.nodes == HAD_STORE), None):
-            self.failed = advice.VOTER_HAD_STORE.format(node=emptied_node)
+            self.failure = advice.VOTER_HAD_STORE.format(node=emptied_node)
             return
         nodes = local.bootstrap.nodes
         differing_node = next((voter.node for voter, vote in sorted(votes.items()) if vote.nodes != nodes), None)
         if differing_node:
-            self.failed = f"{differing_node} has another node list than {', '.join(nodes)}: not bootstrapping"
+            self.failure = f"{differing_node} has another node list than {', '.join(nodes)}: not bootstrapping"
             return
         if sorted(member.node for member in votes) != list(nodes):
             return
@@ -214,7 +214,7 @@ class Candidate:
 
     def _fetch_newer_log(self, counted_stores: set[str], now_ms: int) -> None:
         """Fetch entries from a voter whose log is more up to date than ours, if there is one."""
-        newer_logs = {store: sealed.last for store, sealed in self._sealed.items() if store not in counted_stores}
+        newer_logs = {store: sealed.last for store, sealed in self._votes.items() if store not in counted_stores}
         if not newer_logs:
             return
         if self._fetcher and now_ms - self._fetcher.progress_ms >= self._donor_timeout_ms:
@@ -267,15 +267,15 @@ class Candidate:
     def tick(self, now_ms: int) -> None:
         """Fail at the deadline or after `isolation_ms` without a majority; otherwise resend unanswered requests."""
         awaits_pacemaker = self._pair.can_take_over() or self._pair.awaits_peer_check(self.started_ms)
-        if awaits_pacemaker or (self.epoch and self._may_proceed({*self._sealed}, now_ms)):
+        if awaits_pacemaker or (self.epoch and self._has_enough_replies({*self._votes}, now_ms)):
             self._majority_ms = now_ms  # no reply is missing, so this time does not count as isolation
         if self.epoch is None:
-            self._seal_if_answered(now_ms)  # proof of the peer's termination may have arrived
+            self._request_votes_if_ready(now_ms)  # proof of the peer's termination may have arrived
         if now_ms >= self.deadline_ms:
-            self.failed = f"promotion timed out: {self.describe_wait()}"
+            self.failure = f"promotion timed out: {self.describe_wait()}"
         elif now_ms - self._majority_ms >= self._isolation_ms:
             # Pacemaker restarts daemons that died only after this promote has ended: do not wait for them.
-            self.failed = f"isolated: {self._describe_missing_replies()}"
+            self.failure = f"isolated: {self._describe_missing_replies()}"
         elif now_ms - self._sent_ms >= RESEND_MS:
             if (wait := self.describe_wait()) != self._logged_wait:
                 self._logged_wait = wait
@@ -296,7 +296,7 @@ class Candidate:
         local = self._local
         if blocker := self._pair.leadership_blocker(self.started_ms):
             return blocker.text
-        answered_stores = {local.store, *(self._sealed if self.epoch else self._replies)}
+        answered_stores = {local.store, *(self._votes if self.epoch else self._replies)}
         answered_nodes = {self._members[store].node for store in answered_stores if store in self._members}
         expected_nodes = (
             {member.node for member in local.log.members.members} if local.log.members else set(local.bootstrap.nodes)

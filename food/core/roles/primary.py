@@ -68,25 +68,25 @@ class Primary:
         self._local = local
         self.epoch = epoch
         self.draining = False  # demoted: no new writes, those in flight may still commit
-        self._published = local.log.last
-        self._saved = 0  # the last index that is on our own disk; 0 until the first save in this epoch
+        self._last_published = local.log.last
+        self._saved_index = 0  # the last index that is on our own disk; 0 until the first save in this epoch
         # By store, from its Acks: the matched index, the newest read round, and the time of the last Ack.
         self._matched: dict[str, int] = {}
         self._acked_round: dict[str, int] = {}
         self._last_ack_ms: dict[str, int] = {}
         self._started_ms = now_ms
         self._last_heartbeat_ms = now_ms - HEARTBEAT_MS
-        self._round = 0
+        self._read_round = 0  # numbers the heartbeats that confirm reads (Raft's ReadIndex)
         self._reads_next: list[PendingRead] = []  # they wait for the next round, never for one in progress
         self._reads_sent: deque[tuple[int, list[PendingRead]]] = deque()  # (round, its reads)
-        self._reads_waiting = 0  # in both
+        self._waiting_read_count = 0  # in both queues
         self.pending: dict[int, object] = {}  # the request that waits for an entry to be committed, by its index
         self._admission = Admission(local, quota or Quota(local))
         self.leases = LeaseClock(local.state.leases)
         self._pending_grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
         self._import_begin_index = 0  # index of the newest command that may begin an import
         self.log_version = local.state.log_version  # once everything in the log is applied
-        self.rejoin_index = (0, 0)  # the index and time of the membership entry that let a member rejoin
+        self.last_rejoin = (0, 0)  # (index, time) of the membership entry that let a member rejoin
         self.barrier = local.log.last.index + 1  # index of this epoch's first entry, of whichever kind
 
     def begin(self, first_membership: MemberList | None, promotion: bytes = b"") -> None:
@@ -125,7 +125,7 @@ class Primary:
         except NeedsVersion:
             if local.state.access.in_use and local.state.check_access(caller, access.ONLY_ROOT):
                 # Only the role root may prevent a downgrade (protocol.md, U4).
-                return self._append_substitute(request, command, caller, restore_guard.DENY)
+                return self._append_substitute(request, command, caller, restore_guard.ROOT_ONLY_NO_OP)
             *_, op, args = decode_committed(command)
             if refusal := self._import_refusal(op, args):
                 return local.outbox.reply(request, refusal)
@@ -183,7 +183,7 @@ class Primary:
         if not is_denied:
             return self._local.outbox.reply(request, refusal)
         needs_root = op in IMPORT_OPS + REPLACE_OPS
-        no_op = restore_guard.DENY if needs_root else ["txn", *access.as_refused_txn(op, args)]
+        no_op = restore_guard.ROOT_ONLY_NO_OP if needs_root else ["txn", *access.as_refused_txn(op, args)]
         return self._append_substitute(request, command, caller, no_op)
 
     def _append_substitute(self, request: object, command: bytes, caller: bytes, substitute: Sequence[Any]) -> None:
@@ -202,7 +202,7 @@ class Primary:
         """
         if not self.serving:
             return self._refuse(request, "not_primary", "the primary is changing: try again")
-        if self._reads_waiting >= PENDING_MAX:
+        if self._waiting_read_count >= PENDING_MAX:
             return self._refuse(request, "busy", f"{PENDING_MAX} reads are already waiting: try again")
         match op, args:
             case "renew", [int(lease_id)]:
@@ -210,7 +210,7 @@ class Primary:
                 if refusal := self._local.check_read_access(caller, op, args):
                     return self._local.outbox.reply(request, refusal)
                 self.leases.on_renewal(lease_id, now_ms)
-        self._reads_waiting += 1
+        self._waiting_read_count += 1
         self._reads_next.append(PendingRead(request, op, args, now_ms, caller))
         return None
 
@@ -320,13 +320,13 @@ class Primary:
         """
         self._publish_entries()
         if self._reads_next:
-            self._round += 1
-            self._reads_sent.append((self._round, self._reads_next))
+            self._read_round += 1
+            self._reads_sent.append((self._read_round, self._reads_next))
             self._reads_next = []
             self._last_heartbeat_ms = now_ms - HEARTBEAT_MS  # the new round's heartbeat is due at once
         if now_ms - self._last_heartbeat_ms >= HEARTBEAT_MS:
             self._last_heartbeat_ms = now_ms
-            heartbeat = Heartbeat(self.epoch, self._published, self._local.commit, self._round)
+            heartbeat = Heartbeat(self.epoch, self._last_published, self._local.commit, self._read_round)
             self._local.outbox.ready.publish.append(heartbeat)
         while self._reads_sent and self._is_oldest_read_overdue(now_ms):
             for read in self._pop_reads():
@@ -340,20 +340,20 @@ class Primary:
 
     def _publish_entries(self) -> None:
         log, ready = self._local.log, self._local.outbox.ready
-        while self._published.index < log.last.index:
-            entries = log.after(self._published.index, APPEND_BYTES_MAX)
-            append = Append(self.epoch, self._published, entries, self._local.commit)
+        while self._last_published.index < log.last.index:
+            entries = log.after(self._last_published.index, APPEND_BYTES_MAX)
+            append = Append(self.epoch, self._last_published, entries, self._local.commit)
             # A membership must be saved before it is published, because it takes effect on append
             # (protocol.md, M5).
             after_save = ready.publish_saved or any(entry.kind == Kind.MEMBERS for entry in entries)
             (ready.publish_saved if after_save else ready.publish).append(append)
-            self._published = Position(entries[-1].epoch, entries[-1].index)
+            self._last_published = Position(entries[-1].epoch, entries[-1].index)
 
     # --- Counting ---
 
     def on_saved(self, now_ms: int) -> None:
         """Count this node's own log as durable, then commit entries and serve reads if possible."""
-        self._saved = self._local.log.last.index
+        self._saved_index = self._local.log.last.index
         self.maybe_commit()
         self._serve_reads(now_ms)
 
@@ -373,7 +373,7 @@ class Primary:
     def maybe_commit(self) -> None:
         """Commit the entries that a quorum holds, if the last is from this epoch, and reply to their clients."""
         local = self._local
-        quorum_index = local.quorum_value({**self._matched, local.store: self._saved})
+        quorum_index = local.quorum_value({**self._matched, local.store: self._saved_index})
         if quorum_index <= local.commit or local.log.entry(quorum_index).epoch != self.epoch:
             return
         self.commit_and_reply(quorum_index)
@@ -393,13 +393,13 @@ class Primary:
         if not self._reads_sent:
             return
         local = self._local
-        confirmed_round = local.quorum_value({**self._acked_round, local.store: self._round})
+        confirmed_round = local.quorum_value({**self._acked_round, local.store: self._read_round})
         while self._reads_sent and self._reads_sent[0][0] <= confirmed_round and local.promise == self.epoch:
             read_round, reads = self._reads_sent[0][0], self._pop_reads()
             for served, read in enumerate(reads):
                 if local.readers_must_wait:  # the rest waits for the next loop iteration
                     self._reads_sent.appendleft((read_round, reads[served:]))
-                    self._reads_waiting += len(reads) - served
+                    self._waiting_read_count += len(reads) - served
                     return
                 local.outbox.reply(read.request, self._query(read, now_ms))
 
@@ -420,7 +420,7 @@ class Primary:
 
     def _pop_reads(self) -> list[PendingRead]:
         reads = self._reads_sent.popleft()[1]
-        self._reads_waiting -= len(reads)
+        self._waiting_read_count -= len(reads)
         return reads
 
     # --- Replication progress ---

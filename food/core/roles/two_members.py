@@ -21,7 +21,7 @@ def update_membership(primary: Primary, local: ReplicaState, peers: Peers, pair:
         rejoined = members.with_members(sorted((*members.members, returning)), returning.node)
         refused = primary.change_members(rejoined)
         assert refused is None, refused
-        primary.rejoin_index = local.log.members_index, now_ms
+        primary.last_rejoin = local.log.members_index, now_ms
         local.outbox.log("notice", f"member list version {rejoined.number}: {returning.node} is a member again")
     elif alone := _membership_before_rejoin(primary, local, now_ms):
         text = f"{', '.join(alone.away)} failed to rejoin in time, continuing ALONE"
@@ -53,7 +53,7 @@ def _membership_before_rejoin(primary: Primary, local: ReplicaState, now_ms: int
     never became a full member. This node may therefore continue alone without proof that the peer's process has
     terminated (protocol.md, T7).
     """
-    rejoin_index, appended_ms = primary.rejoin_index
+    rejoin_index, appended_ms = primary.last_rejoin
     is_rejoin_pending = rejoin_index == local.log.members_index and local.members_pending
     if not is_rejoin_pending or now_ms - appended_ms < local.environment.isolation_ms:
         return None

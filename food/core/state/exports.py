@@ -14,7 +14,7 @@ from typing import Any
 
 from food.core.state.leases import count_leased_keys
 from food.core.state.machine import Result, State
-from food.core.state.rows import NUMBERS_OF_ROW, VALUE_AT, Row
+from food.core.state.rows import HEADER_OF_ROW, ROW_HEADER_BYTES, Row
 
 EXPORTS_MAX = 4  # each export holds a copy of the rows that change before it reads them
 IDLE_MS = 10_000  # an export is discarded this long after its last request
@@ -125,9 +125,9 @@ class Export:
             return [row.to_wire(key) for key, row in pairs if row]
         leased = bool(self.initial_args)  # whether keys with a lease are shown
         return [
-            [key, row[VALUE_AT:], numbers[1]]
+            [key, row[ROW_HEADER_BYTES:], numbers[1]]
             for key, row in pairs
-            if row and (not (numbers := NUMBERS_OF_ROW(row))[4] or leased)
+            if row and (not (numbers := HEADER_OF_ROW(row))[4] or leased)
         ]
 
 

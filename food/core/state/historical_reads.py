@@ -49,7 +49,7 @@ def rows_at(state: State, revision: int, start: bytes, end: bytes | None, limit:
     indexes = _indexes(state, revision, start, page_end)
     if isinstance(indexes, Result):
         return indexes
-    former_rows, page_end, examined = _corrections(indexes, start, page_end)
+    former_rows, page_end, examined = _former_rows(indexes, start, page_end)
     state.work += (len(keys) + examined) // 2
     rows = {key: state.rows[key] for key in keys if key not in former_rows and (page_end is None or key < page_end)}
     rows |= {key: row for key, row in former_rows.items() if row}
@@ -99,7 +99,7 @@ def _indexes(state: State, revision: int, start: bytes, end: bytes | None) -> li
     return NOT_SORTED_YET if indexes is None else indexes
 
 
-def _corrections(
+def _former_rows(
     indexes: Sequence[KeyIndex], start: bytes, end: bytes | None
 ) -> tuple[dict[bytes, Row | None], bytes | None, int]:
     """Return the rows that the changed keys in [start, end) had before the changes in `indexes`.

@@ -283,7 +283,7 @@ def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
     if op == BEGIN:
         return _begin(state, Import(FILLING, state.revision, *args))
     if op == ROWS:
-        return _add(state, args[0], msgpack.unpackb(args[1]), msgpack.unpackb(args[2]))
+        return _load_batch(state, args[0], msgpack.unpackb(args[1]), msgpack.unpackb(args[2]))
     return _end(state, index, args[0]) if op == END else _abort(state)
 
 
@@ -292,7 +292,7 @@ def _begin(state: State, announced: Import) -> int:
     former = state.imported
     is_resuming = former.phase != INACTIVE
     if is_resuming:
-        _require_filling(state, announced.name)
+        _require_running_import(state, announced.name)
         if (announced.keys, announced.leases, announced.size) != (former.keys, former.leases, former.size):
             raise refused(Reason.OTHER_IMPORT, "this import was begun with other keys: run foodctl restore --give-up")
         announced = announced._replace(revision=max(announced.revision, former.revision))  # loaded rows are older
@@ -307,9 +307,9 @@ def _begin(state: State, announced: Import) -> int:
     return len(state.rows)
 
 
-def _add(state: State, name: str, leases: Iterable[list[int]], rows: Iterable[list[Any]]) -> int:
+def _load_batch(state: State, name: str, leases: Iterable[list[int]], rows: Iterable[list[Any]]) -> int:
     """Load a batch of leases and rows, skipping existing ones, and return the store's key count."""
-    _require_filling(state, name)
+    _require_running_import(state, name)
     announced = state.imported
     new_leases = {lease_id: ttl_ms for lease_id, ttl_ms in leases if lease_id not in state.leases}
     new_rows = {row[ROW_KEY]: row for row in rows if row[ROW_KEY] not in state.rows}
@@ -337,7 +337,7 @@ def _add(state: State, name: str, leases: Iterable[list[int]], rows: Iterable[li
 
 def _end(state: State, index: int, name: str) -> int:
     """Complete an import: load its users and raise the revision. Return the new revision."""
-    _require_filling(state, name)
+    _require_running_import(state, name)
     announced = state.imported
     if (len(state.rows), len(state.leases), state.bytes) != (announced.keys, announced.leases, announced.size):
         text = f"the import has {len(state.rows)} of {announced.keys} keys, and {len(state.leases)} of"
@@ -393,7 +393,7 @@ def _require_unfinished(state: State, name: str) -> None:
         raise refused(Reason.IMPORTED, "this snapshot has been imported completely, and no key has changed since")
 
 
-def _require_filling(state: State, name: str) -> None:
+def _require_running_import(state: State, name: str) -> None:
     _require_unfinished(state, name)
     if not state.imported.phase:
         raise _no_import_error()

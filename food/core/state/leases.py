@@ -28,8 +28,8 @@ EXPIRY_OF = attrgetter("expires_ms")
 EXPIRY_CHECK_MS = 100  # how often the primary checks for expired leases
 LEASES_PER_MS = 100  # each check scans all leases, so it runs less often above 10,000 leases
 # One check expires leases with about this many keys in total, because every node deletes them in one loop iteration.
-# Each lease counts as LEASE_KEYS keys in addition to its own.
-EXPIRED_KEYS_MAX, LEASE_KEYS = 10_000, 10
+# Each lease counts as LEASE_COST_KEYS keys in addition to its own.
+EXPIRED_KEYS_MAX, LEASE_COST_KEYS = 10_000, 10
 
 
 @dataclass(slots=True)
@@ -122,7 +122,7 @@ class LeaseClock:
             if is_due and lease_id not in granting and expired_keys < EXPIRED_KEYS_MAX:
                 countdown.revoked = True
                 expired.append(lease_id)
-                expired_keys += LEASE_KEYS + len(lease.keys)
+                expired_keys += LEASE_COST_KEYS + len(lease.keys)
         self._first_expiry_ms = min(map(EXPIRY_OF, self._countdowns.values()), default=None)
         return expired
 

@@ -52,8 +52,8 @@ from food.core.state.leases import LEASES_MAX, Lease, pack_record, record_of, un
 from food.core.state.recent_changes import RecentChanges
 from food.core.state.rows import (
     HASH_OF_ROW,
-    NUMBERS_OF_ROW,
-    VALUE_AT,
+    HEADER_OF_ROW,
+    ROW_HEADER_BYTES,
     Records,
     Row,
     StateBuilder,
@@ -143,27 +143,27 @@ class State:
     def __init__(self) -> None:
         self.applied = 0  # the index of the last applied entry
         self.revision = 0
-        self.hash = 0
+        self.hash = 0  # of keys, leases, users and the import; compared between replicas
         self.log_version = 1
         self.compacted = 0  # older revisions cannot be read
         self.rows: dict[bytes, Row] = {}
         self.bytes = self.leased_bytes = 0
         self.keys = SortedList()
         self.sessions: dict[int, Session] = {}  # least recently used first
-        self.session_base = 0  # see `set_session_base`
+        self.session_base = 0  # added to new session IDs, so that they differ between clusters
         self.leases: dict[int, Lease] = {}
         self.access = AccessControl(users.Table())
-        self.imported = NO_IMPORT
+        self.imported = NO_IMPORT  # the progress of the running or last restore (an import or a replacement)
         self.importing = False  # cached from `imported`, because every request checks it
-        self.recent = RecentChanges(0)
-        self.views: list[View] = []  # the open views
+        self.recent = RecentChanges(0)  # the history, for watches and reads at older revisions
+        self.views: list[View] = []  # point-in-time views of running snapshots and exports
         # A running estimate of processor time: one unit per key read, listed or changed, and per KiB of values.
         self.work = 0
         self.read_bytes = 0  # running total of key and value bytes read
         self._has_written = False  # whether the current command has changed a key
-        self._changed_rows: dict[bytes, Row | None] = {}
-        self._changed_records: set[int] = set()
-        self._emptied = False  # as in `Changes`
+        self._changed_rows: dict[bytes, Row | None] = {}  # since the last flush to disk; None for a deletion
+        self._changed_records: set[int] = set()  # likewise: the record numbers of sessions, leases, users, the import
+        self._emptied = False  # the state had no keys at some point since the last flush
 
     @property
     def numbers(self) -> StateMetadata:
@@ -293,7 +293,7 @@ class State:
             if self.importing:
                 return self.imported.refusal
             self.put(args[0], args[1])  # fast path for the most common command; see `access.command_requirements`
-            return Result(0, self._finish())
+            return Result(0, self._end_revision())
         if not rights.unrestricted and (
             refusal := self._refusal(rights, access.command_requirements(op, args, rights.sender))
         ):
@@ -323,13 +323,13 @@ class State:
             return self.imported.refusal
         if op == "put":
             self.put(args[0], args[1])
-            return new(Result, (0, self._finish()))
+            return new(Result, (0, self._end_revision()))
         try:
-            if op == "txn" and (put := transaction.guarded_put(args)) and transaction.may_run(self, put):
+            if op == "txn" and (put := transaction.guarded_put(args)) and transaction.guard_holds(self, put):
                 self.work += 1
                 _, _, key, value, lease = put
                 revision = self.put(key, value, lease)
-                return new(Result, (0, [self._finish(), True, [revision]]))
+                return new(Result, (0, [self._end_revision(), True, [revision]]))
             return self._execute_other(index, op, args)
         except InvalidCommand as error:
             assert not self._has_written, "a command that is refused changes nothing"
@@ -342,7 +342,7 @@ class State:
                 if key not in self.rows:
                     return Result(0, 0)
                 self.delete(key)
-                return Result(0, self._finish())
+                return Result(0, self._end_revision())
             case "cas", [key, expected, value]:
                 row = self.rows.get(key)
                 actual = row.revision if row else 0
@@ -350,16 +350,16 @@ class State:
                     text = f"at revision {actual}, not {expected}" if actual else f"absent, not at revision {expected}"
                     return Result("compare", {"text": f"the key is {text}", "revision": actual})
                 self.put(key, value)
-                return Result(0, self._finish())
+                return Result(0, self._end_revision())
             case "txn", [compares, then, otherwise]:
                 self.work += transaction.check_compares(self, compares, then, otherwise)
                 chosen = transaction.choose(self, compares, then, otherwise)
-                if self.log_version >= 2 and (new_values := transaction.creations(self, chosen)):
-                    op_results = [self._create(new_values)] * len(new_values)
+                if self.log_version >= 2 and (new_values := transaction.bulk_creations(self, chosen)):
+                    op_results = [self._put_new(new_values)] * len(new_values)
                 else:
                     transaction.check_chosen(self, chosen)
                     op_results = transaction.run(self, chosen)
-                return _txn_result((self._finish(), chosen.succeeded, op_results))
+                return _txn_result((self._end_revision(), chosen.succeeded, op_results))
             case "grant", [lease_id, ttl_ms]:
                 return self._grant(lease_id, ttl_ms)
             case "revoke", [lease_id]:
@@ -367,7 +367,7 @@ class State:
             case "compact", [revision]:
                 return self._compact(revision)
             case "raise", [revision]:  # precedes a restore, so that no client sees a revision number twice
-                self.recent.jump(self.revision, revision)
+                self.recent.record_jump(self.revision, revision)
                 self.revision = max(self.revision, revision)
                 return Result(0, self.revision)
             case "auth", [change, change_args]:
@@ -406,7 +406,7 @@ class State:
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
         """Write a key, update the hash, sizes and leases, and return the revision that the current command gets."""
         revision, old = self.revision + 1, self.rows.get(key)
-        old_hash, _, created, version, old_lease = NUMBERS_OF_ROW(old) if old else (0, 0, revision, 0, 0)
+        old_hash, _, created, version, old_lease = HEADER_OF_ROW(old) if old else (0, 0, revision, 0, 0)
         if self.log_version < 2:
             row = Row.of(key, value, revision)
         else:
@@ -422,13 +422,13 @@ class State:
             self.keys.add(key)
         if old_lease and old:
             self.leases[old_lease].keys.discard(key)
-            self.leased_bytes -= len(key) + len(old) - VALUE_AT
+            self.leased_bytes -= len(key) + len(old) - ROW_HEADER_BYTES
         if lease:
             self.leases[lease].keys.add(key)
             self.leased_bytes += len(key) + len(value)
         return revision
 
-    def _create(self, values: dict[bytes, bytes]) -> int:
+    def _put_new(self, values: dict[bytes, bytes]) -> int:
         """Create keys that do not exist yet, and return their revision. This is twice as fast as `put` for each."""
         revision = self.revision + 1
         rows, hashes = first_rows(values, revision)
@@ -476,7 +476,7 @@ class State:
         for key, row in rows.items():
             add_change(revision, key, row, None)
 
-    def _finish(self) -> int:
+    def _end_revision(self) -> int:
         """Advance the revision if the current command changed a key, and return the revision."""
         if self._has_written:
             self.revision += 1
@@ -509,7 +509,7 @@ class State:
             self.rows[key] = row
             self.keys.add(key)
             growth_bytes = len(key) + row.size
-        row_hash, _, _, _, lease = NUMBERS_OF_ROW(row)
+        row_hash, _, _, _, lease = HEADER_OF_ROW(row)
         self.hash ^= row_hash
         self.bytes += growth_bytes
         if lease:
@@ -557,7 +557,7 @@ class State:
         for key in sorted(self.leases[lease_id].keys):
             self.delete(key)
         self.load_lease(lease_id, None)
-        return Result(0, self._finish())
+        return Result(0, self._end_revision())
 
     def _compact(self, revision: int) -> Result:
         """Discard the history before `revision`. The state at that revision and its changes remain readable."""
@@ -635,9 +635,9 @@ class State:
         results: list[queries.GetResult] = []
         size = 0
         for row in map(self.rows.get, keys):
-            if row and len(row) <= VALUE_AT + GETS_VALUE_BYTES_MAX:
-                _, revision, created, version, lease = NUMBERS_OF_ROW(row)
-                results.append((row[VALUE_AT:], revision, created, version or 1, lease))
+            if row and len(row) <= ROW_HEADER_BYTES + GETS_VALUE_BYTES_MAX:
+                _, revision, created, version, lease = HEADER_OF_ROW(row)
+                results.append((row[ROW_HEADER_BYTES:], revision, created, version or 1, lease))
                 size += len(row)
             else:
                 results.append(False if row else None)
@@ -719,11 +719,11 @@ class State:
         leases = {
             lease_id: Lease(ttl_ms, builder.leased.pop(lease_id, set()))
             for number, data in records
-            if number < 0
+            if number < 0  # leases have negative record numbers
             for lease_id, ttl_ms in unpack_record(number, data).items()
         }
         imported = Import.unpack(builder.records[IMPORT]) if IMPORT in builder.records else NO_IMPORT
-        packed_users = builder.records.get(USERS)
+        packed_users = builder.records.get(USERS)  # USERS and IMPORT are fixed record numbers
         table = users.Table() if packed_users is None else users.Table.unpack(packed_users)
         access_control = AccessControl(table, packed_users)
         actual_hash = builder.hash ^ access_control.hash ^ imported.hash

@@ -63,9 +63,9 @@ class RecentChanges:
     def __init__(self, revision: int, bytes_max: int = LARGE.history):
         self.since = revision
         self.jumps: deque[RevisionJump] = deque()
-        self._full: list[Block] = []  # oldest first
+        self._full_blocks: list[Block] = []  # oldest first
         self._full_bytes = 0
-        self._open = Block([])
+        self._open_block = Block([])
         self._unsaved: deque[Block] = deque()  # the newest full blocks, not yet saved
         self._saved_revision: int | None = None  # the saved history is complete up to here; None if it is invalid
         self._skipped_revision = 0  # the saved history lacks changes of this revision
@@ -80,18 +80,18 @@ class RecentChanges:
     @property
     def size(self) -> int:
         """The history's estimated memory use, in bytes."""
-        return self._full_bytes + self._open.bytes
+        return self._full_bytes + self._open_block.bytes
 
     def add(self, revision: int, key: bytes, row: Row | None, before: Row | None) -> None:
         """Append a key's change to the history. `row` is None for a deletion, and `before` for a creation."""
-        block = self._open
+        block = self._open_block
         block.changes.append((revision, key, row, before))
         block.bytes += CHANGE_BYTES + len(key) + len(before or b"")
         if block.bytes >= self._block_bytes:
-            self._full.append(block)
+            self._full_blocks.append(block)
             self._unsaved.append(block)
             self._full_bytes += block.bytes
-            self._open = Block([])
+            self._open_block = Block([])
             enough = self._full_bytes - block.bytes  # if the limit was lowered, `tick` drops the rest
             while self._is_too_large() and self._full_bytes > enough:
                 self._drop()
@@ -102,7 +102,7 @@ class RecentChanges:
 
     def tick(self) -> None:
         for _ in range(DROPPED_BLOCKS_MAX):
-            if self._is_too_large() or (self._full and self._full[0].last <= self.since):
+            if self._is_too_large() or (self._full_blocks and self._full_blocks[0].last <= self.since):
                 self._drop()
         if self._index_wanted_after is not None and self._build_indexes(self._index_wanted_after):
             self._index_wanted_after = None
@@ -112,7 +112,7 @@ class RecentChanges:
 
     def _drop(self) -> None:
         """Drop the history's oldest block of changes, and stop serving all revisions up to the last one in it."""
-        block = self._full.pop(0)
+        block = self._full_blocks.pop(0)
         self._full_bytes -= block.bytes
         self.discard_through(block.last)
         if self._unsaved and self._unsaved[0] is block:
@@ -131,11 +131,11 @@ class RecentChanges:
         The first may also hold earlier changes. The last is still being filled.
         """
         assert revision >= self.since, f"changes up to {self.since} are gone, asked for those after {revision}"
-        return [*self._full[bisect_right(self._full, revision, key=LAST) :], self._open]
+        return [*self._full_blocks[bisect_right(self._full_blocks, revision, key=LAST) :], self._open_block]
 
     # --- Skipped revisions ---
 
-    def jump(self, start: int, end: int) -> None:
+    def record_jump(self, start: int, end: int) -> None:
         if end - start > 2:  # a shorter jump skips no revision that `jump_containing` would report
             self.jumps.append(RevisionJump(start, end))
         if len(self.jumps) > JUMPS_MAX:
@@ -180,7 +180,7 @@ class RecentChanges:
         indexed.
         """
         changes_left = INDEXED_CHANGES_MAX
-        for block in reversed(self._full):
+        for block in reversed(self._full_blocks):
             if block.first <= max(revision, self.since):
                 break
             if block.index is None:
@@ -205,8 +205,8 @@ class RecentChanges:
         if self._unsaved:  # more parts follow
             self._saved_revision = since if saved_before is None else saved_before
             return UnsavedHistory(since, follows=saved_before is not None, changes=changes, jumps=[], revision=None)
-        changes += self._open.changes[self._open.saved :]
-        self._open.saved = len(self._open.changes)
+        changes += self._open_block.changes[self._open_block.saved :]
+        self._open_block.saved = len(self._open_block.changes)
         self._saved_revision = revision
         jumps = [jump for jump in self.jumps if jump.end > (saved_before or 0)]
         return UnsavedHistory(since, follows=saved_before is not None, changes=changes, jumps=jumps, revision=revision)
@@ -244,9 +244,9 @@ class RecentChanges:
             return
         self._saved_revision = self.since  # still the state's revision
         self.since = max(since, compacted - 1)
-        self._full, self._full_bytes = blocks[::-1], sum(block.bytes for block in blocks)
+        self._full_blocks, self._full_bytes = blocks[::-1], sum(block.bytes for block in blocks)
         for jump in sorted({*jumps}):
-            self.jump(*jump)
+            self.record_jump(*jump)
 
     def _rebuild_blocks(
         self, part: SavedHistory, rows: Mapping[bytes, Row], earlier_rows: dict[bytes, Row | None]

@@ -71,7 +71,7 @@ def status(state: State) -> ReplacementStatus:
 
 
 def check(state: State, op: str, args: Sequence[Any]) -> None:
-    """Validate a replacement's command before it enters the log, and raise InvalidCommand if it is refused.
+    """Validate a step of `foodctl restore --replace` before it enters the log; raise InvalidCommand if it is refused.
 
     A replacement that would be refused must not raise the log version, because that prevents a downgrade.
     """
@@ -105,7 +105,7 @@ def _check_saved(name: str, location: bytes) -> None:
 
 
 def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
-    """Apply a replacement's command and return its result. If this raises InvalidCommand, nothing has changed."""
+    """Apply a step of `foodctl restore --replace`, and return its result. After InvalidCommand, nothing has changed."""
     if op == BEGIN:
         return _begin(state, index, *args)
     record = state.imported.replacement
@@ -113,19 +113,19 @@ def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
     if not record.attempt or attempt != record.attempt or PHASE_OF[op] != state.imported.phase:
         raise _superseded_error()
     if op == SAVED:
-        return _saved(state, record, *args)
+        return _confirm_saved_copy(state, record, *args)
     if op == CLEAR:
         return _clear(state, record)
     if op == ROWS:
         offset, packed_pairs = args
-        return _add(state, record, offset, msgpack.unpackb(packed_pairs))
+        return _load_batch(state, record, offset, msgpack.unpackb(packed_pairs))
     if op == END:
         return _end(state, record)
-    if op == REPORTED:
-        _record(state, INACTIVE, record._replace(unreported=False))
+    if op == REPORTED:  # the operator has been told the outcome
+        _store_progress(state, INACTIVE, record._replace(unreported=False))
     else:
         assert op == GIVE_UP and not record.saved_name, "writes would resume on a store that has lost keys"
-        _record(state, INACTIVE, Replacement(record.attempt, unreported=True))
+        _store_progress(state, INACTIVE, Replacement(record.attempt, unreported=True))
     return state.revision
 
 
@@ -138,7 +138,7 @@ def _begin(state: State, index: int, seen: int, resumes: bool, name: str, keys: 
         # Storage tells a key's current row from an obsolete one by its revision, so no two attempts may share one.
         revision = max(record.revision, former.revision + 1)
         record = record._replace(revision=revision, saved_name=former.saved_name, saved_at=former.saved_at)
-    _record(state, CLEARING if record.saved_name else BLOCKED, record)
+    _store_progress(state, CLEARING if record.saved_name else BLOCKED, record)
     return index
 
 
@@ -154,13 +154,15 @@ def _require_may_begin(state: State, seen_attempt: int, resumes: bool) -> None:
         raise refused(Reason.NOT_EMPTY, text)
 
 
-def _saved(state: State, record: Replacement, revision: int, keys: int, size: int, name: str, location: bytes) -> int:
+def _confirm_saved_copy(
+    state: State, record: Replacement, revision: int, keys: int, size: int, name: str, location: bytes
+) -> int:
     """Record the saved copy of the current keys, which allows their deletion. Return the number of keys to delete."""
     if (revision, keys, size) != (state.revision, *replaceable(state)):
         text = f"the saved file has {keys} keys at revision {revision}, which are not the cluster's current keys"
         raise refused(Reason.INCOMPLETE, text)
     state.begin_history(state.revision)  # it would keep the deleted rows in memory
-    _record(state, CLEARING, record._replace(saved_name=name, saved_at=location))
+    _store_progress(state, CLEARING, record._replace(saved_name=name, saved_at=location))
     return keys
 
 
@@ -174,12 +176,12 @@ def _clear(state: State, record: Replacement) -> int:
             state.load_row(key, None)
     left, _ = replaceable(state)
     assert len(keys) == CHANGED_KEYS_MAX or not left, "a key without a lease was passed over"
-    _record(state, CLEARING if left else LOADING, record._replace(cursor=keys[-1] + b"\0" if left else b""))
+    _store_progress(state, CLEARING if left else LOADING, record._replace(cursor=keys[-1] + b"\0" if left else b""))
     return left
 
 
-def _add(state: State, record: Replacement, offset: int, pairs: Sequence[Sequence[bytes]]) -> int:
-    """Load the file's keys from number `offset` on, and return how many were skipped because they exist."""
+def _load_batch(state: State, record: Replacement, offset: int, pairs: Sequence[Sequence[bytes]]) -> int:
+    """Load the file's keys from number `offset` on, and return how many were skipped because a lease holds them."""
     loaded_keys = offset + len(pairs)
     loaded_size = record.loaded_size + sum(len(key) + len(value) for key, value in pairs)
     if offset != record.loaded_keys:
@@ -194,7 +196,7 @@ def _add(state: State, record: Replacement, offset: int, pairs: Sequence[Sequenc
             skipped += 1
         else:
             state.load_row(key, Row.of(key, value, revision, created=revision, version=1))
-    _record(state, LOADING, record._replace(loaded_keys=loaded_keys, loaded_size=loaded_size))
+    _store_progress(state, LOADING, record._replace(loaded_keys=loaded_keys, loaded_size=loaded_size))
     return skipped
 
 
@@ -209,7 +211,7 @@ def _end(state: State, record: Replacement) -> int:
     return state.revision
 
 
-def _record(state: State, phase: int, record: Replacement) -> None:
+def _store_progress(state: State, phase: int, record: Replacement) -> None:
     state.record_import(state.imported._replace(phase=phase, replacement=record))
 
 

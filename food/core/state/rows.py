@@ -16,11 +16,11 @@ from sortedcontainers import SortedList
 HASH_BYTES = 8
 _META = Struct(">QQQq")  # revision, created, version, lease
 _HASH, _HASH_AND_META = Struct(">Q"), Struct(">QQQQq")  # unpack_from is faster than slicing
-VALUE_AT = HASH_BYTES + _META.size
+ROW_HEADER_BYTES = HASH_BYTES + _META.size
 VIEW_STRIDE_KEYS = 1_000
 KEPT_BYTES = 200  # memory overhead per row that a view preserves, besides the row and its key
-# Faster than Row's properties, for the write path. NUMBERS_OF_ROW returns the hash and the fields of `_META`.
-HASH_OF_ROW, NUMBERS_OF_ROW = _HASH.unpack_from, _HASH_AND_META.unpack_from
+# Faster than Row's properties, for the write path. HEADER_OF_ROW returns the hash and the fields of `_META`.
+HASH_OF_ROW, HEADER_OF_ROW = _HASH.unpack_from, _HASH_AND_META.unpack_from
 
 # Packed records by number: sessions are positive, leases are negative (food/core/state/leases.py), the user table is
 # 0, and the import has the largest number.
@@ -77,16 +77,16 @@ class Row(bytes):
 
     @property
     def value(self) -> bytes:
-        return self[VALUE_AT:]
+        return self[ROW_HEADER_BYTES:]
 
     def value_prefix(self, size: int) -> bytes:
         """Return the first `size` bytes of the value, without copying the rest."""
-        return self[VALUE_AT : VALUE_AT + size]
+        return self[ROW_HEADER_BYTES : ROW_HEADER_BYTES + size]
 
     @property
     def size(self) -> int:
         """The value's length, without copying it."""
-        return len(self) - VALUE_AT
+        return len(self) - ROW_HEADER_BYTES
 
     @property
     def stored(self) -> tuple[Any, ...]:
@@ -123,7 +123,7 @@ def stored_rows(rows: Mapping[bytes, Row | None]) -> Iterator[tuple[Any, ...]]:
             yield key, None, 0
         else:
             revision, created, version, lease = unpack_meta(row, HASH_BYTES)
-            value = row[VALUE_AT:]
+            value = row[ROW_HEADER_BYTES:]
             yield (key, value, revision, created, version, lease) if version else (key, value, revision)
 
 
@@ -139,7 +139,7 @@ def rows_to_wire(
     for key in keys:
         row = rows[key]
         revision, created, version, lease = unpack_meta(row, HASH_BYTES)
-        value = b"" if keys_only else row[VALUE_AT:]
+        value = b"" if keys_only else row[ROW_HEADER_BYTES:]
         wire_rows.append([key, value, revision, created, version or 1, lease])
         size += len(key) + len(value)
         if size > bytes_max:
@@ -160,7 +160,7 @@ class StateBuilder:
     def add(self, key: bytes, value: bytes, *numbers: int) -> None:
         """Add a row. `numbers` are its revision and, optionally, its creation revision, version and lease."""
         row = self.rows[key] = Row.of(key, value, *numbers)
-        row_hash, _, _, _, lease = NUMBERS_OF_ROW(row)
+        row_hash, _, _, _, lease = HEADER_OF_ROW(row)
         if lease:
             self.leased.setdefault(lease, set()).add(key)
             self.leased_bytes += len(key) + len(value)
@@ -280,7 +280,7 @@ class View:
         speed, only the keys that were written since the view was opened are handled in a Python loop.
         """
         assert self._keys_left and not self.aborted, "there is nothing to take"
-        assert bytes_max > 0 and row_bytes >= VALUE_AT, "sizes must rise from key to key"
+        assert bytes_max > 0 and row_bytes >= ROW_HEADER_BYTES, "sizes must rise from key to key"
         expected_keys = bytes_max // max(self._mean_bytes, row_bytes) + 1
         keys = self._next_keys(min(VIEW_STRIDE_KEYS, expected_keys))
         rows = [*map(self._rows.get, keys)]
@@ -291,7 +291,7 @@ class View:
         running_sizes: list[int] = [*accumulate(sizes)]
 
         def size_through(position: int) -> int:
-            return running_sizes[position] + (position + 1) * (row_bytes - VALUE_AT)
+            return running_sizes[position] + (position + 1) * (row_bytes - ROW_HEADER_BYTES)
 
         last = min(len(keys) - 1, bisect_left(range(len(keys)), bytes_max, key=size_through))
         del keys[last + 1 :], rows[last + 1 :]

@@ -114,7 +114,7 @@ def guarded_put(args: Sequence[Any]) -> GuardedPut | None:
     return None
 
 
-def may_run(state: State, put: GuardedPut) -> bool:
+def guard_holds(state: State, put: GuardedPut) -> bool:
     """Return whether the compare of a single-key compare-and-put transaction holds.
 
     If it does, raise InvalidCommand if the put's lease is missing or full.
@@ -148,7 +148,7 @@ def check(state: State, args: Sequence[Any]) -> None:
         return
     check_structure(args)
     for branch in args[1:]:
-        _written(branch)
+        _check_duplicate_writes(branch)
     kept_bytes = _kept_bytes(state, args[1:])
     if kept_bytes > KEPT_BYTES_MAX:
         text = (
@@ -263,7 +263,7 @@ def _check_keys(keys: Sequence[Any]) -> None:
     )
 
 
-def _written(ops: Sequence[Any]) -> Written:
+def _check_duplicate_writes(ops: Sequence[Any]) -> Written:
     """Return what a branch may write. Raise InvalidCommand if a key is put twice, or both put and deleted."""
     puts: set[bytes] = set()
     deletions: list[Span] = []
@@ -277,7 +277,7 @@ def _written(ops: Sequence[Any]) -> Written:
             case ["del", *keys]:
                 by_op = Written(set(), [span(keys)])
             case ["txn", _, then, otherwise]:  # only one of the two will run
-                by_then, by_else = _written(then), _written(otherwise)
+                by_then, by_else = _check_duplicate_writes(then), _check_duplicate_writes(otherwise)
                 by_op = Written(by_then.puts | by_else.puts, by_then.deletions + by_else.deletions)
             case _:
                 continue
@@ -344,7 +344,7 @@ def _compare_holds(state: State, compare: Sequence[Any]) -> bool:
     return has_keys or (target != "value" and related(0, operand))
 
 
-def creations(state: State, chosen: Chosen) -> dict[bytes, bytes]:
+def bulk_creations(state: State, chosen: Chosen) -> dict[bytes, bytes]:
     """Return the values by key if the chosen branch only creates many keys without a lease; otherwise {}.
 
     Such puts, which are typical of a restore, cannot fail and can be applied in bulk.

@@ -40,7 +40,7 @@ PEER_CHECK_HEALTHY_MS = 5_000  # while healthy: the peer's replies can invalidat
 LONG_SILENT_MS = 60_000
 PEER_CHECK_TIMEOUT_MS = 5_000  # then the request is repeated in case it was lost; a running check continues
 ABSENT_MS = 12_000  # how long the promotion score relies on a fast check that found no daemon on a node
-SEEN_WITHIN_MS = 10_000  # a returning process rejoins after this long even if Pacemaker does not show it
+REJOIN_WAIT_MS = 10_000  # a returning process rejoins after this long even if Pacemaker does not show it
 
 
 class FencingOutlook(StrEnum):
@@ -76,13 +76,13 @@ class Pair:
     def __init__(self, local: ReplicaState, peers: Peers):
         self._local = local
         self._peers = peers
-        self._membership_at_start = local.log.members_number
-        self._paired: tuple[int, ProcessId] | None = None  # the membership's number, and the peer's process
+        self._membership_at_start = local.log.members_number  # 0 once this process has led
+        self._paired: tuple[int, ProcessId] | None = None  # (membership number, peer's process) that has committed it
         self._unpaired_round = 0  # only a reply to a later poll round restores the pairing
         self._proofs = TerminationProofs()
         self._evicted: dict[str, ProcessId] = {}  # by node: the last process that this one continued without
-        self.false_proof: FalseProof | None = None  # the latest
-        self._last_checks: dict[str, PeerCheck] = {}  # by node, since the last failed check
+        self.false_proof: FalseProof | None = None  # the latest termination report that turned out to be wrong
+        self._last_checks: dict[str, PeerCheck] = {}  # by node: what Pacemaker last reported; a failure clears all
         self._absent_ms: dict[str, int] = {}  # by node: the start of the last check that found no daemon there
         self._polled_ms: dict[str, int] = {}  # by node: when it last polled this process
         # By store: the process that is waiting to rejoin, and since when.
@@ -146,7 +146,7 @@ class Pair:
         """Return whether a dropped member that has returned may become a voter again.
 
         The member has to wait until Pacemaker shows its daemon as running. If it rejoined earlier and then died,
-        Pacemaker could not prove its termination, and writes would block. The wait ends at the latest SEEN_WITHIN_MS
+        Pacemaker could not prove its termination, and writes would block. The wait ends at the latest REJOIN_WAIT_MS
         after the first call for that process. The very process that this node considered terminated may never rejoin:
         it must restart.
         """
@@ -157,7 +157,7 @@ class Pair:
         if waiting_process != _process(peer):  # a new process waits anew
             since_ms = now_ms
         self._awaiting_rejoin[member.store] = _process(peer), since_ms
-        return self._seen_running(peer) or now_ms - since_ms >= SEEN_WITHIN_MS
+        return self._seen_running(peer) or now_ms - since_ms >= REJOIN_WAIT_MS
 
     def _returning_peer(self, now_ms: int) -> Peer | None:
         """Return a peer that was dropped from the membership and replies again, but that Pacemaker does not show yet.
@@ -185,7 +185,7 @@ class Pair:
         self._last_checks[check.node] = check._replace(began=began)
         self._check_duration_ms = now_ms - began.ms
         self._proofs.on_peer_check(check, self._peers.round)
-        absent = check.ended if check.process else check.absent
+        absent = check.ended if check.process else check.absent  # no daemon runs on that node
         has_polled_since = self._polled_ms.get(check.node, began.ms) > began.ms
         if absent and not has_polled_since:
             self._absent_ms[check.node] = began.ms
@@ -281,7 +281,7 @@ class Pair:
             self._local.outbox.log("warning", f"this node cannot take over alone until its peer replies again: {why}")
         self._paired, self._unpaired_round = None, self._peers.round
 
-    def verdict_on(self, sender: Member, poll: Poll) -> Verdict:
+    def liveness_verdict(self, sender: Member, poll: Poll) -> Verdict:
         """Return whether this node regards the process that sent `poll` as running, terminated or evicted.
 
         Evicted means that this node has already continued alone without that process. See protocol.md, T10.
@@ -373,7 +373,7 @@ class Pair:
             return Code.BLOCKED_FENCING_DISABLED(with_remedy=False)
         if not self._seen_running(peer):
             return Code.BLOCKED_PEER_NOT_SHOWN(node=own.node, peer=node)
-        if check.left:
+        if check.left:  # Pacemaker was shut down there, so nobody would fence the node
             return Code.BLOCKED_PACEMAKER_STOPPED(peer=node)
         return Code.BLOCKED_MAINTENANCE() if check.maintenance else None
 
@@ -447,7 +447,7 @@ class Pair:
             cluster_id,
             (local.member,),
             tuple(sorted(abandoned - {local.member.node})),
-            (members.cluster, *members.replaces),
+            (members.cluster, *members.replaces),  # the abandoned cluster IDs
         )
         nodes = ", ".join(self.forced_membership.away) or "the other nodes"
         local.outbox.log("warning", advice.SURVIVE_ACCEPTED.format(nodes=nodes))
@@ -488,7 +488,7 @@ class Pair:
                 return Code.PEER_MAY_BE_NEWER(node=node)
         return None
 
-    def absent_since(self, now_ms: int) -> int:
+    def absence_cutoff_ms(self, now_ms: int) -> int:
         """Return the time before which a Pacemaker report that a node runs no daemon is too old to rely on.
 
         A query can be slow, so its report stays valid until the next query about the same node can have finished. A
@@ -523,7 +523,7 @@ class Pair:
         """Make the next query to Pacemaker about a peer due immediately, because a promotion is waiting for it."""
         self._check_ended_ms, self._check_deadline_ms, self._checks_since_ms = None, now_ms, None
 
-    def node_to_check(self, now_ms: int) -> str | None:
+    def start_due_peer_check(self, now_ms: int) -> str | None:
         """Return the node about which to query Pacemaker and Corosync now, or None if no query is due.
 
         The query (a peer check) is recorded as started. The caller runs it and reports the result to `on_peer_check`.

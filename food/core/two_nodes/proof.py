@@ -134,14 +134,14 @@ class ProcessRecord:
 
     baseline: Baseline | None = None  # None until Pacemaker has shown the process running
     fencing_failed: str = ""  # `PeerCheck.fencing_failed` when it was first shown running
-    # Observations since the process last replied, each with its poll round.
-    unanswered: list[tuple[int, Baseline]] = field(default_factory=list)
-    end: Termination | None = None
+    # What peer checks showed since the process last replied, each with its poll round.
+    observations: list[tuple[int, Baseline]] = field(default_factory=list)
+    report: Termination | None = None
     answered_round: int = 0  # the last poll round that it replied to
 
     @property
     def proof(self) -> Termination | None:
-        return self.end if self.end and self.answered_round <= self.end.began_round else None
+        return self.report if self.report and self.answered_round <= self.report.began_round else None
 
 
 class TerminationProofs:
@@ -174,7 +174,7 @@ class TerminationProofs:
     def on_peer_check(self, check: PeerCheck, poll_round: int) -> None:
         """Record what a peer check shows: exits that the guardian reports, a running process, or a stop or fencing."""
         began_round = check.began.round if check.began else poll_round
-        if check.former:
+        if check.former:  # an earlier process, whose exit its guardian (the supervisor) has recorded
             self.prove(check.node, check.former, Termination("stopped", began_round, poll_round, self_reported=True))
         if check.process and check.ended:
             self.prove(check.node, check.process, Termination("stopped", began_round, poll_round, self_reported=True))
@@ -196,7 +196,7 @@ class TerminationProofs:
         """
         record = self._lookup_or_add(node, process)
         kept = record.proof or termination
-        record.end = kept._replace(self_reported=kept.self_reported or termination.self_reported)
+        record.report = kept._replace(self_reported=kept.self_reported or termination.self_reported)
 
     def on_poll_reply(self, node: str, process: ProcessId, answered_round: int) -> str:
         """Record that `process` replied to poll number `answered_round`, and discard older evidence of its termination.
@@ -207,17 +207,17 @@ class TerminationProofs:
         """
         record = self._lookup(node, process)
         record.answered_round = max(record.answered_round, answered_round)
-        while record.unanswered and record.unanswered[0][0] < answered_round:
+        while record.observations and record.observations[0][0] < answered_round:
             _merge_oldest_observation(record)
-        if record.end is None or record.end.ended_round >= answered_round:
+        if record.report is None or record.report.ended_round >= answered_round:
             return ""
-        refuted_cause, record.end = record.end.how, None
+        refuted_cause, record.report = record.report.how, None
         return refuted_cause
 
     def _record_observation(self, record: ProcessRecord, seen: Baseline, poll_round: int) -> None:
-        if not record.unanswered or record.unanswered[-1][1] != seen:
-            record.unanswered.append((poll_round, seen))
-        if len(record.unanswered) > UNANSWERED_MAX:
+        if not record.observations or record.observations[-1][1] != seen:
+            record.observations.append((poll_round, seen))
+        if len(record.observations) > UNANSWERED_MAX:
             _merge_oldest_observation(record)
 
     def _lookup(self, node: str, process: ProcessId) -> ProcessRecord:
@@ -250,6 +250,6 @@ def _merge_oldest_observation(record: ProcessRecord) -> None:
     Those events then no longer count as evidence that the peer's process has terminated. A baseline that grows too
     large is discarded, and Pacemaker must then show the process running again.
     """
-    _, seen = record.unanswered.pop(0)
+    _, seen = record.observations.pop(0)
     baseline = record.baseline.including(seen) if record.baseline else None
     record.baseline = baseline if baseline and len(baseline.fenced) <= FENCINGS_MAX else None

@@ -15,7 +15,7 @@ from typing import Any, cast
 from food.core.raft.log import unpack_members, unpack_version
 from food.core.raft.messages import COMMAND, MEMBERS, VERSION, Entry, Epoch, MemberList, Position
 from food.core.raft.replica_state import LOST_REVISIONS, LogTooNew
-from food.core.requests.restore_guard import is_grant_outstanding
+from food.core.requests.restore_guard import has_temporary_root
 from food.core.state.commands import LOG_VERSION
 from food.core.state.leases import count_leased_keys
 from food.core.state.machine import State
@@ -172,7 +172,7 @@ class Salvage(Store):
             )
         self.revision = self._state.revision
         self.users = self._state.access.table.to_wire()
-        self.has_restore_grant = is_grant_outstanding(self._state)
+        self.has_restore_grant = has_temporary_root(self._state)
         self.leased_keys = count_leased_keys(self._state.leases)
 
     def _read_state(self) -> None:

@@ -35,7 +35,7 @@ def test_a_large_deletion_is_saved_in_several_iterations_and_the_tables_wait(loc
 
 
 def test_the_tables_do_not_wait_forever(local):
-    local._postponed = 1_000
+    local._flush_delays = 1_000
     save = local.take_ready(2 * FLUSH_MS).save
     assert save.changes and save.history == (14, False, [], [], 14)
     assert len([*local.state.recent.after(13)]) == KEYS, "watches are still served"

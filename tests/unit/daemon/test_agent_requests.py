@@ -545,7 +545,7 @@ def test_the_golden_reply_of_a_degraded_backup() -> None:
 
 def test_guardian_checks_the_peer_that_the_core_names(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     pair, seen = node.replica.pair, list[PeerCheck | None]()
-    monkeypatch.setattr(pair, "node_to_check", lambda now_ms: None if node.orders("look") else "n2")
+    monkeypatch.setattr(pair, "start_due_peer_check", lambda now_ms: None if node.orders("look") else "n2")
     monkeypatch.setattr(pair, "on_peer_check", lambda look, now_ms: seen.append(look))
     node.turn(3)
     assert node.orders("look") == ["n2"]
@@ -587,7 +587,7 @@ def guardian_adopts(node: Node, name: str | None = "food") -> None:
 
 
 def test_only_an_adopted_daemon_requests_peer_checks(outside: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outside.replica.pair, "node_to_check", lambda now_ms: "n2")
+    monkeypatch.setattr(outside.replica.pair, "start_due_peer_check", lambda now_ms: "n2")
     outside.turn(3)
     assert outside.orders("look") == []
     guardian_adopts(outside)

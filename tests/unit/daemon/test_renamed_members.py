@@ -68,7 +68,7 @@ def test_only_member_asks_pacemaker_about_its_silent_peer(renamed: tuple[str, ..
     pair = sim.node(own).running.pair
     assert pair.leadership_blocker(sim.now) == Code.PEER_MAY_BE_NEWER(node=peer)
     pair.expedite_peer_check(sim.now)
-    assert pair.node_to_check(sim.now) == peer
+    assert pair.start_due_peer_check(sim.now) == peer
 
 
 @pytest.mark.parametrize("renamed", [("n1",), ("n2",), ("n1", "n2")])

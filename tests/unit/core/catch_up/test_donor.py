@@ -11,7 +11,7 @@ from support.blank import blank_state
 
 from food.core.catch_up import donor as donor_module
 from food.core.catch_up import throttle
-from food.core.catch_up.donor import BACKPRESSURE_TIMEOUT_MS, CAUGHT_UP_MS, READER_TIMEOUT_MS, SOURCE_IDLE_MS, Donor
+from food.core.catch_up.donor import BACKPRESSURE_TIMEOUT_MS, CAUGHT_UP_MS, RECEIVER_TIMEOUT_MS, SOURCE_IDLE_MS, Donor
 from food.core.raft import replica_state
 from food.core.raft import snapshot as snapshot_module
 from food.core.raft.log import pack_members
@@ -159,9 +159,9 @@ def test_first_rejected_reader_is_served_next(local: ReplicaState, donor: Donor)
 def test_silent_reader_is_replaced_and_the_next_gets_a_longer_timeout(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     given(local)
-    donor.on_fetch(C, Fetch(EPOCH, 0), READER_TIMEOUT_MS)
+    donor.on_fetch(C, Fetch(EPOCH, 0), RECEIVER_TIMEOUT_MS)
     assert chunk_for(local, "n3")
-    donor.on_fetch(B, Fetch(EPOCH, 0), 3 * READER_TIMEOUT_MS - 1)
+    donor.on_fetch(B, Fetch(EPOCH, 0), 3 * RECEIVER_TIMEOUT_MS - 1)
     assert not given(local)
 
 
@@ -194,24 +194,24 @@ def test_a_reader_that_asks_for_an_unexpected_chunk_begins_anew(local: ReplicaSt
 
 
 def test_the_log_behind_a_snapshot_is_kept_until_it_was_fetched(local: ReplicaState, donor: Donor) -> None:
-    assert local.keep_after is None
+    assert local.keep_log_after is None
     read_to_the_end(local, donor, B, 0)
-    assert local.keep_after == 20
+    assert local.keep_log_after == 20
     donor.on_fetch(B, Fetch(EPOCH, 21), 10)
-    assert local.keep_after == 21
+    assert local.keep_log_after == 21
     donor.tick(10 + SOURCE_IDLE_MS)
-    assert local.keep_after == 21
+    assert local.keep_log_after == 21
     donor.tick(11 + SOURCE_IDLE_MS)
-    assert local.keep_after is None
+    assert local.keep_log_after is None
 
 
 def test_the_log_is_kept_for_the_slowest_reader(local: ReplicaState, donor: Donor) -> None:
     read_to_the_end(local, donor, B, 0)
     local.advance(22)
     read_to_the_end(local, donor, C, 10)
-    assert local.keep_after == 20
+    assert local.keep_log_after == 20
     donor.on_fetch(B, Fetch(EPOCH, 22), 20)
-    assert local.keep_after == 22
+    assert local.keep_log_after == 22
 
 
 # --- Byte budget ---
@@ -409,7 +409,7 @@ def test_a_reader_keeps_its_snapshot_and_its_log_while_a_chunk_is_in_flight(loca
         donor.on_fetch(C, Fetch(EPOCH, 0), now_ms)
         donor.tick(now_ms)
     assert [(node, chunk.number) for node, chunk in given(local)] == [("n2", 0), ("n2", 1)]
-    assert local.state.views and local.keep_after == AT.index
+    assert local.state.views and local.keep_log_after == AT.index
 
 
 def test_the_debt_is_bounded(local: ReplicaState, slow: None, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -447,7 +447,7 @@ def test_how_much_of_a_snapshot_was_sent(local: ReplicaState, donor: Donor) -> N
 
 def test_no_log_is_kept_for_a_reader_without_a_snapshot(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 15), 0)
-    assert local.keep_after is None
+    assert local.keep_log_after is None
 
 
 def test_an_abandoned_snapshot_is_closed(local: ReplicaState, donor: Donor) -> None:

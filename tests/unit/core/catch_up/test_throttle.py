@@ -54,7 +54,7 @@ def primary():
 
 def test_without_writers_only_the_burst_limits_a_catch_up(primary):
     primary.run(1, 2, feeding=False)
-    assert primary.pace.speedup == SPEEDUP_FIRST
+    assert primary.pace.rate_multiplier == SPEEDUP_FIRST
     primary.run(1, 0, feeding=False)
     assert primary.run(1, 0, feeding=True) == pytest.approx(BURST_BYTES / 20, rel=0.05)
 
@@ -63,11 +63,11 @@ def test_without_writers_only_the_burst_limits_a_catch_up(primary):
 def test_rate_falls_to_the_minimum_while_write_latency_is_elevated(primary, usual_ms, unfelt_ms, felt_ms):
     primary.run(5, usual_ms, feeding=False)
     primary.run(1, unfelt_ms, feeding=True)
-    assert primary.pace.speedup == SPEEDUP_MAX
+    assert primary.pace.rate_multiplier == SPEEDUP_MAX
     primary.run(1, felt_ms, feeding=True)
     assert primary.run(2, felt_ms, feeding=True) == pytest.approx(module.BYTES_PER_MS, rel=0.05)
     primary.run(2, usual_ms, feeding=True)
-    assert primary.pace.speedup == SPEEDUP_MAX
+    assert primary.pace.rate_multiplier == SPEEDUP_MAX
 
 
 def test_clients_count_as_present_for_a_while(primary):
@@ -83,7 +83,7 @@ def carried(link, bytes_per_ms, round_ms):
     for number in range(10):
         assert not link.is_in_flight(number, 0, now_ms)
         sizes.append(link.chunk_bytes(now_ms, gentle=False))
-        link.sent(number, sizes[-1], 0, now_ms)
+        link.on_sent(number, sizes[-1], 0, now_ms)
         now_ms += round_ms + sizes[-1] // bytes_per_ms
     return [size // KIB for size in sizes]
 

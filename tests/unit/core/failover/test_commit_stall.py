@@ -4,7 +4,7 @@ import pytest
 from unit.core.clusters import bootstrapped
 
 from food.conditions.catalog import Code
-from food.core.failover.commit_stall import FORGET_MS, STALL_MS, YIELD_MS
+from food.core.failover.commit_stall import BACKOFF_RESET_MS, STALL_MS, YIELD_MS
 from food.core.raft.messages import Append, FetchReply
 
 
@@ -74,7 +74,7 @@ def test_primary_does_not_yield_to_nodes_that_pacemaker_would_not_promote():
     assert n1.desired_score.score == 1000
 
 
-@pytest.mark.parametrize(("after_ms", "offers_at_first"), [(0, False), (FORGET_MS, True)])
+@pytest.mark.parametrize(("after_ms", "offers_at_first"), [(0, False), (BACKOFF_RESET_MS, True)])
 def test_yielding_that_did_not_help_is_repeated_later(after_ms, offers_at_first):
     sim, n1 = stuck(3)
     sim.demote("n1")

@@ -20,7 +20,7 @@ def promote(sim: ScriptedSimulation, name: str) -> None:
 
 def last(sim: ScriptedSimulation) -> Promotion:
     """Return the latest promotion, and assert that all running nodes have the same history."""
-    found = {node.running.local.promotions for node in sim.nodes if node.up}
+    found = {node.running.local.promotion_history for node in sim.nodes if node.up}
     assert len(found) == 1
     return found.pop()[-1]
 
@@ -68,7 +68,7 @@ def test_one_of_two_members_continues_alone() -> None:
     sim = paired()
     sim.power_off("n1", "n2")
     promote(sim, "n2")
-    assert sim.replica("n2").local.promotions[-1][1:4] == ("n2", "n1", "fenced")
+    assert sim.replica("n2").local.promotion_history[-1][1:4] == ("n2", "n1", "fenced")
 
 
 def test_any_node_serves_the_history() -> None:

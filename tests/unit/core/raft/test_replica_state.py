@@ -275,7 +275,7 @@ def test_entries_that_a_reader_is_about_to_fetch_are_kept(local: ReplicaState, m
     entry_bytes = ENTRY_BYTES + len(put_entry(1).data)
     for name, value in (("FLUSH_ENTRIES", 1), ("KEEP_ENTRIES", 4), ("KEEP_FOR_READER_BYTES", 30 * entry_bytes)):
         monkeypatch.setattr(replica_state, name, value)
-    local.keep_after = 10
+    local.keep_log_after = 10
     local.append([put_entry(index) for index in range(4, 21)])
     local.advance(20)
     assert saved(local).compact == (Position(ONE, 10), LIST)
@@ -301,10 +301,10 @@ def test_many_entries_are_removed_in_steps_even_if_nothing_is_written(
         monkeypatch.setattr(replica_state, name, value)
     local.append([put_entry(index) for index in range(4, 21)])
     local.advance(20)
-    local.keep_after = 0  # a backup was fetching them until now
+    local.keep_log_after = 0  # a backup was fetching them until now
     local.take_ready(0)
     assert local.log.base.index == 0
-    local.keep_after = None
+    local.keep_log_after = None
     local.append([put_entry(index) for index in range(21, 25)])
     local.advance(24)
     bases = []

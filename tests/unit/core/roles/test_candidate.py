@@ -623,9 +623,9 @@ def test_of_two_that_refuse_each_other_the_greater_store_asks_again_at_once() ->
 def gives_up(own: Driven, at_ms: int, *phrases: str) -> None:
     """Assert that the candidate fails at `at_ms` with these phrases, and not earlier."""
     own.candidate.tick(at_ms - 1)
-    assert own.candidate.failed is None
+    assert own.candidate.failure is None
     own.candidate.tick(at_ms)
-    assert says(own.candidate.failed, *phrases)
+    assert says(own.candidate.failure, *phrases)
 
 
 def test_seals_are_repeated_until_the_deadline() -> None:
@@ -636,9 +636,9 @@ def test_seals_are_repeated_until_the_deadline() -> None:
     for now_ms, seals in ((START_MS + RESEND_MS - 1, False), (START_MS + RESEND_MS, True), (DEADLINE_MS - 1, True)):
         own.candidate.tick(now_ms)
         assert any(isinstance(message, Seal) for _, message in own.sent()) == seals
-        assert own.candidate.failed is None
+        assert own.candidate.failure is None
     own.candidate.tick(DEADLINE_MS)
-    assert says(own.candidate.failed, TIMED_OUT, no_log("n3"))
+    assert says(own.candidate.failure, TIMED_OUT, no_log("n3"))
 
 
 def test_a_candidate_that_loses_its_majority_while_sealing_fails_soon() -> None:
@@ -654,8 +654,8 @@ def test_late_membership_gets_the_full_timeout_to_reach_its_majority() -> None:
         own.sealed(member, Position(E2, 3))
     late_ms = START_MS + 2 * ISOLATION_MS
     own.candidate.tick(late_ms)
-    assert own.candidate.failed is None
-    own.candidate._sealed.pop(C.store)  # as if the new list needed more seals
+    assert own.candidate.failure is None
+    own.candidate._votes.pop(C.store)  # as if the new list needed more seals
     gives_up(own, late_ms + ISOLATION_MS, ISOLATED, no_seal("n3, n4, n5"))
 
 
@@ -755,5 +755,5 @@ def test_a_candidate_that_won_or_failed_fetches_nothing_more() -> None:
     own.piece(B, Position(E1, 1), without)
     own.fetched()
     own.sealed(D, Position(E1, 1), now_ms=later_ms)
-    assert says(own.candidate.failed, NOT_LISTED)
+    assert says(own.candidate.failure, NOT_LISTED)
     assert own.fetched() == []

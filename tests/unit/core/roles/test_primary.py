@@ -351,7 +351,7 @@ def test_long_lists_take_several_iterations(led: Led, monkeypatch: pytest.Monkey
     while len(led.answers) < 5:
         found.append(len(led.answers))
         led.turn()
-    assert found == [0, 1, 2, 3, 4] and led.primary._reads_waiting == 0
+    assert found == [0, 1, 2, 3, 4] and led.primary._waiting_read_count == 0
 
 
 def test_the_only_member_serves_reads_at_once() -> None:

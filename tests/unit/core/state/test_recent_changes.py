@@ -60,7 +60,7 @@ def test_a_compaction_frees_the_memory_a_few_blocks_at_a_time(machine: Machine) 
     blocks = []
     for _ in range(4):
         recent.tick()
-        blocks.append(len(recent._full))
+        blocks.append(len(recent._full_blocks))
     assert blocks == [12, 4, 1, 1]
 
 

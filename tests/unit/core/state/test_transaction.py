@@ -191,8 +191,8 @@ def test_new_keys_that_are_put_together_have_the_same_effect_as_one_by_one(monke
     for least in (1, PARTS_MAX + 1):
         monkeypatch.setattr(transaction, "CREATIONS_MIN", least)
         machine, chance, results, views = Machine(log_version=2), random.Random(1), [], []
-        state, create = machine.state, machine.state._create
-        monkeypatch.setattr(state, "_create", lambda values, create=create: together.append(values) or create(values))
+        state, create = machine.state, machine.state._put_new
+        monkeypatch.setattr(state, "_put_new", lambda values, create=create: together.append(values) or create(values))
         machine("grant", 7, 5_000)
         for number in range(150):
             keys = [b"%d" % key for key in chance.sample(range(3_000), 5)]

@@ -23,7 +23,7 @@ from food.core.two_nodes.pair import (
     PEER_CHECK_IDLE_MS,
     PEER_CHECK_MS,
     PEER_CHECK_TIMEOUT_MS,
-    SEEN_WITHIN_MS,
+    REJOIN_WAIT_MS,
 )
 from food.core.two_nodes.proof import PeerCheck, ProcessId
 
@@ -111,7 +111,7 @@ def test_node_rejoins_only_once_pacemaker_shows_its_process() -> None:
     sim.start("n2")
     sim.run(2_000)
     assert members(sim, "n1") == (["n1"], ("n2",))
-    sim.run(SEEN_WITHIN_MS)
+    sim.run(REJOIN_WAIT_MS)
     assert members(sim, "n1") == (["n1", "n2"], ()), "some processes are never shown"
 
 
@@ -527,21 +527,21 @@ def test_peer_checks_are_frequent_while_the_peer_is_silent_and_slow_down_later()
     sim.cluster.runs_peer_checks = False
     sim.show_running("n1", "n2")
     sim.run(PEER_CHECK_HEALTHY_MS - 50)
-    assert pair.node_to_check(sim.now) is None, "both are healthy"
+    assert pair.start_due_peer_check(sim.now) is None, "both are healthy"
     sim.run(50)
-    assert pair.node_to_check(sim.now) == "n2"
+    assert pair.start_due_peer_check(sim.now) == "n2"
     sim.node("n2").crash()
     sim.run(1_000, "n1")
     now = sim.node("n1").now
     pair.on_peer_check(None, now)
-    assert pair.node_to_check(now + PEER_CHECK_MS - 1) is None
-    assert pair.node_to_check(now + PEER_CHECK_MS) == "n2"
-    assert pair.node_to_check(now + PEER_CHECK_MS + PEER_CHECK_TIMEOUT_MS - 1) is None, "the answer is awaited"
-    assert pair.node_to_check(now + PEER_CHECK_MS + PEER_CHECK_TIMEOUT_MS) == "n2"
+    assert pair.start_due_peer_check(now + PEER_CHECK_MS - 1) is None
+    assert pair.start_due_peer_check(now + PEER_CHECK_MS) == "n2"
+    assert pair.start_due_peer_check(now + PEER_CHECK_MS + PEER_CHECK_TIMEOUT_MS - 1) is None, "the answer is awaited"
+    assert pair.start_due_peer_check(now + PEER_CHECK_MS + PEER_CHECK_TIMEOUT_MS) == "n2"
     later = now + PEER_CHECK_MS + LONG_SILENT_MS + 1
     pair.on_peer_check(None, later)
-    assert pair.node_to_check(later + PEER_CHECK_IDLE_MS - 1) is None
-    assert pair.node_to_check(later + PEER_CHECK_IDLE_MS) == "n2"
+    assert pair.start_due_peer_check(later + PEER_CHECK_IDLE_MS - 1) is None
+    assert pair.start_due_peer_check(later + PEER_CHECK_IDLE_MS) == "n2"
 
 
 def test_sole_voter_checks_each_of_many_silent_nodes_in_time() -> None:
@@ -555,7 +555,7 @@ def test_sole_voter_checks_each_of_many_silent_nodes_in_time() -> None:
     sim.restart("n1")
     pair, began = sim.replica("n1").pair, sim.now
     for now in range(began, began + 2 * LONG_SILENT_MS, 50):
-        if node := pair.node_to_check(now):
+        if node := pair.start_due_peer_check(now):
             pair.on_peer_check(PeerCheck(node, None, False, False, False, True), now)
         if now >= began + 1_000:
             assert pair.leadership_blocker(now - ABSENT_MS) is None
@@ -580,7 +580,7 @@ def test_returned_node_does_not_delay_the_peer_checks_for_a_promotion() -> None:
     sim.run(500, "n1", "n2")
     pair, began, seen = sim.replica("n1").pair, sim.node("n1").now + PEER_CHECK_TIMEOUT_MS, set[str]()
     for now in range(began, began + 1_000, 10):
-        if node := pair.node_to_check(now):
+        if node := pair.start_due_peer_check(now):
             seen.add(node)
             pair.on_peer_check(PeerCheck(node, None, False, False, False, True), now)
     assert seen == {"n3", "n4", "n5"}
@@ -604,7 +604,7 @@ def test_member_being_removed_does_not_delay_peer_checks(after_ms: int) -> None:
     assert pair.paired_peer() and members(sim, "n1") == (["n1"], ())
     pair.expedite_peer_check(began)
     for now in range(began, began + 300, 10):
-        if node := pair.node_to_check(now):
+        if node := pair.start_due_peer_check(now):
             seen.add(node)
             pair.on_peer_check(None, now)
     assert seen >= {"n3", "n4"}
@@ -856,10 +856,10 @@ def test_a_list_that_another_primary_committed_is_not_undone() -> None:
     while len(sim.replica("n1").local.voters) == 1:
         sim.flow()
         sim.tick()
-    assert (primary := sim.replica("n1").primary) and primary.rejoin_index[0]
+    assert (primary := sim.replica("n1").primary) and primary.last_rejoin[0]
     sim.run(500)
     sim.demote("n1")
     sim.promote("n2")
     sim.demote("n2")
     sim.promote("n1")
-    assert (primary := sim.replica("n1").primary) and primary.rejoin_index == (0, 0)
+    assert (primary := sim.replica("n1").primary) and primary.last_rejoin == (0, 0)

@@ -237,13 +237,13 @@ def test_peer_checks_stay_frequent_for_a_while_after_a_silence():
     sim = paired()
     sim.cluster.runs_peer_checks = False
     sim.run(1_000, "n1")
-    pair(sim, "n1").node_to_check(sim.now)
+    pair(sim, "n1").start_due_peer_check(sim.now)
     for passed_ms, due in ((500, "n2"), (LONG_SILENT_MS, None)):
         sim.tick(ms=passed_ms)
         sim.run(500)
         sim.show_running("n1", "n2")
         sim.run(PEER_CHECK_IDLE_MS)
-        assert pair(sim, "n1").node_to_check(sim.now) == due
+        assert pair(sim, "n1").start_due_peer_check(sim.now) == due
 
 
 @pytest.mark.parametrize(

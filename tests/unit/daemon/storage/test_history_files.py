@@ -65,7 +65,7 @@ class Node:
 
     def flush(self):
         self.turn(FLUSH_MS)
-        while self.local._postponed:
+        while self.local._flush_delays:
             self.turn(1)
 
     def write(self, count, size=300):
