@@ -26,7 +26,7 @@ class Adoption:
         self._files = files
         self._reconciler = reconciler
         self._log = log
-        self.cleanup_pending = False  # the previous guardian left state in Pacemaker that could not be cleared
+        self.cleanup_incomplete = False  # the previous guardian left state in Pacemaker that could not be cleared
 
     def clear_predecessor(self, identity: str) -> None:
         """Delete the score and attributes that a killed guardian left in Pacemaker.
@@ -41,7 +41,7 @@ class Adoption:
             os._exit(0 if clear_pacemaker_state(self._files, identity) else 1)
         _, status = os.waitpid(pid, 0)
         if status:
-            self.cleanup_pending = True
+            self.cleanup_incomplete = True
             self._log("warning", NOT_CLEARED)
         self._files.remove("adopted")
 
@@ -74,7 +74,7 @@ class Adoption:
         except OSError as error:
             return f"{error.filename or 'attributes'}: {error.strerror}"
         try:
-            self._files.consume_ticket()
+            self._files.mark_adopted()  # renames `adopting` to `adopted`
         except OSError as error:
             return f"the start action that requested the adoption is no longer running ({error.strerror})"
         self._instance.resource = resource
@@ -90,5 +90,5 @@ class Adoption:
         self._log(
             "notice", f"released by resource {self._instance.resource}: the daemon keeps running outside Pacemaker"
         )
-        self._instance.resource, self.cleanup_pending = "", False
+        self._instance.resource, self.cleanup_incomplete = "", False
         self._files.mark_cleared()

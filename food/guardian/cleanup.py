@@ -7,7 +7,7 @@ import time
 
 from food.guardian import locks
 from food.guardian.cli_runner import CliRunner
-from food.guardian.controllers.attributes import prefixes
+from food.guardian.controllers.attributes import attribute_prefixes
 from food.guardian.pacemaker import Instance
 from food.guardian.processes import SignalPipe, action_timeout_s, reap_children
 from food.guardian.reconciler import Reconciler
@@ -34,18 +34,18 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "", *,
     with contextlib.suppress(ValueError):
         ticket = files.read_ticket("adopted")
     resource, ticket_node = ticket or (identity, "")
-    files.load_attribute_names(prefixes(identity, resource))
+    files.load_attribute_names(attribute_prefixes(identity, resource))
 
     now = time.monotonic()
     # A reconciler that is stopping, and whose daemon has exited, runs exactly the deletions that are needed.
     instance = Instance(resource, node or ticket_node or os.uname().nodename)
     reconciler = Reconciler(now, watchdog_ms=0, instance=instance)
-    reconciler.attributes.restore_names(files.attributes)
+    reconciler.attributes.mark_unknown(files.attribute_names)
     reconciler.stop(now, TIMEOUT_FRACTION * action_timeout_s())
     reconciler.daemon_died("", now)
     tools = CliRunner(reconciler, poller)
     try:
-        while not reconciler.stopped(now):
+        while not reconciler.may_exit(now):
             if signals.termination_requested() and interruptible:  # the call also drains the signal pipe
                 return False
             while not tools.is_full() and (job := reconciler.next_job(now)):
@@ -59,7 +59,7 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "", *,
     finally:
         tools.kill_all()
 
-    files.remove("moving")
+    files.remove("moving")  # the marker of a failover in progress
     if not orphans_exited or not reconciler.is_cleared(now):  # an orphaned tool may restore what was deleted
         return False
     files.mark_cleared()

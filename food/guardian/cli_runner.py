@@ -36,8 +36,9 @@ class CliProcess:
         """
         self.name = argv[0]
         self.limit_s, self.deadline = limit_s, now + limit_s
-        self.status: int | None = None
+        self.status: int | None = None  # the exit status; None while it runs
         self.overflowed = False  # it was killed because it printed too much
+        # `_wakeups_left`: how often its output may still wake the loop. After that, the pipes are read on a timer.
         self._output, self._error_tail, self._wakeups_left = bytearray(), b"", WAKEUPS_MAX
         self._poller = poller
         with contextlib.ExitStack() as write_ends, contextlib.ExitStack() as read_ends:
@@ -216,7 +217,7 @@ class CliRunner:
                 self._unregister(job, tool)
                 self._reconciler.on_job_cancelled(job)
 
-    def kill_overdue(self, now: float) -> None:
+    def kill_timed_out(self, now: float) -> None:
         """Kill the tools that exceeded their timeout. Their results are reported once the processes are reaped."""
         for _, tool in self._running:
             if now >= tool.deadline:

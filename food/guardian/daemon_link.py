@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from food.conditions.catalog import Condition
 from food.guardian.adoption import Adoption
-from food.guardian.controllers.attributes import prefixes
+from food.guardian.controllers.attributes import attribute_prefixes
 from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
 from food.guardian.pacemaker import Instance
 from food.guardian.pauses import RecentPauses
@@ -32,7 +32,7 @@ TEXT_CHARS_MAX = 200  # length limit for a tool's error, which the daemon passes
 class DaemonLink:
     """Dispatcher of the daemon's packets, and sender of replies, settings and status changes to the daemon.
 
-    The callback `reload` applies the agent's parameters, and `would_change` returns whether they differ.
+    The callback `reload` applies the agent's parameters, and `parameters_differ` returns whether they differ.
     """
 
     def __init__(
@@ -46,20 +46,20 @@ class DaemonLink:
         *,
         identity: str,
         reload: Callable[[dict[str, object]], None],
-        would_change: Callable[[dict[str, object]], bool],
+        parameters_differ: Callable[[dict[str, object]], bool],
         log: Callable[[str, str], None],
     ) -> None:
         self._daemon, self._reconciler, self._files = daemon, reconciler, files
         self._adoption, self._bootstrap_record, self._instance = adoption, bootstrap_record, instance
-        self._identity = identity
-        self._reload, self._would_change, self._log = reload, would_change, log
-        self._pauses = RecentPauses()
+        self._identity = identity  # the parameter `id`
+        self._reload, self._parameters_differ, self._log = reload, parameters_differ, log
+        self._pauses = RecentPauses()  # pauses of the machine that were too short to report so far
         # The values last sent to the daemon:
-        self.addresses: Addresses = {}  # empty until the hello packet is sent
-        self.keys: Keys = None
-        self._conditions: list[Condition] = []
-        self._expiries: object = None
-        self._cib_update_error = ""
+        self.addresses: Addresses = {}  # of all nodes; empty until the hello packet is sent
+        self.keys: Keys = None  # the encryption keys
+        self._conditions: list[Condition] = []  # health problems
+        self._cert_expiries: object = None
+        self._cib_update_error = ""  # why this node's score or attributes cannot be written
 
     # Packets from the daemon
 
@@ -79,7 +79,7 @@ class DaemonLink:
             self._reconciler.watchdog.on_heartbeat(now)
             if self._reconciler.external:
                 notify_systemd()
-        if "voters" in message:  # the membership has changed
+        if "voters" in message:  # the other members, and how many of them could continue without this node
             voters, away = [*map(str, message["voters"])], [*map(str, message["away"])]
             if not isinstance(message["needed"], int):
                 raise ValueError("the field 'needed' in the daemon's packet must be an integer")
@@ -87,13 +87,13 @@ class DaemonLink:
         if "role" in message:
             self._reconciler.role_changed(str(message["role"]), now)
         if "exiting" in message:
-            self._reconciler.on_daemon_exiting(str(message["exiting"]))
+            self._reconciler.set_exit_reason(str(message["exiting"]))
         if "had_store" in message:  # this node holds data of a bootstrapped cluster
             self._bootstrap_record.had_store = True
         if "reload" in message:
             self._reload(dict(message["reload"]))
         # Each monitor action passes on the resource's parameters, too.
-        if "monitored" in message and self._would_change(dict(message["monitored"])):
+        if "monitored" in message and self._parameters_differ(dict(message["monitored"])):
             self._reload(dict(message["monitored"]))
         if "order" in message:  # the ID of a request that expects a reply
             self.handle_request(message, now)
@@ -115,16 +115,16 @@ class DaemonLink:
         elif "attributes" in message:
             self._request_attributes(request_id, message["attributes"], exit_attributes=message.get("will") or {})
             self.persist_attribute_names(now)
-        elif "look" in message:
+        elif "look" in message:  # ask Pacemaker and Corosync whether the peer's daemon has terminated
             peer = escape_control_chars(str(message["look"]))
             self._reconciler.request_peer_check(request_id, peer, message.get("began"))
-        elif "survey" in message:
+        elif "survey" in message:  # run crm_mon
             self._reconciler.request_cluster_status(request_id)
         elif "fail" in message:
             reason = str(message["fail"])
             self._files.write_reason(reason)
             self._reconciler.request_failure_report(request_id, reason, now)
-        elif "adopt" in message:
+        elif "adopt" in message:  # attach a daemon that systemd started to a resource; "release" detaches it
             self._adopt(request_id, message["adopt"])
         elif "release" in message:
             self._reconciler.request_release(request_id, now)
@@ -142,7 +142,7 @@ class DaemonLink:
         exit_values = {
             escape_control_chars(name): escape_control_chars(str(value)) for name, value in exit_attributes.items()
         }
-        own_prefixes = prefixes(self._identity, self._instance.resource)
+        own_prefixes = attribute_prefixes(self._identity, self._instance.resource)
         if not all(name.startswith(own_prefixes) for name in (*values, *exit_values)):
             raise ValueError("the daemon asked to set a node attribute whose name lacks the resource's name as prefix")
         if values and (failure := self._files.last_failure):
@@ -158,7 +158,7 @@ class DaemonLink:
         try:
             self._files.add_attribute_names(attributes.names)
         except OSError as error:
-            missing = {*attributes.names} - {*self._files.attributes}
+            missing = {*attributes.names} - {*self._files.attribute_names}
             attributes.on_persist_failed(missing, f"{self._files.file('attributes')}: {error.strerror}", now)
         else:
             attributes.on_names_persisted()
@@ -195,7 +195,7 @@ class DaemonLink:
             self.addresses = addresses
             self._daemon.send({"nodes": addresses})
 
-    def send_changes(self, conditions: list[Condition], expiries: object) -> None:
+    def send_health_changes(self, conditions: list[Condition], expiries: object) -> None:
         """Send the daemon any changed health conditions, certificate expiries and CIB error, to show to operators."""
         if not self.addresses:
             return
@@ -204,8 +204,8 @@ class DaemonLink:
             texts = [condition.text for condition in conditions]
             codes = [str(condition.code) for condition in conditions]
             self._daemon.send({"complaints": texts, "complaint_codes": codes})
-        if expiries != self._expiries:
-            self._expiries = expiries
+        if expiries != self._cert_expiries:
+            self._cert_expiries = expiries
             self._daemon.send({"expiries": expiries})
         if (text := self._reconciler.cib_update_error()[:TEXT_CHARS_MAX]) != self._cib_update_error:
             self._cib_update_error = text
@@ -229,7 +229,9 @@ class DaemonLink:
         # Report a pause before any peer check, whose proof may be newer than the peer's writes during the pause.
         if self.addresses:  # the hello packet has been sent
             threshold_s = self._reconciler.peer_checks.pause_threshold_s
-            if longest_s := self._pauses.take_reportable(paused_s, threshold_s, check_ended=any(outbox.peer_checks)):
+            if longest_s := self._pauses.take_reportable(
+                paused_s, threshold_s, peer_check_ended=any(outbox.peer_checks)
+            ):
                 self._daemon.send({"paused_s": longest_s})
         for peer_check in outbox.peer_checks:
             self._daemon.send({"look": peer_check})

@@ -29,7 +29,7 @@ class GatewayProcess:
     def __init__(self, owner: Owner, outbox: Outbox, log: Callable[[str, str], None]) -> None:
         self.pid = 0  # 0 while it does not run
         self.condition: Condition | None = None  # why the gateway is down or degraded
-        self.expiries: object = None
+        self.cert_expiries: object = None
         self._warning_until = 0.0
         self._owner = owner
         self._log = log
@@ -45,7 +45,7 @@ class GatewayProcess:
         Call this in every loop iteration. It also kills a gateway whose heartbeats have stopped.
         """
         if self.pid:
-            self._read_errors(now)
+            self._read_stderr(now)
             is_stalled = now > self._heartbeat_deadline
             if is_stalled:
                 self._last_error = "it stalled"
@@ -83,7 +83,7 @@ class GatewayProcess:
 
         Otherwise the gateway was killed on purpose, because its command line has changed.
         """
-        self._read_errors(now)
+        self._read_stderr(now)
         os.close(self._stderr)
         self.pid = 0
         if desired_argv == self._argv:
@@ -93,7 +93,7 @@ class GatewayProcess:
         self._backoff.on_failure(now, why)
         self.condition = Code.GATEWAY_DOWN(cause=why)
 
-    def _read_errors(self, now: float) -> None:
+    def _read_stderr(self, now: float) -> None:
         """Process the gateway's standard error: heartbeats (empty lines), certificate expiries and warnings."""
         with contextlib.suppress(BlockingIOError):
             lines = os.read(self._stderr, ERRORS_BYTES_MAX).decode(errors="replace").splitlines()
@@ -103,7 +103,7 @@ class GatewayProcess:
             for line in messages[-STDERR_LINES_PER_ITERATION:]:
                 if line.startswith(EXPIRES_PREFIX):
                     with contextlib.suppress(ValueError):
-                        self.expiries = json.loads(line.removeprefix(EXPIRES_PREFIX))
+                        self.cert_expiries = json.loads(line.removeprefix(EXPIRES_PREFIX))
                     continue
                 if line.startswith(NOTICE_PREFIX):
                     self._log("warning", f"etcd gateway: {line.removeprefix(NOTICE_PREFIX)}")

@@ -22,7 +22,7 @@ from food.guardian import locks
 from food.guardian.adoption import Adoption
 from food.guardian.cleanup import clear_pacemaker_state
 from food.guardian.cli_runner import CliRunner
-from food.guardian.controllers.attributes import prefixes
+from food.guardian.controllers.attributes import attribute_prefixes
 from food.guardian.crash_reporter import CrashReporter, wait_for_guardian_exit
 from food.guardian.daemon_link import DaemonLink
 from food.guardian.daemon_process import DaemonProcess
@@ -83,20 +83,21 @@ class Guardian:
         self.given = given  # the arguments at startup
         self.arguments = given  # the arguments that a start would get now, including reloaded values
         self.last_good = LastGoodParameters(given)
-        self.start_check = StartCheck(self.last_good)
-        choice = self.last_good.load_and_choose(given)
-        self.parameters, self.secret = choice.parameters, choice.secret
-        self.parameter_conditions = [Code.SETTING_REPLACED(detail=text) for text in choice.refused]
+        self.start_check = StartCheck(self.last_good)  # periodically checks whether a restart would succeed
+        effective = self.last_good.load_and_resolve(given)
+        self.parameters, self.secret = effective.parameters, effective.secret
+        self.parameter_conditions = [Code.SETTING_REPLACED(detail=text) for text in effective.warnings]
         self.foreground = foreground
-        self.identity = str(self.parameters["id"])
+        self.identity = str(self.parameters["id"])  # names the instance's directories, log and keys
         self.external = bool(self.parameters["external"])  # systemd started this guardian, not Pacemaker
         self.owner = check_start(self.parameters)
-        self.daemon_lock: os.stat_result | None = None  # the file that the daemon holds, until it is found missing
+        self.daemon_lock: os.stat_result | None = None  # the daemon's lock file, until it is found missing
         self.stop_requested = False
-        self.journal: QueuedLogger | None = None  # the log, once `prepare` has opened it
+        self.logger: QueuedLogger | None = None  # None until `prepare` has opened the log
         self.files = RunDirectory(str(self.parameters["run_dir"]))
         # With `external`, the resource's name is unknown until a resource adopts the daemon.
         self.instance = Instance("" if self.external else self.identity, str(self.parameters["node"] or ""))
+        # A file outside data_dir that says whether this node has ever had the cluster's data.
         self.bootstrap_record = BootstrapRecord(location_file(self.identity, self.files.path), self.files.path)
         self.crash_reporter = CrashReporter()
         self.create_components()
@@ -116,28 +117,28 @@ class Guardian:
         )
         self.reconciler.watchdog.isolation_ms = int(self.parameters["isolation_ms"] or 0)
         self.reconciler.watchdog.set_start_timeout(action_timeout_s())
-        self.pauses = PauseDetector(read_clocks())
+        self.pauses = PauseDetector(read_clocks())  # of the whole machine, such as a suspended VM
         self.cli_runner = CliRunner(self.reconciler, self.poller)
         self.daemon = DaemonProcess(self.poller, self.log)
         self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log)
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
-        self.pending_reload = Reload(self.last_good, self.identity)
-        self.link = self.new_link()
+        self.reloader = Reload(self.last_good, self.identity)
+        self.link = self.new_link()  # the packet protocol with the daemon
 
     def new_link(self) -> DaemonLink:
         parts = self.daemon, self.reconciler, self.files, self.adoption, self.bootstrap_record, self.instance
         return DaemonLink(
-            *parts, identity=self.identity, reload=self.reload, would_change=self.would_change, log=self.log
+            *parts, identity=self.identity, reload=self.reload, parameters_differ=self.parameters_differ, log=self.log
         )
 
     def log(self, level: str, text: str) -> None:
-        if self.journal:
-            self.journal.log(level, text)
+        if self.logger:
+            self.logger.log(level, text)
 
     def drain_log(self) -> None:
         """Wait a moment for the last log lines to be written. Call this before the process exits."""
-        if self.journal:
-            self.journal.drain()
+        if self.logger:
+            self.logger.drain()
 
     # Start
 
@@ -156,8 +157,8 @@ class Guardian:
         make_owned_directory(data_dir, 0o700, self.owner)
         prepare_log(self.identity, self.owner)
         level = str(self.parameters["log_level"])
-        self.journal = QueuedLogger(self.identity, "guardian", level, foreground=self.foreground)
-        self.bootstrap_record.load(data_dir)
+        self.logger = QueuedLogger(self.identity, "guardian", level, foreground=self.foreground)
+        self.bootstrap_record.load(data_dir)  # whether this node has ever had the cluster's data
         if error := record_location(location_path, data_dir):
             self.log("warning", error)
         self.lock = acquire_lock(self.files.file(locks.GUARDIAN_LOCK), "food is already running: {}")
@@ -174,17 +175,17 @@ class Guardian:
             locks.write_holder(self.lock, os.getpid(), "external" if self.external else "")
         for condition in self.parameter_conditions:
             self.log("error", condition.text)
-        self.load_leftover_state()  # after the cleanup, which waits for the tools' lock
+        self.lock_tools_and_load_attribute_names()  # after the cleanup, which waits for that lock
 
-    def load_leftover_state(self) -> None:
+    def lock_tools_and_load_attribute_names(self) -> None:
         """Load the names of the node attributes that an earlier guardian may have left in Pacemaker.
 
         This also acquires the shared lock that CLI subprocesses inherit, by which a later guardian detects orphans.
         """
         refusal = "cannot start food: {}, which is not food; terminate that process"
         self.cli_runner.lock = acquire_lock(self.files.file(locks.TOOLS_LOCK), refusal, shared=True)
-        self.files.load_attribute_names(prefixes(self.identity, self.instance.resource))
-        self.reconciler.attributes.restore_names(self.files.attributes)
+        self.files.load_attribute_names(attribute_prefixes(self.identity, self.instance.resource))
+        self.reconciler.attributes.mark_unknown(self.files.attribute_names)
 
     def run(self) -> int:
         return self.run_until_stopped(self.start_daemon)
@@ -197,7 +198,7 @@ class Guardian:
         self.signals = SignalPipe(self.poller)
         try:
             begin()
-            self.detach()
+            self.redirect_stdio()
             self.loop()
         except StartRefused:
             raise
@@ -209,11 +210,11 @@ class Guardian:
             self.crash_reporter.send_state(self.serialize_state())
             raise StartRefused(EXIT_GENERIC, text) from None
         finally:
-            self.pending_reload.cancel()
+            self.reloader.cancel()
             self.cli_runner.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
-        for name in ("moving", *SOCKETS):
+        for name in ("moving", *SOCKETS):  # "moving" marks a failover in progress
             self.files.remove(name)
-        if self.reconciler.is_cleared(time.monotonic()) and not self.adoption.cleanup_pending:
+        if self.reconciler.is_cleared(time.monotonic()) and not self.adoption.cleanup_incomplete:
             self.files.mark_cleared()
         self.crash_reporter.stop()
         reason = self.reconciler.reason
@@ -234,7 +235,7 @@ class Guardian:
         self.daemon_lock = os.fstat(lock)
         self.daemon.start(self.daemon_command(), self.owner, lock, foreground=self.foreground)
         # The file `attributes` tells a stop that there may be state to clear. If names were loaded, it exists already.
-        if not self.external and not self.files.attributes:
+        if not self.external and not self.files.attribute_names:
             with refuse_on_os_error(self.files.path):
                 self.files.write_attribute_names()
         self.log("info", f"started the daemon as process {self.daemon.pid}, user {self.owner.name}")
@@ -265,7 +266,7 @@ class Guardian:
         command += ["--addresses", ",".join(listen_addresses), *gateway_options(parameters)]
         return [*command, "--plaintext"] if parameters["plaintext"] == INSECURE else command
 
-    def detach(self) -> None:
+    def redirect_stdio(self) -> None:
         """Redirect the standard streams to /dev/null, unless running in the foreground.
 
         The agent's start action reads standard error until it is closed. Later errors go only to the log.
@@ -283,7 +284,7 @@ class Guardian:
         """Wait for input or a timer, process the input and act on it, until the guardian may exit."""
         now = time.monotonic()
         self.act(now)
-        while not self.reconciler.stopped(now):
+        while not self.reconciler.may_exit(now):
             # A long sleep must not look like a pause of the machine.
             pause_check_at = now + self.reconciler.peer_checks.pause_threshold_s / 4
             tools_at = min(self.cli_runner.wake_at(), self.cli_runner.read_at(now))
@@ -295,7 +296,7 @@ class Guardian:
             if late_s > LATE_WAKEUP_S:
                 self.reconciler.watchdog.on_guardian_pause(late_s, now)
                 self.gateway.on_guardian_pause(late_s)
-            self.read(now)
+            self.read_input(now)
             self.stop_if_lock_file_removed(now)
             self.act(now)
 
@@ -306,17 +307,17 @@ class Guardian:
         """
         if self.stop_requested:
             return
-        if not self.files.is_same(locks.GUARDIAN_LOCK, os.fstat(self.lock)):
+        if not self.files.is_same_file(locks.GUARDIAN_LOCK, os.fstat(self.lock)):
             reason = f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}"
             self.log("error", f"{reason}: stopping food, so that it can be restarted")
             self.stop(now)
             self.files.write_reason(reason)
-        elif self.daemon.pid and self.daemon_lock and not self.files.is_same(locks.DAEMON_LOCK, self.daemon_lock):
-            self.daemon_lock = None
-            self.reconciler.on_daemon_exiting(f"somebody removed {self.files.file(locks.DAEMON_LOCK)}")
+        elif self.daemon.pid and self.daemon_lock and not self.files.is_same_file(locks.DAEMON_LOCK, self.daemon_lock):
+            self.daemon_lock = None  # the saved stat result; this closes nothing
+            self.reconciler.set_exit_reason(f"somebody removed {self.files.file(locks.DAEMON_LOCK)}")
             self.daemon.signal(signal.SIGKILL)  # now: the agent considers it dead, so no demote would reach it
 
-    def read(self, now: float) -> None:
+    def read_input(self, now: float) -> None:
         """Process pending input: the daemon's packets, subprocess output, signals and child exits.
 
         The packets come first, so that the watchdog has seen every heartbeat.
@@ -340,11 +341,11 @@ class Guardian:
             self.gateway.on_exit(status, self.gateway_command(), now)
         elif write_error := self.last_good.on_child_exit(pid, now):
             self.log("warning", write_error)
-        elif (conditions := self.start_check.on_child_exit(pid)) is not None:
-            self.report_invalid_parameters(conditions)
-        elif reload_result := self.pending_reload.on_child_exit(pid):
+        elif (conditions := self.start_check.on_child_exit(pid)) is not None:  # would a restart succeed?
+            self.set_parameter_conditions(conditions)
+        elif reload_result := self.reloader.on_child_exit(pid):
             self.apply_reload(reload_result)
-        elif self.bootstrap_record.on_child_exit(pid, now) or (self.journal and self.journal.on_child_exit(pid)):
+        elif self.bootstrap_record.on_child_exit(pid, now) or (self.logger and self.logger.on_child_exit(pid)):
             pass  # they have handled it
         elif pid == self.crash_reporter.pid:
             self.crash_reporter.on_exit()
@@ -360,31 +361,31 @@ class Guardian:
         self.bootstrap_record.persist_if_due(now)
         if self.reconciler.attributes.must_retry_persist(now):
             self.link.persist_attribute_names(now)
-        self.link.send_changes(self.conditions(), self.gateway.expiries)
-        if self.reconciler.phase == "up" and not self.pending_reload.is_pending:
-            self.last_good.persist(self.parameters, now)
+        self.link.send_health_changes(self.conditions(), self.gateway.cert_expiries)
+        if self.reconciler.phase == "up" and not self.reloader.is_pending:
+            self.last_good.persist(self.parameters, now)  # as the fallback for invalid values at a later start
             self.start_check.begin_if_due(self.arguments, self.parameters, self.link.keys, now)
-        if self.reconciler.must_kill(now):
+        if self.reconciler.decide_kill(now):
             if self.reconciler.phase == "up" and self.reconciler.role == "primary" and self.reconciler.adopted:
                 # Tell the agent that a failover begins. Do not wait for the exit, which a hanging disk may delay.
-                self.files.write_moving(now)
+                self.files.write_failover_marker(now)
             self.daemon.signal(signal.SIGKILL)
-        if self.reconciler.awaits_role_move() and self.files.has("demoted"):  # the agent creates that file
+        if self.reconciler.awaits_demote() and self.files.has("demoted"):  # the agent creates that file
             self.log("notice", "Pacemaker has demoted food on this node after food's daemon died")
-            self.reconciler.role_moved(now)
-        if self.reconciler.release_completed(now):
+            self.reconciler.on_demoted(now)
+        if self.reconciler.finish_release(now):
             self.adoption.release()
             self.reload(agent_parameters={})  # the resource's parameters no longer apply
             self.daemon.send({"adopted": None})
-        self.reconciler.exit_if_due(now)
+        self.reconciler.stop_if_exit_due(now)
         self.cli_runner.cancel(lambda job: self.reconciler.is_obsolete(job, now))
-        self.cli_runner.kill_overdue(now)
+        self.cli_runner.kill_timed_out(now)
         self.run_tools(now)
-        self.pending_reload.begin_if_due(now)
-        self.flush()
+        self.reloader.begin_if_due(now)
+        self.flush_outbox()
         self.maintain_crash_reporter(now)
-        if self.journal:
-            self.journal.flush()
+        if self.logger:
+            self.logger.flush()
 
     def run_tools(self, now: float) -> None:
         self.reconciler.failure_report.wall_clock_offset_s = time.time() - time.monotonic()
@@ -393,24 +394,24 @@ class Guardian:
                 self.files.remove("moving")
             self.cli_runner.start(job, now)
 
-    def flush(self) -> None:
+    def flush_outbox(self) -> None:
         """Send the queued replies to the daemon, write the queued log lines, and record new daemon failures.
 
         This also tells the daemon if the machine was paused for long enough to have been fenced.
         """
         outbox = self.reconciler.outbox
-        paused_s = self.pauses.since_last(read_clocks())
+        paused_s = self.pauses.clock_advance_s(read_clocks())
         if outbox.peer_checks:  # the hardware clock is slow to read, and matters only before a peer check's result
             paused_s = max(paused_s, self.pauses.by_hardware_clock())
         self.link.send_replies(paused_s)
         for level, text in outbox.lines:
             self.log(level, text)
-        if outbox.reason and self.reconciler.daemon_alive:  # why the daemon is not up yet
-            self.files.write_reason(outbox.reason)
-        if outbox.failures:
-            self.files.add_failures(outbox.failures)
+        if outbox.startup_wait_reason and self.reconciler.daemon_alive:
+            self.files.write_reason(outbox.startup_wait_reason)
+        if outbox.new_failures:
+            self.files.add_failures(outbox.new_failures)
             self.files.write_last_failure(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {self.reconciler.failure_report.why}")
-            self.daemon.send({"failures": self.files.failures})
+            self.daemon.send({"failures": self.files.failures})  # the total since boot, for the metrics
         outbox.clear()
         self.daemon.flush()
 
@@ -427,13 +428,13 @@ class Guardian:
         self.daemon.on_exit(status)
         self.link.read(now)  # the daemon's last packets carry its role and exit reason
         self.daemon.read_stderr()
-        self.recover(describe_exit_status(status, self.daemon.last_error), now)
+        self.start_recovery(describe_exit_status(status, self.daemon.last_error), now)
 
-    def recover(self, exit_description: str, now: float) -> None:
+    def start_recovery(self, exit_description: str, now: float) -> None:
         """Start the recovery from the daemon's death, so that Pacemaker promotes another node and restarts this one."""
         self.reconciler.daemon_died(exit_description, now)
-        if self.reconciler.awaits_role_move():
-            self.files.write_moving(now)  # before the reason, because that is what a monitor waits for
+        if self.reconciler.awaits_demote():
+            self.files.write_failover_marker(now)  # before the reason, because that is what a monitor waits for
         if self.reconciler.reason:
             self.files.write_reason(self.reconciler.reason)
         if not self.stop_requested:
@@ -477,8 +478,8 @@ class Guardian:
         os.close(self.cli_runner.lock)  # otherwise this process would look like an orphaned tool
         self.daemon.close()
         self.create_components()
-        if self.journal:
-            self.journal.reset()
+        if self.logger:
+            self.logger.reset()
         guardian_state = wait_for_guardian_exit(guardian_socket) or state_at_fork
         try:
             if not self.external:
@@ -502,14 +503,14 @@ class Guardian:
         self.log("error", "food's supervisor (guardian) died, which stops food: the crash reporter takes over")
         self.wait_for_daemon_death()
         # A tool of the killed guardian may still set what is deleted now. Then the agent's stop has to clear once more.
-        self.adoption.cleanup_pending = not locks.wait_until_free(self.files.file(locks.TOOLS_LOCK), 0)
-        self.load_leftover_state()
+        self.adoption.cleanup_incomplete = not locks.wait_until_free(self.files.file(locks.TOOLS_LOCK), 0)
+        self.lock_tools_and_load_attribute_names()
         now = time.monotonic()
         self.reconciler.role_changed(role, now)
         self.reconciler.attributes.exit_attributes = exit_attributes
         if stop_requested:
             self.stop(now)
-        self.recover(reason or "its guardian was killed", now)
+        self.start_recovery(reason or "its guardian was killed", now)
 
     def wait_for_daemon_death(self) -> None:
         """Wait until a killed guardian's daemon has exited, or is killed and a hung disk keeps it from exiting."""
@@ -539,8 +540,8 @@ class Guardian:
         records that this node has had data.
         """
         nodes = self.reconciler.nodes
-        node_list_error = Code.START_WOULD_FAIL(detail=nodes.refusal) if nodes.refusal else None
-        others = self.pending_reload.condition, self.gateway.condition, node_list_error, self.bootstrap_record.condition
+        node_list_error = Code.START_WOULD_FAIL(detail=nodes.address_error) if nodes.address_error else None
+        others = self.reloader.condition, self.gateway.condition, node_list_error, self.bootstrap_record.condition
         return [*self.parameter_conditions, *filter(None, others)]
 
     def reloadable_arguments(self, agent_parameters: dict[str, object]) -> dict[str, str]:
@@ -551,7 +552,7 @@ class Guardian:
         fallback = self.given if self.external else {}
         return {name: str(agent_parameters.get(name) or fallback.get(name) or "") for name in RELOADABLE}
 
-    def would_change(self, agent_parameters: dict[str, object]) -> bool:
+    def parameters_differ(self, agent_parameters: dict[str, object]) -> bool:
         new_arguments = self.reloadable_arguments(agent_parameters)
         return any(str(self.arguments.get(name) or "") != value for name, value in new_arguments.items())
 
@@ -564,22 +565,22 @@ class Guardian:
         """
         self.arguments = {**self.given, **self.reloadable_arguments(agent_parameters)}
         self.start_check.expedite()
-        self.pending_reload.request(self.arguments)
+        self.reloader.request(self.arguments)
 
     def apply_reload(self, result: ReloadResult) -> None:
-        self.report_invalid_parameters(result.conditions)
+        self.set_parameter_conditions(result.conditions)
         if (parameters := result.parameters) is None:
             return
         before, self.parameters = self.parameters, parameters
         self.reconciler.watchdog.limit_ms = int(parameters["watchdog_ms"] or 0)
         self.reconciler.watchdog.isolation_ms = int(parameters["isolation_ms"] or 0)
-        if self.journal:
-            self.journal.set_level(str(parameters["log_level"]))
+        if self.logger:
+            self.logger.set_level(str(parameters["log_level"]))
         changes = [f"{name}={parameters[name]}" for name in RELOADABLE if before[name] != parameters[name]]
         self.log("notice" if changes else "debug", f"parameters reloaded: {', '.join(changes) or 'no change'}")
         self.link.send_settings(parameters, result.keys)
 
-    def report_invalid_parameters(self, conditions: list[Condition]) -> None:
+    def set_parameter_conditions(self, conditions: list[Condition]) -> None:
         """Replace the warnings about parameters that the node attribute food-state shows, and log the new ones."""
         for condition in conditions:
             if condition not in self.parameter_conditions:

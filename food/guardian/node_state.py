@@ -27,13 +27,13 @@ class FencingRecord:
 
         by_time = sorted(((_utc(event["completed"]), event) for event in events), key=lambda pair: pair[0])
         successes = [(time, event) for time, event in by_time if event.get("status") == "success"][-EVENTS_MAX:]
-        self.succeeded = [
+        self.success_checksums = [
             crc32(repr([time, *map(event.get, ("action", "origin", "client"))]).encode()) for time, event in successes
         ]
         last_attempt_at = max((time for time, _ in by_time), default="")
         last_success_at = max((time for time, _ in successes), default="")
         # When the last attempt failed; empty if it succeeded, or if there was none.
-        self.failed = last_attempt_at if last_attempt_at > last_success_at else ""
+        self.failed_at = last_attempt_at if last_attempt_at > last_success_at else ""
 
 
 class FencingHistory:
@@ -46,7 +46,7 @@ class FencingHistory:
             if tag == "fence_event" and fields.get("action") in ("off", "reboot") and "completed" in fields
         ]
 
-    def of(self, node: str) -> FencingRecord:
+    def record_of(self, node: str) -> FencingRecord:
         """Return the fencing record of `node`. Raises ValueError only if one of that node's events is invalid.
 
         The history has each name as somebody typed it, and Pacemaker ignores the case of ASCII letters.
@@ -85,8 +85,8 @@ class NodeState:
 
     def __init__(self, elements: list[Element]) -> None:
         """Interpret the elements that the query `get_node_state` selects."""
-        self.attributes: dict[str, str] = {}
-        self._operations: dict[str, dict[str, str]] = {}
+        self.attributes: dict[str, str] = {}  # the selected nvpairs, by name
+        self._operations: dict[str, dict[str, str]] = {}  # the selected entries of the operation history, by ID
         state: dict[str, str] = {}
         has_history = False
         for tag, fields, _ in elements:
@@ -101,12 +101,12 @@ class NodeState:
         self.options = _cluster_options(elements)
         self.id = state.get("id", "")  # Corosync's node ID
         # Since Pacemaker 2.1.7 `in_ccm` and `crmd` are times, and 0 while the node is away.
-        self.lost = state.get("in_ccm") in ("false", "0")
+        self.lost = state.get("in_ccm") in ("false", "0")  # it is not in Corosync's membership
         offline = state.get("crmd") in ("offline", "0")
-        # Shut down cleanly, or fenced. After a shutdown, Pacemaker's last knowledge of the resource is still valid.
-        self.left = state.get("expected") == "down" and offline
+        # After a clean shutdown, Pacemaker's last knowledge of the resource is still valid.
+        self.shut_down_or_fenced = state.get("expected") == "down" and offline
         # Only fencing erases the history. The node's Corosync may be back by the time that the fencing is reported.
-        self.off = state.get("expected") == "down" and (offline or self.lost) and not has_history
+        self.was_fenced = state.get("expected") == "down" and (offline or self.lost) and not has_history
         self.online = not self.lost and state.get("join") == "member" and not offline
 
     @property
@@ -127,7 +127,7 @@ class NodeState:
         """Whether the cluster is in maintenance mode. If a rule causes that, crm_mon shows the clone as unmanaged."""
         return is_true(self.options.get(MAINTENANCE))
 
-    def operation(self, resource: str) -> tuple[int, int] | None:
+    def last_operation_stamp(self, resource: str) -> tuple[int, int] | None:
         """Return (completion time, call ID) of the resource's last operation on this node, or None.
 
         Both values come from that node, and increase together.
@@ -164,7 +164,7 @@ class NodeState:
         The result is also "" unless the node is online, or was shut down cleanly or fenced.
         """
         operation, code, _ = self._last_operation(resource)
-        return code if operation == "monitor" and (self.online or self.left) else ""
+        return code if operation == "monitor" and (self.online or self.shut_down_or_fenced) else ""
 
     def _last_operation(self, resource: str) -> tuple[str, str, str]:
         """Return (operation, rc-code, op-status) of the resource's last operation, excluding recurring monitors."""
@@ -222,7 +222,7 @@ def parse_node_state(status: int, output: str) -> tuple[bool, NodeState | None]:
 MEMBERS, COROSYNC_2_MEMBERS = "runtime.members.", "runtime.totem.pg.mrp.srp.members."
 
 
-class Membership:
+class CorosyncMembership:
     """Corosync's runtime membership. Unlike the copy in the CIB, it cannot be replaced by an older version."""
 
     def __init__(self, values: dict[str, str]) -> None:
@@ -233,7 +233,7 @@ class Membership:
         status = self._values.get(f"{MEMBERS}{state.id}.status")
         return status == "left" if status else state.lost
 
-    def joins(self, state: NodeState) -> int | None:
+    def join_count(self, state: NodeState) -> int | None:
         count = self._values.get(f"{MEMBERS}{state.id}.join_count", "")
         return int(count) if count.isdecimal() else None
 
@@ -251,7 +251,7 @@ def get_membership(instance: Instance, node: str) -> Argv:
     return ["corosync-cmapctl", MEMBERS, COROSYNC_2_MEMBERS, *CMAP_PREFIXES]
 
 
-def parse_membership(status: int, output: str) -> tuple[bool, Membership]:
+def parse_membership(status: int, output: str) -> tuple[bool, CorosyncMembership]:
     """Parse lines such as `runtime.members.2.join_count (u32) = 1`. A failed query yields an empty membership."""
     text = output.replace(COROSYNC_2_MEMBERS, MEMBERS) if status == EXIT_OK else ""
-    return True, Membership(parse_cmap(text))
+    return True, CorosyncMembership(parse_cmap(text))

@@ -64,7 +64,7 @@ class Parameter:
         self.name, self.check, self.summary, self.description = name, check, summary, description or f"{summary}."
         self.default, self.if_unset, self.reloadable, self.unique = default, if_unset, reloadable, unique
         self.sources, self.gateway_option = sources, gateway_option
-        self.limits = check.limits if isinstance(check, (Integer, OneOf)) else ""
+        self.limits = check.limits if isinstance(check, (Integer, OneOf)) else ""  # the allowed values, as text
 
     def option(self) -> str:
         return "--" + self.name.replace("_", "-")
@@ -369,11 +369,11 @@ def refuse(parameter: Parameter, error: InvalidParameter) -> Value:
 def resolve_parameters(
     arguments: Mapping[str, object],
     config: Mapping[str, object],
-    replace: Callable[[Parameter, InvalidParameter], Value] = refuse,
+    on_invalid: Callable[[Parameter, InvalidParameter], Value] = refuse,
 ) -> dict[str, Value]:
     """Return every parameter's checked value: from the arguments, else the configuration file, else the default.
 
-    Raises InvalidParameter, unless `replace` returns a substitute for the invalid value.
+    Raises InvalidParameter, unless `on_invalid` returns a substitute for the invalid value.
     """
     resolved: dict[str, Value] = {}
     for parameter in BY_NAME.values():
@@ -383,13 +383,13 @@ def resolve_parameters(
                 try:
                     value = parameter.check(parameter.name, source[parameter.name])
                 except InvalidParameter as error:
-                    value = replace(parameter, error)
+                    value = on_invalid(parameter, error)
         resolved[parameter.name] = value
     if resolved["id"] is None:
         raise InvalidParameter("the parameter id is missing: give the resource's name with --id")
     if resolved["plaintext"] == INSECURE and resolved["key_file"]:
         conflict = InvalidParameter(f"key_file and plaintext={INSECURE} exclude each other: unset one of them")
-        resolved["plaintext"] = replace(BY_NAME["plaintext"], conflict)
+        resolved["plaintext"] = on_invalid(BY_NAME["plaintext"], conflict)
     has_tls_files = [bool(resolved[name]) for name in ("etcd_cert", "etcd_key", "etcd_ca")]
     if any(has_tls_files) and not all(has_tls_files):
         raise InvalidParameter("only some of etcd_cert, etcd_key and etcd_ca are set: set all three, or none")

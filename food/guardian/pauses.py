@@ -50,7 +50,7 @@ class PauseDetector:
         self._hardware_offset_s = offset_s
         return gained_s if gained_s >= HARDWARE_S_MIN else 0.0
 
-    def since_last(self, clocks: Clocks) -> float:
+    def clock_advance_s(self, clocks: Clocks) -> float:
         """Return the largest advance of any clock since the last call, in seconds."""
         before, self._clocks = self._clocks, clocks
         return max(now - then for now, then in zip(clocks, before, strict=True))
@@ -68,17 +68,17 @@ class RecentPauses:
     def __init__(self) -> None:
         self._since_check_s = self._before_check_s = 0.0  # the longest pauses since the last check, and before it
 
-    def take_reportable(self, paused_s: float, threshold_s: float, *, check_ended: bool) -> float:
+    def take_reportable(self, paused_s: float, threshold_s: float, *, peer_check_ended: bool) -> float:
         """Record a pause of the machine. Return the longest unreported pause if it exceeds `threshold_s`, else 0.
 
-        `check_ended` says that the threshold was just read from Corosync again. A shorter pause is forgotten after two
-        such readings.
+        `peer_check_ended` says that the threshold was just read from Corosync again. A shorter pause is forgotten after
+        two such readings.
         """
         self._since_check_s = max(self._since_check_s, paused_s)
         longest_s = max(self._since_check_s, self._before_check_s)
         if longest_s > threshold_s:
             self._since_check_s = self._before_check_s = 0.0
             return longest_s
-        if check_ended:
+        if peer_check_ended:
             self._since_check_s, self._before_check_s = 0.0, self._since_check_s
         return 0.0

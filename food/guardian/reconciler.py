@@ -3,7 +3,7 @@
 This module does no I/O. Events and the time go in; jobs, replies and log lines come out.
 
 The desired state of Pacemaker and Corosync is held in controllers/. To add a controller, create it in `__init__`, add
-its job kinds to the table in `_all_kinds`, and give it a priority in `_due_jobs`.
+its job kinds to the table in `_build_job_kinds`, and give it a priority in `_due_jobs`.
 """
 
 from __future__ import annotations
@@ -54,14 +54,14 @@ CONCURRENT_KINDS = (
     "get_default_score",
     "set_default_score",
     "get_bans",
-    "get_mark",
+    "get_stall_score",
     "get_fencing",
     "get_node_state",
     "get_membership",
 )
 # Two writes of the same thing never run at once: their order would be unknown.
-OPPOSITES = {"set_score": "delete_score", "set_attribute": "delete_attribute"}
-OPPOSITES |= {delete: write for write, delete in OPPOSITES.items()}
+OPPOSITE_WRITES = {"set_score": "delete_score", "set_attribute": "delete_attribute"}
+OPPOSITE_WRITES |= {delete: write for write, delete in OPPOSITE_WRITES.items()}
 
 
 class JobKind:
@@ -98,13 +98,13 @@ class Reconciler:
         self.daemon_alive = True
         self.reason = ""  # why the daemon died
         self._exit_reason = ""  # the exit reason that the daemon reported
-        self._killed = False  # `must_kill` has returned True; the process may not have exited yet
-        self._role_moved = False  # Pacemaker has demoted the dead primary
+        self._killed = False  # `decide_kill` has returned True; the process may not have exited yet
+        self._demoted = False  # Pacemaker has demoted the dead primary
         self._exit_at: float | None = None  # with `external`: when to exit after the daemon's death
         self._release_request: int | None = None  # ID of the daemon's release request, until the reply
         self._cleanup_deadline = 0.0  # the deadline of the stop or release
         self._running_jobs: dict[Job, float] = {}  # start time of each running job
-        self.timeouts = AdaptiveTimeout()
+        self.timeouts = AdaptiveTimeout()  # of the CLI tools
         self.watchdog = Watchdog(now, watchdog_ms)
         self.outbox = Outbox()
         self.nodes = NodeListController(self.outbox, instance, address, external=external)
@@ -113,6 +113,7 @@ class Reconciler:
         self.failure_report = FailureReportController(self.outbox)
         self.peer_checks = PeerCheckController(self.outbox, instance, external=external)
         self.cluster_status = ClusterStatusController(self.outbox, instance)
+        # Maintains the permanent score of -INFINITY, which applies to a node while it has no other.
         self.default_score = DefaultScoreController(self.outbox, instance, self.nodes, self.attributes)
         self.stalls = StallController(self.outbox, instance, self.nodes, self.score, self.watchdog)
         self._controllers = (
@@ -125,11 +126,11 @@ class Reconciler:
             self.default_score,
             self.stalls,
         )
-        self._other_members: list[str] = []  # node names, including members that are away
-        self._kinds = self._all_kinds()
+        self._other_members: list[str] = []  # node names, including members that were dropped while they are down
+        self._job_kinds = self._build_job_kinds()
 
-    def _all_kinds(self) -> dict[str, JobKind]:
-        """Return the table that defines every kind of job, by name."""
+    def _build_job_kinds(self) -> dict[str, JobKind]:
+        """Return every kind of CLI job by name: its effect on Pacemaker, command, output parser and result handler."""
         score, default_score, attributes, stalls = self.score, self.default_score, self.attributes, self.stalls
         report, nodes, on_peer_query = self.failure_report, self.nodes, self.peer_checks.on_result
         return {
@@ -141,6 +142,7 @@ class Reconciler:
             "set_attribute": JobKind(SETS, pacemaker.set_attribute, parse_change, attributes.on_written),
             "delete_attribute": JobKind(DELETES, pacemaker.delete_attribute, parse_deletion, attributes.on_written),
             "get_attribute": JobKind(QUERIES, pacemaker.get_attribute, parse_attribute, attributes.on_checked),
+            # `crm_resource --fail`, and before it, whether the operation history still lacks the failure:
             "fail": JobKind(SETS, pacemaker.fail, parse_change, report.on_reported),
             "get_history": JobKind(QUERIES, pacemaker.get_history, parse_history, report.on_history_read),
             "get_crm_mon": JobKind(QUERIES, get_crm_mon, parse_xml, self.cluster_status.on_result),
@@ -148,7 +150,7 @@ class Reconciler:
             "get_other_score": JobKind(QUERIES, pacemaker.get_score, parse_score, score.on_peer_score),
             "get_other_ban": JobKind(QUERIES, get_crm_mon, parse_xml, score.on_peer_ban),
             # Whether the peers could replace a stalled daemon. A score shows the mark of a stall:
-            "get_mark": JobKind(QUERIES, pacemaker.get_score, parse_score, stalls.on_checked),
+            "get_stall_score": JobKind(QUERIES, pacemaker.get_score, parse_score, stalls.on_checked),
             "get_bans": JobKind(QUERIES, get_crm_mon, parse_xml, stalls.on_bans_read),
             # Whether the peer's daemon has terminated, in a two-member cluster:
             "get_fencing": JobKind(QUERIES, node_state.get_fencing, node_state.parse_fencing, on_peer_query),
@@ -179,7 +181,7 @@ class Reconciler:
         self._other_members = [*voters, *away]
         self.default_score.set_peers(self._other_members if self.role == "primary" else [])
 
-    def on_daemon_exiting(self, why: str) -> None:
+    def set_exit_reason(self, why: str) -> None:
         self._exit_reason = why
 
     def request_score(self, request_id: int, score: int | None, why: str, if_replaceable: bool, now: float) -> None:
@@ -233,7 +235,7 @@ class Reconciler:
             self.outbox.reply(request_id, "no resource has adopted this daemon: it runs outside Pacemaker")
         elif self._killed or not self.daemon_alive:
             self.outbox.reply(request_id, "the daemon has exited")
-        elif self.withdrawing:
+        elif self.is_clearing:
             self.outbox.reply(request_id, "the resource is being stopped")
         else:
             return True
@@ -251,7 +253,7 @@ class Reconciler:
         self.score.reset()
         self.default_score.reset()
 
-    def release_completed(self, now: float) -> bool:
+    def finish_release(self, now: float) -> bool:
         """Finish detaching the daemon from its resource, if that is pending, and return whether it has just succeeded.
 
         This replies to the daemon once the promotion score and node attributes are deleted, or that has timed out.
@@ -278,20 +280,20 @@ class Reconciler:
         self.watchdog.stop(now)
         self._clear(now, limit_s)
 
-    def stopped(self, now: float) -> bool:
+    def may_exit(self, now: float) -> bool:
         """Return whether the guardian may exit: the daemon is dead, and the cleanup has finished or timed out."""
         if self.phase != "stopping" or self.daemon_alive:
             return False
         return now >= self._cleanup_deadline or self.is_cleared(now)
 
     @property
-    def withdrawing(self) -> bool:
+    def is_clearing(self) -> bool:
         """Whether score and attributes are being deleted, to stop the daemon or detach it from its resource."""
         return self.phase == "stopping" or self._release_request is not None
 
     def is_cleared(self, now: float) -> bool:
         """Return whether the score and attributes have no pending writes, and no running tool could change them."""
-        writing = any(self._kinds[job.kind].effect != QUERIES for job in self._running_jobs)
+        writing = any(self._job_kinds[job.kind].effect != QUERIES for job in self._running_jobs)
         later = now + RETRY_S_MAX  # include the writes that are waiting for a retry
         return not writing and not [*self.score.writes(later), *self.attributes.writes(later)]
 
@@ -306,23 +308,23 @@ class Reconciler:
 
     # The daemon's death
 
-    def must_kill(self, now: float) -> bool:
-        """Return whether the daemon must be killed now, because it stalled, cannot start or does not exit.
+    def decide_kill(self, now: float) -> bool:
+        """Return whether the caller must kill the daemon now, because it stalled, cannot start or does not exit.
 
-        Returns True only once. This also updates the stall tracking. Before a running daemon is killed, it schedules
-        the deletion of the promotion score and the attribute writes that announce the death.
+        Returns True only once. This also starts or ends the tracking of a stall. Before a running daemon is killed, it
+        schedules the deletion of the promotion score and the attribute writes that announce the death.
         """
         is_alive = self.daemon_alive and not self._killed
         can_query_peers = is_alive and self.phase == "up" and self.adopted
-        self.stalls.update(can_query_peers and self.watchdog.stalled(now), now)
+        self.stalls.set_stalled(can_query_peers and self.watchdog.stalled(now), now)
         if not is_alive:
             return False
         # A stalled daemon gets more time if the other nodes could not continue without it.
-        self.watchdog.timeout_extended = can_query_peers and not self.stalls.replaceable(now)
-        if self.nodes.refusal and not self.nodes.addresses:  # it cannot start with Corosync's node list
-            self._exit_reason = self.nodes.refusal
+        self.watchdog.timeout_extended = can_query_peers and not self.stalls.may_kill(now)
+        if self.nodes.address_error and not self.nodes.addresses:  # it cannot start with Corosync's node list
+            self._exit_reason = self.nodes.address_error
         else:
-            self.reason = self.watchdog.reason_to_kill(now, self.nodes.describe_wait())
+            self.reason = self.watchdog.reason_to_kill(now, self.nodes.describe_startup_wait())
             if not self.reason:
                 return False
             self.outbox.log("error", f"{self.reason}: killing the daemon")
@@ -335,7 +337,7 @@ class Reconciler:
         return True
 
     def daemon_died(self, exit_description: str, now: float) -> None:
-        """Handle the daemon's exit: schedule the deletion of its score, its exit attributes and a failure report.
+        """Handle the daemon's exit: schedule deleting its score, writing its exit attributes and reporting the failure.
 
         During a stop, nothing remains to be done. If the daemon never came up, or no resource manages it, just stop.
         """
@@ -360,17 +362,17 @@ class Reconciler:
             self.failure_report.cancel("failure report canceled: the resource is being stopped")
         self._exit_at = now + EXIT_DELAY_S if self.external else None
 
-    def awaits_role_move(self) -> bool:
+    def awaits_demote(self) -> bool:
         """Return whether the daemon died as the primary and Pacemaker has not demoted it yet."""
-        return self.phase == "dead" and self.role == "primary" and not self._role_moved
+        return self.phase == "dead" and self.role == "primary" and not self._demoted
 
-    def role_moved(self, now: float) -> None:
+    def on_demoted(self, now: float) -> None:
         """Record that Pacemaker has demoted the dead primary, and delay `crm_resource --fail` for the promote."""
-        if self.awaits_role_move():
-            self._role_moved = True
-            self.failure_report.role_moved(now)
+        if self.awaits_demote():
+            self._demoted = True
+            self.failure_report.on_demoted(now)
 
-    def exit_if_due(self, now: float) -> None:
+    def stop_if_exit_due(self, now: float) -> None:
         if self._exit_at is not None and now >= self._exit_at and self.phase == "dead":
             self.stop(now)
 
@@ -385,10 +387,10 @@ class Reconciler:
         """
         is_busy = any(job.kind not in CONCURRENT_KINDS and not self._is_overdue(job, now) for job in self._running_jobs)
         for job in self._due_jobs(now):
-            may_overlap = self.withdrawing or self._has_priority(job) or job.kind in CONCURRENT_KINDS
+            may_overlap = self.is_clearing or self._has_priority(job) or job.kind in CONCURRENT_KINDS
             if is_busy and not may_overlap:
                 return None  # less urgent jobs must not overtake this one
-            conflicting_kinds = job.kind, OPPOSITES.get(job.kind)
+            conflicting_kinds = job.kind, OPPOSITE_WRITES.get(job.kind)
             if any(other.kind in conflicting_kinds and other.name == job.name for other in self._running_jobs):
                 continue
             self._running_jobs[job] = now
@@ -408,18 +410,20 @@ class Reconciler:
 
     def _due_jobs(self, now: float) -> Iterator[Job]:
         """Yield the due jobs of all controllers, most urgent first."""
-        if self.withdrawing:  # for a stop or release, only the deletions run
+        if self.is_clearing:  # for a stop or release, only the deletions run
             yield from self.score.writes(now)
             yield from self.attributes.writes(now)
             return
         if self.daemon_alive:
-            yield from self.nodes.lookups(now)
+            yield from self.nodes.lookup_jobs(now)
             yield from self.peer_checks.jobs(now)
             yield from self.cluster_status.jobs(now)
         if self.daemon_alive and not self._killed:
             yield from self.stalls.jobs(now)
         yield from self.score.writes(now)
-        if self.role == "primary":  # its report is due late: if the exit attributes are unwritten by then, attrd hangs
+        # The urgent writes announce the daemon's death. A primary's failure report is due only seconds later: if they
+        # are still pending then, attrd is hanging, and the report must not wait for them.
+        if self.role == "primary":
             yield from self.failure_report.jobs(now)
             yield from self.attributes.urgent_writes(now)
         else:
@@ -427,17 +431,17 @@ class Reconciler:
             yield from self.failure_report.jobs(now)
         if self.daemon_alive:
             yield from self.nodes.jobs(now)
-        yield from self.score.jobs(now)
+        yield from self.score.jobs(now)  # only queries; the writes came above
         yield from self.attributes.jobs(now)
         if self.phase == "up" and self.adopted and not self._killed:
             yield from self.default_score.jobs(now)
 
     def command(self, job: Job) -> Argv:
-        return self._kinds[job.kind].command(self._instance, *job.arguments())
+        return self._job_kinds[job.kind].command(self._instance, *job.arguments())
 
     def on_job_done(self, job: Job, status: int, output: str, error: str, now: float) -> None:
         """Parse the output of a job's finished tool, record its duration, and pass the result to its controller."""
-        kind = self._kinds[job.kind]
+        kind = self._job_kinds[job.kind]
         succeeded, value = kind.parse(status, output)
         self.timeouts.record_duration(job.kind, now - self._running_jobs.pop(job), succeeded=succeeded and status >= 0)
         kind.on_result(job, JobResult(succeeded, value, status, error), now)
@@ -450,7 +454,7 @@ class Reconciler:
         """
         if job.kind == "set_score" and self.score.desired is None and self._is_overdue(job, now):
             return True
-        return self.withdrawing and self._kinds[job.kind].effect == SETS
+        return self.is_clearing and self._job_kinds[job.kind].effect == SETS
 
     def may_outlive_daemon(self, job: Job) -> bool:
         """Return whether a job may keep running after the daemon's death.
@@ -478,10 +482,10 @@ class Reconciler:
             times += controller.wake_times()
         if self.daemon_alive:
             times += [self.watchdog.deadline(), self.watchdog.stalls_at()]
-        if self.withdrawing:
+        if self.is_clearing:
             times.append(self._cleanup_deadline)
         if self._exit_at is not None:
             times.append(self._exit_at)
-        if self.awaits_role_move():
+        if self.awaits_demote():
             times.append(now + DEMOTE_POLL_S)
         return min(time for time in times if time > now)

@@ -65,10 +65,10 @@ class Reload:
 
     def _resolve(self, arguments: Mapping[str, object]) -> str:
         try:
-            choice = self._last_good.choose(arguments)
+            effective = self._last_good.resolve(arguments)
         except ValueError as error:
             return json.dumps([None, None, [shortened(error)]])
-        return json.dumps([choice.parameters, keys_packet(choice.secret, self._identity), choice.refused])
+        return json.dumps([effective.parameters, keys_packet(effective.secret, self._identity), effective.warnings])
 
     def on_child_exit(self, pid: int) -> ReloadResult | None:
         """Return the result of the pending reload, or None if `pid` is another process or was killed."""

@@ -34,7 +34,7 @@ STALE_FILES = ("reason", "demoted", "moving", *SOCKETS)
 class RunDirectory:
     def __init__(self, path: str) -> None:
         self.path = path
-        self.attributes: list[str] = []  # the names in the file `attributes`
+        self.attribute_names: list[str] = []  # the names in the file `attributes`
 
     def file(self, name: str) -> str:
         return f"{self.path}/{name}"
@@ -42,7 +42,7 @@ class RunDirectory:
     def has(self, name: str) -> bool:
         return os.path.lexists(self.file(name))
 
-    def is_same(self, name: str, opened: os.stat_result) -> bool:
+    def is_same_file(self, name: str, opened: os.stat_result) -> bool:
         """Return whether the file `name` is still the one described by `opened`, and not removed or replaced."""
         try:
             return os.path.samestat(os.lstat(self.file(name)), opened)
@@ -64,7 +64,7 @@ class RunDirectory:
         with contextlib.suppress(OSError):
             self._replace("reason", text.encode(errors="replace")[:REASON_BYTES_MAX])
 
-    def write_moving(self, now: float) -> None:
+    def write_failover_marker(self, now: float) -> None:
         """Create the file `moving` with the time `now`, to say that the primary has died and a failover is in progress.
 
         While it exists, the agent's monitors hide the failure, because reporting it would delay the promotion.
@@ -117,7 +117,7 @@ class RunDirectory:
         except ValueError as error:
             raise ValueError(f"{name} in {self.path} is malformed: {error}") from None
 
-    def consume_ticket(self) -> None:
+    def mark_adopted(self) -> None:
         """Accept a resource's claim to the daemon, by renaming the agent's file `adopting` to `adopted`.
 
         Raises OSError if a stop action has removed the file.
@@ -130,30 +130,30 @@ class RunDirectory:
         """Load the node attribute names that a killed guardian recorded, keeping only those with one of `prefixes`."""
         with contextlib.suppress(OSError):
             lines = self._read("attributes", NAMES_BYTES_MAX).splitlines()
-            self.attributes = [line for line in lines if line.startswith(prefixes)][:ATTRIBUTES_MAX]
+            self.attribute_names = [line for line in lines if line.startswith(prefixes)][:ATTRIBUTES_MAX]
 
     def add_attribute_names(self, names: Iterable[str]) -> None:
         """Add node attribute names to the `attributes` file. Raises OSError on failure.
 
         Call this before setting them, because a stop deletes only the recorded attributes.
         """
-        new = [name for name in names if name not in self.attributes]
+        new = [name for name in names if name not in self.attribute_names]
         if not new:
             return
-        self.attributes += new
+        self.attribute_names += new
         try:
             self.write_attribute_names()
         except OSError:
-            del self.attributes[-len(new) :]
+            del self.attribute_names[-len(new) :]
             raise
 
     def write_attribute_names(self) -> None:
         """Write the current node attribute names to the `attributes` file. Raises OSError on failure."""
-        self._replace("attributes", "\n".join(self.attributes).encode())
+        self._replace("attributes", "\n".join(self.attribute_names).encode())
 
     def mark_cleared(self) -> None:
         """Record that Pacemaker no longer has this node's promotion score and attributes."""
-        self.attributes = []
+        self.attribute_names = []
         self.remove("attributes")
         self.remove("adopted")  # last, because this file tells the next guardian to clean up
 

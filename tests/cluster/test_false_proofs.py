@@ -39,7 +39,7 @@ HELD_PACEMAKER = '#!/bin/sh\nwhile [ -e /var/log/hold ]; do sleep 0.2; done\nexe
 # Appended to guardian/pauses.py. The lab cannot stop the kernel's clocks, as QEMU does. This hides a pause from them,
 # and lets the hardware clock show it as short as its whole seconds can.
 ONLY_THE_HARDWARE_CLOCK = """
-_lead_s, _since_last = 0.0, PauseDetector.since_last
+_lead_s, _since_last = 0.0, PauseDetector.clock_advance_s
 def read_lead():
     return _lead_s
 def _hidden(self, clocks):
@@ -47,7 +47,7 @@ def _hidden(self, clocks):
     if (paused_s := _since_last(self, clocks)) > 2:
         _lead_s += paused_s - 0.99
     return 0.0
-PauseDetector.since_last = _hidden
+PauseDetector.clock_advance_s = _hidden
 """
 
 one_role_first = pytest.mark.parametrize("role", [pytest.param("backup", marks=only_release), "primary"])

@@ -154,13 +154,13 @@ def test_released_bootstrap_record_is_read(tmp_path):
     shutil.copy(THIRD / "food.founded", tmp_path)
     had_store = BootstrapRecord(str(tmp_path / "food.place"), str(tmp_path))
     had_store.load(str(tmp_path))
-    assert had_store.had_store and last_good.read(str(tmp_path / "food.founded"))["founded"] is True
+    assert had_store.had_store and last_good.read_json(str(tmp_path / "food.founded"))["founded"] is True
 
 
 @pytest.mark.quick
 def test_released_location_record_prevents_a_new_store_elsewhere(tmp_path, monkeypatch):
     note = str(shutil.copyfile(SECOND / "food.place", tmp_path / "food.place"))
-    assert last_good.read(note)["data_dir"] == "/var/lib/food/food"
+    assert last_good.read_json(note)["data_dir"] == "/var/lib/food/food"
     monkeypatch.setattr(store_location, "_store_mtime", lambda directory: 1e9 * (directory == "/var/lib/food/food"))
     store_location.check_location(note, "/var/lib/food/food")
     with pytest.raises(InvalidParameter, match="the most recently used store is in /var/lib/food/food"):

@@ -522,7 +522,7 @@ class _GuardianHarness:
         given = {"id": "food", "node": "n1", "user": user, "plaintext": INSECURE, "run_dir": _run_dir().name}
         self.guardian = Guardian(given, foreground=True)
         journal = SimpleNamespace(log=lambda level, line: self.lines.append(line), set_level=PRIORITIES.get)
-        self.guardian.journal = cast(Any, journal)
+        self.guardian.logger = cast(Any, journal)
 
     def read(self, packets: list[bytes]) -> None:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -573,7 +573,7 @@ def guardian(data: bytes) -> bool:
     for argv in one.jobs():
         for argument in argv:
             assert b"\0" not in os.fsencode(argument), f"cannot be run: {argv}"
-    assert len(one.guardian.files.attributes) <= ATTRIBUTES_MAX, "the number of names has no bound"
+    assert len(one.guardian.files.attribute_names) <= ATTRIBUTES_MAX, "the number of names has no bound"
     one.guardian.files.write_attribute_names()
     assert all(isinstance(line, str) for line in one.lines)
     return not any("invalid packet" in line for line in one.lines)

@@ -266,7 +266,7 @@ class PacemakerModel:
     def _code(self, instance: Instance) -> int:
         """Return the monitor's exit status. It stays "promoted" while Pacemaker moves a dead primary's role."""
         if not self.sim.node(instance.name).up:
-            return OCF_RUNNING_PROMOTED if instance.reconciler.awaits_role_move() else NOT_RUNNING
+            return OCF_RUNNING_PROMOTED if instance.reconciler.awaits_demote() else NOT_RUNNING
         return instance.agent_requests.monitor(self.sim.now)[0]
 
     def _execute(self, action: str, node: str) -> None:
@@ -300,7 +300,7 @@ class PacemakerModel:
             if action == "promote":
                 self.scheduler.result(node, "promote", 0, NOT_RUNNING)
             else:
-                instance.reconciler.role_moved(self.now_s)
+                instance.reconciler.on_demoted(self.now_s)
             return
         replies: list[bytes] = []
         instance.agent_requests.handle(

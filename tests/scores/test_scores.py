@@ -541,7 +541,7 @@ def primary_of_two_yields_to_dead_peer() -> Iterator[None]:
 def death_reported_before_role_moves() -> Iterator[None]:
     """Make the monitor return 7 immediately, which has the same effect as reporting the failure first."""
     with (
-        patch.object(Reconciler, "awaits_role_move", lambda self: False),
+        patch.object(Reconciler, "awaits_demote", lambda self: False),
         patch.object(PacemakerModel, "settle", _monitor_first),
     ):
         yield

@@ -17,7 +17,7 @@ QUIET_S = 1.5
 WAIT_S_MAX = 10.0
 
 
-def prefixes(*names: str) -> tuple[str, ...]:
+def attribute_prefixes(*names: str) -> tuple[str, ...]:
     """Return the name prefixes of the node attributes that food owns, for the given resource names."""
     return tuple(f"{name}-" for name in names if name)
 
@@ -27,15 +27,15 @@ class AttributeController(Controller):
         super().__init__(outbox)
         self._desired: dict[str, str | None] = {}  # values by name; None: there must be no such attribute
         self.exit_attributes: dict[str, str] = {}  # attributes to write after the daemon has died
-        self._urgent: dict[str, str] = {}  # the part of `_desired` that the peer may be waiting for
+        self._urgent: dict[str, str] = {}  # `exit_attributes` once the daemon is dead; written without delay
         self._observed: dict[str, object] = {}  # what Pacemaker has, by name: a value, None, UNKNOWN or LOST
         self._backoff = Backoff("writing node attributes", outbox)
         # Names not yet recorded in the run directory; not set until then, or a stop would miss them.
         self._unrecorded: set[str] = set()
         self._persist_backoff = Backoff("recording the node attribute names", outbox)
-        self._check_at = 0.0
+        self._check_at = 0.0  # when to read the attributes back from the CIB next
         self._names_to_check: list[str] = []
-        self._name_being_read = ""  # reset if a write to it starts meanwhile
+        self._name_being_read = ""  # reset if a write to it starts meanwhile, so that the read is ignored
         self.quiet_until = 0.0  # writes and checks wait until then, because the promoted role may be moving
         self._pending_since: float | None = None  # since when writes have been pending
 
@@ -80,7 +80,7 @@ class AttributeController(Controller):
         self._desired.update(self.exit_attributes)
         self._urgent = self.exit_attributes
 
-    def restore_names(self, names: Iterable[str]) -> None:
+    def mark_unknown(self, names: Iterable[str]) -> None:
         """Mark attributes that a killed guardian may have left in Pacemaker as having an unknown value."""
         self._observed = dict.fromkeys(names, UNKNOWN)
 
@@ -141,7 +141,7 @@ class AttributeController(Controller):
         if pending:
             if self._pending_since is None:
                 self._pending_since = now
-            if now >= self._write_at(self._pending_since):
+            if now >= self._writes_due_at(self._pending_since):
                 yield from pending
             return
         self._pending_since = None
@@ -152,7 +152,7 @@ class AttributeController(Controller):
         if self._names_to_check and now >= self.quiet_until:
             yield Job("get_attribute", self._names_to_check[0])
 
-    def _write_at(self, pending_since: float) -> float:
+    def _writes_due_at(self, pending_since: float) -> float:
         return min(self.quiet_until, pending_since + WAIT_S_MAX)
 
     def on_job_started(self, job: Job, now: float) -> None:
@@ -169,7 +169,7 @@ class AttributeController(Controller):
         yield self._backoff.retry_at
         yield self._persist_backoff.retry_at
         if self._pending_since is not None:
-            yield self._write_at(self._pending_since)
+            yield self._writes_due_at(self._pending_since)
 
     # Job results
 

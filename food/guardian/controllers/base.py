@@ -61,8 +61,8 @@ class Outbox:
         self.lines: list[tuple[str, str]] = []  # (log level, text)
         self.peer_checks: list[PeerCheck | None] = []  # results for the daemon; None if a tool failed
         self.cluster_statuses: list[ClusterStatus | None] = []  # summaries of crm_mon; None if it failed
-        self.reason = ""  # why the daemon is not up yet, for the agent to report if its start times out
-        self.failures = 0  # number of new daemon failures, for the metrics
+        self.startup_wait_reason = ""  # why the daemon is not up yet; the agent reports it if its start times out
+        self.new_failures = 0  # number of new daemon failures, for the metrics
 
     def reply(self, request_id: int, error: str | None = None) -> None:
         self.replies.append((request_id, error))
@@ -75,7 +75,7 @@ class Outbox:
         self.lines.clear()
         self.peer_checks.clear()
         self.cluster_statuses.clear()
-        self.reason, self.failures = "", 0
+        self.startup_wait_reason, self.new_failures = "", 0
 
 
 class Backoff:

@@ -13,7 +13,7 @@ from food.shared.net.ip_version import FAMILIES, family_of, preferred_address
 
 READ_AGAIN_S = 5.0
 RESOLVE_INTERVAL_S = 60.0  # host names are resolved periodically, because their addresses may change
-LINKS = [f"ring{link}_addr" for link in range(8)]  # as many as Corosync allows
+LINK_KEYS = [f"ring{link}_addr" for link in range(8)]  # as many as Corosync allows
 NAMES_UNKNOWN = "Corosync's node list lacks names, and Pacemaker's cannot be read"
 
 
@@ -23,7 +23,7 @@ class Node:
     def __init__(self, entry: dict[str, str], hosts: list[str], local: bool, ip_version: str) -> None:
         self.id = entry.get("nodeid", "")
         # Empty if Pacemaker calls the node by its `uname -n`, which Corosync does not know.
-        first_host = entry.get(LINKS[0], "")
+        first_host = entry.get(LINK_KEYS[0], "")
         self.name = entry.get("name") or ("" if is_numeric_address(first_host) else first_host)
         self.hosts = hosts
         self.local = local
@@ -46,7 +46,7 @@ def parse_nodes(status: int, output: str) -> tuple[bool, list[Node]]:
             case ["nodelist", "node", position, setting]:
                 entries.setdefault(position, {})[setting] = value
     # Use the links that all nodes have. Link 0 may be missing: `pcs cluster link remove 0` leaves the others.
-    links = [link for link in LINKS if all(entry.get(link) for entry in entries.values())] or LINKS[:1]
+    links = [link for link in LINK_KEYS if all(entry.get(link) for entry in entries.values())] or LINK_KEYS[:1]
     ip_version = effective_ip_version(cmap.get("totem.ip_version", ""), cmap.get("totem.transport", ""))
     local_position = cmap.get("nodelist.local_node_pos")
     nodes = [
@@ -106,32 +106,33 @@ class NodeListController(Controller):
     def __init__(self, outbox: Outbox, instance: Instance, own_address: str, *, external: bool = False) -> None:
         super().__init__(outbox)
         self._instance = instance
-        self._own_address = own_address  # the parameter `address` replaces Corosync's address of this node
+        self._address_override = own_address  # the parameter `address`: replaces this node's Corosync address
         # Comma-separated addresses by node name. Empty until the list is fully resolved and valid.
         self.addresses: dict[str, str] = {}
-        self.refusal = ""  # why this node could not start with the list as it is now
-        self._resolve_at = 0.0
-        self.error = ""  # why the list could not be read
+        self.address_error = ""  # why this node could not start with the list as it is now
+        self._resolve_again_at = 0.0  # when the resolved host names expire
+        self.read_error = ""  # why the list could not be read
         self._listed_nodes: list[Node] = []
         self._ip_version = effective_ip_version("", "")
-        self._resolved: dict[str, list[str]] = {}  # by host name: see `addresses_of`
-        self._resolved_before: dict[str, list[str]] = {}
+        self._resolved: dict[str, list[str]] = {}  # the chosen IP addresses by host name: see `addresses_of`
+        self._resolved_before: dict[str, list[str]] = {}  # expired choices, preferred while they still resolve
         self._wrong_family: dict[str, list[str]] = {}  # by host name: results that had no address of an allowed family
         self._resolving = False  # whether to look up host names now
-        self._external = external
-        self._names: dict[str, str] | None = {} if external else None  # by node ID; None until Pacemaker has answered
-        self._names_due = False
-        self._read_at = 0.0
+        self._external = external  # systemd started food, perhaps before Pacemaker, so Pacemaker is not asked
+        # Node names by ID, for entries that have none in corosync.conf. None until Pacemaker has answered.
+        self._pacemaker_names: dict[str, str] | None = {} if external else None
+        self._names_query_due = False
+        self._next_read_at = 0.0
         self._backoff = Backoff("reading Corosync's node list", outbox)
 
     # Jobs
 
-    def lookups(self, now: float) -> Iterator[Job]:
+    def lookup_jobs(self, now: float) -> Iterator[Job]:
         """Yield jobs for missing node names, and for the next unresolved host name.
 
         After a failed lookup, wait until the list is read again.
         """
-        if self._names_due:
+        if self._names_query_due:
             yield Job("get_node_names")
         if self._resolving:
             for host in self._unresolved_hosts()[:1]:
@@ -140,11 +141,11 @@ class NodeListController(Controller):
                 yield Job("resolve", host, database)
 
     def jobs(self, now: float) -> Iterator[Job]:
-        if now >= max(self._read_at, self._backoff.retry_at):
+        if now >= max(self._next_read_at, self._backoff.retry_at):
             yield Job("list_nodes")
 
     def wake_times(self) -> Iterator[float]:
-        yield max(self._read_at, self._backoff.retry_at)
+        yield max(self._next_read_at, self._backoff.retry_at)
 
     # Job results
 
@@ -154,26 +155,26 @@ class NodeListController(Controller):
         if result.succeeded and isinstance(result.value, list):
             self._set_nodes(result.value, now)
             error = ""
-            awaits_lookups = self._unresolved_hosts() or self._awaits_names()
+            awaits_lookups = self._unresolved_hosts() or self._awaits_pacemaker_names()
             if not self.addresses and not awaits_lookups:
                 error = f"no usable node list from Corosync for node {self._instance.node or 'unknown'}"
-        self.error = error
+        self.read_error = error
         if error:
             self._backoff.on_failure(now, error)
-            if not self.addresses and not self.refusal:
-                self._outbox.reason = error  # why the daemon is not up yet
+            if not self.addresses and not self.address_error:
+                self._outbox.startup_wait_reason = error
         else:
-            self._read_at = now + READ_AGAIN_S
+            self._next_read_at = now + READ_AGAIN_S
             self._backoff.on_success()
 
     def on_names_read(self, job: Job, result: JobResult, now: float) -> None:
-        self._names_due = False
+        self._names_query_due = False
         if isinstance(result.value, dict):
-            self._names = result.value
+            self._pacemaker_names = result.value
             self._update_addresses()
-        elif self._names is None:
+        elif self._pacemaker_names is None:
             self._outbox.log("warning", f"{NAMES_UNKNOWN}: {result.error}; trying again")
-            self._outbox.reason = NAMES_UNKNOWN
+            self._outbox.startup_wait_reason = NAMES_UNKNOWN
 
     def on_resolved(self, job: Job, result: JobResult, now: float) -> None:
         """Handle getent's result for a host name: choose its addresses, or arrange another lookup."""
@@ -187,21 +188,22 @@ class NodeListController(Controller):
             self._resolved[host] = addresses
             self._update_addresses()
         elif results and not asked_for_one_family:
-            self._wrong_family[host] = results  # `lookups` now asks for the family that Corosync needs
+            self._wrong_family[host] = results  # `lookup_jobs` now asks for the family that Corosync needs
         else:
             self._resolving = False  # until the node list is read again
             self._outbox.log("debug" if self.addresses else "warning", f"{self._resolution_error(host)}; trying again")
             if not self.addresses:
-                self._outbox.reason = self._resolution_error(host)
+                self._outbox.startup_wait_reason = self._resolution_error(host)
 
     # Node list
 
-    def describe_wait(self) -> str:
+    def describe_startup_wait(self) -> str:
         """Return why Corosync's node list cannot be read or resolved yet, or "" if no cause is known."""
-        if self.error or self.addresses:
-            return self.error
+        if self.read_error or self.addresses:
+            return self.read_error
         return next(
-            map(self._resolution_error, self._unresolved_hosts()), NAMES_UNKNOWN if self._awaits_names() else ""
+            map(self._resolution_error, self._unresolved_hosts()),
+            NAMES_UNKNOWN if self._awaits_pacemaker_names() else "",
         )
 
     def peer_names(self) -> list[str]:
@@ -210,21 +212,21 @@ class NodeListController(Controller):
     def _set_nodes(self, nodes: list[Node], now: float) -> None:
         previous = [(node.name, node.hosts) for node in self._listed_nodes]
         changed = previous != [(node.name, node.hosts) for node in nodes]
-        if changed or now > self._resolve_at:
+        if changed or now > self._resolve_again_at:
             self._resolved_before |= self._resolved
             self._resolved.clear()  # the previous addresses stay in use until all are resolved again
-            self._resolve_at = now + RESOLVE_INTERVAL_S
+            self._resolve_again_at = now + RESOLVE_INTERVAL_S
         self._listed_nodes = nodes
         self._resolving = True
-        self._names_due = not self._external and not all(node.name for node in nodes)
+        self._names_query_due = not self._external and not all(node.name for node in nodes)
         for node in nodes:
             self._ip_version = node.ip_version
         self._update_addresses()
 
-    def _awaits_names(self) -> bool:
-        return self._names is None and not all(node.name for node in self._listed_nodes)
+    def _awaits_pacemaker_names(self) -> bool:
+        return self._pacemaker_names is None and not all(node.name for node in self._listed_nodes)
 
-    def _by_name(self) -> dict[str, Node]:
+    def _nodes_by_name(self) -> dict[str, Node]:
         """Return all listed nodes by the names that Pacemaker uses.
 
         A node whose name is unknown goes by its address until it joins. It must not be left out, because the others
@@ -234,7 +236,7 @@ class NodeListController(Controller):
         own_name = "" if self._external else self._instance.node
         # A name in the CIB may be left over from a former node, so the more reliable ones come first.
         for node in sorted(self._listed_nodes, key=lambda node: (not node.name, not node.local)):
-            pacemaker_name = own_name if node.local and own_name else (self._names or {}).get(node.id, "")
+            pacemaker_name = own_name if node.local and own_name else (self._pacemaker_names or {}).get(node.id, "")
             is_usable = pacemaker_name and pacemaker_name not in nodes
             nodes[node.name or (pacemaker_name if is_usable else node.hosts[0])] = node
         return dict(sorted(nodes.items(), key=lambda item: self._listed_nodes.index(item[1])))
@@ -258,24 +260,24 @@ class NodeListController(Controller):
         return ",".join(dict.fromkeys([*(link[0] for link in links), *(link[-1] for link in links)]))
 
     def _update_addresses(self) -> None:
-        """Set `addresses` from the node list once all names and hosts are known, or `refusal` if they are invalid."""
-        if self._awaits_names():
+        """Set `addresses` once all node names and hosts are known, or keep the old ones and set `address_error`."""
+        if self._awaits_pacemaker_names():
             return
-        nodes = self._by_name()
+        nodes = self._nodes_by_name()
         if not self._instance.node:  # the parameter `node` is unset
             self._instance.node = next((name for name, node in nodes.items() if node.local), "")
         own_name = self._instance.node
         if not own_name or not nodes or self._unresolved_hosts():
             return
         addresses = {name: self._link_addresses(node) for name, node in nodes.items()}
-        if self._own_address:
-            addresses[own_name] = self._own_address
-        previous_refusal = self.refusal
-        self.refusal = check_addresses(own_name, addresses)
-        if not self.refusal:
+        if self._address_override:
+            addresses[own_name] = self._address_override
+        previous_error = self.address_error
+        self.address_error = check_addresses(own_name, addresses)
+        if not self.address_error:
             self.addresses = addresses
-        elif self.refusal != previous_refusal:
-            self._outbox.log("error", self.refusal)
+        elif self.address_error != previous_error:
+            self._outbox.log("error", self.address_error)
 
 
 def check_addresses(own_name: str, addresses: dict[str, str]) -> str:

@@ -51,7 +51,7 @@ class FailureReportController(Controller):
         delay_s = {"primary": ROLE_MOVE_LIMIT_S, "candidate": CANDIDATE_DELAY_S}.get(role, 0.0)
         self._schedule_report(why, now, delay_s)
 
-    def role_moved(self, now: float) -> None:
+    def on_demoted(self, now: float) -> None:
         """Postpone `crm_resource --fail` after Pacemaker demoted the dead primary, so it can promote another node.
 
         Usually Pacemaker's next monitor action detects the dead daemon meanwhile. A monitor that runs before the other
@@ -72,7 +72,7 @@ class FailureReportController(Controller):
         self.why, self._failed_at = why, now
         self.report_at = now + delay_s
         self._canceled = False
-        self._outbox.failures += 1  # count it now, because a monitor may find the failure before it is reported
+        self._outbox.new_failures += 1  # count it now, because a monitor may find the failure before it is reported
 
     def _reply_to_all(self, error: str | None) -> None:
         for request_id in self._pending_requests:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
-from food.guardian.node_state import FencingHistory, FencingRecord, Membership, NodeState
+from food.guardian.node_state import CorosyncMembership, FencingHistory, FencingRecord, NodeState
 from food.guardian.pacemaker import Instance
 
 TYPE_CHECKING = False
@@ -29,19 +29,19 @@ class PeerCheckController(Controller):
     def __init__(self, outbox: Outbox, instance: Instance, *, external: bool) -> None:
         super().__init__(outbox)
         self._instance = instance
-        self._external = external
+        self._external = external  # systemd started this node's daemon, not Pacemaker
         self._node = ""  # the node being checked; empty if no check is in progress
-        self._started_at: Moment | None = None  # the daemon's timestamp for the check
+        self._started_at: Moment | None = None  # the daemon's timestamp for the check, echoed in the result
         # Results of the current check so far:
         self._fencing: FencingRecord | None = None
         self._state: NodeState | None = None
-        self._membership: Membership | None = None
+        self._membership: CorosyncMembership | None = None
         # The jobs of this check. Results of an earlier check may predate the fencing history.
         self._started_jobs: list[Job] = []
-        # A shorter pause cannot get this node fenced (protocol.md, T9).
+        # A shorter pause of this machine cannot get it fenced (protocol.md, T9).
         self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S
-        self._external_nodes: set[str] = set()  # nodes whose food-store attribute last said "external"
-        self._backoff = Backoff("checking the peer's state in Pacemaker", outbox)
+        self._external_nodes: set[str] = set()  # nodes whose food-store last said that systemd started the daemon
+        self._failure_log = Backoff("checking the peer's state in Pacemaker", outbox)  # delays nothing
 
     def request(self, request_id: int, node: str, began: Moment | None = None) -> None:
         """Start reading the fencing history, CIB state and Corosync membership of `node`, unless a check is running.
@@ -74,35 +74,38 @@ class PeerCheckController(Controller):
     # Job results
 
     def on_result(self, job: Job, result: JobResult, now: float) -> None:
-        """Store the result of one of the check's three queries, and queue the check's result once all are there."""
+        """Store one of the check's three query results. Once all are there, queue the check's result for the daemon.
+
+        A failed query ends the check, and the daemon gets None as its result.
+        """
         if not self._node or job not in self._started_jobs:
             return  # the job's check has failed or was aborted
         parsed = result.value
         if isinstance(parsed, FencingHistory):
             try:
-                self._fencing = parsed.of(self._node)
+                self._fencing = parsed.record_of(self._node)
             except ValueError as error:
-                self._abort_check(f"stonith_admin: {error}", now)
+                self._report_failed_check(f"stonith_admin: {error}", now)
         elif isinstance(parsed, NodeState):
             self._state = parsed
-        elif isinstance(parsed, Membership):
+        elif isinstance(parsed, CorosyncMembership):
             self._membership = parsed
             # A reload may have shortened the timeouts, so the previous threshold cannot stand in for an unknown one.
             fallback_s = min(self.pause_threshold_s, FALLBACK_PAUSE_THRESHOLD_S)
             self.pause_threshold_s = parsed.pause_threshold_s() or fallback_s
         else:  # the tool failed
-            self._abort_check(result.error, now)
+            self._report_failed_check(result.error, now)
         if self._fencing and self._state and self._membership:
-            self._backoff.on_success()
+            self._failure_log.on_success()
             self._outbox.peer_checks.append(self._build_result(self._state, self._membership, self._fencing))
             self._node = ""
 
-    def _abort_check(self, error: str, now: float) -> None:
-        self._backoff.on_failure(now, error)
+    def _report_failed_check(self, error: str, now: float) -> None:
+        self._failure_log.on_failure(now, error)
         self._outbox.peer_checks.append(None)
         self._node = ""
 
-    def _build_result(self, state: NodeState, membership: Membership, fencing: FencingRecord) -> PeerCheck:
+    def _build_result(self, state: NodeState, membership: CorosyncMembership, fencing: FencingRecord) -> PeerCheck:
         """Combine the three queries' results for the daemon. food/core/two_nodes/proof.py documents the fields."""
         resource, node = self._instance.resource, self._node
         store_attribute = state.attributes.get(f"{resource}-store", "")
@@ -121,16 +124,16 @@ class PeerCheckController(Controller):
             "process": process,
             "ended": process_state == "ended",
             "stopped": stopped,
-            "off": state.off,
-            "absent": state.off or stopped or probed_as_stopped,
-            "fenced": fencing.succeeded,
-            "fencing_failed": fencing.failed,
+            "off": state.was_fenced,
+            "absent": state.was_fenced or stopped or probed_as_stopped,
+            "fenced": fencing.success_checksums,
+            "fencing_failed": fencing.failed_at,
             "fencing_disabled": state.fencing_disabled,
             "fencing_remedy": state.fencing_remedy,
-            "operation": state.operation(resource),
+            "operation": state.last_operation_stamp(resource),
             "lost": membership.has_lost(state),
-            "joins": membership.joins(state),
-            "left": state.left,
+            "joins": membership.join_count(state),
+            "left": state.shut_down_or_fenced,
             "maintenance": state.maintenance,
             "former": former_process,
             "began": self._started_at,

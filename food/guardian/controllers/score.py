@@ -12,7 +12,7 @@ from food.guardian.controllers.corosync import NodeListController
 from food.guardian.pacemaker import EXIT_NOT_FOUND, Element, Instance
 
 CHECK_S = 2.0
-CHECK_FIRST_S = 0.5
+CHECK_AFTER_WRITE_S = 0.5
 CHECK_IDLE_S = 10.0  # the check interval while there is no score, and the maximum interval
 CHECK_PAUSE_FACTOR = 4  # pause for this multiple of a check's duration, to leave a slow machine time for other work
 CIB_LAG_S = 5.0  # on a busy cluster the CIB may show an older score than attrd for this long
@@ -41,7 +41,7 @@ def is_promotion_blocked(crm_mon_elements: list[Element], resource: str, node: s
 class ScoreController(Controller):
     """Controller that writes the daemon's promotion score and restores it if the CIB loses it.
 
-    `desired` and `observed` are a number, None for no score (Pacemaker does not promote this node), or UNKNOWN.
+    A score of None means that there is none, so that Pacemaker does not promote this node.
     """
 
     def __init__(
@@ -51,15 +51,15 @@ class ScoreController(Controller):
         self._instance = instance
         self._nodes = nodes
         self._attributes = attributes
-        self.desired: object = UNKNOWN  # until the daemon's first request
-        self.observed: object = UNKNOWN
-        self._why = ""
+        self.desired: object = UNKNOWN  # the score to have, or None for no score; UNKNOWN until the first request
+        self.observed: object = UNKNOWN  # what Pacemaker has: a score, None, UNKNOWN, or LOST (only attrd has it)
+        self._why = ""  # the reason for the desired score, for the log
         self._pending_request: int | None = None  # ID of the daemon's request that awaits a reply
         self._backoff = Backoff("writing the promotion score", outbox)
         self._unmarked_score: int | None = None  # the daemon's own score, while `desired` has the stall mark
         self._written_at = 0.0
         self._check_started_at = 0.0
-        self._check_at = 0.0
+        self._check_at = 0.0  # when to read the score back from the CIB next
         self._mismatches = 0  # consecutive checks that found a score other than the one written
         # An isolated primary clears its score only if another node can take over, and Pacemaker would promote it.
         self._clear_if_replaceable = False
@@ -76,7 +76,7 @@ class ScoreController(Controller):
         The reply is sent once the score is written or a newer request replaces it, or as an error if writes keep
         failing.
         """
-        self._reply(None)  # the previous request is superseded
+        self._reply_to_pending(None)  # the previous request is superseded, which counts as success
         self._attributes.defer_writes(now)
         if score != self.desired:
             # Debug level, because the daemon logs its own requests.
@@ -84,16 +84,16 @@ class ScoreController(Controller):
         self._pending_request = request_id
         self._set_desired(score, why)
         if self._is_converged():
-            self._reply(None)
+            self._reply_to_pending(None)
             # The daemon repeats its request when Pacemaker probes the node, because the score may have been lost then.
-            self._check_at = min(self._check_at, max(now, self._written_at + CHECK_FIRST_S))
+            self._check_at = min(self._check_at, max(now, self._written_at + CHECK_AFTER_WRITE_S))
 
     def request_clear_if_replaceable(self, request_id: int, why: str, now: float) -> None:
         """Start polling the peers, and delete this node's promotion score once a peer could take over.
 
         The daemon's request `request_id` is acknowledged at once.
         """
-        self._reply(None)
+        self._reply_to_pending(None)
         self._attributes.defer_writes(now)
         self._clear_if_replaceable = True
         self._peer_query_at, self._peers_to_query, self._peer_score = now, [], None
@@ -145,7 +145,7 @@ class ScoreController(Controller):
     def _is_converged(self) -> bool:
         return self.desired is UNKNOWN or self.desired == self.observed
 
-    def _reply(self, error: str | None) -> None:
+    def _reply_to_pending(self, error: str | None) -> None:
         if self._pending_request is not None:
             self._outbox.reply(self._pending_request, error)
             self._pending_request = None
@@ -200,19 +200,19 @@ class ScoreController(Controller):
                 self.observed = UNKNOWN
             self._backoff.on_failure(now, result.error, is_slow=result.status < 0)
             if self._backoff.is_persistent:
-                self._reply(result.error)
+                self._reply_to_pending(result.error)
             return
         self._backoff.on_success()
         self.observed = job.value if job.kind == "set_score" else None
-        self._written_at, self._check_at = now, now + CHECK_FIRST_S
+        self._written_at, self._check_at = now, now + CHECK_AFTER_WRITE_S
         self._attributes.defer_writes(now)
         if self._is_converged():
-            self._reply(None)
+            self._reply_to_pending(None)
 
     def on_checked(self, job: Job, result: JobResult, now: float) -> None:
         """Compare the score read from the CIB with the desired one, and schedule a rewrite if they differ."""
         if self.desired is UNKNOWN:
-            return  # the daemon was released in the meantime
+            return  # the daemon was detached from its resource in the meantime
         interval_s = CHECK_IDLE_S if self.desired is None else CHECK_S
         check_duration_s = now - self._check_started_at
         self._check_at = now + min(max(interval_s, CHECK_PAUSE_FACTOR * check_duration_s), CHECK_IDLE_S)
@@ -224,7 +224,7 @@ class ScoreController(Controller):
             return
         is_missing = result.value is None
         if self._mismatches and not is_missing and now - self._written_at < CIB_LAG_S:
-            self._check_at = now + CHECK_FIRST_S  # the last correction may not have reached the CIB yet
+            self._check_at = now + CHECK_AFTER_WRITE_S  # the last correction may not have reached the CIB yet
             return
         expected = "deleted" if self.desired is None else f"set to {self.desired}"
         actual = "missing" if is_missing else result.value
@@ -249,9 +249,10 @@ class ScoreController(Controller):
             self._peers_to_query.pop(0)
 
     def on_peer_ban(self, job: Job, result: JobResult, now: float) -> None:
-        """Handle crm_mon's output: delete this node's promotion score unless Pacemaker would not promote the peer.
+        """Handle crm_mon's output: schedule the deletion of this isolated primary's score if the peer can be promoted.
 
-        A failed query counts as no obstacle.
+        The peer's score qualifies already, so only a ban or an unmanaged resource can prevent that. A failed query
+        counts as no obstacle.
         """
         if not self._clear_if_replaceable or self._peer_score is None:
             return

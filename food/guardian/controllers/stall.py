@@ -7,7 +7,7 @@ the other members. The watchdog kills at `watchdog_ms` only if enough of them ha
 spared if Pacemaker would promote none of them, because of maintenance mode or a ban. An isolated primary judges its
 peers by the same rules (score.py).
 
-Legacy versions never mark their score, and so count as running. All this decides only when a daemon is killed: no
+Legacy versions never mark their score, and so count as healthy. All this decides only when a daemon is killed: no
 acknowledged write depends on it.
 
 This module does no I/O; base.py explains how controllers are driven.
@@ -45,20 +45,20 @@ class StallController(Controller):
     def _reset_queries(self, now: float) -> None:
         # The peers' marks take as long to reach the CIB as ours, however busy the cluster is. Until ours is there, a
         # score without a mark means nothing.
-        self._mark_in_cib = False
-        self._promotion_blocked: bool | None = None  # Pacemaker would promote no other member; None until queried
+        self._own_mark_in_cib = False
+        self._peers_unpromotable: bool | None = None  # Pacemaker would promote no other member; None until queried
         self._running_query: Job | None = None
         self._query_at = self._round_started_at = now
         self._peers_to_query: list[str] = []
-        self._running_peers = 0  # in this round: nodes that show a score without a mark
-        self._enough_running_at = NEVER  # start of the last round that found enough running nodes
-        self._too_few_running_at = NEVER  # end of the last round that found too few
+        self._healthy_peers = 0  # in this round: nodes that show a score without a mark
+        self._enough_healthy_at = NEVER  # start of the last round that found enough healthy nodes
+        self._too_few_healthy_at = NEVER  # end of the last round that found too few
         self._kill_deferred = False
 
     def members_changed(self, voters: list[str], needed: int) -> None:
         self._voters, self._voters_needed = voters, max(1, needed)
 
-    def update(self, stalled: bool, now: float) -> None:
+    def set_stalled(self, stalled: bool, now: float) -> None:
         """Record whether the daemon is stalled, and lower its promotion score by one while it is, to tell the peers.
 
         Call this in every loop iteration.
@@ -70,15 +70,15 @@ class StallController(Controller):
             self._reset_queries(max(now, self._watchdog.half_limit_at()))
         self._score.set_stall_mark(stalled)
 
-    def replaceable(self, now: float) -> bool:
+    def may_kill(self, now: float) -> bool:
         """Return whether the kill of the stalled daemon is due and enough other nodes could continue without it."""
         due_at = self._kill_due_at()
-        enough_are_running = self._enough_running_at > self._too_few_running_at
-        is_fresh = self._enough_running_at >= due_at - FRESH_S
-        return now >= due_at and enough_are_running and is_fresh
+        enough_are_healthy = self._enough_healthy_at > self._too_few_healthy_at
+        is_fresh = self._enough_healthy_at >= due_at - FRESH_S
+        return now >= due_at and enough_are_healthy and is_fresh
 
     def _kill_due_at(self) -> float:
-        return max(self._watchdog.limit_at(), self._too_few_running_at + RESUME_GRACE_S)
+        return max(self._watchdog.limit_at(), self._too_few_healthy_at + RESUME_GRACE_S)
 
     # Jobs
 
@@ -86,30 +86,30 @@ class StallController(Controller):
         """Yield the next query that helps decide whether other nodes could replace the stalled daemon.
 
         A primary reads the bans first. Then this node's promotion score is read until the CIB shows it marked as
-        stalled, and then each peer's score.
+        stalled (lowered by one), and then each peer's score. If too few peers can take over, the kill is postponed.
         """
         if self._watchdog.limit_ms >= EXTENDED_TIMEOUT_S * 1000:
             return  # the answer could not postpone the kill
         if not self.stalled or self._running_query or now < self._query_at:
             return
-        voters = self._listed_voters()
-        if len(voters) < self._voters_needed or self._promotion_blocked:
-            self._on_too_few_running(now)
-        elif self.is_primary and self._promotion_blocked is None:
+        voters = self._other_voters()
+        if len(voters) < self._voters_needed or self._peers_unpromotable:
+            self._postpone_kill(now)
+        elif self.is_primary and self._peers_unpromotable is None:
             yield Job("get_bans")
-        elif has_stall_mark(self._score.desired) and not self._mark_in_cib:
+        elif has_stall_mark(self._score.desired) and not self._own_mark_in_cib:
             if self._score.observed == self._score.desired:  # the marked score has been written
-                yield Job("get_mark", self._instance.node)
+                yield Job("get_stall_score", self._instance.node)
         else:
             if not self._peers_to_query:  # begin a new round
-                self._peers_to_query, self._running_peers, self._round_started_at = voters, 0, now
-            yield Job("get_mark", self._peers_to_query[0])
+                self._peers_to_query, self._healthy_peers, self._round_started_at = voters, 0, now
+            yield Job("get_stall_score", self._peers_to_query[0])
 
-    def _listed_voters(self) -> list[str]:
+    def _other_voters(self) -> list[str]:
         return [node for node in self._nodes.peer_names() if node in self._voters]
 
     def on_job_started(self, job: Job, now: float) -> None:
-        if job.kind in ("get_bans", "get_mark"):
+        if job.kind in ("get_bans", "get_stall_score"):
             self._running_query = job
 
     def on_job_cancelled(self, job: Job) -> None:
@@ -126,37 +126,37 @@ class StallController(Controller):
         """Record whether bans or unmanaged resources prevent every peer's promotion. A failed query counts as no."""
         if job is not self._running_query:
             return
-        self._running_query, self._promotion_blocked = None, False
+        self._running_query, self._peers_unpromotable = None, False
         if isinstance(result.value, list):
-            self._promotion_blocked = all(
-                is_promotion_blocked(result.value, self._instance.resource, node) for node in self._listed_voters()
+            self._peers_unpromotable = all(
+                is_promotion_blocked(result.value, self._instance.resource, node) for node in self._other_voters()
             )
 
     def on_checked(self, job: Job, result: JobResult, now: float) -> None:
         """Handle a node's promotion score, read to decide whether other nodes could replace the stalled daemon.
 
         After a failed query, a peer does not count. This node's own score only shows whether its stall mark has reached
-        the CIB.
+        the CIB. A round of queries ends as soon as it shows that enough peers are healthy (see `may_kill`), or too few.
         """
         if job is not self._running_query:
             return  # the query belongs to an earlier stall
         self._running_query = None
         score = result.value if result.succeeded else None
-        if job.name == self._instance.node:
-            self._mark_in_cib = has_stall_mark(score)
-            self._query_at = now if self._mark_in_cib else now + QUERY_INTERVAL_S
+        if job.name == self._instance.node:  # `job.name` is the node whose score was read
+            self._own_mark_in_cib = has_stall_mark(score)
+            self._query_at = now if self._own_mark_in_cib else now + QUERY_INTERVAL_S
             return
         self._peers_to_query.pop(0)
         if can_take_over(score):
-            self._running_peers += 1
-        if self._running_peers >= self._voters_needed:
-            self._enough_running_at = self._round_started_at
+            self._healthy_peers += 1
+        if self._healthy_peers >= self._voters_needed:
+            self._enough_healthy_at = self._round_started_at
             self._peers_to_query, self._query_at = [], self._round_started_at + QUERY_INTERVAL_S
-        elif self._running_peers + len(self._peers_to_query) < self._voters_needed:
-            self._on_too_few_running(now)
+        elif self._healthy_peers + len(self._peers_to_query) < self._voters_needed:
+            self._postpone_kill(now)
 
-    def _on_too_few_running(self, now: float) -> None:
-        self._too_few_running_at = now
+    def _postpone_kill(self, now: float) -> None:
+        self._too_few_healthy_at = now
         self._peers_to_query, self._query_at = [], now + QUERY_INTERVAL_S
         if now >= self._watchdog.limit_at() and not self._kill_deferred:
             self._kill_deferred = True

@@ -10,7 +10,7 @@ import os
 
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
-from food.guardian.startup.last_good import WRITTEN, read, write
+from food.guardian.startup.last_good import WRITTEN, read_json, write_json
 from food.guardian.startup.store_location import STORE_FILES
 
 WRITE_RETRY_S = 10.0
@@ -39,7 +39,7 @@ class BootstrapRecord:
         database is created.
         """
         records = [path for path in (self._path, self._fallback_path) if os.path.lexists(path)]
-        founded = {path: read(path).get("founded") is not False for path in records}  # a damaged file means yes
+        founded = {path: read_json(path).get("founded") is not False for path in records}  # a damaged file means yes
         self._written = founded.get(self._path, False)
         # Legacy versions recorded only the location. If the store exists, the daemon finds out what it holds.
         lost = not records and os.path.lexists(self._location_path) and not _has_store(data_dir)
@@ -73,9 +73,9 @@ class BootstrapRecord:
         """
         with contextlib.suppress(OSError):  # `write` reports the error
             os.makedirs(os.path.dirname(self._path), exist_ok=True)
-        result = write(self._path, {"founded": self.had_store})
+        result = write_json(self._path, {"founded": self.had_store})
         if result != WRITTEN:
-            write(self._fallback_path, {"founded": self.had_store})
+            write_json(self._fallback_path, {"founded": self.had_store})
         return result
 
     def _on_write_result(self, result: str) -> None:

@@ -32,7 +32,7 @@ from food.guardian.parameters import (
 from food.guardian.startup.preflight import Secret, read_config_file, read_secret
 from food.shared.security.encryption_keys import INSECURE
 
-PERSISTED = tuple(name for name in RELOADABLE if name != "plaintext")
+PERSISTED_PARAMETERS = tuple(name for name in RELOADABLE if name != "plaintext")
 PERSISTED_CONFIG = tuple(name for name in IN_CONFIG if name != "plaintext")
 FILE_BYTES_MAX = 64 * 1024
 # An error quotes the invalid value, however long that is, and the daemon gets all errors in one packet.
@@ -44,10 +44,10 @@ WRITTEN = "written"
 class EffectiveParameters:
     """The parameter values in effect, the cluster's secret, and a message for each value that was replaced."""
 
-    def __init__(self, parameters: dict[str, Value], secret: Secret | None, refused: list[str]) -> None:
+    def __init__(self, parameters: dict[str, Value], secret: Secret | None, warnings: list[str]) -> None:
         self.parameters = parameters
         self.secret = secret
-        self.refused = refused
+        self.warnings = warnings
 
 
 class LastGoodParameters:
@@ -55,16 +55,16 @@ class LastGoodParameters:
         # Resolve only these, because checking the others needs the configuration file, which is not read yet.
         location = resolve_parameters({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
         self.path = f"{str(location['data_dir']).rstrip('/')}.parameters"
-        saved = read(self.path)
+        saved = read_json(self.path)
         config = saved.get("config")
-        self._last_good_values = valid_values(saved, PERSISTED)
+        self._last_good_values = valid_values(saved, PERSISTED_PARAMETERS)
         # None if no last good content is known.
         self._last_good_config = valid_values(config, PERSISTED_CONFIG) if isinstance(config, dict) else None
         self._config: Mapping[str, object] = {}  # the configuration file's content, or its last good content
-        self._written: object = self._last_good_values, self._last_good_config
-        self._writer, self._write_at = ChildTask(), 0.0
+        self._last_saved: object = self._last_good_values, self._last_good_config
+        self._writer, self._retry_at = ChildTask(), 0.0
 
-    def load_and_choose(self, given: Mapping[str, object]) -> EffectiveParameters:
+    def load_and_resolve(self, given: Mapping[str, object]) -> EffectiveParameters:
         """Read the configuration file and return the parameters that would be in effect if food started now.
 
         Raises InvalidParameter, KeyMissing or KeyUnusable for an error that no last good value can replace.
@@ -72,18 +72,18 @@ class LastGoodParameters:
         previous_config = self._config
         config_error = self._read_config(given)
         if config_error is None:
-            return self.choose(given)
+            return self.resolve(given)
         # The file is invalid, and its last good content stands in for it.
         try:
-            choice = self.choose(given)
+            effective = self.resolve(given)
         except ValueError:
             raise config_error from None
-        if not has_files(str(choice.parameters["data_dir"])):  # never start empty: the file may name another directory
-            raise config_error
-        drops_plaintext = previous_config.get("plaintext") == INSECURE and choice.parameters["plaintext"] != INSECURE
+        if not has_files(str(effective.parameters["data_dir"])):
+            raise config_error  # never start empty: the file may name another directory
+        drops_plaintext = previous_config.get("plaintext") == INSECURE and effective.parameters["plaintext"] != INSECURE
         suffix = " with plaintext=no" if drops_plaintext else ""
-        choice.refused.insert(0, f"{shortened(config_error)}; using its last good content{suffix}")
-        return choice
+        effective.warnings.insert(0, f"{shortened(config_error)}; using its last good content{suffix}")
+        return effective
 
     def _read_config(self, given: Mapping[str, object]) -> InvalidParameter | None:
         """Load the configuration file. If invalid, return the error and use its last good content, or else raise."""
@@ -98,20 +98,20 @@ class LastGoodParameters:
         self._config = config
         return None
 
-    def choose(self, given: Mapping[str, object]) -> EffectiveParameters:
+    def resolve(self, given: Mapping[str, object]) -> EffectiveParameters:
         """Resolve the parameters and read the secret, replacing invalid reloadable values with the last good ones.
 
         `given` holds the command-line arguments. The configuration file is not read again.
         """
         errors: dict[str, ValueError] = {}
 
-        def replace(parameter: Parameter, error: InvalidParameter) -> Value:
+        def on_invalid(parameter: Parameter, error: InvalidParameter) -> Value:
             if not parameter.reloadable or (parameter.name == "key_file" and "key_file" not in self._last_good_values):
                 raise error
             errors[parameter.name] = error
             return self._last_good_values.get(parameter.name, parameter.default)
 
-        parameters = resolve_with_config(given, self._config, replace)
+        parameters = resolve_with_config(given, self._config, on_invalid)
         try:
             secret = read_secret(parameters)
         except ValueError as error:  # try the last good key file
@@ -121,31 +121,31 @@ class LastGoodParameters:
                 secret = read_secret(parameters)
             except ValueError:
                 raise error from None
-        refused = [f"{shortened(error)}; using {format_setting(name, parameters)}" for name, error in errors.items()]
-        return EffectiveParameters(parameters, secret, refused)
+        warnings = [f"{shortened(error)}; using {format_setting(name, parameters)}" for name, error in errors.items()]
+        return EffectiveParameters(parameters, secret, warnings)
 
     def persist(self, parameters: Mapping[str, Value], now: float) -> None:
         """Save the reloadable parameters and the configuration file's content as the fallback for invalid values.
 
         A child process writes them, and only if they have changed. Call this repeatedly.
         """
-        encrypted = parameters["plaintext"] != INSECURE  # otherwise the key file is untested
+        encrypted = parameters["plaintext"] != INSECURE  # otherwise the key file was not read, and may be bad
         values = self._last_good_values | {
-            name: parameters[name] for name in PERSISTED if encrypted or name != "key_file"
+            name: parameters[name] for name in PERSISTED_PARAMETERS if encrypted or name != "key_file"
         }
         config = valid_values(self._config, PERSISTED_CONFIG)
-        if self._writer.is_running or now < self._write_at or (values, config) == self._written:
+        if self._writer.is_running or now < self._retry_at or (values, config) == self._last_saved:
             return
-        if self._writer.start(lambda: write(self.path, {**values, "config": config})):
+        if self._writer.start(lambda: write_json(self.path, {**values, "config": config})):
             self._last_good_values, self._last_good_config = values, config
-            self._written = values, config
+            self._last_saved = values, config
 
     def on_child_exit(self, pid: int, now: float) -> str:
         """Handle a child's exit. Return an error message if it failed to write the last good values, or else ""."""
         result = self._writer.on_child_exit(pid)
         if result in (None, WRITTEN):
             return ""
-        self._written, self._write_at = None, now + WRITE_RETRY_S
+        self._last_saved, self._retry_at = None, now + WRITE_RETRY_S
         why = result or "killed"
         return (
             f"{self.path} cannot be written ({why}): if a parameter is invalid at the next start, its default is used"
@@ -155,10 +155,10 @@ class LastGoodParameters:
 def resolve_with_config(
     given: Mapping[str, object],
     config: Mapping[str, object],
-    replace: Callable[[Parameter, InvalidParameter], Value],
+    on_invalid: Callable[[Parameter, InvalidParameter], Value],
 ) -> dict[str, Value]:
     # Do not check the parameter `config` again: the file has been read, or its path is invalid.
-    return resolve_parameters({**given, "config": None}, config, replace)
+    return resolve_parameters({**given, "config": None}, config, on_invalid)
 
 
 def default_if_reloadable(parameter: Parameter, error: InvalidParameter) -> Value:
@@ -189,7 +189,7 @@ def has_files(directory: str) -> bool:
 # The file
 
 
-def read(path: str) -> dict[str, object]:
+def read_json(path: str) -> dict[str, object]:
     """Read a JSON object from a file. Return {} if it is missing, damaged, or owned by neither root nor this user."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
@@ -216,7 +216,7 @@ def valid_values(saved: Mapping[str, object], names: Sequence[str]) -> dict[str,
     return values
 
 
-def write(path: str, values: Mapping[str, object]) -> str:
+def write_json(path: str, values: Mapping[str, object]) -> str:
     """Write `values` to a JSON file atomically, with fsync. Return WRITTEN, or an error message."""
     try:
         with contextlib.suppress(FileNotFoundError):

@@ -16,7 +16,7 @@ from food.guardian.child_task import ChildTask
 from food.guardian.parameters import IN_CONFIG, Value
 from food.guardian.startup.last_good import LastGoodParameters, format_setting, shortened
 from food.guardian.startup.preflight import keys_packet
-from food.guardian.startup.validation import unit_options
+from food.guardian.startup.validation import read_unit_options
 from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status
 
 EVERY_S = 10.0
@@ -59,24 +59,27 @@ class StartCheck:
     def _conditions(
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None
     ) -> list[Condition]:
-        """Return what would fail or differ if food restarted with `given`, compared with what is running."""
+        """Return what would fail or differ if food restarted with `given`, compared with what is running.
+
+        `running` and `keys` are the parameters and encryption keys in use. This reads the files that a start would.
+        """
         try:
-            choice = self._last_good.load_and_choose(given)
+            effective = self._last_good.load_and_resolve(given)
         except ValueError as error:
             return [Code.START_WOULD_FAIL(detail=shortened(error))]
         if running["external"]:
             try:
-                unit_options(str(running["id"]))
+                read_unit_options(str(running["id"]))  # only to see whether the systemd unit's options are valid
             except ValueError as error:
-                choice.refused.append(shortened(error))
-        conditions = [Code.SETTING_REPLACED(detail=text) for text in choice.refused]
-        new_keys = keys_packet(choice.secret, str(running["id"]))
+                effective.warnings.append(shortened(error))
+        conditions = [Code.SETTING_REPLACED(detail=text) for text in effective.warnings]
+        new_keys = keys_packet(effective.secret, str(running["id"]))
         # "source" is the secret's file, and "name" identifies its content.
         if new_keys and keys and new_keys["source"] == keys["source"] and new_keys["name"] != keys["name"]:
             conditions.append(Code.SECRET_CHANGED(file=keys["source"]))
         # With a misspelled data_dir, for example, all nodes would begin with an empty store after a power loss.
-        changed = [name for name in IN_CONFIG if choice.parameters[name] != running[name]]
-        settings = ", ".join(format_setting(name, choice.parameters) for name in changed)
+        changed = [name for name in IN_CONFIG if effective.parameters[name] != running[name]]
+        settings = ", ".join(format_setting(name, effective.parameters) for name in changed)
         return [*conditions, Code.CONFIGURATION_CHANGED(settings=settings)] if changed else conditions
 
 

@@ -8,7 +8,7 @@ on the store's disk, and refuses to start with another store.
 import os
 
 from food.guardian.parameters import InvalidParameter, resolve_parameters
-from food.guardian.startup.last_good import WRITTEN, read, write
+from food.guardian.startup.last_good import WRITTEN, read_json, write_json
 from food.shared.host.mountinfo import read_mounts
 
 STORE_FILES = ("food.db", "food.db-wal")
@@ -33,7 +33,7 @@ def location_file(resource: str, run_dir: str) -> str:
 
 def check_location(record_path: str, data_dir: str) -> None:
     """Raise InvalidParameter if the record file `record_path` shows that the store used last is not in `data_dir`."""
-    record = read(record_path)
+    record = read_json(record_path)
     former_dir, mount = str(record.get("data_dir", data_dir)), str(record.get("mount", "/"))
     former_mtime, current_mtime = _store_mtime(former_dir), _store_mtime(data_dir)  # 0 if there is no store
     alternative = f"to start without that store, remove {record_path}"
@@ -55,13 +55,13 @@ def check_location(record_path: str, data_dir: str) -> None:
 def record_location(record_path: str, data_dir: str) -> str:
     """Write `data_dir` and its mount point to the record file `record_path`. Return an error message, or ""."""
     location: dict[str, object] = {"data_dir": data_dir, "mount": _mount_of(data_dir)}
-    if not record_path or read(record_path) == location:
+    if not record_path or read_json(record_path) == location:
         return ""
     try:
         os.makedirs(os.path.dirname(record_path), exist_ok=True)
     except OSError as error:
         return f"{record_path} cannot be written: {error.strerror}"
-    result = write(record_path, location)
+    result = write_json(record_path, location)
     return "" if result == WRITTEN else f"{record_path} cannot be written: {result}"
 
 

@@ -43,7 +43,7 @@ def check_start(resolved: Mapping[str, Value]) -> Owner:
     """
     resource, data_dir = str(resolved["id"]), str(resolved["data_dir"])
     if resolved["external"] and not has_store(data_dir):  # a skipped line may name the directory that has it
-        unit_options(resource)
+        read_unit_options(resource)
     owner = find_owner(str(resolved["user"]))
     check_program(resolved["daemon"])
     _check_ports(resolved, owner)
@@ -57,25 +57,25 @@ def validate(given: Mapping[str, object]) -> None:
 
     Raises StartRefused, InvalidParameter, KeyMissing or KeyUnusable.
     """
-    resolved = _resolve(given)
+    resolved = _read_config_and_resolve(given)
     if resolved["external"]:  # the daemon is started with the unit's options, not with these
         import shlex
 
         try:
-            options, _ = parse_arguments(shlex.split(unit_options(str(resolved["id"]))))
+            options, _ = parse_arguments(shlex.split(read_unit_options(str(resolved["id"]))))
         except ValueError as error:
             raise InvalidParameter(f"invalid options of food@{resolved['id']}.service: {error}") from None
         if not options:
             return  # a drop-in file of the unit may set them
-        resolved = _resolve({"id": resolved["id"], "external": True, **options})
+        resolved = _read_config_and_resolve({"id": resolved["id"], "external": True, **options})
     owner = check_start(resolved)
-    read_secret(resolved)
+    read_secret(resolved)  # raises if it is missing or unusable
     _check_address(str(resolved["address"] or ""))
     if resolved["etcd_port"] or resolved["etcd_cert"] or resolved["metrics_port"]:
         _check_gateway(resolved, owner)
 
 
-def _resolve(given: Mapping[str, object]) -> dict[str, Value]:
+def _read_config_and_resolve(given: Mapping[str, object]) -> dict[str, Value]:
     return resolve_parameters(given, read_config_file(str(given.get("config") or "")))
 
 
@@ -83,7 +83,7 @@ def has_store(data_dir: str) -> bool:
     return os.path.exists(os.path.join(data_dir, STORE_FILES[0]))
 
 
-def unit_options(resource: str) -> str:
+def read_unit_options(resource: str) -> str:
     """Return the options of the resource's systemd unit.
 
     Raises InvalidParameter if the options file sets something that systemd does not pass on.

@@ -14,7 +14,7 @@ from support.marks import only_long
 from support.paths import AGENT
 from support.waiting import eventually
 
-from food.guardian.startup.last_good import write
+from food.guardian.startup.last_good import write_json
 
 # The fake command exits only when the test allows it, however long that takes.
 HELD = """#!/bin/sh
@@ -77,7 +77,7 @@ def test_failed_starts_share_one_waiter_that_cleans_up_once_the_last_disk_is_mou
     disk.mkdir()
     node.set_constants({}, f"import food.guardian.startup.validation as v; v.location_file = lambda *_: {str(note)!r}")
     for mount in (tmp_path / "never mounted", disk, disk):
-        write(str(note), {"data_dir": str(mount), "mount": str(mount)})
+        write_json(str(note), {"data_dir": str(mount), "mount": str(mount)})
         assert node("start") == 2 and str(mount) in node.reason
     eventually("one waiter", lambda: len(node.running(AGENT)) == 1)
     assert not node.cli.calls("crm_resource")

@@ -506,12 +506,12 @@ def test_foreign_files_in_place_of_the_guardians_own_do_no_harm(node):
 # Creates a file once the guardian has read a heartbeat of the gateway, which shortens the deadline for the next one.
 NOTE_HEARTBEAT = """
 from food.guardian.gateway_process import GatewayProcess
-def read_errors(gateway, now, read=GatewayProcess._read_errors):
+def read_errors(gateway, now, read=GatewayProcess._read_stderr):
     before = gateway._heartbeat_deadline
     read(gateway, now)
     if gateway._heartbeat_deadline < before:
         open({!r}, "w").close()
-GatewayProcess._read_errors = read_errors
+GatewayProcess._read_stderr = read_errors
 """
 
 

@@ -124,10 +124,10 @@ def test_remove_keeps_the_record_of_a_store_that_may_still_exist(tmp_path: Path)
         mkdir -p /etc/food /var/lib/elsewhere /etc/systemd/system/multi-user.target.wants
         ln -s /usr/local/lib/systemd/system/food@.service /etc/systemd/system/multi-user.target.wants/food@a.service
         touch /var/lib/elsewhere/food.db /etc/food/there.founded /etc/food/gone.founded /etc/food/alone.founded
-        PYTHONPATH={ROOT} python3 -Bc 'from food.guardian.startup.last_good import write
-write("/etc/food/there.place", dict(data_dir="/var/lib/elsewhere", mount="/var/lib"))
-write("/etc/food/unmounted.place", dict(data_dir="/var/lib/disk/a", mount="/var/lib/disk"))
-write("/etc/food/gone.place", dict(data_dir="/var/lib/food/gone", mount="/var/lib"))'
+        PYTHONPATH={ROOT} python3 -Bc 'from food.guardian.startup.last_good import write_json
+write_json("/etc/food/there.place", dict(data_dir="/var/lib/elsewhere", mount="/var/lib"))
+write_json("/etc/food/unmounted.place", dict(data_dir="/var/lib/disk/a", mount="/var/lib/disk"))
+write_json("/etc/food/gone.place", dict(data_dir="/var/lib/food/gone", mount="/var/lib"))'
         {INSTALL} --remove
         [ -z "$(find /etc/systemd /usr/local/lib/systemd -name 'food*' -o -name pacemaker.service.d)" ]
         getent passwd food >/dev/null

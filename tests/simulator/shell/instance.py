@@ -34,7 +34,7 @@ NOTHING = Nothing()
 class Files(Nothing):
     moving = False  # while this file exists, the agent hides a primary's death
 
-    def write_moving(self, now):
+    def write_failover_marker(self, now):
         self.moving = True
 
     def remove(self, name):
@@ -69,7 +69,7 @@ class Instance(Guardian):
         self.cli_runner = Runner(sim, name, self.reconciler)
         self.files = Files()
         self.gateway = self.bootstrap_record = self.last_good = self.start_check = self.pauses = NOTHING
-        self.pending_reload = self.journal = NOTHING
+        self.reloader = self.logger = NOTHING
         self.arguments = self.parameters = None
         self.gateway_command = self.maintain_crash_reporter = self.adoption = NOTHING
         self.conditions = list
@@ -94,7 +94,7 @@ class Instance(Guardian):
     def kill(self):
         self.node.crash()
         if self.reconciler.daemon_alive:
-            self.recover("killed", self.sim.now)
+            self.start_recovery("killed", self.sim.now)
 
     def send_action(self, action):
         """Send an action as the agent does. Return a function that returns the exit status, or None until known."""

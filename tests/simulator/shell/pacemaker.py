@@ -34,7 +34,7 @@ class Pacemaker:
         if instance.node.up:
             healthy = instance.daemon.requests.monitor(instance.node.now)[0] == wanted
         else:
-            healthy = instance.reconciler.awaits_role_move() and instance.files.moving
+            healthy = instance.reconciler.awaits_demote() and instance.files.moving
         if not healthy and not state.failed:
             self._fail(name, "monitor")
 
@@ -101,7 +101,7 @@ class Pacemaker:
         sim, state = self._sim, self._cib[name]
         instance, kill_at = sim.instances[name], sim.now + 0.6 * sim.timeout_s
         instance.stop(sim.now)
-        if (yield from self._until(name, lambda: instance.reconciler.stopped(sim.now) or sim.now >= kill_at)):
+        if (yield from self._until(name, lambda: instance.reconciler.may_exit(sim.now) or sim.now >= kill_at)):
             del sim.instances[name]
             sim.on_stopped(name)
             state.role, state.failed = "stopped", 0
@@ -122,6 +122,6 @@ class Pacemaker:
             return
         self._cib[name].record(action, 0)
         if action == "demote" and not instance.node.up:
-            instance.reconciler.role_moved(self._sim.now)
+            instance.reconciler.on_demoted(self._sim.now)
         elif status() != OCF_SUCCESS:
             self._fail(name, action)

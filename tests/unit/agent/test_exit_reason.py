@@ -24,7 +24,7 @@ from food.daemon.net.transport import _bind_error
 from food.daemon.storage import errors
 from food.guardian import parameters
 from food.guardian.startup import preflight, store_location
-from food.guardian.startup.last_good import write
+from food.guardian.startup.last_good import write_json
 
 LIMIT_BYTES = 128
 INTRODUCTIONS = ("", NOT_STARTED, NOT_RUNNING + NOT_RESTARTED + NOT_STARTED)
@@ -78,7 +78,7 @@ def test_missing_libraries(monkeypatch):
 @pytest.mark.parametrize(("mount", "remedy"), [("/mnt" + "/late" * 20, "mount it"), ("/", "move the files")])
 def test_abandoning_the_store_is_never_the_only_remedy_shown(mount, remedy, tmp_path):
     (tmp_path / "food.db").touch()
-    write(str(tmp_path / "record"), {"data_dir": str(tmp_path), "mount": mount})
+    write_json(str(tmp_path / "record"), {"data_dir": str(tmp_path), "mount": mount})
     with pytest.raises(parameters.InvalidParameter) as caught:
         store_location.check_location(str(tmp_path / "record"), str(tmp_path / "another"))
     assert_shown(str(caught.value), remedy)

@@ -76,7 +76,7 @@ class Guardians:
     def _iterate(self, name: str, reconciler: Reconciler) -> None:
         if name not in self.killed and self.now >= self._stalls.get(name, 0.0):
             reconciler.watchdog.on_heartbeat(self.now)
-        if reconciler.must_kill(self.now):
+        if reconciler.decide_kill(self.now):
             self.killed[name] = self.now
         while job := reconciler.next_job(self.now):
             self.jobs.append((self.now, name, repr(job)[4:-1]))

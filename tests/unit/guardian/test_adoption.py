@@ -17,7 +17,7 @@ from food.guardian.run_directory import RunDirectory
         ("no line end", ""),
         ("food\nn2\n", ""),
         ("food\nn1\n", "write_attribute_names"),
-        ("food\nn1\n", "consume_ticket"),
+        ("food\nn1\n", "mark_adopted"),
     ],
     ids=["a malformed ticket", "another node's name", "a full /run", "a stop in between"],
 )

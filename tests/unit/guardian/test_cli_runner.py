@@ -92,7 +92,7 @@ def test_tools_that_fail_at_once_are_not_retried_at_once(state):
         now += 0.01
         if state != "stalled":
             reconciler.watchdog.on_heartbeat(now)
-        reconciler.must_kill(now)
+        reconciler.decide_kill(now)
         while job := reconciler.next_job(now):
             started += 1
             assert started < 300, job

@@ -36,8 +36,8 @@ def test_a_large_store_may_take_as_long_as_the_start_actions_timeout_allows(
 ) -> None:
     monkeypatch.setenv("OCF_RESKEY_CRM_meta_timeout", "300000")
     guardian, now = new(tmp_path), time.monotonic()
-    assert not guardian.reconciler.must_kill(now + 289)
-    assert guardian.reconciler.must_kill(now + 291)
+    assert not guardian.reconciler.decide_kill(now + 289)
+    assert guardian.reconciler.decide_kill(now + 291)
     assert "290 s" in guardian.reconciler.reason
 
 
@@ -64,9 +64,9 @@ def test_guardian_exits_if_its_run_directory_was_removed(tmp_path: Path) -> None
 
 def test_food_state_names_a_node_list_with_which_food_would_not_start_again(tmp_path: Path) -> None:
     guardian = new(tmp_path)
-    guardian.reconciler.nodes.refusal = "this node, n1, is not in Corosync's node list (n7)"
+    guardian.reconciler.nodes.address_error = "this node, n1, is not in Corosync's node list (n7)"
     assert guardian.conditions() == [
-        Code.START_WOULD_FAIL(detail=guardian.reconciler.nodes.refusal),
+        Code.START_WOULD_FAIL(detail=guardian.reconciler.nodes.address_error),
     ]
 
 

@@ -80,7 +80,7 @@ def test_the_family_is_asked_for_if_the_first_answer_lacks_it() -> None:
 def test_a_name_without_an_address_of_the_family_is_reported() -> None:
     reconciler = guardian()
     assert addresses("ip_version=ipv6", reconciler, ahosts=[V4], ahostsv6=[f"::ffff:{V4}"]) == ""
-    assert all(value in reconciler.outbox.reason for value in ("'host'", "IPv6", "totem.ip_version"))
+    assert all(value in reconciler.outbox.startup_wait_reason for value in ("'host'", "IPv6", "totem.ip_version"))
 
 
 def test_new_address_for_a_host_name_does_not_partition_the_cluster() -> None:

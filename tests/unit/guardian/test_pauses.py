@@ -9,7 +9,7 @@ import pytest
 from food.guardian import pauses as module
 from food.guardian.controllers.base import Job, JobResult
 from food.guardian.daemon_link import DaemonLink
-from food.guardian.node_state import FencingRecord, Membership, NodeState
+from food.guardian.node_state import CorosyncMembership, FencingRecord, NodeState
 from food.guardian.pacemaker import Instance
 from food.guardian.pauses import HARDWARE_S_MIN, PauseDetector, read_clocks
 from food.guardian.reconciler import Reconciler
@@ -25,12 +25,12 @@ from food.shared.cluster.pause_threshold import (
 @pytest.mark.parametrize("later", [(9.0, 1.1, 1.1), (1.1, 9.0, 1.1), (1.1, 1.1, 9.0), (9.0, 9.0, -500.0)])
 def test_the_greatest_step_forward_counts(later):
     pauses = PauseDetector((1.0, 1.0, 1.0))
-    assert pauses.since_last(later) == 8.0
-    assert pauses.since_last(later) == 0.0
+    assert pauses.clock_advance_s(later) == 8.0
+    assert pauses.clock_advance_s(later) == 0.0
 
 
 def test_the_real_clocks_can_be_read():
-    assert 0 <= PauseDetector(read_clocks()).since_last(read_clocks()) < 60
+    assert 0 <= PauseDetector(read_clocks()).clock_advance_s(read_clocks()) < 60
 
 
 def test_the_hardware_clock_shows_a_pause_that_no_other_does(tmp_path, monkeypatch):
@@ -143,7 +143,7 @@ class GuardianUnderTest:
 
     def __init__(self):
         self.sent, self.reconciler = [], Reconciler(0.0, 1500, Instance("food", "n1"), external=False)
-        daemon, unused = SimpleNamespace(send=self.sent.append), dict.fromkeys(("reload", "would_change", "log"))
+        daemon, unused = SimpleNamespace(send=self.sent.append), dict.fromkeys(("reload", "parameters_differ", "log"))
         self.link = DaemonLink(daemon, self.reconciler, None, None, None, None, identity="", **unused)
         self.link.addresses = {"n1": "10.0.0.1"}
 
@@ -184,7 +184,7 @@ def test_a_reload_never_hides_a_pause(seed):
                 guardian.start_check()
                 due = unreported
             elif step == 1:
-                guardian.answer("get_membership", Membership(cmap if rng.random() < 0.9 else {}))
+                guardian.answer("get_membership", CorosyncMembership(cmap if rng.random() < 0.9 else {}))
             else:
                 guardian.answer("get_node_state", NodeState([]) if rng.random() < 0.8 else None)
             step = (step + 1) % 3

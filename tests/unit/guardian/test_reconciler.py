@@ -55,8 +55,8 @@ def run(reconciler: Reconciler, now: float, found: dict[str, Any] | None = None,
 
 def others_run(reconciler: Reconciler, now: float) -> None:
     """Let the guardian find that the other nodes could continue without its stalled daemon."""
-    assert not reconciler.must_kill(now)
-    assert "get_mark n3" in run(reconciler, now, {"get_markn2": 100, "get_markn3": 100})
+    assert not reconciler.decide_kill(now)
+    assert "get_stall_score n3" in run(reconciler, now, {"get_stall_scoren2": 100, "get_stall_scoren3": 100})
 
 
 def end(reconciler: Reconciler, job: Job, now: float, found: Any = "", *, fails: bool = False) -> None:
@@ -198,8 +198,8 @@ def test_a_dead_primary_loses_its_score_at_once_even_beside_a_running_cli_tool()
     reconciler.on_job_cancelled(running)
     end(reconciler, job, 5.03)
     assert run(reconciler, 5.1) == [], "no failure is reported while the role may still move"
-    reconciler.role_moved(5.2)
-    assert not reconciler.awaits_role_move()
+    reconciler.on_demoted(5.2)
+    assert not reconciler.awaits_demote()
     assert "fail" not in " ".join(run(reconciler, 5.1 + ROLE_MOVE_LIMIT_S))
     assert "fail" in " ".join(run(reconciler, 5.3 + ROLE_MOVE_LIMIT_S)), "no monitor has found it"
 
@@ -263,7 +263,7 @@ def test_a_stop_cancels_the_report() -> None:
     run(reconciler, 5.0)
     reconciler.stop(6.0)
     assert "fail" not in " ".join(run(reconciler, 9.0))
-    assert reconciler.stopped(9.0)
+    assert reconciler.may_exit(9.0)
 
 
 def test_a_daemon_that_never_came_up_ends_the_guardian_without_a_report() -> None:
@@ -271,25 +271,25 @@ def test_a_daemon_that_never_came_up_ends_the_guardian_without_a_report() -> Non
     reconciler.daemon_died("exit status 1", 1.0)
     assert reconciler.reason == "exit status 1"
     assert run(reconciler, 1.0) == ["delete_score"]
-    assert reconciler.stopped(1.1)
+    assert reconciler.may_exit(1.1)
 
 
 def test_daemons_own_exit_reason_is_used() -> None:
     reconciler = up()
-    reconciler.on_daemon_exiting("disk full")
+    reconciler.set_exit_reason("disk full")
     reconciler.daemon_died("exit status 1", 5.0)
     assert reconciler.reason == "disk full"
 
 
 def test_watchdog_counts_from_the_first_beat() -> None:
     reconciler = new()
-    assert not reconciler.must_kill(START_LIMIT_S - 1)
-    assert new().must_kill(START_LIMIT_S)
+    assert not reconciler.decide_kill(START_LIMIT_S - 1)
+    assert new().decide_kill(START_LIMIT_S)
     reconciler.watchdog.on_heartbeat(20.0)
-    assert not reconciler.must_kill(21.4)
-    assert reconciler.must_kill(21.5)
+    assert not reconciler.decide_kill(21.4)
+    assert reconciler.decide_kill(21.5)
     assert "1500 ms" in reconciler.reason
-    assert not reconciler.must_kill(21.6), "once is enough"
+    assert not reconciler.decide_kill(21.6), "once is enough"
 
 
 def test_killed_daemon_that_does_not_exit_loses_its_score_and_gets_exit_attributes() -> None:
@@ -297,7 +297,7 @@ def test_killed_daemon_that_does_not_exit_loses_its_score_and_gets_exit_attribut
     reconciler = up("primary", 1000)
     reconciler.request_attributes(5, {"food-store": "a, start 3"}, {"food-store": "a, start 3, ended"})
     others_run(reconciler, 2.4)
-    assert reconciler.must_kill(2.6)
+    assert reconciler.decide_kill(2.6)
     reconciler.request_attributes(6, {"food-store": "a, start 3"}, {})
     reconciler.request_score(7, 1000, "primary", False, 2.6)
     assert answers(reconciler)[1:] == [(6, EXITED), (7, EXITED)]
@@ -310,11 +310,11 @@ def test_killed_daemon_that_does_not_exit_loses_its_score_and_gets_exit_attribut
 def test_a_paused_machine_is_not_the_daemons_fault() -> None:
     reconciler = up()
     reconciler.watchdog.on_guardian_pause(60.0, 62.4)
-    assert not reconciler.must_kill(63.8)
+    assert not reconciler.decide_kill(63.8)
     reconciler.watchdog.on_guardian_pause(1.0, 64.8)
     others_run(reconciler, 64.8)
-    assert not reconciler.must_kill(64.8)
-    assert reconciler.must_kill(64.9), "on a busy machine, it gets no more than the time that the guardian missed"
+    assert not reconciler.decide_kill(64.8)
+    assert reconciler.decide_kill(64.9), "on a busy machine, it gets no more than the time that the guardian missed"
 
 
 def test_an_isolated_primary_clears_its_score_only_while_another_node_shows_one() -> None:
@@ -402,9 +402,9 @@ def test_a_stop_removes_score_and_attributes_and_waits_for_the_daemon() -> None:
     run(reconciler, 5.0)
     reconciler.stop(6.0)
     assert run(reconciler, 6.0) == ["delete_score in sync", "delete_attribute food-state"]
-    assert not reconciler.stopped(6.1)
+    assert not reconciler.may_exit(6.1)
     reconciler.daemon_died("exit status 0", 6.1)
-    assert reconciler.stopped(6.1)
+    assert reconciler.may_exit(6.1)
 
 
 def test_hanging_cli_delays_a_deletion_only_for_the_base_timeout() -> None:
@@ -426,7 +426,7 @@ def test_the_proof_of_a_backups_death_outlives_the_stop() -> None:
     reconciler.daemon_died("killed", 5.0)
     assert "set_attribute food-ended a, start 3" in run(reconciler, 5.0)
     reconciler.stop(6.0)
-    assert run(reconciler, 6.0) == ["delete_attribute food-store"] and reconciler.stopped(6.0)
+    assert run(reconciler, 6.0) == ["delete_attribute food-store"] and reconciler.may_exit(6.0)
 
 
 def test_a_stop_kills_the_cli_tool_that_sets_what_is_to_be_deleted() -> None:
@@ -440,9 +440,9 @@ def test_a_stop_kills_the_cli_tool_that_sets_what_is_to_be_deleted() -> None:
     assert reconciler.is_obsolete(job, 5.0)
     reconciler.on_job_cancelled(job)
     reconciler.daemon_died("exit status 0", 6.0)
-    assert not reconciler.stopped(6.0)
+    assert not reconciler.may_exit(6.0)
     assert run(reconciler, 6.0) == ["delete_score in sync", "delete_attribute food-state"]
-    assert reconciler.stopped(6.0)
+    assert reconciler.may_exit(6.0)
 
 
 def test_requests_after_a_stop_began_are_refused() -> None:
@@ -456,7 +456,7 @@ def test_requests_after_a_stop_began_are_refused() -> None:
     assert refused(reconciler, "stopped") == [6, 7, 8, 9]
     reconciler.daemon_died("exit status 0", 6.1)
     assert run(reconciler, 6.1) == ["delete_score in sync"]
-    assert reconciler.stopped(6.1)
+    assert reconciler.may_exit(6.1)
 
 
 def test_a_stop_tries_at_once_although_a_cli_tool_failed_before_it() -> None:
@@ -476,7 +476,7 @@ def test_stop_waits_for_no_query() -> None:
     reconciler.stop(20.0)
     run(reconciler, 20.0)
     reconciler.daemon_died("exit status 0", 20.1)
-    assert reconciler.stopped(20.1)
+    assert reconciler.may_exit(20.1)
 
 
 def test_a_report_does_not_outlive_its_cause() -> None:
@@ -506,15 +506,15 @@ def test_a_stop_ends_although_the_cli_tools_do_not_work() -> None:
     reconciler.stop(6.0)
     reconciler.daemon_died("exit status 0", 6.1)
     run(reconciler, 6.1, fails="delete_score")
-    assert not reconciler.stopped(6.2)
-    assert reconciler.stopped(6.0 + CLEANUP_TIMEOUT_S)
+    assert not reconciler.may_exit(6.2)
+    assert reconciler.may_exit(6.0 + CLEANUP_TIMEOUT_S)
 
 
 def test_stop_kills_a_daemon_that_does_not_exit() -> None:
     reconciler = up()
     reconciler.stop(6.0)
-    assert not reconciler.must_kill(6.1)
-    assert reconciler.must_kill(6.0 + STOP_LIMIT_S)
+    assert not reconciler.decide_kill(6.1)
+    assert reconciler.decide_kill(6.0 + STOP_LIMIT_S)
 
 
 def test_a_living_daemons_report_is_carried_out_and_answered() -> None:
@@ -587,16 +587,16 @@ def test_before_its_adoption_pacemaker_is_told_nothing() -> None:
     assert answers(reconciler)[3:] == [(4, None)]
     assert run(reconciler, 60.0) == []
     reconciler.daemon_died("killed by signal 9", 61.0)
-    assert run(reconciler, 61.0) == [] and reconciler.stopped(61.0)
+    assert run(reconciler, 61.0) == [] and reconciler.may_exit(61.0)
 
 
 def test_a_release_is_answered_when_score_and_attributes_are_gone() -> None:
     reconciler = adopted()
     reconciler.request_release(9, 6.0)
-    assert not reconciler.release_completed(6.0) and answers(reconciler) == []
+    assert not reconciler.finish_release(6.0) and answers(reconciler) == []
     assert run(reconciler, 6.0) == ["delete_score in sync", "delete_attribute food-state"]
-    assert reconciler.release_completed(6.1) and answers(reconciler) == [(9, None)]
-    assert not reconciler.release_completed(6.1), "once"
+    assert reconciler.finish_release(6.1) and answers(reconciler) == [(9, None)]
+    assert not reconciler.finish_release(6.1), "once"
     assert run(reconciler, 60.0) == []
     reconciler.adopt()
     reconciler.request_score(10, 100, "in sync", False, 61.0)
@@ -610,19 +610,19 @@ def test_a_release_waits_for_a_cli_tool_that_may_still_write() -> None:
     assert late is not None and late.kind == "set_score"
     reconciler.request_release(9, 6.0)
     run(reconciler, 6.0)
-    assert not reconciler.release_completed(6.1)
+    assert not reconciler.finish_release(6.1)
     end(reconciler, late, 6.2)
-    assert not reconciler.release_completed(6.2)
+    assert not reconciler.finish_release(6.2)
     assert run(reconciler, 6.2) == ["delete_score catching up"]
-    assert reconciler.release_completed(6.3)
+    assert reconciler.finish_release(6.3)
 
 
 def test_a_release_that_the_cli_tools_do_not_carry_out_is_refused_in_time() -> None:
     reconciler = adopted()
     reconciler.request_release(9, 6.0)
     run(reconciler, 6.0, fails="delete_score")
-    assert not reconciler.release_completed(6.1)
-    assert not reconciler.release_completed(6.0 + CLEANUP_TIMEOUT_S)
+    assert not reconciler.finish_release(6.1)
+    assert not reconciler.finish_release(6.0 + CLEANUP_TIMEOUT_S)
     assert refused(reconciler, "timed out") == [9]
     assert reconciler.adopted
 
@@ -634,7 +634,7 @@ def test_a_death_during_a_release_is_no_failure() -> None:
     assert not [job for job in run(reconciler, 6.1) if job.startswith("fail")]
     reconciler.stop(6.2)
     run(reconciler, 6.2)
-    assert reconciler.stopped(6.2)
+    assert reconciler.may_exit(6.2)
 
 
 def test_guardian_reports_an_external_daemons_death_and_exits() -> None:
@@ -642,15 +642,15 @@ def test_guardian_reports_an_external_daemons_death_and_exits() -> None:
     reconciler.daemon_died("killed by signal 9", 10.0)
     assert run(reconciler, 10.0) == [DELETE_AFTER_DEATH]
     assert "fail killed by signal 9" in run(reconciler, 10.0 + ROLE_MOVE_LIMIT_S)
-    reconciler.exit_if_due(10.0 + EXIT_DELAY_S - 0.1)
+    reconciler.stop_if_exit_due(10.0 + EXIT_DELAY_S - 0.1)
     assert reconciler.phase == "dead"
-    reconciler.exit_if_due(10.0 + EXIT_DELAY_S)
+    reconciler.stop_if_exit_due(10.0 + EXIT_DELAY_S)
     run(reconciler, 10.0 + EXIT_DELAY_S)
-    assert reconciler.stopped(10.0 + EXIT_DELAY_S)
+    assert reconciler.may_exit(10.0 + EXIT_DELAY_S)
 
 
 def test_a_guardian_that_pacemaker_started_waits_for_its_stop() -> None:
     reconciler = up()
     reconciler.daemon_died("killed by signal 9", 10.0)
-    reconciler.exit_if_due(1000.0)
+    reconciler.stop_if_exit_due(1000.0)
     assert reconciler.phase == "dead"

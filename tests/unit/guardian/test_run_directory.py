@@ -26,7 +26,7 @@ def test_named_pipe_in_place_of_a_file_does_not_block(tmp_path: Path) -> None:
     before = signal.signal(signal.SIGALRM, waited)
     signal.alarm(int(HANG_TIMEOUT_S))
     try:
-        RunDirectory(str(tmp_path)).write_moving(0)
+        RunDirectory(str(tmp_path)).write_failover_marker(0)
     finally:
         signal.alarm(0)
         signal.signal(signal.SIGALRM, before)
@@ -45,9 +45,9 @@ def test_a_directory_that_others_use_is_not_taken_from_them(tmp_path: Path) -> N
 
 def test_a_write_that_a_full_disk_cuts_short_keeps_the_former_file(tmp_path, monkeypatch) -> None:
     files, write = RunDirectory(str(tmp_path)), os.write
-    files.attributes = ["food-state"]
+    files.attribute_names = ["food-state"]
     files.write_attribute_names()
-    files.attributes.append("food-keys")
+    files.attribute_names.append("food-keys")
     with monkeypatch.context() as patch, pytest.raises(OSError) as caught:
         patch.setattr(os, "write", lambda descriptor, data: write(descriptor, data[:3]))
         files.write_attribute_names()

@@ -64,8 +64,8 @@ def test_a_start_that_waits_for_a_host_name_reports_it() -> None:
     """Without a reason, the operator is told that the store is large or the disk slow."""
     reconciler = Reconciler(0.0, 1500, Instance("food", "n0"))
     run(reconciler, 1.0, node_list("10.0.0.1", "host1"), {})
-    assert "'host1'" in reconciler.outbox.reason
-    assert reconciler.must_kill(60.0)
+    assert "'host1'" in reconciler.outbox.startup_wait_reason
+    assert reconciler.decide_kill(60.0)
     assert "'host1'" in reconciler.reason
 
 
@@ -96,10 +96,10 @@ def test_unusable_node_list_kills_a_starting_daemon(
 ) -> None:
     reconciler = Reconciler(0.0, 1500, Instance("food", node), own_address)
     run(reconciler, 1.0, node_list(*addresses), {})
-    assert re.search(refusal, reconciler.nodes.refusal) and bool(reconciler.nodes.refusal) == bool(refusal)
-    assert reconciler.must_kill(1.0) == bool(refusal)
+    assert re.search(refusal, reconciler.nodes.address_error) and bool(reconciler.nodes.address_error) == bool(refusal)
+    assert reconciler.decide_kill(1.0) == bool(refusal)
     reconciler.daemon_died("killed by signal 9", 1.1)
-    assert reconciler.reason == (reconciler.nodes.refusal or "killed by signal 9")
+    assert reconciler.reason == (reconciler.nodes.address_error or "killed by signal 9")
 
 
 def test_unusable_node_list_does_not_kill_a_running_daemon() -> None:
@@ -108,9 +108,9 @@ def test_unusable_node_list_does_not_kill_a_running_daemon() -> None:
     run(reconciler, 1.0, node_list("10.0.0.1", "10.0.0.2"), {})
     known = reconciler.nodes.addresses
     run(reconciler, 7.0, node_list("10.0.0.1", "10.0.0.2").replace("= n0", "= host0"), {})
-    assert not reconciler.must_kill(7.0)
+    assert not reconciler.decide_kill(7.0)
     assert reconciler.nodes.addresses == known
-    assert "(host0, n1)" in reconciler.nodes.refusal
+    assert "(host0, n1)" in reconciler.nodes.address_error
 
 
 def test_the_links_that_all_nodes_have_are_used() -> None:
@@ -161,7 +161,7 @@ def learn_names(reconciler: Reconciler, now: float, names: dict[int, str] | None
             reconciler.on_job_done(job, 0, NAMELESS, "", now)
         else:
             reconciler.on_job_done(job, 102 if names is None else 0, f"<xpath-query>{nodes}</xpath-query>", "", now)
-    assert not reconciler.must_kill(now)
+    assert not reconciler.decide_kill(now)
     return [*reconciler.nodes.addresses]
 
 
@@ -181,7 +181,7 @@ def test_missing_names_come_from_pacemaker_and_no_node_is_left_out(names: dict[i
 
 def test_names_are_awaited_then_kept_and_updated() -> None:
     reconciler = Reconciler(0.0, 1500, Instance("food"))
-    assert learn_names(reconciler, 1.0, None) == [] and reconciler.nodes.describe_wait()
+    assert learn_names(reconciler, 1.0, None) == [] and reconciler.nodes.describe_startup_wait()
     assert learn_names(reconciler, 7.0, {1: "a", 2: "b"}) == ["a", "b", "10.0.0.3"]
     assert learn_names(reconciler, 13.0, None) == ["a", "b", "10.0.0.3"]
     assert learn_names(reconciler, 19.0, {1: "a", 2: "b", 3: "c"}) == ["a", "b", "c"]
@@ -189,4 +189,4 @@ def test_names_are_awaited_then_kept_and_updated() -> None:
 
 def test_an_external_daemon_does_not_wait_for_pacemakers_names() -> None:
     reconciler = Reconciler(0.0, 1500, Instance("", "a"), external=True)
-    assert run(reconciler, 1.0, NAMELESS, {}) == ["list_nodes"] and reconciler.must_kill(1.0)
+    assert run(reconciler, 1.0, NAMELESS, {}) == ["list_nodes"] and reconciler.decide_kill(1.0)

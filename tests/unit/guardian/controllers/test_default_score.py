@@ -84,4 +84,4 @@ def test_external_daemon_writes_the_default_score_at_each_adoption():
         reconciler.adopt()
         assert guardians.run(5.0).default_scores == {"n1": "-INFINITY"}
         reconciler.request_release(order, guardians.now)
-        assert reconciler.release_completed(guardians.run(0.5).now)
+        assert reconciler.finish_release(guardians.run(0.5).now)

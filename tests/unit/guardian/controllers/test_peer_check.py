@@ -140,7 +140,7 @@ def test_only_reboot_and_off_of_the_peer_count_as_fencing() -> None:
 def test_a_name_counts_in_any_case_of_its_ascii_letters() -> None:
     assert fenced(printed("history").replace('target="n2"', 'target="N2"')) == fenced(printed("history"))
     _, history = parse_fencing(0, printed("history").replace('target="n2"', 'target="Ärger"'))
-    assert history.of("ÄRGER").succeeded and not history.of("ärger").succeeded
+    assert history.record_of("ÄRGER").success_checksums and not history.record_of("ärger").success_checksums
 
 
 def test_malformed_event_of_another_node_is_ignored() -> None:

@@ -59,7 +59,7 @@ def test_a_daemon_that_hangs_for_good_is_killed_in_any_case(watchdog_ms, after_s
     guardians = Guardians(2, watchdog_ms=watchdog_ms).run(BEGIN_S)
     guardians.stall(60.0, "n1", "n2")
     assert killed_after(guardians.run(32.0)) == {"n1": after_s, "n2": after_s}
-    assert bool(guardians.ran("get_mark")) == (watchdog_ms == 1500), "it asks only if the answer matters"
+    assert bool(guardians.ran("get_stall_score")) == (watchdog_ms == 1500), "it asks only if the answer matters"
 
 
 def test_daemons_need_not_wake_at_the_same_moment():
@@ -156,7 +156,7 @@ def test_a_stalled_and_an_isolated_primary_judge_their_peer_alike(overview, bann
 def test_an_early_mark_does_not_bring_the_queries_or_the_kill_forward():
     guardians = Guardians(2, watchdog_ms=8000).run(BEGIN_S)
     guardians.stall(9.0, "n1")
-    assert guardians.run(3.9).scores["n1"] == 999 and not guardians.ran("get_mark")
+    assert guardians.run(3.9).scores["n1"] == 999 and not guardians.ran("get_stall_score")
     assert killed_after(guardians.run(5.0)) == {"n1": 8.0}
 
 
@@ -183,7 +183,7 @@ def test_on_a_busy_cluster_the_kill_waits_for_the_marks(tool_s, lag_s):
         assert [*guardians.run(9.0).killed] == killed
 
 
-@pytest.mark.parametrize("kind", ["get_mark n2", "get_mark n1", "set_score"])
+@pytest.mark.parametrize("kind", ["get_stall_score n2", "get_stall_score n1", "set_score"])
 def test_failing_cli_prevents_the_early_kill(kind):
     guardians = Guardians(2).run(BEGIN_S)
     guardians.failing = {kind}
@@ -195,8 +195,8 @@ def test_stale_result_does_not_trigger_a_kill():
     guardians = Guardians(2, watchdog_ms=4000).run(BEGIN_S)
     guardians.stall(5.0, "n1")
     guardians.run(2.5)
-    assert any(job == "get_mark n2" for _, _, job in guardians.jobs)
-    guardians.hanging = {"get_mark"}
+    assert any(job == "get_stall_score n2" for _, _, job in guardians.jobs)
+    guardians.hanging = {"get_stall_score"}
     assert not guardians.run(5.0).killed
 
 
@@ -232,7 +232,7 @@ def test_the_guardian_wakes_for_the_mark():
 def test_a_cancelled_query_of_the_bans_is_repeated_and_its_late_result_ignored():
     reconciler = Guardians(2).run(BEGIN_S).of["n1"]
     stall, now = next(one for one in reconciler._controllers if type(one) is StallController), BEGIN_S + LIMIT_S
-    stall.update(True, now)
+    stall.set_stalled(True, now)
     (query,) = stall.jobs(now)
     stall.on_job_started(query, now)
     assert not [*stall.jobs(now)]

@@ -13,7 +13,7 @@ import pytest
 from support.fake_cli import write_secret
 
 from food.guardian.parameters import InvalidParameter
-from food.guardian.startup.last_good import WRITTEN, LastGoodParameters, read, write
+from food.guardian.startup.last_good import WRITTEN, LastGoodParameters, read_json, write_json
 from food.shared.security.encryption_keys import INSECURE, KeyUnusable
 
 # Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
@@ -28,13 +28,13 @@ def keep(directory: Path, **more: str) -> str:
     """Persist these parameters as the guardian does after a successful start, and return the error text, if any."""
     arguments = given(directory, **more)
     last_good = LastGoodParameters(arguments)
-    last_good.persist(last_good.load_and_choose(arguments).parameters, 0.0)
+    last_good.persist(last_good.load_and_resolve(arguments).parameters, 0.0)
     return last_good.on_child_exit(os.waitpid(last_good._writer._pid, 0)[0], 0.0)
 
 
 def chosen(directory: Path, name: str, **more: str) -> Any:
     arguments = given(directory, **more)
-    return LastGoodParameters(arguments).load_and_choose(arguments).parameters[name]
+    return LastGoodParameters(arguments).load_and_resolve(arguments).parameters[name]
 
 
 @pytest.fixture
@@ -82,14 +82,14 @@ def test_what_is_not_reloadable_is_refused(directory: Path) -> None:
 
 def test_partial_write_keeps_the_old_file_and_leaks_no_descriptor(tmp_path: Path) -> None:
     path, descriptors = str(tmp_path / "record"), os.listdir("/proc/self/fd")
-    assert write(path, {"founded": True}) == WRITTEN
+    assert write_json(path, {"founded": True}) == WRITTEN
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (4, limits[1]))  # write(2) returns early, as on a nearly full disk
+    resource.setrlimit(resource.RLIMIT_FSIZE, (4, limits[1]))  # write_json(2) returns early, as on a nearly full disk
     try:
-        result = write(path, {"founded": False})
+        result = write_json(path, {"founded": False})
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
-    assert result != WRITTEN and read(path) == {"founded": True}
+    assert result != WRITTEN and read_json(path) == {"founded": True}
     assert set(os.listdir("/proc/self/fd")) <= set(descriptors)
 
 
@@ -100,7 +100,7 @@ def test_write_failure_is_reported(directory: Path) -> None:
 
 def test_very_long_invalid_value_is_truncated(directory: Path) -> None:
     arguments = given(directory, watchdog_ms="9s" * 50_000)
-    (text,) = LastGoodParameters(arguments).load_and_choose(arguments).refused
+    (text,) = LastGoodParameters(arguments).load_and_resolve(arguments).warnings
     assert len(text) < 600 and text.endswith("watchdog_ms=1500")
 
 
@@ -127,16 +127,16 @@ def test_a_broken_configuration_file_is_replaced_by_its_last_good_content(direct
     configured(directory, GOOD)
     assert keep(directory, config=f"{directory}/food.toml") == ""
     arguments = configured(directory, text)
-    choice = LastGoodParameters(arguments).load_and_choose(arguments)
-    assert (choice.parameters["port"], choice.parameters["watchdog_ms"]) == (10002, 2000)
-    (refused,) = choice.refused
+    effective = LastGoodParameters(arguments).load_and_resolve(arguments)
+    assert (effective.parameters["port"], effective.parameters["watchdog_ms"]) == (10002, 2000)
+    (refused,) = effective.warnings
     assert "last good" in refused
 
 
 def test_a_broken_configuration_file_without_a_good_one_before_is_refused(directory: Path) -> None:
     arguments = configured(directory, "port = ")
     with pytest.raises(InvalidParameter, match="TOML"):
-        LastGoodParameters(arguments).load_and_choose(arguments)
+        LastGoodParameters(arguments).load_and_resolve(arguments)
 
 
 def test_broken_configuration_file_does_not_create_a_new_store(directory: Path) -> None:
@@ -145,19 +145,19 @@ def test_broken_configuration_file_does_not_create_a_new_store(directory: Path) 
     keep(directory, config=f"{directory}/food.toml")
     arguments = configured(directory, "port = ")
     with pytest.raises(InvalidParameter, match="TOML"):
-        LastGoodParameters(arguments).load_and_choose(arguments)
+        LastGoodParameters(arguments).load_and_resolve(arguments)
     (directory / "data").mkdir()
     with pytest.raises(InvalidParameter, match="TOML"):
-        LastGoodParameters(arguments).load_and_choose(arguments)
+        LastGoodParameters(arguments).load_and_resolve(arguments)
 
 
 def test_a_single_reloadable_value_of_the_configuration_file_is_replaced_by_itself(directory: Path) -> None:
     configured(directory, GOOD)
     keep(directory, config=f"{directory}/food.toml")
     arguments = configured(directory, 'port = 10005\nwatchdog_ms = "2s"\n')
-    choice = LastGoodParameters(arguments).load_and_choose(arguments)
-    assert (choice.parameters["port"], choice.parameters["watchdog_ms"]) == (10005, 2000)
-    assert choice.refused[0].endswith("watchdog_ms=2000") and len(choice.refused) == 1
+    effective = LastGoodParameters(arguments).load_and_resolve(arguments)
+    assert (effective.parameters["port"], effective.parameters["watchdog_ms"]) == (10005, 2000)
+    assert effective.warnings[0].endswith("watchdog_ms=2000") and len(effective.warnings) == 1
 
 
 def test_plaintext_does_not_come_from_the_last_good_configuration_file(directory: Path) -> None:
@@ -165,9 +165,9 @@ def test_plaintext_does_not_come_from_the_last_good_configuration_file(directory
     (directory / "data" / "food.db").touch()
     arguments = configured(directory, f'plaintext = "{INSECURE}"\n') | {"key_file": ""}
     last_good = LastGoodParameters(arguments)
-    last_good.persist(last_good.load_and_choose(arguments).parameters, 0.0)
+    last_good.persist(last_good.load_and_resolve(arguments).parameters, 0.0)
     assert last_good.on_child_exit(os.waitpid(last_good._writer._pid, 0)[0], 0.0) == ""
     arguments = configured(directory, None)
-    choice = last_good.load_and_choose(arguments)
-    assert choice.parameters["plaintext"] == "no" and choice.secret
-    assert choice.refused[0].endswith("plaintext=no")
+    effective = last_good.load_and_resolve(arguments)
+    assert effective.parameters["plaintext"] == "no" and effective.secret
+    assert effective.warnings[0].endswith("plaintext=no")

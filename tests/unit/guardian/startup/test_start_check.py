@@ -25,7 +25,7 @@ def complaints(directory: Path, before: str, after: str) -> list[Condition] | No
     config.write_text(f'data_dir = "{data_dir}"\n{before}')
     given = {"id": "food", "config": str(config), "key_file": ""}
     last_good = LastGoodParameters(given | {"data_dir": str(data_dir)})
-    parameters = last_good.load_and_choose(given).parameters
+    parameters = last_good.load_and_resolve(given).parameters
     last_good.persist(parameters, 0.0)
     last_good.on_child_exit(os.waitpid(last_good._writer._pid, 0)[0], 0.0)
     config.write_text(after or config.read_text())
@@ -50,12 +50,12 @@ def test_a_changed_secret_is_named(tmp_path: Path) -> None:
     """A node that restarts would have other keys than the others."""
     given = {"id": "food", "data_dir": str(tmp_path / "data"), "key_file": str(write_secret(tmp_path / "secret"))}
     last_good = LastGoodParameters(given)
-    choice = last_good.load_and_choose(given)
-    keys = keys_packet(choice.secret, "food")
+    effective = last_good.load_and_resolve(given)
+    keys = keys_packet(effective.secret, "food")
     check = StartCheck(last_good)
     for secret, complaints in ((bytes(range(64)), 0), (bytes(range(100, 164)), 1)):
         write_secret(tmp_path / "secret", secret)
         check.expedite()
-        check.begin_if_due(given, choice.parameters, keys, 1.0)
+        check.begin_if_due(given, effective.parameters, keys, 1.0)
         found = check.on_child_exit(os.waitpid(check._task._pid, 0)[0])
         assert [one.code for one in found] == complaints * [Code.SECRET_CHANGED]

@@ -199,7 +199,7 @@ def test_damaged_location_file_does_not_allow_a_new_store(tmp_path):
 def test_last_good_values_and_location_are_read_however_they_were_saved(given, tmp_path, form):
     (tmp_path / "data.parameters").write_bytes(FORMS[form]('{"watchdog_ms": 2000,\n"of a newer food": 1}\n'))
     wrong = given(watchdog_ms="2s")
-    assert LastGoodParameters(wrong).load_and_choose(wrong).parameters["watchdog_ms"] == 2000
+    assert LastGoodParameters(wrong).load_and_resolve(wrong).parameters["watchdog_ms"] == 2000
     (tmp_path / "food.db").touch()
     (tmp_path / "place").write_bytes(FORMS[form](json.dumps({"data_dir": str(tmp_path)}, indent=1) + "\n"))
     with pytest.raises(InvalidParameter, match="has no store"):
