@@ -62,7 +62,7 @@ def _salvage(data_dir: Path, path: str) -> list[str]:
         store = Salvage(data_dir, rows)
         keys = ChunkedExport(store.revision, len(rows) - store.leased_keys, _chunks(rows, sizes))
         users = parse_users(store.users)
-        header = write(keys, file, _warn, users.with_shared_as_root(False) if store.has_restore_grant else users)
+        header = write(keys, file, _warn, users.with_shared_as_root(False) if store.has_temporary_root else users)
     return [
         f"{pluralize(header.keys, 'key')} at revision {header.revision} saved in {path}",
         f"EPOCH {store.last.epoch.number}, POSITION {store.last.index}: of several nodes' files, restore the highest",

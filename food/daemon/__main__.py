@@ -18,7 +18,7 @@ from pathlib import Path
 if __name__ == "__main__" and not __package__:  # run as a file, which the parameter `daemon` may name
     sys.path[0] = str(Path(__file__).resolve().parents[2])
 
-EXIT_INSTALLED = 5  # OCF_ERR_INSTALLED: a dependency is missing on this node
+OCF_ERR_INSTALLED = 5  # a dependency is missing on this node
 
 try:
     import msgpack
@@ -37,7 +37,7 @@ try:
     from food.shared.logger import error_location
 except ImportError as error:
     print(f"ImportError: {error}", file=sys.stderr)  # the guardian reports this line as the exit reason
-    sys.exit(EXIT_INSTALLED)
+    sys.exit(OCF_ERR_INSTALLED)
 
 VERSIONS_MIN = {"pyzmq": (24, 0, 1), "msgpack": (1, 0, 3)}  # Debian 12's versions; older ones are untested
 FILES_MAX = 524_288  # systemd's limit; each silent connection holds a descriptor for HANDSHAKE_MS
@@ -70,7 +70,7 @@ def main() -> int:
             pipe.send_exit_reason(exit_reason)
     except GuardianExited:
         return 1
-    return EXIT_INSTALLED if dependency_error else int(exit_reason is not None)
+    return OCF_ERR_INSTALLED if dependency_error else int(exit_reason is not None)
 
 
 def exit_with_parent() -> bool:

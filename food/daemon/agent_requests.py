@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from food.conditions.catalog import Code
 from food.core.failover.promotion_score import SCORE_IN_SYNC
 from food.core.replica import Replica
-from food.daemon.food_state import summary
+from food.daemon.food_state import state_summary
 from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.handover import Handover
@@ -70,8 +70,8 @@ class AgentRequests:
         self.replica = replica
         self.pipe = pipe
         self.guardian = guardian
-        self.degraded = False  # the resource parameter: whether monitor returns the OCF degraded codes
-        self._external = external
+        self.use_degraded = False  # the parameter `degraded`: whether monitor returns the OCF degraded codes
+        self._external = external  # started outside Pacemaker: "not running" until a resource adopts it
         self._log = log
         self._pending: list[PendingAction] = []
         self._resource_parameters: dict[str, str | None] | None = None  # from the last request that included them
@@ -88,12 +88,12 @@ class AgentRequests:
         replica.environment = replica.environment._replace(adopted=not external)
 
     @property
-    def busy(self) -> bool:
+    def has_pending_action(self) -> bool:
         """Whether the agent is waiting for a promote, demote, adopt or release to finish."""
         return bool(self._pending)
 
     def handle(self, frame: bytes, reply: Reply, now_ms: int) -> None:
-        """Parse and dispatch one agent request. `reply` is called now or in a later loop iteration."""
+        """Dispatch one agent request, and record the problems that it reports. `reply` is called now or later."""
         try:
             request = _parse_request(frame, reply)
         except InvalidFrame as error:
@@ -193,7 +193,7 @@ class AgentRequests:
             send_reply(request.reply, OCF_ERR_ARGS, NOT_EXTERNAL)
             return
         self._log("notice", f"release {request.origin_text}")
-        self.guardian.enabled = False  # the guardian deletes this node's attributes, so write no more of them
+        self.guardian.is_adopted = False  # the guardian deletes this node's attributes, so write no more of them
         self._step_down(request, now_ms)
         self._pending.append(Release(request, now_ms))
 
@@ -205,7 +205,7 @@ class AgentRequests:
         self.replica.environment = self.replica.environment._replace(adopted=name is not None)
         self._log("notice", f"adopted by resource {name}" if name else "released: continuing without Pacemaker")
         if name is None:
-            self.guardian.enabled = False
+            self.guardian.is_adopted = False
         else:
             self.guardian.begin(name)
 
@@ -237,18 +237,18 @@ class AgentRequests:
         if not self.replica.environment.adopted:
             return OCF_NOT_RUNNING, Code.NOT_ADOPTED().text
         if replica.deposed:
-            self.guardian.on_failure()
+            self.guardian.expect_restart()
             return OCF_FAILED_PROMOTED, replica.failure or "another node is primary"
         # A primary that renews its epoch is a candidate for a moment, and still promoted for Pacemaker.
         renewing = replica.candidate is not None and not any(isinstance(action, Promote) for action in self._pending)
         if replica.role == Role.PRIMARY or renewing:
-            if self.degraded and replica.primary:
+            if self.use_degraded and replica.primary:
                 in_sync = replica.primary.in_sync(now_ms - replica.environment.isolation_ms)
                 if len(in_sync) < len(replica.local.voters):
-                    return OCF_DEGRADED_PROMOTED, summary(health, now_ms)
+                    return OCF_DEGRADED_PROMOTED, state_summary(health, now_ms)
             return OCF_RUNNING_PROMOTED, ""
         healthy = replica.desired_score.score == SCORE_IN_SYNC or replica.role == Role.CANDIDATE
-        return (OCF_DEGRADED, summary(health, now_ms)) if self.degraded and not healthy else (OCF_SUCCESS, "")
+        return (OCF_DEGRADED, state_summary(health, now_ms)) if self.use_degraded and not healthy else (OCF_SUCCESS, "")
 
     def _notify(self, request: Request, now_ms: int) -> None:
         """Log a clone notification, so that the daemon's log shows what Pacemaker was doing."""
@@ -270,7 +270,7 @@ class AgentRequests:
 
     def _status(self, request: Request, now_ms: int) -> None:
         """Reply with the node's one-line state summary. Only tests send this request."""
-        send_reply(request.reply, OCF_SUCCESS, status=summary(self.guardian.health, now_ms))
+        send_reply(request.reply, OCF_SUCCESS, status=state_summary(self.guardian.health, now_ms))
 
     # --- Completing pending actions ---
 
@@ -312,7 +312,7 @@ class Promote(PendingAction):
         if role == Role.PRIMARY and score_is_settled:
             return OCF_SUCCESS, ""
         if is_overdue or (role == Role.BACKUP and score_is_settled):
-            agent.guardian.on_failure()
+            agent.guardian.expect_restart()
             return OCF_ERR_GENERIC, agent.replica.failure or "not promoted within the timeout"
         return None
 

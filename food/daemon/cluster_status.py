@@ -21,8 +21,8 @@ from food.shared.wire.roles import Role
 IDLE_INTERVAL_MS = 10_000  # measured from the end of a poll, so that a slow crm_mon does not run continuously
 # The interval while there is no primary. The first poll is delayed by it too, so a normal failover causes none. It also
 # applies while promotion is blocked, so that the warning clears soon after a move or a short maintenance.
-INTERVAL_MS = 2_000
-LONG_MS = 60_000  # after this long, polling slows to IDLE_INTERVAL_MS again
+FAST_INTERVAL_MS = 2_000
+FAST_POLLING_MS = 60_000  # after this long, polling slows to IDLE_INTERVAL_MS again
 
 
 class ClusterStatus(NamedTuple):
@@ -57,8 +57,8 @@ class ClusterStatusPoller:
         result to `on_result`.
         """
         replica = self._health.replica
-        is_eligible = _is_eligible(self._health)
-        is_ready = is_eligible and _could_become_primary(replica, now_ms)
+        is_eligible = _is_backup_with_score(self._health)
+        is_ready = is_eligible and _has_termination_proof_if_needed(replica, now_ms)
         if not is_ready or _has_primary_or_candidate(replica, now_ms):
             self.unpromoted, self._last_unpromoted, self._no_primary_since_ms = None, None, None
         elif self._no_primary_since_ms is None:
@@ -66,10 +66,10 @@ class ClusterStatusPoller:
         if not is_eligible:
             self.promotion_blocker, self._blocked_since_ms, self._polled_ms = None, None, now_ms
         urgent = any(
-            since is not None and now_ms - since < LONG_MS
+            since is not None and now_ms - since < FAST_POLLING_MS
             for since in (self._no_primary_since_ms, self._blocked_since_ms)
         )
-        if now_ms - self._polled_ms < (INTERVAL_MS if urgent else IDLE_INTERVAL_MS):
+        if now_ms - self._polled_ms < (FAST_INTERVAL_MS if urgent else IDLE_INTERVAL_MS):
             return False
         self._polled_ms = now_ms
         return True
@@ -96,17 +96,17 @@ class ClusterStatusPoller:
             self._last_unpromoted = unpromoted
 
 
-def _is_eligible(health: NodeHealth) -> bool:
+def _is_backup_with_score(health: NodeHealth) -> bool:
     """Return whether Pacemaker sees this node as a backup that has a promotion score."""
     replica = health.replica
     backup = replica.role == Role.BACKUP and not replica.promoted
     return backup and replica.desired_score.score is not None and not health.cib_update_error
 
 
-def _could_become_primary(replica: Replica, now_ms: int) -> bool:
-    """Return whether this backup, which has a promotion score, could become primary now.
+def _has_termination_proof_if_needed(replica: Replica, now_ms: int) -> bool:
+    """Return False while a backup of a two-node cluster waits for proof that its silent peer terminated.
 
-    In a two-node cluster, a backup keeps its score while it still waits for proof that its silent peer terminated.
+    It keeps its promotion score meanwhile, but cannot become primary.
     """
     silent = replica.pair.silent_peer(now_ms)
     return silent is None or bool(replica.pair.termination_cause(silent)) or replica.pair.forced_membership is not None

@@ -39,7 +39,7 @@ from food.daemon.memory.control import MemoryControl
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.interfaces import NetworkCheck
 from food.daemon.net.transport import BATCH_MAX, Transport
-from food.daemon.net.wire import LENIENT, decode, encode
+from food.daemon.net.wire import ACCEPTS_NEW_FIELDS, decode, encode
 from food.daemon.read_rounds import ReadRounds
 from food.daemon.status import keys_text
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
@@ -86,11 +86,11 @@ class Daemon:
                 " so watches on this node cannot resume from revisions before this start"
             )
         self._store = self._open_store(low_memory)
-        self._former_store = FormerStore(self._settings, bool(hello.get("had_store")))
+        self._former_store = FormerStore(self._settings, bool(hello.get("had_store")))  # evidence of earlier data
         address = self._settings.get("address") or self._addresses[self._node]
         run_dir = Path(self._settings["run_dir"])
         port = self._settings["port"]
-        self._transport = Transport(address, port, run_dir, keys=_keys(hello["keys"]), budget=self._store.budget)
+        self._transport = Transport(address, port, run_dir, keys=_parse_keys(hello["keys"]), budget=self._store.budget)
         self._connect_to_peers()
         self._transport.watch(pipe.fileno())
         self._clock = Clock()
@@ -102,7 +102,8 @@ class Daemon:
         environment = Environment(
             nodes, self._settings["isolation_ms"], log_version=LOG_VERSION, had_store=bool(recovery)
         )
-        local = ReplicaState(recovered, secrets.token_hex(8) + LENIENT, environment, self._store.budget)
+        # The random string is this process's incarnation. Its suffix tells peers that they may send newer fields.
+        local = ReplicaState(recovered, secrets.token_hex(8) + ACCEPTS_NEW_FIELDS, environment, self._store.budget)
         self._members = local.log.members  # the membership that `_addresses` was last updated for
         self.replica = Replica(local, now_ms)
         self._health = NodeHealth(self.replica, recovery)
@@ -125,7 +126,7 @@ class Daemon:
             f" last log index {last}, commit index {local.commit}, {pluralize(keys, 'key', grouped=False)},"
             f" on {address}"
         )
-        self._report_keys()
+        self._report_encryption()
 
     def _open_store(self, low_memory: bool) -> Store:
         """Open the on-disk store. If it is corrupt, move it aside and create an empty one, which cannot vote yet.
@@ -175,7 +176,7 @@ class Daemon:
             self._client_requests.begin_iteration()
             self._receive(ready, now_ms)
             # Under load there are a thousand iterations a second, and most need no tick. Agent actions always get one.
-            ticking = ticks.is_due() or agent_requests.busy or not ready.isdisjoint(urgent_sources)
+            ticking = ticks.is_due() or agent_requests.has_pending_action or not ready.isdisjoint(urgent_sources)
             if ticking:
                 replica.tick(now_ms)
                 transport.reconnect_failed(now_ms)
@@ -186,19 +187,19 @@ class Daemon:
             if replica.local.log.members is not self._members:
                 self._update_addresses()
             if ticking or self._guardian.role != replica.role:
-                self._former_store.report(self._health, self._pipe, self._logger.error)
+                self._former_store.record_had_store(self._health, self._pipe, self._logger.error)
                 self._client_requests.notify_primary_waiters(now_ms)
-                self._guardian.send_changes(now_ms, acting=agent_requests.busy)
+                self._guardian.send_changes(now_ms, action_pending=agent_requests.has_pending_action)
                 agent_requests.reply_to_finished(now_ms)
             self._store.checkpoint_if_due()
             if self._store.defragmenting:
-                self._defragment(ticking)
+                self._defragment_step(ticking)
             self._feed_watchdog()
-            self._check_space(now_ms)
+            self._check_disk_and_memory(now_ms)
             if ticking:
                 self._dropped.log(self._logger.warning, transport.authenticator.refused, now_ms)
                 self._client_requests.denials.log(self._logger.warning, now_ms)
-                if agent_requests.busy:
+                if agent_requests.has_pending_action:
                     ticks.wake()
                 ticks.on_tick()
         self.send_goodbye()
@@ -229,10 +230,10 @@ class Daemon:
             self._receive_from_guardian(now_ms)
         if transport.published in ready:
             for frames in transport.receive(transport.published):
-                self._step(frames[0], now_ms)
+                self._handle_peer_frame(frames[0], now_ms)
         if transport.peers in ready:
             for frames in transport.receive(transport.peers):
-                self._step(frames[-1], now_ms)
+                self._handle_peer_frame(frames[-1], now_ms)
         for descriptor in ready.intersection(transport.gateway.by_descriptor):
             connection = transport.gateway.by_descriptor[descriptor]
             if frames := transport.gateway.receive(connection):
@@ -282,7 +283,7 @@ class Daemon:
 
     # --- Messages from peers and from the agent ---
 
-    def _step(self, frame: bytes, now_ms: int) -> None:
+    def _handle_peer_frame(self, frame: bytes, now_ms: int) -> None:
         """Decode a peer's frame and pass it to the core, dropping it if it is invalid or from another cluster."""
         try:
             envelope = decode(frame)
@@ -325,14 +326,14 @@ class Daemon:
                     self._logger.error(error)
             if "complaints" in packet:
                 self._health.guardian_conditions = guardian_conditions(packet)
-            if "unreported" in packet:
+            if "unreported" in packet:  # why the score or the attributes could not be written
                 detail = packet["unreported"]
                 self._health.cib_update_error = Code.PACEMAKER_TOOL_FAILS(detail=detail) if detail else None
             if "expiries" in packet:
-                self._client_requests.expiries = packet["expiries"]
+                self._client_requests.certificate_expiries = packet["expiries"]
             if "failures" in packet:
                 self._client_requests.failures = packet["failures"]
-            if "paused_s" in packet:
+            if "paused_s" in packet:  # this machine stood still for that long
                 self.replica.pair.on_pause(packet["paused_s"])
             if "look" in packet:
                 self._guardian.on_peer_check(packet["look"], now_ms)
@@ -341,11 +342,11 @@ class Daemon:
             if "adopted" in packet:
                 self._agent_requests.on_adopted(packet["adopted"])
             if "keys" in packet:
-                for error in self._transport.change_keys(_keys(packet["keys"])):
+                for error in self._transport.change_keys(_parse_keys(packet["keys"])):
                     self._logger.error(error)
-                self._report_keys()
+                self._report_encryption()
             if nodes := packet.get("nodes"):
-                self._change_nodes(nodes)
+                self._on_corosync_nodes(nodes)
 
     def _apply_settings(self) -> list[str]:
         """Apply the settings that can change at runtime. Return an error message for each failed bind."""
@@ -357,21 +358,21 @@ class Daemon:
         self._transport.set_budget(self._store.budget)
         self._client_requests.memory.bytes_max = self._store.budget.replies
         self._memory.warn_if_quota_exceeds_memory()
-        self._agent_requests.degraded = bool(self._settings.get("degraded"))
+        self._agent_requests.use_degraded = bool(self._settings.get("degraded"))
         self._client_requests.failover_s = self._settings.get("failover_s")
         addresses = (self._settings.get("client_addresses") or "").split(",")
         return self._transport.set_client_addresses([address for address in addresses if address])
 
-    def _report_keys(self) -> None:
+    def _report_encryption(self) -> None:
         keys = self._transport.keys
         self.replica.environment = self.replica.environment._replace(plaintext=keys is None)
         self._guardian.keys = keys_text(keys)
         self._logger.log("notice" if keys else "warning", f"tcp: {keys_text(keys)}")
 
-    def _change_nodes(self, nodes: dict[str, str]) -> None:
+    def _on_corosync_nodes(self, nodes: dict[str, str]) -> None:
         self._addresses |= nodes
         errors = self._transport.set_links(self._settings.get("address") or self._addresses[self._node])
-        self._health.links = [Code.LINK_UNUSED(detail=error) for error in errors]
+        self._health.link_problems = [Code.LINK_UNUSED(detail=error) for error in errors]
         self.replica.environment = self.replica.environment._replace(nodes=tuple(sorted(nodes)))
         self._update_addresses()
         self._logger.notice(f"the cluster's nodes are now {', '.join(sorted(nodes))}")
@@ -392,11 +393,11 @@ class Daemon:
 
     def _check_network(self, now_ms: int) -> None:
         has_reply = bool(self.replica.peers.recent(now_ms, self.replica.environment.isolation_ms))
-        self._health.network = self._network_check.poll(self._transport.addresses, now_ms, has_reply=has_reply)
+        self._health.network_problem = self._network_check.poll(self._transport.addresses, now_ms, has_reply=has_reply)
 
     # --- Free space and memory ---
 
-    def _check_space(self, now_ms: int) -> None:
+    def _check_disk_and_memory(self, now_ms: int) -> None:
         """Measure free disk space and memory if a check is due, and pass the results to the core.
 
         This also updates the memory budget, and logs when space runs low or recovers. Every node checks its own disk. A
@@ -421,11 +422,11 @@ class Daemon:
             self._logger.notice("disk space recovered: this node no longer refuses writes for lack of disk space")
         no_space = disk if space.low else None
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
-        self._health.inodes = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
+        self._health.inode_shortage = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
         if new_bytes > IDLE_WRITE_BYTES_MAX or self._memory.pressure.quota is not None:
             self._ticks.wake()
 
-    def _defragment(self, ticking: bool) -> None:
+    def _defragment_step(self, ticking: bool) -> None:
         self._ticks.wake()
         self._store.defragment_step()
         if ticking and self._store.sweep_due:
@@ -507,7 +508,7 @@ class Daemon:
         return encode(members.cluster if members else "", self._member, message)
 
 
-def _keys(packet: Keys) -> DaemonKeys | None:
+def _parse_keys(packet: Keys) -> DaemonKeys | None:
     """Parse the CURVE keys that the guardian (the supervisor) sent, or return None if it sent None for plaintext.
 
     Incomplete keys raise an error, so that they never turn encryption off.

@@ -31,10 +31,10 @@ class NodeHealth:
         self.replica = replica
         self.recovery_commands = recovery_commands  # they bring back a store that this node had
         self.misconfigured: Condition | None = None  # what the agent says is wrong with the resource
-        self.agent_fault: Condition | None = None  # why the agent could not promote or demote this node
-        self.links: list[Condition] = []  # links that were added, and that the daemon cannot listen on
-        self.network: Condition | None = None  # set if none of this node's addresses works
-        self.inodes: Condition | None = None
+        self.agent_fault: Condition | None = None  # set if the agent cannot use its Python libraries
+        self.link_problems: list[Condition] = []  # links that were added, and that the daemon cannot listen on
+        self.network_problem: Condition | None = None  # set if none of this node's addresses works
+        self.inode_shortage: Condition | None = None
         self.low_memory = False  # memory is low, or was recently
         self.cib_update_error: Condition | None = None  # why Pacemaker lacks this node's score or attributes
         self.guardian_conditions: list[Condition] = []  # about parameters, files, backups and the gateway
@@ -55,9 +55,9 @@ class NodeHealth:
             false_proof_warning(self.replica, now_ms),
             self.misconfigured,
             self.agent_fault,
-            *self.links,
-            self.network,
-            self.inodes,
+            *self.link_problems,
+            self.network_problem,
+            self.inode_shortage,
             Code.LOW_MEMORY() if self.low_memory else None,
             self.cib_update_error,
             *self.guardian_conditions,
@@ -105,7 +105,7 @@ def conditions_for_peers(conditions: Sequence[Condition]) -> tuple[Condition, ..
     )
 
 
-def summary(health: NodeHealth, now_ms: int) -> str:
+def state_summary(health: NodeHealth, now_ms: int) -> str:
     return format_food_state(core_conditions(health, now_ms))
 
 

@@ -29,7 +29,7 @@ class FormerStore:
         self._recorded = recorded
         self._logged = False
 
-    def report(self, health: NodeHealth, pipe: GuardianPipe, log: Callable[[str], None]) -> None:
+    def record_had_store(self, health: NodeHealth, pipe: GuardianPipe, log: Callable[[str], None]) -> None:
         """Have the guardian (the supervisor) persist that this node has held a cluster's data, once that is true.
 
         Also log the recovery commands, once, if every node has lost its data.

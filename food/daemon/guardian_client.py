@@ -24,7 +24,7 @@ from food.shared.wire import guardian_packets
 from food.shared.wire.roles import Role
 
 ATTRIBUTE_QUIET_MS = 1_500  # debounce: an attribute change during a transition makes Pacemaker compute a new one
-ATTRIBUTE_LATE_MS = 10_000  # an attribute that keeps changing is written after this long anyway
+ATTRIBUTE_DELAY_MS_MAX = 10_000  # an attribute that keeps changing is written after this long anyway
 ROLE_MOVE_MS = 3_000  # within this time Pacemaker must have moved the role away from a node without a score
 FAIL_AGAIN_MS = 30_000
 RESTART_MS = 30_000  # how long a restart is expected after a failure; after a resource cleanup, none may come
@@ -48,43 +48,43 @@ class GuardianClient:
         *,
         external: bool,
     ):
-        self.keys = ""
+        self.keys = ""  # the text of the attribute food-keys: which encryption keys are in use
         self.health = health
-        self.enabled = not external  # whether a resource owns the daemon
+        self.is_adopted = not external  # whether a Pacemaker resource manages the daemon
         self.role = ""  # as last sent to the guardian
-        self._external = external
+        self._external = external  # started outside Pacemaker
         self._replica = health.replica
         self._pipe = pipe
-        self._name = name
+        self._resource_name = name
         self._log = log
         self._condition_log = ConditionLog(log)
         self._members: MemberList | None = None  # as last sent to the guardian
         self._score: DesiredScore | None = None  # as last requested
-        self._score_request = 0
+        self._score_request_number = 0
         self._conditions: list[Condition] = []
-        self._summary, self._summary_since_ms = "", now_ms
-        # Since when Pacemaker's copy has been out of date, at least intermittently.
+        self._summary, self._summary_since_ms = "", now_ms  # the text of food-state, and when it last changed
+        # Since when Pacemaker's copy of these two texts has been out of date, at least intermittently.
         self._outdated_since_ms: int | None = None
         self._attributes = ("", "")  # summary and keys, as last requested
         self._exit_attributes = dict[str, str]()  # what the guardian writes after this daemon has exited
         self._deposed_since_ms: int | None = None  # since when this node has been deposed but still promoted
         self._status_poller = ClusterStatusPoller(health, now_ms)
-        self._now_ms = self._restart_until_ms = now_ms
+        self._now_ms = self._restart_expected_until_ms = now_ms
 
     def begin(self, name: str) -> None:
         """Start publishing the promotion score and node attributes for resource `name`, which now manages the daemon.
 
         All values are sent again, because an earlier stop of the resource deleted them.
         """
-        self.enabled = True
-        self._name, self._score, self._attributes, self._exit_attributes = name, None, ("", ""), {}
+        self.is_adopted = True
+        self._resource_name, self._score, self._attributes, self._exit_attributes = name, None, ("", ""), {}
 
-    def on_failure(self) -> None:
+    def expect_restart(self) -> None:
         """Record that a failure was reported to Pacemaker, so a restart is expected.
 
         Otherwise this node would look healthy between the demote and the stop.
         """
-        self._restart_until_ms = self._now_ms + RESTART_MS
+        self._restart_expected_until_ms = self._now_ms + RESTART_MS
 
     def resend_score(self) -> None:
         self._score = None
@@ -96,14 +96,14 @@ class GuardianClient:
         The guardian retries a failed write by itself. Callers must not wait for that: a failing Pacemaker CLI would
         hold up a promote or demote until its timeout, and a deposed primary would never be reported.
         """
-        return not self._pipe.is_pending(self._score_request)
+        return not self._pipe.is_pending(self._score_request_number)
 
-    def send_changes(self, now_ms: int, acting: bool) -> None:
+    def send_changes(self, now_ms: int, action_pending: bool) -> None:
         """Send the guardian (the supervisor) any changed role, membership, promotion score and node attributes.
 
         This also updates the node's health conditions, requests the Pacemaker queries that are due, and reports a
-        failure if a deposed primary is not demoted. `acting` says whether Pacemaker is waiting for one of the agent's
-        actions to finish.
+        failure if a deposed primary is not demoted. `action_pending` says whether Pacemaker is waiting for one of the
+        agent's actions to finish.
         """
         self._now_ms = now_ms
         self._report_members()
@@ -112,10 +112,10 @@ class GuardianClient:
             self._pipe.send(role=self.role)
         self._poll_cluster_status(now_ms)
         self._update_conditions(now_ms)
-        if self.enabled:
+        if self.is_adopted:
             self._request_score(self._replica.desired_score)
-            self._request_attributes(now_ms, acting)
-            self._report_deposed(now_ms, acting)
+            self._request_attributes(now_ms, action_pending)
+            self._report_deposed(now_ms, action_pending)
             if node := self._replica.pair.start_due_peer_check(now_ms):
                 self._pipe.request(look=node, began=self._replica.pair.moment(now_ms))  # a peer check
 
@@ -149,7 +149,7 @@ class GuardianClient:
 
     def _poll_cluster_status(self, now_ms: int) -> None:
         poller = self._status_poller
-        if poller.due(now_ms) and self.enabled:
+        if poller.due(now_ms) and self.is_adopted:
             self._pipe.request(survey=True)
         self.health.promotion_blocker = poller.promotion_blocker or self._pending_restart_blocker()
         self.health.unpromoted = poller.unpromoted
@@ -161,7 +161,7 @@ class GuardianClient:
         contact with its peer (protocol.md, T1).
         """
         local = self._replica.local
-        if self._now_ms >= self._restart_until_ms or len(local.voters) != 2 or self._external:
+        if self._now_ms >= self._restart_expected_until_ms or len(local.voters) != 2 or self._external:
             return None
         return Code.BLOCKED_RESTART_PENDING(node=local.member.node)
 
@@ -186,7 +186,7 @@ class GuardianClient:
         if last and (last.score, last.if_replaceable) == (score.score, score.if_replaceable):
             return
         self._score, why = score, self.health.score_reason.text
-        self._score_request = self._pipe.request(score=score.score, why=why, if_replaceable=score.if_replaceable)
+        self._score_request_number = self._pipe.request(score=score.score, why=why, if_replaceable=score.if_replaceable)
         self._log("info", f"promotion score {'none' if score.score is None else score.score}: {why}")
 
     def _update_conditions(self, now_ms: int) -> None:
@@ -201,11 +201,11 @@ class GuardianClient:
             self.health.problems = food_state.conditions_for_peers(conditions)
         self._condition_log.update(self.health.problems, now_ms)
 
-    def _request_attributes(self, now_ms: int, acting: bool) -> None:
+    def _request_attributes(self, now_ms: int, action_pending: bool) -> None:
         """Ask the guardian (the supervisor) to update this node's Pacemaker attributes if they have changed.
 
-        The write waits up to ATTRIBUTE_LATE_MS for the state text to stop changing. It never happens during an agent
-        action (`acting`). The exit attributes, which the guardian sets after this daemon exits to tell the peer so, are
+        The write waits up to ATTRIBUTE_DELAY_MS_MAX for the state text to stop changing. It never happens during an
+        agent action. The exit attributes, which the guardian sets after this daemon exits to tell the peer so, are
         sent without delay.
         """
         text, is_quiet = self._summary, now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS
@@ -214,20 +214,20 @@ class GuardianClient:
             self._outdated_since_ms = now_ms
         elif is_quiet and not is_outdated:
             self._outdated_since_ms = None
-        is_overdue = self._outdated_since_ms is not None and now_ms - self._outdated_since_ms >= ATTRIBUTE_LATE_MS
+        is_overdue = self._outdated_since_ms is not None and now_ms - self._outdated_since_ms >= ATTRIBUTE_DELAY_MS_MAX
         local = self._replica.local
         # A two-member configuration still applies until the membership that replaces it is committed.
         one_of_two = len(local.voters) == 2 or local.extra_quorum_stores
-        exit_attributes = {f"{self._name}-store": store_text(local, "ended")} if one_of_two else {}
+        exit_attributes = {f"{self._resource_name}-store": store_text(local, "ended")} if one_of_two else {}
         if exit_attributes and self._replica.role == Role.BACKUP:
             # Pacemaker may restart this instance before the primary's next peer check, so this attribute survives the
             # stop. A primary omits it: its peer is promoted first, and each attribute write would delay that.
-            exit_attributes[f"{self._name}-ended"] = store_text(local)
+            exit_attributes[f"{self._resource_name}-ended"] = store_text(local)
         # No debounce: the peer may be waiting for proof that this process exited.
         if exit_attributes != self._exit_attributes:
             self._exit_attributes = exit_attributes
             self._pipe.request(attributes={}, will=exit_attributes)
-        if is_outdated and (is_quiet or is_overdue) and not acting:
+        if is_outdated and (is_quiet or is_overdue) and not action_pending:
             self._attributes, self._outdated_since_ms = (text, self.keys), None
             # `store` shows an operator a store that was copied or rolled back; `keys`, two nodes with different keys.
             store = store_text(local, "external" if self._external else "")
@@ -238,15 +238,15 @@ class GuardianClient:
             texts["secret"] = (
                 "changed" if any(condition.code is Code.SECRET_CHANGED for condition in self._conditions) else None
             )
-            attributes = {f"{self._name}-{name}": value for name, value in texts.items()}
+            attributes = {f"{self._resource_name}-{name}": value for name, value in texts.items()}
             self._pipe.request(attributes=attributes, will=exit_attributes)
 
-    def _report_deposed(self, now_ms: int, acting: bool) -> None:
+    def _report_deposed(self, now_ms: int, action_pending: bool) -> None:
         """Report a resource failure if Pacemaker has not demoted this deposed primary within ROLE_MOVE_MS.
 
         A deposed primary clears its score at once, which should normally cause the demote.
         """
-        if not self._replica.deposed or acting or not self.score_request_finished:
+        if not self._replica.deposed or action_pending or not self.score_request_finished:
             self._deposed_since_ms = None
         elif self._deposed_since_ms is None:
             self._deposed_since_ms = now_ms
@@ -255,4 +255,4 @@ class GuardianClient:
             reason = self._replica.failure or "another node is primary"
             self._log("error", f"reporting this instance to Pacemaker as failed: {reason}")
             self._pipe.request(fail=reason)
-            self.on_failure()
+            self.expect_restart()

@@ -25,7 +25,7 @@ class ReadRounds:
         self._local = local
         self.held: Heartbeat | None = None  # to be published at `due_ms`
         self.due_ms = 0
-        self._published: Heartbeat | None = None  # the last broadcast, if it was a heartbeat
+        self._last_broadcast: Heartbeat | None = None  # the last broadcast, if it was a heartbeat
         self._fastest: list[str] = []  # the nodes that acknowledged it first
         self._missing_acks = 0  # how many more acknowledgments make a majority
 
@@ -35,9 +35,9 @@ class ReadRounds:
         Only a heartbeat that merely confirms more reads is limited, to the fastest majority. It is then kept in `held`
         for a later broadcast.
         """
-        last = self._published
+        last = self._last_broadcast
         if type(message) is not Heartbeat:
-            self._published = None
+            self._last_broadcast = None
             return ()
         # With the same epoch, last position and commit index as the last broadcast, only the read round is new.
         if last and not self._missing_acks and now_ms < self.due_ms and message[:3] == last[:3]:
@@ -45,12 +45,12 @@ class ReadRounds:
             return self._fastest
         voters = self._local.voters
         self.held, self.due_ms = None, now_ms + HELD_MS
-        self._published = message if len(voters) > 2 else None
+        self._last_broadcast = message if len(voters) > 2 else None
         self._fastest, self._missing_acks = [], quorum.majority(voters) - 1
         return ()
 
     def on_ack(self, sender: Member, ack: Ack) -> None:
-        last = self._published
+        last = self._last_broadcast
         if not self._missing_acks or not last or ack != (last.epoch, last.last.index, last.round):
             return
         if sender.store in self._local.voters and sender.node not in self._fastest:

@@ -63,27 +63,27 @@ def _explain_bootstrap(inputs: ScoreInputs, recovery_commands: str) -> Condition
 
 def _explain_isolated_primary(inputs: ScoreInputs, members: MemberList) -> Condition:
     if not inputs.indispensable:
-        return _missing_stores(inputs, members) or Code.NO_MAJORITY()
+        return _explain_lost_stores(inputs, members) or Code.NO_MAJORITY()
     if inputs.silent_peer:
-        return _waiting_for_proof(inputs)
-    return _missing_stores(inputs, members) or _pairing_lost(inputs, members) or Code.NO_MAJORITY()
+        return _explain_silent_peer(inputs)
+    return _explain_lost_stores(inputs, members) or _explain_lost_pairing(inputs, members) or Code.NO_MAJORITY()
 
 
 def _explain_isolated_backup(inputs: ScoreInputs, members: MemberList) -> Condition:
     """Return why this voter reaches no majority, and which nodes an operator should start or fence."""
     if inputs.can_take_over and inputs.fencing != FencingOutlook.POSSIBLE:
-        return _waiting_for_proof(inputs).preceded_by(Code.IN_SYNC())
+        return _explain_silent_peer(inputs).preceded_by(Code.IN_SYNC())
     if inputs.can_take_over:
         return Code.AWAITING_TAKEOVER(node=inputs.silent_peer)
     if inputs.silent_peer:
-        return _waiting_for_proof(inputs)
-    if missing := _missing_stores(inputs, members):
+        return _explain_silent_peer(inputs)
+    if missing := _explain_lost_stores(inputs, members):
         return missing
     silent = _nodes_to_start(inputs, members)
     if not silent:  # the store that is missing is one that this list removes
         return Code.REMOVAL_PENDING(number=members.number)
     if len(members.members) == 2:
-        return _pairing_lost(inputs, members) or Code.PEER_NOT_SEEN(node=silent[0])
+        return _explain_lost_pairing(inputs, members) or Code.PEER_NOT_SEEN(node=silent[0])
     return Code.ISOLATED(nodes=", ".join(silent))
 
 
@@ -91,7 +91,7 @@ def _explain_non_voter(inputs: ScoreInputs, members: MemberList) -> Condition:
     if inputs.member.node in members.away:
         silent = _silent_members(inputs, members)
         waiting = Code.PEER_NOT_SEEN(node=silent[0].node) if silent else Code.REJOINING()
-        return _missing_stores(inputs, members) or waiting
+        return _explain_lost_stores(inputs, members) or waiting
     has_primary = any(peer.accepts_writes for peer in inputs.peers.values())
     command = join_command(members, inputs.member.node)
     return Code.LEARNER(number=members.number, command=command, with_remedy=has_primary)
@@ -143,7 +143,7 @@ def _new_names(inputs: ScoreInputs, members: MemberList) -> set[str]:
     return {*inputs.environment.nodes} - {member.node for member in members.members}
 
 
-def _missing_stores(inputs: ScoreInputs, members: MemberList) -> Condition | None:
+def _explain_lost_stores(inputs: ScoreInputs, members: MemberList) -> Condition | None:
     """Return a health condition if so many members have lost their data that no majority is possible, else None.
 
     A member has lost its data if its node replies with another store ID. The condition suggests `foodctl member
@@ -161,10 +161,10 @@ def _missing_stores(inputs: ScoreInputs, members: MemberList) -> Condition | Non
     return code(nodes=nodes, here=inputs.member.node, silent=", ".join(sorted(unlisted)))
 
 
-def _waiting_for_proof(inputs: ScoreInputs) -> Condition:
+def _explain_silent_peer(inputs: ScoreInputs) -> Condition:
     return PEER_SILENT[inputs.fencing](node=inputs.silent_peer)
 
 
-def _pairing_lost(inputs: ScoreInputs, members: MemberList) -> Condition | None:
+def _explain_lost_pairing(inputs: ScoreInputs, members: MemberList) -> Condition | None:
     other = ", ".join(member.node for member in members.members if member != inputs.member)
     return Code.PAIRING_LOST(cause=inputs.unpaired_reason, node=other) if inputs.unpaired_reason else None

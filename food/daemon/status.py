@@ -64,7 +64,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         role=replica.role,
         promise=local.promise,
         cluster=members.cluster if members else None,
-        primary=_primary(replica, transport),
+        primary=_primary_address(replica, transport),
         version=__version__,
         batches=True,
         last=local.log.last.index,
@@ -75,7 +75,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         sessions=len(state.sessions),
         state_hash=f"{state.hash:016x}",
         users_on=state.access.table.enabled,
-        importing=_importing(state),
+        importing=_import_progress(state),
         store=local.store,
         starts=local.starts,
         votes=not replica.divergence.reason,
@@ -103,7 +103,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
     )
 
 
-def _importing(state: State) -> Importing | None:
+def _import_progress(state: State) -> Importing | None:
     if not state.importing:
         return None
     if state.imported.is_replacing:
@@ -112,7 +112,7 @@ def _importing(state: State) -> Importing | None:
     return Importing(len(state.rows), state.imported.keys, state.imported.phase == ABORTING)
 
 
-def _primary(replica: Replica, transport: Transport) -> PrimaryAddress | None:
+def _primary_address(replica: Replica, transport: Transport) -> PrimaryAddress | None:
     if replica.role == Role.PRIMARY:
         return PrimaryAddress(replica.local.member.node, transport.endpoint)
     if replica.backup:
@@ -142,9 +142,9 @@ def _member_status(health: NodeHealth, transport: Transport, member: Member, now
     replica, local, node = health.replica, health.replica.local, member.node
     members, peer = local.log.members, replica.peers.known.get(member.store)
     if member.store == local.store:
-        row, state = _this_node(health, transport.endpoint, now_ms)
+        row, state = _own_status(health, transport.endpoint, now_ms)
     elif peer:
-        row, state = _other_node(replica, peer, now_ms)
+        row, state = _peer_status(replica, peer, now_ms)
     else:
         row, state = MemberStatus(), Code.PEER_NEVER_ANSWERED()
     voting = members is not None and member in members.members  # by node and store: the node may have been renamed
@@ -186,7 +186,7 @@ def _can_change_members(health: NodeHealth, now_ms: int) -> bool:
     return any(peer.accepts_writes for peer in replica.peers.recent(now_ms, replica.environment.isolation_ms).values())
 
 
-def _this_node(health: NodeHealth, endpoint: str, now_ms: int) -> tuple[MemberStatus, Condition]:
+def _own_status(health: NodeHealth, endpoint: str, now_ms: int) -> tuple[MemberStatus, Condition]:
     """Return the status row of this node, and its state, which is the reason for its score."""
     replica, local, backup = health.replica, health.replica.local, health.replica.backup
     row = MemberStatus(
@@ -201,10 +201,10 @@ def _this_node(health: NodeHealth, endpoint: str, now_ms: int) -> tuple[MemberSt
         troubles=tuple(Trouble(condition.kind, condition.text) for condition in health.problems),
         trouble_codes=tuple(condition.code for condition in health.problems),
     )
-    return row, _with_snapshot(health.score_reason, backup.snapshot_progress if backup else None, now_ms)
+    return row, _with_snapshot_progress(health.score_reason, backup.snapshot_progress if backup else None, now_ms)
 
 
-def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus, Condition]:
+def _peer_status(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus, Condition]:
     """Return the status row of a peer from its last poll reply, and its state, such as in sync or unreachable."""
     reply = peer.reply
     age_ms = now_ms - peer.polled_ms
@@ -217,7 +217,7 @@ def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus
     lag = max(0, replica.local.log.last.index - reply.last.index)
     if replica.primary:  # thousands of writes may have been acknowledged since that reply
         lag = min(lag, replica.primary.lag_entries(peer.member.store))
-    state = _with_snapshot(Code.IN_SYNC() if in_sync else Code.CATCHING_UP(), snapshot_progress, now_ms)
+    state = _with_snapshot_progress(Code.IN_SYNC() if in_sync else Code.CATCHING_UP(), snapshot_progress, now_ms)
     if mismatch := _hash_mismatch(replica, peer.member):
         state = Code.PEER_DIVERGED(entry=mismatch.entry, there=mismatch.there, here=mismatch.here)
     responsive = age_ms <= replica.environment.isolation_ms
@@ -243,7 +243,7 @@ def _hash_mismatch(replica: Replica, member: Member) -> HashMismatch | None:
     return HashMismatch(difference.index, f"{difference.here:016x}", f"{difference.there:016x}") if difference else None
 
 
-def _with_snapshot(state: Condition, progress: SnapshotProgress | None, now_ms: int) -> Condition:
+def _with_snapshot_progress(state: Condition, progress: SnapshotProgress | None, now_ms: int) -> Condition:
     if not progress:
         return state
     keys, total, started_ms = progress

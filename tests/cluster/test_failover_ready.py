@@ -14,13 +14,13 @@ from lab.demo import broken_fencing
 from support.marks import only_long, only_release
 
 from food.conditions.catalog import Code
-from food.daemon.cluster_status import INTERVAL_MS
+from food.daemon.cluster_status import FAST_INTERVAL_MS
 
 NOBODY_PROMOTED = Code.UNPROMOTED.value.message.partition(":")[0]  # begins several conditions
 
 pytestmark = pytest.mark.cluster
 
-SEVERAL_SURVEYS_S = 6 * INTERVAL_MS / 1000
+SEVERAL_SURVEYS_S = 6 * FAST_INTERVAL_MS / 1000
 
 
 @pytest.fixture

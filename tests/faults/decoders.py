@@ -204,7 +204,7 @@ def wire_(data: bytes) -> bool:
     except codec.InvalidFrame as error:
         return refused(error)
     message = envelope.message
-    if isinstance(message, PollReply) and not message.incarnation.endswith(wire.LENIENT):
+    if isinstance(message, PollReply) and not message.incarnation.endswith(wire.ACCEPTS_NEW_FIELDS):
         message = PollReply(*message[: wire.POLL_REPLY_LEGACY_FIELDS])  # the first release gets no later fields
     assert wire.decode(wire.encode(*envelope)) == envelope._replace(message=message)
     return True
@@ -355,7 +355,7 @@ def peers(data: bytes) -> bool:
     for frame in parts(data):
         before = sum(shell.dropped.counts.values())
         try:
-            shell.daemon._step(frame, NOW_MS)
+            shell.daemon._handle_peer_frame(frame, NOW_MS)
         except (AssertionError, StoreUnusable, LogTooNew) as error:
             return refused(error)
         dropped = sum(shell.dropped.counts.values()) - before
@@ -496,7 +496,7 @@ def control(data: bytes) -> bool:
     for now_ms in (NOW_MS + 20, NOW_MS + 700_000):
         replica.tick(now_ms)
         replica.ready(now_ms)
-        guardian_client.send_changes(now_ms, acting=own.busy)
+        guardian_client.send_changes(now_ms, action_pending=own.has_pending_action)
         own.reply_to_finished(now_ms)
     assert len(replies) == 1, f"{len(replies)} replies"
     found = codec.unpack(replies[0], codec.FRAME_BYTES_MAX)

@@ -70,7 +70,7 @@ def replaced_by(name: str, data: bytes) -> Callable[[Path], object]:
 
 def other_format(directory: Path) -> None:
     with contextlib.closing(Store(directory, "n1")) as store:
-        store._put("format", 99)
+        store._put_meta("format", 99)
 
 
 NOISE = random.Random(4711).randbytes(65_536)

@@ -123,7 +123,7 @@ def dies_while_backup_lags(model: PacemakerModel) -> None:
 
 def degraded(model: PacemakerModel) -> None:
     for instance in model.instances.values():
-        instance.agent_requests.degraded = True
+        instance.agent_requests.use_degraded = True
     model.cut("n2")
 
 

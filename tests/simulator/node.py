@@ -18,7 +18,7 @@ from food.core.replica import Replica, StoreUnusable
 from food.core.state.machine import Result, State
 from food.core.two_nodes.pair import DeclaredDead
 from food.daemon.food_state import NodeHealth
-from food.daemon.net.wire import LENIENT
+from food.daemon.net.wire import ACCEPTS_NEW_FIELDS
 from simulator.clock import Clock
 from simulator.disk import Disk
 from simulator.model import LIST_KEYS
@@ -116,7 +116,7 @@ class Node:
         budget = self.budget._replace(history=self.sim.histories.bytes_max)
         recovered = self.disk.recover(budget.history)
         environment = Environment(tuple(self.sim.corosync), ISOLATION_MS, log_version=self.log_version)
-        local = ReplicaState(recovered, f"{self.name}/{self.incarnation}{LENIENT}", environment, budget)
+        local = ReplicaState(recovered, f"{self.name}/{self.incarnation}{ACCEPTS_NEW_FIELDS}", environment, budget)
         self.replica = Replica(local, self.now)
         self.health = NodeHealth(self.replica)
         self.sim.invariants.on_start(self)

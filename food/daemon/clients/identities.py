@@ -32,7 +32,9 @@ class Identities:
     def __init__(self, keys: DaemonKeys | None):
         self.keys = keys
         self.proof = hkdf(keys.node, SALT, b"food 1 proof", credentials.PROOF_BYTES) if keys else b""
-        self._own = {public_key_of(keys.node): callers.NODE, public_key_of(keys.client): callers.SHARED} if keys else {}
+        self._cluster_identities = (
+            {public_key_of(keys.node): callers.NODE, public_key_of(keys.client): callers.SHARED} if keys else {}
+        )
         self._known: dict[tuple[bool, str, bytes], Caller] = {}
 
     def caller(self, local: bool, origin: zmq.Frame | None, credential: bytes) -> Caller:
@@ -66,7 +68,11 @@ class Identities:
             return ""
 
     def _resolve(self, local: bool, peer: str, credential: bytes) -> Caller:
-        """Determine the caller from the credential if that is valid here, or else from the connection's `peer`."""
+        """Determine the caller from the credential if that is valid here, or else from the connection's `peer`.
+
+        `peer` has the uid of a `local` (Unix socket) client, or is a TCP client's public key in hex. A credential may
+        name any user if it comes from root or the daemon's uid, or has `proof`, a secret derived from the node key.
+        """
         trusted = local and _is_trusted(peer)
         if credential:
             proof = credential[len(credentials.MAGIC) :][: credentials.PROOF_BYTES]
@@ -77,14 +83,14 @@ class Identities:
                 return _caller_from_credential(claim)
             # A gateway must never fall back to its own key's identity. A user's key must, or sending a credential would
             # undo the key's revocation.
-            if local or not peer or bytes.fromhex(peer) in self._own:
+            if local or not peer or bytes.fromhex(peer) in self._cluster_identities:
                 return callers.ANONYMOUS
         if local:
             return callers.ROOT if trusted else Caller.of(callers.SHARED)
         return self._caller_for_key(bytes.fromhex(peer)) if peer else callers.ANONYMOUS
 
     def _caller_for_key(self, public: bytes) -> Caller:
-        return Caller.of(self._own.get(public, public))
+        return Caller.of(self._cluster_identities.get(public, public))
 
 
 def _is_trusted(address: str) -> bool:

@@ -31,7 +31,7 @@ from food.daemon.compat import add_denial_detail
 from food.daemon.food_state import NodeHealth
 from food.daemon.latency import Latency
 from food.daemon.memory.reply_backlog import ClientBacklog
-from food.daemon.memory.reply_size import expected_bytes
+from food.daemon.memory.reply_size import expected_reply_bytes
 from food.daemon.memory.request_memory import RequestMemory
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.transport import ClientSocket, Transport
@@ -55,7 +55,7 @@ SMALL_BYTES = 1_024  # replies up to this size are never refused, and requests n
 # A client that is looking for the primary polls every 100 ms. A node that becomes primary notifies it at once.
 SEEKING, SEEKING_MS, SEEKERS_MAX = 1, 150, 1_000
 READ_ONLY_KINDS = frozenset("rse")
-UNREAD = Result("busy", {"text": "this node has too many replies that clients have not read yet: try again"})
+BACKLOG_FULL = Result("busy", {"text": "this node has too many replies that clients have not read yet: try again"})
 NO_MEMORY = Result("busy", {"text": "this node has no memory for another large write while others run: try again"})
 
 
@@ -91,25 +91,25 @@ class ClientRequests:
         self.memory = RequestMemory(replica.local.budget.replies)
         self._dropped = dropped
         self._latencies = {"w": Latency(), "r": Latency()}  # by request kind; successful requests only
-        self._received_s = self._replied_s = 0.0
+        self._received_s = self._replied_s = 0.0  # for latencies: the clock is read once per iteration for each
         # Clients that are looking for the primary, as (time of request, request).
         self._primary_waiters: deque[tuple[int, ClientRequest]] = deque(maxlen=SEEKERS_MAX)
-        self.expiries: Mapping[str, tuple[int, int]] = {}  # of the etcd port's certificates, from the gateway
+        self.certificate_expiries: Mapping[str, tuple[int, int]] = {}  # of the etcd port, from the gateway
         self.failures = 0  # food's failures on this node, as counted by the guardian
-        self.failover_s: int | None = None  # the parameter
+        self.failover_s: int | None = None  # the resource parameter, only for the status
         self._cached_status: Result | None = None
-        # The applied part of the log's `appended_bytes`, cached per iteration.
+        # Bytes of log entries that were appended and already applied, cached per iteration.
         self._applied_bytes: int | None = None
-        self._joining: ClientRequest | None = None  # the batch whose replies are being collected
-        self._joined: list[bytes] = []
-        self._joined_bytes = 0
+        self._open_batch: ClientRequest | None = None  # the batch whose replies are being collected
+        self._batch_replies: list[bytes] = []
+        self._batch_reply_bytes = 0
         self._part_handlers = {"w": self._write, "r": self._read, "s": self._read_stale}
         self._handlers = {
             **self._part_handlers,
             "e": self._watch,
             "m": self._change_members,
             "i": self._report_status,
-            "k": self._send_keys,
+            "k": self._send_encryption_keys,
         }
 
     def begin_iteration(self) -> None:
@@ -127,7 +127,7 @@ class ClientRequests:
             return 1
         reader = self._backlog.reader(socket, route[0])
         credential = route.pop() if len(route) > 1 and route[-1].startswith(MAGIC) else b""
-        caller = callers.UNKNOWN  # identifying the caller takes 5 % of a write's time
+        caller = callers.UNKNOWN  # older log versions have no users, and identifying takes 5 % of a write's time
         if self._replica.local.state.log_version >= ON_DEMAND_VERSION:
             origin = None if type(socket) is sockets.socket else reader.origin  # gateway.sock has no ZeroMQ frames
             local = origin is None or socket is self._transport.local_clients
@@ -137,7 +137,7 @@ class ClientRequests:
             if not _is_request(decoded):
                 raise InvalidFrame("malformed request: a request is [id, kind, body]")
         except InvalidFrame as error:
-            self._refuse(ClientRequest(socket, route, 0, reader=reader), error)
+            self._reject_malformed(ClientRequest(socket, route, 0, reader=reader), error)
             return 1
         request_id, kind, body = decoded
         received_s, size = self._received_s, sum(map(len, frames))
@@ -166,18 +166,18 @@ class ClientRequests:
             if handler is None:
                 raise InvalidFrame(WRONG_FORM)
             if kind == "w":
-                size = expected_bytes(self._replica.local.state, body) if type(body) is bytes else 0
+                size = expected_reply_bytes(self._replica.local.state, body) if type(body) is bytes else 0
             if size <= SMALL_BYTES or not (kind == "w" or kind in READ_ONLY_KINDS):
                 return handler(request, body, now_ms)
             assert request.reader
             if not self._backlog.has_capacity(request.reader, size):
-                return self.reply(request, UNREAD)
+                return self.reply(request, BACKLOG_FULL)
             handler(request._replace(reserved=size), body, now_ms)  # `reply` releases the reservation
             return self._backlog.reserve(request.reader, size)
         except InvalidFrame as error:
-            return self._refuse(request, error)
+            return self._reject_malformed(request, error)
 
-    def _refuse(self, request: ClientRequest, error: InvalidFrame) -> None:
+    def _reject_malformed(self, request: ClientRequest, error: InvalidFrame) -> None:
         self._dropped.count(f"from a client: {error}")
         self.reply(request, Result("bad_request", {"text": str(error)}))
 
@@ -273,7 +273,7 @@ class ClientRequests:
 
     def _status(self, now_ms: int) -> Result:
         """Return the reply to a status request: the node's status, with this process's counters and latencies."""
-        saves, writes, reads = self._store.saves, self._latencies["w"], self._latencies["r"]
+        saves, writes, reads = self._store.save_latency, self._latencies["w"], self._latencies["r"]
         status = replace(
             node_status(self._health, self._transport, now_ms),
             saves=saves.total,
@@ -281,14 +281,14 @@ class ClientRequests:
             writes=writes.total,
             write_buckets=writes.buckets,
             reads=reads.total,
-            expiries=self.expiries,
+            expiries=self.certificate_expiries,
             failures=self.failures,
             failover_s=self.failover_s,
             denied=self.denials.total,
         )
         return Result(0, to_wire(status))
 
-    def _send_keys(self, request: ClientRequest, body: Any, now_ms: int) -> None:
+    def _send_encryption_keys(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         """Send a local client the CURVE keys with which it can connect to other nodes under the same identity.
 
         Root and the daemon's own user also get the secret that lets them act for other users. Raises InvalidFrame
@@ -323,7 +323,7 @@ class ClientRequests:
             self._backlog.reserve(reader, -request.reserved)
         if reader and status == 0 and len(frame) > SMALL_BYTES:
             if request.kind in READ_ONLY_KINDS and not self._backlog.has_capacity(reader, len(frame)):
-                return self.reply(request._replace(reserved=0), UNREAD)
+                return self.reply(request._replace(reserved=0), BACKLOG_FULL)
             if request.kind == "w" and len(frame) > request.reserved and self._backlog.is_over_limit(reader):
                 revision, succeeded, _ = value  # only a transaction has a large result
                 frame = pack([request.id, 0, [revision, succeeded, None]])  # no reads, as after a retry
@@ -331,28 +331,28 @@ class ClientRequests:
             self._replied_s = self._replied_s or time.monotonic()
             latency.observe(self._replied_s - request.received_s)
         if request.batch and len(frame) < BATCH_BYTES:
-            self._join(request.batch, frame)
+            self._add_to_batch_reply(request.batch, frame)
         elif not self._send(request, frame):
             return None
-        if result is UNREAD:
+        if result is BACKLOG_FULL:
             self._dropped.count("for clients with too many unread replies, which were told to retry")
         return None
 
-    def _join(self, batch: ClientRequest, frame: bytes) -> None:
-        if batch is not self._joining or self._joined_bytes >= BATCH_BYTES:
-            self._send_joined()
-            self._joining = batch
-        self._joined.append(frame)
-        self._joined_bytes += len(frame)
+    def _add_to_batch_reply(self, batch: ClientRequest, frame: bytes) -> None:
+        if batch is not self._open_batch or self._batch_reply_bytes >= BATCH_BYTES:
+            self._send_batch_reply()
+            self._open_batch = batch
+        self._batch_replies.append(frame)
+        self._batch_reply_bytes += len(frame)
 
     def end_iteration(self) -> None:
         self._cached_status = self._applied_bytes = None
-        self._send_joined()
+        self._send_batch_reply()
 
-    def _send_joined(self) -> None:
-        if batch := self._joining:
-            self._send(batch, pack_batch(batch.id, 0, self._joined))
-            self._joining, self._joined, self._joined_bytes = None, [], 0
+    def _send_batch_reply(self) -> None:
+        if batch := self._open_batch:
+            self._send(batch, pack_batch(batch.id, 0, self._batch_replies))
+            self._open_batch, self._batch_replies, self._batch_reply_bytes = None, [], 0
 
     def _send(self, request: ClientRequest, frame: bytes) -> bool:
         if not (sent := self._transport.reply(request.socket, request.route, frame, request.reader)):

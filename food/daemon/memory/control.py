@@ -16,8 +16,8 @@ from food.daemon.memory.meter import MemoryMeter
 from food.shared.logger import Logger
 from food.shared.wire.guardian_packets import Settings
 
-STEPS = 8  # the safety margin is divided into this many steps
-STEPS_MAX = 16 * STEPS  # with swap or cgroup's memory.high, the free memory can be negative
+MARGIN_STEPS = 8  # the safety margin is divided into this many steps
+STEPS_MAX = 16 * MARGIN_STEPS  # with swap or cgroup's memory.high, the free memory can be negative
 GROWTH_PART = 4  # the store counts as growing once it has gained this part of a step
 LOW_MEMORY_MS = 600_000  # how long history and log stay small after a shortage, so that they do not cause another
 
@@ -88,7 +88,7 @@ class MemoryPressure:
 
     def __init__(self) -> None:
         self._limits: list[int] = []  # one for each step below the margin; never rising
-        self._grown_to = self._shrunk_to = 0  # the store's size when it last grew, and its smallest size since
+        self._size_at_last_growth = self._smallest_size_since = 0  # of the store
         self._state: weakref.ref[State] | None = None  # weak, so that a snapshot can free the state that it replaces
 
     @property
@@ -97,20 +97,23 @@ class MemoryPressure:
         return self._limits[-1] if self._limits else None
 
     def update(self, local: ReplicaState, headroom_bytes: int) -> None:
-        """Set, change or lift the limit on the store's size, given by how much the process can still grow."""
+        """Set, change or lift the limit on the store's size, given by how much the process can still grow.
+
+        `_limits` is a stack whose top applies. It has one limit for each step by which the headroom is below a margin.
+        """
         margin, size, limits = local.budget.spare // 2, growth.size(local.state), self._limits
-        step = max(1, margin // STEPS)
+        step = max(1, margin // MARGIN_STEPS)
         if not self._state or self._state() is not local.state:  # the first call, or a snapshot was installed
             self._state = weakref.ref(local.state)
-            self._grown_to = self._shrunk_to = size
+            self._size_at_last_growth = self._smallest_size_since = size
             limits.clear()
-        self._shrunk_to = min(self._shrunk_to, size)
-        if size - self._shrunk_to >= step // GROWTH_PART:
-            self._grown_to = self._shrunk_to = size
+        self._smallest_size_since = min(self._smallest_size_since, size)
+        if size - self._smallest_size_since >= step // GROWTH_PART:
+            self._size_at_last_growth = self._smallest_size_since = size
         steps_below_margin = min(STEPS_MAX, (margin - headroom_bytes + step - 1) // step)  # rounded up
         has_recovered = headroom_bytes > margin + step  # the first limit lasts a step longer, to avoid flapping
         del limits[0 if has_recovered else max(1, steps_below_margin) :]
         while len(limits) < steps_below_margin:
-            is_last_step = len(limits) >= STEPS - 1  # no memory is left for finding out whether the store fits
-            limit = size if is_last_step else max(size, self._grown_to)
+            is_last_step = len(limits) >= MARGIN_STEPS - 1  # no memory is left for finding out whether the store fits
+            limit = size if is_last_step else max(size, self._size_at_last_growth)
             limits.append(min(limit, limits[-1]) if limits else limit)

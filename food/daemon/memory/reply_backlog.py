@@ -47,10 +47,10 @@ class ClientBacklog:
 
     descriptor: int = -1  # owned by ZeroMQ
     origin: zmq.Frame = field(default_factory=zmq.Frame)  # a frame of the current request; see identities.py
-    unmarked: int = 0  # bytes sent since the last mark
+    untracked_bytes: int = 0  # bytes sent since the last mark
     marks: deque[Mark] = field(default_factory=deque)
-    held: int = 0  # bytes in marks, plus reserved bytes
-    moved_s: float = 0.0  # when the oldest mark became the oldest
+    held_bytes: int = 0  # bytes in marks, plus reserved bytes
+    progressed_s: float = 0.0  # when the oldest mark became the oldest
 
 
 class ReplyBacklog:
@@ -69,7 +69,7 @@ class ReplyBacklog:
         backlog = self._readers.get((socket, identity))
         if backlog is None:
             if len(self._readers) % CLIENTS_MAX == CLIENTS_MAX - 1:
-                self._readers = {name: other for name, other in self._readers.items() if other.held}
+                self._readers = {name: other for name, other in self._readers.items() if other.held_bytes}
             backlog = self._readers[socket, identity] = ClientBacklog()
         return backlog
 
@@ -80,17 +80,17 @@ class ReplyBacklog:
 
         A client may get more while its backlog is smaller than the unused part of `bytes_max`, the budget that all
         clients share. The last reply may overshoot; otherwise a large one would never fit. A client without a backlog
-        can always get a small reply.
+        can always get a small reply. Before refusing, this releases the replies that have been sent meanwhile.
         """
-        if not reader.held and size <= MARK_BYTES:
+        if not reader.held_bytes and size <= MARK_BYTES:
             return True
-        if reader.held + self.bytes >= self.bytes_max:
-            self._count(reader)
+        if reader.held_bytes + self.bytes >= self.bytes_max:
+            self._release_sent(reader)
             if time.monotonic() - self._counted_s >= COUNT_EVERY_S:
-                self._count_all()
-        fits = reader.held + self.bytes < self.bytes_max or (not reader.held and size <= MARK_BYTES)
+                self._release_all_sent()
+        fits = reader.held_bytes + self.bytes < self.bytes_max or (not reader.held_bytes and size <= MARK_BYTES)
         if not fits:
-            self._refused = True
+            self._refused = True  # lets `tick` disconnect stalled clients
         return fits
 
     def is_over_limit(self, reader: ClientBacklog, times: float = SOFT_LIMIT) -> bool:
@@ -105,32 +105,32 @@ class ReplyBacklog:
 
     def reserve(self, reader: ClientBacklog, size: int) -> None:
         """Reserve `size` bytes for a reply that has not been sent yet. A negative size releases them."""
-        reader.held += size
+        reader.held_bytes += size
         self.bytes += size
 
     # --- Counting ---
 
-    def outgoing(self, reader: ClientBacklog, frame: bytes) -> bytes | zmq.Frame:
+    def track_outgoing(self, reader: ClientBacklog, frame: bytes) -> bytes | zmq.Frame:
         """Count a reply toward the client's backlog, and return the frame to send.
 
         Once per MARK_BYTES of replies, that is a tracked zmq.Frame, which shows when ZeroMQ has sent it. Otherwise it
         is `frame` itself.
         """
-        reader.unmarked += len(frame) + MESSAGE_BYTES
-        if reader.unmarked < MARK_BYTES:
+        reader.untracked_bytes += len(frame) + MESSAGE_BYTES
+        if reader.untracked_bytes < MARK_BYTES:
             return frame
         tracked = zmq.Frame(frame, track=True, copy=False)
         assert tracked.tracker is not None
         if not reader.marks:
-            reader.moved_s = time.monotonic()
+            reader.progressed_s = time.monotonic()
             self._backlogged.add(reader)
         stream_offset = reader.marks[-1].end if reader.marks else (_bytes_written(reader.descriptor) or 0)
-        reader.marks.append(Mark(tracked.tracker, reader.unmarked, stream_offset + len(frame)))
-        self.reserve(reader, reader.unmarked)
-        reader.unmarked = 0
+        reader.marks.append(Mark(tracked.tracker, reader.untracked_bytes, stream_offset + len(frame)))
+        self.reserve(reader, reader.untracked_bytes)
+        reader.untracked_bytes = 0
         return tracked
 
-    def _count(self, reader: ClientBacklog) -> None:
+    def _release_sent(self, reader: ClientBacklog) -> None:
         """Subtract the replies that have left ZeroMQ's queue from the client's backlog.
 
         CURVE frees a message after making an encrypted copy, which stays until the kernel accepts it. So a tracked
@@ -141,13 +141,13 @@ class ReplyBacklog:
             if not (len(marks) > 1 and marks[1].tracker.done) and _holds_copy(reader):
                 break
             self.reserve(reader, -marks.popleft().size)
-            reader.moved_s = time.monotonic()
+            reader.progressed_s = time.monotonic()
         if not marks:
             self._backlogged.discard(reader)
 
-    def _count_all(self) -> None:
+    def _release_all_sent(self) -> None:
         for reader in [*self._backlogged]:
-            self._count(reader)
+            self._release_sent(reader)
         self._counted_s = time.monotonic()
 
     def tick(self, local_path: str) -> int:
@@ -157,11 +157,11 @@ class ReplyBacklog:
         shared budget is nearly used up and replies were refused since the last call. Enough of them would otherwise
         starve the other clients forever.
         """
-        self._count_all()
+        self._release_all_sent()
         refused, self._refused = self._refused, False
         if not refused or self.bytes < self.bytes_max * 3 // 4:
             return 0
-        stalled = [reader for reader in self._backlogged if self._counted_s - reader.moved_s >= STALLED_S]
+        stalled = [reader for reader in self._backlogged if self._counted_s - reader.progressed_s >= STALLED_S]
         return sum(_disconnect(reader.descriptor, local_path) for reader in stalled)
 
 
@@ -174,7 +174,7 @@ def _holds_copy(reader: ClientBacklog) -> bool:
     if _is_full(reader.descriptor):
         return True
     written = _bytes_written(reader.descriptor)
-    return written is not None and written < reader.marks[0].end and time.monotonic() - reader.moved_s < STALLED_S
+    return written is not None and written < reader.marks[0].end and time.monotonic() - reader.progressed_s < STALLED_S
 
 
 def _bytes_written(descriptor: int) -> int | None:

@@ -15,7 +15,7 @@ HEADER_BYTES = 40  # a command's three numbers and its operation
 SAMPLE_KEYS_MAX = 16  # keys sampled from a range; the rest are assumed to be similar
 
 
-def expected_bytes(state: State, command: bytes) -> int:
+def expected_reply_bytes(state: State, command: bytes) -> int:
     """Estimate the size of the data that an encoded write command would return if it ran on `state` now.
 
     Only a transaction's reads count, from both branches; any other command gives 0. This is not an upper bound, because

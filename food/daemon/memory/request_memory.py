@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 from food.shared.wire.codec import FRAME_BYTES_MAX
 
-KEPT_MS = 5_000  # a reservation expires if the client does not send its request
+RESERVATION_MS = 5_000  # a reservation expires if the client does not send its request
 RESERVATIONS_MAX = 256
-UNAPPLIED_FREE_BYTES = 64 * 1024  # some small writes are always in flight, and must not block a large one
-COPIES = 8  # copies of a write that are in memory on its way to the disk, the peers and the state
+UNAPPLIED_IGNORED_BYTES = 64 * 1024  # some small writes are always in flight, and must not block a large one
+COPIES_PER_WRITE = 8  # copies of a write that are in memory on its way to the disk, the peers and the state
 
 
 class Reservation(NamedTuple):
@@ -29,7 +29,7 @@ class RequestMemory:
     def __init__(self, bytes_max: int):
         self.bytes_max = bytes_max
         self.reservations: list[Reservation] = []
-        self.memory_left = COPIES * bytes_max  # bytes by which the process can still grow
+        self.memory_left = COPIES_PER_WRITE * bytes_max  # bytes by which the process can still grow
 
     def try_reserve(self, client: object, size: int, now_ms: int, unapplied: int = 0) -> bool:
         """Reserve memory for a client's command of `size` bytes, and return whether that succeeded.
@@ -40,11 +40,11 @@ class RequestMemory:
         if size > FRAME_BYTES_MAX or len(self.reservations) >= RESERVATIONS_MAX:
             return False
         reserved = sum(reservation.size for reservation in self.reservations)
-        fits = reserved + unapplied + size <= min(self.bytes_max, self.memory_left // COPIES)
-        is_alone = not reserved and unapplied <= UNAPPLIED_FREE_BYTES
+        fits = reserved + unapplied + size <= min(self.bytes_max, self.memory_left // COPIES_PER_WRITE)
+        is_alone = not reserved and unapplied <= UNAPPLIED_IGNORED_BYTES
         if not (fits or is_alone):
             return False
-        self.reservations.append(Reservation(client, size, now_ms + KEPT_MS))
+        self.reservations.append(Reservation(client, size, now_ms + RESERVATION_MS))
         return True
 
     def on_command(self, client: object, size: int) -> None:

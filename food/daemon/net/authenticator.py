@@ -52,10 +52,10 @@ class Listener:
         self._admits, self._port_number = admits, port_number
         self._port_name = port_name
         self._encrypted = encrypted
-        self._opened: dict[int, tuple[str, int]] = {}  # descriptor: (address, value of `_handshakes` at that time)
-        self._handshakes = 0  # handshakes that succeeded or were refused by the authenticator
+        self._open_connections: dict[int, tuple[str, int]] = {}  # descriptor: (address, `_handshake_count` then)
+        self._handshake_count = 0  # handshakes that succeeded or were refused by the authenticator
         self._failure_reason = ""
-        self._hung_up: set[int] = set()
+        self._closed_over_limit: set[int] = set()
 
     def on_event(self, event: int, value: int) -> tuple[str, str] | None:
         """Handle a ZeroMQ monitor event. Return (reason, origin) if it shows a refused connection, otherwise None.
@@ -67,14 +67,14 @@ class Listener:
         """
         if event == ACCEPTED:
             address = _address(value)
-            self._opened[value] = address, self._handshakes
-            if self._admits and not self._admits(address, len(self._opened)):
-                del self._opened[value]
-                self._hung_up.add(value)
+            self._open_connections[value] = address, self._handshake_count
+            if self._admits and not self._admits(address, len(self._open_connections)):
+                del self._open_connections[value]
+                self._closed_over_limit.add(value)
                 _hang_up(value, self._port_number)
                 return ConnectionRefusal.TOO_MANY, f"from {address} on the {self._port_name}"
         elif event in (SUCCEEDED, FAILED_AUTH):  # FAILED_AUTH is our own refusal, which was already counted
-            self._handshakes += 1
+            self._handshake_count += 1
         elif event == FAILED_PROTOCOL and value == MISMATCH:
             self._failure_reason = ConnectionRefusal.NO_KEY if self._encrypted else ConnectionRefusal.WANTS_KEY
         elif event == FAILED_PROTOCOL:
@@ -83,12 +83,12 @@ class Listener:
             hang_up_reason = ConnectionRefusal.NO_KEY if self._encrypted else ConnectionRefusal.HUNG_UP
             self._failure_reason = ConnectionRefusal.SILENT if value == errno.EAGAIN else hang_up_reason
         elif event == DISCONNECTED:
-            address, handshakes_at_accept = self._opened.pop(value, (UNKNOWN, -1))
+            address, handshakes_at_accept = self._open_connections.pop(value, (UNKNOWN, -1))
             reason, self._failure_reason = self._failure_reason, ""
-            if value in self._hung_up:  # already counted when we closed it
-                self._hung_up.remove(value)
+            if value in self._closed_over_limit:  # already counted when we closed it
+                self._closed_over_limit.remove(value)
                 return None
-            if not reason and handshakes_at_accept == self._handshakes:
+            if not reason and handshakes_at_accept == self._handshake_count:
                 reason = ConnectionRefusal.NO_ZMTP  # no handshake at all has finished since this connection was opened
             if reason:
                 return reason, f"from {address} on the {self._port_name}"
@@ -157,7 +157,7 @@ class Authenticator:
             if socket in own:
                 for event, value, _ in events.take():
                     if refusal := listener.on_event(event, value):
-                        self._count(*refusal)
+                        self._count_refusal(*refusal)
         return own
 
     def _handle_zap_requests(self) -> None:
@@ -173,7 +173,7 @@ class Authenticator:
             status, text = (b"200", b"OK") if admitted else (b"400", b"this key is not admitted here")
             if not admitted:
                 key_text = ", with the client key" if credentials and credentials[0] == self._client_key else ""
-                self._count(
+                self._count_refusal(
                     ConnectionRefusal.NOT_ADMITTED,
                     f"from {address.decode(errors='replace')} on the {domain.decode()}' ports{key_text}",
                 )
@@ -190,7 +190,7 @@ class Authenticator:
             self._recent.popleft()
         return Counter(reason for _, reason in self._recent)
 
-    def _count(self, reason: str, where: str) -> None:
+    def _count_refusal(self, reason: str, where: str) -> None:
         self._recent.append((time.monotonic(), reason))
         text = f"{where}: {reason}"
         self.refused[

@@ -55,7 +55,7 @@ CLIENT_QUEUE_MAX = 50_000  # replies; reply_backlog.py also limits them in bytes
 # messages as fit into 1/QUEUE_PART of the memory, clamped to these bounds. The rest waits in the kernel.
 QUEUE_PART, QUEUE_MIN, QUEUE_MAX = 16, 8, 128
 PUBLISHED_BETWEEN_POLLS = 4
-FETCHED_QUEUE_MAX = 4  # large messages queued per peer; it fetches one at a time, so more would be duplicates
+LARGE_FRAMES_MAX = 4  # large messages queued per peer; it fetches one at a time, so more would be duplicates
 ROUTE_PARTS_MAX, ROUTE_PART_BYTES_MAX = 16, 255  # routing frames before a message; each proxy adds one
 TRACKER_STACK_BYTES = 256 * 1024
 AGENT_QUEUE_MAX = 100
@@ -120,22 +120,22 @@ class Transport:
 
         Raises CannotListen.
         """
-        _start_tracker()
+        _start_tracker_thread()
         self._context = zmq.Context()
         # Run before pyzmq's own exit handler, which frees tracked messages even if ZeroMQ is still sending them.
         atexit.register(self._context.destroy, 0)
         self.reply_backlog = ReplyBacklog(budget.replies)
         self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, budget.memory // QUEUE_PART // FRAME_BYTES_MAX))
         self._connections_max = memory.connections_max(budget.memory)
-        self._published = 0
+        self._published_count = 0
         self._large_frames: dict[str, list[zmq.MessageTracker]] = {}  # by node: large messages not yet sent
         self._local_path = str(run_dir / "client.sock")
         self._epoll = select.epoll()
-        self._short_waits = 0  # consecutive
-        self._spins_from_s = 0.0
-        self._watched: dict[int, zmq.Socket[bytes] | int] = {}
-        self._unchecked: set[zmq.Socket[bytes]] = set()  # sockets that may hold messages without a signal (`wait`)
-        self._links = address.split(",")  # this node's address on each link
+        self._short_waits = 0  # consecutive; many of them mean load, under which `_poll` spins before it sleeps
+        self._spin_paused_until_s = 0.0
+        self._watched: dict[int, zmq.Socket[bytes] | int] = {}  # by descriptor in epoll: what `wait` returns for it
+        self._maybe_readable: set[zmq.Socket[bytes]] = set()  # `wait` checks these, as epoll may miss their input
+        self._links = address.split(",")  # this node's address on each Corosync link
         self._port = port
         self.endpoint = f"{_bracketed(self._links[0])}:{port + 2}"  # where clients reach this node
         self._own_addresses = [*self._links] if address.startswith("127.") else [*self._links, "127.0.0.1"]
@@ -145,13 +145,13 @@ class Transport:
         self._reconnected_ms = 0
         # Create this before any bind: without an authenticator, ZeroMQ would accept every client.
         self.authenticator = Authenticator(self._context)
-        self._watch(int(self.authenticator.zap.FD), self.authenticator.zap)
+        self._add_to_epoll(int(self.authenticator.zap.FD), self.authenticator.zap)
         self.local_clients = self._router(CLIENT_QUEUE_MAX, self._queue_max)
         self.agent = self._router(AGENT_QUEUE_MAX, AGENT_QUEUE_MAX)
         self.gateway = gateway_socket.GatewaySocket(self._epoll)
         with suppress(OSError):  # the gateway is only slower without it
             self.gateway.listen(run_dir / "gateway.sock")
-        self.monitor = MonitorSocket()
+        self.monitor = MonitorSocket()  # the agent's fallback for monitor actions, without ZeroMQ
         with suppress(OSError):  # without it, an agent that lacks its libraries fails its monitor
             self.monitor.bind(run_dir / "monitor.sock")
         self.watch(self.monitor.descriptor)
@@ -163,7 +163,7 @@ class Transport:
             self.close()
             raise
         for socket in (self.local_clients, self.agent):
-            self._watch(int(socket.FD), socket)
+            self._add_to_epoll(int(socket.FD), socket)
 
     def _open_tcp(self, keys: DaemonKeys | None) -> None:
         """Create and bind the TCP sockets, encrypted with `keys` if there are any. Raises CannotListen."""
@@ -173,7 +173,7 @@ class Transport:
         self._publisher = self._socket(zmq.PUB, 2 * self._queue_max, PEER_FRAME_BYTES_MAX)
         self.peers = self._socket(zmq.ROUTER, PEER_QUEUE_MAX, PEER_FRAME_BYTES_MAX)
         self.clients = self._router(CLIENT_QUEUE_MAX, self._queue_max)
-        self.published = self._socket(zmq.SUB, self._queue_max, PEER_FRAME_BYTES_MAX)
+        self.published = self._socket(zmq.SUB, self._queue_max, PEER_FRAME_BYTES_MAX)  # receives peers' broadcasts
         self.published.subscribe(b"")
         self._node_keys = ClientKeys(public_key_of(keys.node), keys.node) if keys else None
         if self._node_keys:
@@ -188,14 +188,14 @@ class Transport:
                 encrypt_listener(socket, keys, domain)
             admits = self._admits if socket is self.clients else None
             events = self.authenticator.watch(socket, port_name, keys is not None, admits, self._port + 2)
-            self._watch(int(events.FD), events)
+            self._add_to_epoll(int(events.FD), events)
         for address in self._links:
             self._bind_tcp(self._publisher, address, self._port)
             self._bind_tcp(self.peers, address, self._port + 1)
         for address in self._own_addresses:
             self._bind_tcp(self.clients, address, self._port + 2)
         for socket in (self.published, self.peers, self.clients):
-            self._watch(int(socket.FD), socket)
+            self._add_to_epoll(int(socket.FD), socket)
 
     def set_budget(self, budget: MemoryBudget) -> None:
         """Apply a new budget to replies and connections. The sockets' queue lengths stay until the next start."""
@@ -221,7 +221,7 @@ class Transport:
         client_addresses = sorted(self._client_addresses)
         self.set_peers({})
         for socket in (self.published, self.peers, self.clients, *self.authenticator.listeners):
-            self._unwatch(socket)
+            self._remove_from_epoll(socket)
         self.authenticator.unwatch_all()
         self._subscription_events.close()
         for socket in (self.published, self.peers, self.clients, self._publisher):
@@ -290,7 +290,7 @@ class Transport:
         """
         links, errors = address.split(","), []
         self.endpoint = f"{_bracketed(links[0])}:{self._port + 2}"
-        self._unchecked |= {self.peers, self.clients}
+        self._maybe_readable |= {self.peers, self.clients}
         for link in (link for link in links if link not in self._links):
             serves_clients = link in (*self._own_addresses, *self._client_addresses)
             unbound = (self._publisher, self.peers) if serves_clients else (self._publisher, self.peers, self.clients)
@@ -318,7 +318,7 @@ class Transport:
         """
         port, errors = self._port + 2, []
         additional = set(addresses) - set(self._own_addresses)
-        self._unchecked.add(self.clients)
+        self._maybe_readable.add(self.clients)
         for address in sorted(self._client_addresses - additional):
             # Otherwise ZeroMQ matches only one spelling of an address.
             self.clients.setsockopt(zmq.IPV6, int(":" in address))
@@ -361,7 +361,7 @@ class Transport:
         if address:
             self._address_in_use[node] = address
             _connect_tcp(self.published, address, self._port)
-        self._unchecked.add(self.published)
+        self._maybe_readable.add(self.published)
 
     def _connect(self, node: str, address: str) -> None:
         dealer = self._socket(zmq.DEALER, PEER_QUEUE_MAX, PEER_FRAME_BYTES_MAX)
@@ -407,7 +407,7 @@ class Transport:
             if f"tcp://{_bracketed(address)}:{self._port}" in failed:
                 self._unsubscribe(address)
                 _connect_tcp(self.published, address, self._port)
-                self._unchecked.add(self.published)
+                self._maybe_readable.add(self.published)
 
     def client_endpoint(self, node: str) -> str | None:
         """Return the host:port at which clients reach `node`, or None if its address is unknown.
@@ -430,18 +430,18 @@ class Transport:
 
     def watch(self, descriptor: int) -> None:
         """Add a file descriptor to those that `wait` reports."""
-        self._watch(descriptor, descriptor)
+        self._add_to_epoll(descriptor, descriptor)
 
-    def _watch(self, descriptor: int, reported: zmq.Socket[bytes] | int) -> None:
+    def _add_to_epoll(self, descriptor: int, reported: zmq.Socket[bytes] | int) -> None:
         self._epoll.register(descriptor, select.EPOLLIN)
         self._watched[descriptor] = reported
         if isinstance(reported, zmq.Socket):
-            self._unchecked.add(reported)
+            self._maybe_readable.add(reported)
 
-    def _unwatch(self, socket: zmq.Socket[bytes]) -> None:
+    def _remove_from_epoll(self, socket: zmq.Socket[bytes]) -> None:
         self._epoll.unregister(int(socket.FD))
         del self._watched[int(socket.FD)]
-        self._unchecked.discard(socket)
+        self._maybe_readable.discard(socket)
 
     def wait(self, wait_s: float) -> set[zmq.Socket[bytes] | int]:
         """Wait up to `wait_s` for input, and return the sockets and descriptors that may be readable.
@@ -450,7 +450,7 @@ class Transport:
         twice. However, a ZeroMQ descriptor is edge-triggered, and any call on the socket may consume the signal. So
         every socket used since the last call is checked before sleeping.
         """
-        unchecked = self._unchecked = {*filter(_readable, self._unchecked)}
+        unchecked = self._maybe_readable = {*filter(_readable, self._maybe_readable)}
         ready: set[zmq.Socket[bytes] | int] = {*unchecked}
         for descriptor, _ in self._poll(0 if ready else wait_s):
             ready.add(source := self._watched.get(descriptor, descriptor))
@@ -465,17 +465,17 @@ class Transport:
         next message, so `wait` need not check it.
         """
         if (yield from receive(socket, backlog)):
-            self._unchecked.discard(socket)
+            self._maybe_readable.discard(socket)
 
     def _poll(self, wait_s: float) -> list[tuple[int, int]]:
         """Wait up to `wait_s` and return epoll's events. Under load, busy-poll briefly before sleeping."""
         poll, started_s, events = self._epoll.poll, time.monotonic(), []
-        if self._short_waits >= LOADED_WAITS and started_s >= self._spins_from_s:
+        if self._short_waits >= LOADED_WAITS and started_s >= self._spin_paused_until_s:
             spin_until_s = started_s + min(SPIN_S, wait_s)
             while not (events := poll(0, EVENTS_MAX)) and time.monotonic() < spin_until_s:
                 os.sched_yield()
             if time.monotonic() - started_s > SHORT_WAIT_S:  # another process kept the CPU after we yielded
-                self._spins_from_s = started_s + SPIN_PAUSE_S
+                self._spin_paused_until_s = started_s + SPIN_PAUSE_S
         events = events or poll(wait_s, EVENTS_MAX)
         self._short_waits = self._short_waits + 1 if time.monotonic() - started_s < SHORT_WAIT_S else 0
         return events
@@ -490,22 +490,22 @@ class Transport:
             return gateway_socket.reply(socket, frame)
         if socket.closed:
             return False  # the request came before the keys were changed
-        self._unchecked.add(socket)
+        self._maybe_readable.add(socket)
         if reader is None:
             return _send(socket, [*route, frame])
         if self.reply_backlog.is_over_limit(reader, HARD_LIMIT):
             return False
         if len(route) > 1:  # the routing frames of proxies take memory too
-            reader.unmarked += sum(MESSAGE_BYTES + len(part) for part in route)
-        return _send(socket, [*route, self.reply_backlog.outgoing(reader, frame)])
+            reader.untracked_bytes += sum(MESSAGE_BYTES + len(part) for part in route)
+        return _send(socket, [*route, self.reply_backlog.track_outgoing(reader, frame)])
 
     def disconnect_stalled(self) -> int:
         """Disconnect local clients whose unread replies starve others, and return their number. Call every tick."""
         return self.reply_backlog.tick(self._local_path)
 
     def publish(self, frame: bytes) -> None:
-        self._published += 1
-        if self._published % PUBLISHED_BETWEEN_POLLS == 0:
+        self._published_count += 1
+        if self._published_count % PUBLISHED_BETWEEN_POLLS == 0:
             # Otherwise the socket learns only once per millisecond what was sent, and considers its short queue full.
             self._publisher.getsockopt(_EVENTS)
         _send(self._publisher, [frame])
@@ -523,7 +523,7 @@ class Transport:
         if len(frame) >= MARK_BYTES:
             unsent = [tracker for tracker in self._large_frames.get(node, ()) if not tracker.done]
             self._large_frames[node] = unsent
-            if len(unsent) >= FETCHED_QUEUE_MAX:
+            if len(unsent) >= LARGE_FRAMES_MAX:
                 return None
             outgoing = zmq.Frame(frame, track=True, copy=False)
             unsent.append(zmq.MessageTracker(outgoing))
@@ -547,7 +547,7 @@ class Transport:
         atexit.unregister(self._context.destroy)
 
 
-def _start_tracker() -> None:
+def _start_tracker_thread() -> None:
     """Start pyzmq's thread for tracked messages now, because memory may be short later.
 
     A data size limit counts thread stacks, so the thread gets a small stack and a context without an I/O thread.
@@ -614,7 +614,7 @@ def receive(socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> G
     """
     recv, getsockopt = socket.recv, socket.getsockopt
     size = 0
-    if getsockopt(_RCVMORE) and not _skip(socket):  # the last iteration did not finish discarding a message
+    if getsockopt(_RCVMORE) and not _discard_parts(socket):  # the last iteration did not finish discarding a message
         return False
     for received in range(BATCH_MAX):
         # Receiving from an empty socket raises an exception, which costs as much as several polls. So poll after each
@@ -633,7 +633,7 @@ def receive(socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> G
             reader.descriptor, reader.origin = second.get(_SRCFD), second
         while getsockopt(_RCVMORE):
             if len(frames) > ROUTE_PARTS_MAX or len(frames[-1]) > ROUTE_PART_BYTES_MAX:
-                while not _skip(socket) and backlog is None:
+                while not _discard_parts(socket) and backlog is None:
                     pass  # ZeroMQ aborts if we close a connection in the middle of a message, as we do with peers'
                 yield [b""]
                 return False
@@ -649,7 +649,7 @@ def receive(socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> G
     return False
 
 
-def _skip(socket: zmq.Socket[bytes]) -> bool:
+def _discard_parts(socket: zmq.Socket[bytes]) -> bool:
     """Discard up to BATCH_MAX parts of the current message, and return whether its end was reached."""
     for _ in range(BATCH_MAX):
         socket.recv(_NOBLOCK, copy=False)

@@ -6,7 +6,7 @@ share it.
 
 A newer version may append fields to a message. Unknown fields are ignored, so that mixed versions work together. The
 first release rejects them instead, so a PollReply includes its later fields only for a process whose incarnation ends
-with LENIENT.
+with ACCEPTS_NEW_FIELDS.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from food.shared.wire.codec import InvalidFrame, pack, short_repr, unpack
 from food.shared.wire.unpack import NUMBER_MAX, new
 
 WIRE_VERSION = 1
-LENIENT = "+"
+ACCEPTS_NEW_FIELDS = "+"
 POLL_REPLY_LEGACY_FIELDS = PollReply._fields.index("verdict")  # the number of fields that every version has
 _KINDS = {int(kind): kind for kind in Kind}  # a dict, because `Kind(number)` would double the cost of an entry
 HASH_MAX = 2**64 - 1
@@ -68,7 +68,7 @@ def encode(cluster: str, sender: Member, message: Message) -> bytes:
     fields: Iterable[Any] = message
     if isinstance(message, (Append, FetchReply)):
         fields = (message.epoch, message.prev, pack_runs(message.entries), message.commit)
-    elif isinstance(message, PollReply) and not message.incarnation.endswith(LENIENT):
+    elif isinstance(message, PollReply) and not message.incarnation.endswith(ACCEPTS_NEW_FIELDS):
         fields = message[:POLL_REPLY_LEGACY_FIELDS]
     return pack([WIRE_VERSION, cluster, sender.node, sender.store, code, *fields])
 

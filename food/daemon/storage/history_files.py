@@ -66,10 +66,10 @@ class HistoryFiles:
         self._store = store.encode()
         self._files: deque[File] = deque()  # oldest first, without a gap
         self._obsolete: deque[Path] = deque()
-        self._number = 0  # the highest file number ever used
+        self._last_file_number = 0  # the highest file number ever used
         self._checksum = 0  # CRC of the last file's whole content
-        self._revision = 0  # the files have no change after this one
-        self._marked = False  # whether they end with a mark
+        self._last_revision = 0  # the files have no change after this one
+        self._ends_with_mark = False  # whether they end with a mark
         self._paused = self._failing = False
 
     @property
@@ -88,9 +88,9 @@ class HistoryFiles:
         gc.disable()  # it would scan the state repeatedly, and there are no cycles
         try:
             paths = sorted(self._directory.glob(f"{PREFIX}{'[0-9]' * 12}"), reverse=True)
-            self._number = int(paths[0].name.removeprefix(PREFIX)) if paths else 0
+            self._last_file_number = int(paths[0].name.removeprefix(PREFIX)) if paths else 0
             if load:
-                state.recent.restore(self._backwards(paths, state.revision), state.rows, state.compacted)
+                state.recent.restore(self._recover_newest_first(paths, state.revision), state.rows, state.compacted)
         except (OSError, ValueError, TypeError, struct.error, MemoryError, msgpack.UnpackException) as error:
             self._files.clear()
             self.warning = f"{type(error).__name__}: {error}"
@@ -100,17 +100,17 @@ class HistoryFiles:
         if self.warning:
             lost = f"changes up to revision {state.recent.since} can no longer be watched here"
             self.warning = f"{lost}: {self.warning}"
-        self._revision, self._marked = state.revision, True
+        self._last_revision, self._ends_with_mark = state.revision, True
         self._obsolete.extend(sorted({*paths} - {file.path for file in self._files}))
         while self._obsolete:  # delete them now, because a later file would hide the valid ones
             self.prune_step()
 
-    def _backwards(self, paths: list[Path], revision: int) -> Iterator[SavedHistory]:
+    def _recover_newest_first(self, paths: list[Path], revision: int) -> Iterator[SavedHistory]:
         """Yield each file's watch history, newest first, from `revision` back to the first gap or damaged file.
 
         This also registers the files as in use, and truncates the newest one after its end marker for `revision`.
         """
-        mark = self._mark(revision)
+        mark = self._pack_mark(revision)
         expected_checksum = 0  # from the header of the next newer file
         for path in paths:
             data = self._read(path)
@@ -145,7 +145,7 @@ class HistoryFiles:
                 return data if data.startswith(MAGIC + self._store) else b""
         return b""
 
-    def _mark(self, revision: int) -> bytes:
+    def _pack_mark(self, revision: int) -> bytes:
         return MARK.pack(0xCF, revision, b"\xc0\xc4\x0c", self._store)  # no value contains this signature by chance
 
     # --- Saving ---
@@ -157,15 +157,15 @@ class HistoryFiles:
         more than some slack. That limit is needed because the files' end markers do not count toward the history's
         memory limit.
         """
-        if not unsaved.follows or self._paused:
+        if not unsaved.follows or self._paused:  # a gap in the history, or a nearly full disk
             self._discard_all()
         while len(self._files) > 1 and (self._files[1].since <= unsaved.since or self.size > bytes_max + SLACK_BYTES):
             self._obsolete.append(self._files.popleft().path)
         if not self._files:
             # Some changes of the first revision here may have been discarded with the earlier files.
-            self._revision = max(unsaved.since, self._revision if unsaved.follows else 0)
-            self._marked = False
-        has_changes = unsaved.changes or not self._marked or unsaved.revision != self._revision
+            self._last_revision = max(unsaved.since, self._last_revision if unsaved.follows else 0)
+            self._ends_with_mark = False
+        has_changes = unsaved.changes or not self._ends_with_mark or unsaved.revision != self._last_revision
         if not self._paused and has_changes:
             try:
                 self._append(unsaved)
@@ -176,7 +176,7 @@ class HistoryFiles:
                 self._failing = True
                 self._discard_all()
         last_changed = unsaved.changes[-1][0] if unsaved.changes else 0
-        self._revision = max(self._revision, last_changed, unsaved.revision or 0)
+        self._last_revision = max(self._last_revision, last_changed, unsaved.revision or 0)
 
     def _append(self, unsaved: UnsavedHistory) -> None:
         with contextlib.ExitStack() as opened:
@@ -187,19 +187,19 @@ class HistoryFiles:
                 elif descriptor < 0:
                     descriptor = _open_to_sync(opened, self._files[-1].path, os.O_WRONLY | os.O_APPEND)
                 self._write(descriptor, data)
-                self._revision = max(self._revision, revision)
-            self._marked = unsaved.revision is not None
+                self._last_revision = max(self._last_revision, revision)
+            self._ends_with_mark = unsaved.revision is not None
             if unsaved.revision is not None:
-                mark = self._mark(unsaved.revision)
+                mark = self._pack_mark(unsaved.revision)
                 self._write(descriptor, mark + CHECKSUM.pack(crc32(mark, self._checksum)))
 
     def _start_file(self, opened: contextlib.ExitStack) -> int:
-        self._number += 1
-        path = self._directory / f"{PREFIX}{self._number:012}"
-        header = HEADER.pack(MAGIC, self._store, bool(self._files), self._checksum, self._revision)
+        self._last_file_number += 1
+        path = self._directory / f"{PREFIX}{self._last_file_number:012}"
+        header = HEADER.pack(MAGIC, self._store, bool(self._files), self._checksum, self._last_revision)
         _open_to_sync(opened, self._directory, os.O_RDONLY | os.O_DIRECTORY)
         descriptor = _open_to_sync(opened, path, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
-        self._files.append(File(path, self._revision, 0))
+        self._files.append(File(path, self._last_revision, 0))
         self._checksum = 0
         self._write(descriptor, header)
         return descriptor
@@ -219,7 +219,7 @@ class HistoryFiles:
             with contextlib.suppress(OSError):
                 self._obsolete.popleft().unlink()
 
-    def free_space(self, lacking_bytes: int) -> int:
+    def delete_to_free(self, lacking_bytes: int) -> int:
         """Delete the oldest history files to free `lacking_bytes`, and return the number of bytes freed.
 
         Keys take priority over history: if deleting all files is not enough, writing history is paused.

@@ -50,7 +50,7 @@ class DiskRows(MutableMapping[bytes, Row]):
         except sqlite3.Error as error:
             raise ScratchFailed(str(error)) from error
 
-    def add_first(self, key: bytes, row: Row | None) -> bool:
+    def add_if_absent(self, key: bytes, row: Row | None) -> bool:
         """Insert a row unless its key was already added, and return whether it was inserted."""
         return bool(self._execute("INSERT OR IGNORE INTO rows VALUES (?, ?)", (key, row)).rowcount)
 
@@ -113,7 +113,7 @@ class _DiskState(State):
     Only sessions, leases and the names of leased keys stay in memory.
     """
 
-    def use(self, rows: DiskRows) -> None:
+    def use_disk_rows(self, rows: DiskRows) -> None:
         self._disk = rows
         self.rows, self.keys = cast(Any, rows), cast(Any, _DiskKeys(rows))
 
@@ -139,7 +139,7 @@ class Salvage(Store):
     def __init__(self, directory: Path, rows: DiskRows):
         """Copy the keys of the store in `directory` to `rows`, and apply its whole log.
 
-        Raises StoreBroken, StoreCorrupt or LogTooNew.
+        Raises StoreBroken, StoreCorrupt, LogTooNew, or ScratchFailed if `rows` cannot be written.
         """
         self.path, self.rows = directory / "food.db", rows
         if not self.path.is_file():
@@ -172,12 +172,12 @@ class Salvage(Store):
             )
         self.revision = self._state.revision
         self.users = self._state.access.table.to_wire()
-        self.has_restore_grant = has_temporary_root(self._state)
+        self.has_temporary_root = has_temporary_root(self._state)  # an unfinished restore made the shared key root
         self.leased_keys = count_leased_keys(self._state.leases)
 
     def _read_state(self) -> None:
         """Copy each key's newest row to the scratch database, and restore the rest of the state in memory."""
-        stored_format = self._get("format")
+        stored_format = self._get_meta("format")
         if stored_format not in FORMATS_READ:
             raise StoreBroken(
                 f"{self.path} has unknown format {stored_format}: install the version of food that wrote it"
@@ -188,7 +188,7 @@ class Salvage(Store):
         stored_rows = Segments(self._db).newest_first() if has_segments else self._db.execute("SELECT * FROM state")
         for key, value, *numbers in stored_rows:
             row = None if value is None else Row.of(key, value, *numbers)
-            is_newest = self.rows.add_first(key, row)
+            is_newest = self.rows.add_if_absent(key, row)
             if is_newest and row:
                 builder.hash ^= row.hash
                 builder.bytes += len(key) + row.size
@@ -197,12 +197,12 @@ class Salvage(Store):
                     builder.leased_bytes += len(key) + row.size
         self.rows.drop_deleted()
         self._restore_state(self._state, builder)
-        self._state.use(self.rows)
+        self._state.use_disk_rows(self.rows)
         _require_version(self._state.log_version)
 
     def _apply_log(self) -> Position:
         """Apply all stored entries, committed or not, and return the last one's position. Raises ValueError."""
-        (base_epoch, base_index), base_members = self._get("base")
+        (base_epoch, base_index), base_members = self._get_meta("base")
         last = Position(Epoch(*base_epoch), base_index)
         if base_members:
             self._on_members(unpack_members(base_members), applies=False)
@@ -214,7 +214,7 @@ class Salvage(Store):
                     )
                 last = Position(entry.epoch, entry.index)
                 self._apply(entry)
-        if self._state.applied != last.index or last.index < self._get("commit"):
+        if self._state.applied != last.index or last.index < self._get_meta("commit"):
             raise ValueError(
                 f"the stored replication log (entries {base_index} to {last.index}) contradicts the applied index "
                 f"({self._state.applied}) or the commit index"

@@ -128,7 +128,7 @@ class Segments:
         sweep_max = SWEEP_LOW_SPACE_BYTES_MAX if thorough or self._db.low_on_space else SWEEP_BYTES_MAX
         budget_bytes = sweep_max + 2 * log_bytes
         kept: list[StateRow] = []
-        drop_budget_bytes = DROP_BYTES_MAX if thorough else 0
+        drop_budget_bytes = DROP_BYTES_MAX if thorough else 0  # extra, for segments without current rows
         while self.needs_sweep(thorough) and budget_bytes > 0:
             query = f"SELECT number, data, sum FROM {self._table} ORDER BY number LIMIT 1"
             number, data, stored_sum = self._db.execute(query).fetchone()

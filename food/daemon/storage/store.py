@@ -67,12 +67,12 @@ SCHEMA = (
     SEGMENTS,
     SESSIONS,
 )
-EMPTY = {"starts": 0, "promise": NO_EPOCH, "commit": 0, "base": [START, None], "state": [0, 0, "0"]}  # in `meta`
+META_DEFAULTS = {"starts": 0, "promise": NO_EPOCH, "commit": 0, "base": [START, None], "state": [0, 0, "0"]}
 KIND = itemgetter(Entry._fields.index("kind"))
-PROMOTIONS = "promotions"  # in `meta`: the most recent promotions, for operators
+PROMOTION_HISTORY = "promotions"  # in `meta`: the most recent promotions, for operators
 QUARANTINE_PREFIX = "set-aside-"  # prefix of the directories of quarantined stores
 WAS_EMPTY = "was-empty"  # marker file in such a directory: the store held no log
-SEEN = "seen "  # prefix in `meta`, followed by another store's ID: its known (starts, incarnation)
+KNOWN_START_PREFIX = "seen "  # prefix in `meta`, followed by another store's ID: its known (starts, incarnation)
 
 
 class Space(NamedTuple):
@@ -108,7 +108,7 @@ class Store:
         self.budget = budget  # the daemon replaces it at a reload
         self.low_memory = low_memory
         self.written_bytes = 0  # bytes of log entries written by this process
-        self.saves = Latency()
+        self.save_latency = Latency()
         self.defragmenting = False
         self._flushes_before_vacuum = 0  # while defragmenting
         self.defragment_error = ""  # why the last defragmentation failed
@@ -155,9 +155,9 @@ class Store:
         """Create or upgrade the tables if necessary, count this start, and return the store's content."""
         if not self._db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
             self._create()
-        if "remembers" in self._db.tables():
-            first_format.add_checksums(self._db, EMPTY, SEEN)
-        stored_format = self._get("format")
+        if "remembers" in self._db.tables():  # only the earliest format has this table
+            first_format.add_checksums(self._db, META_DEFAULTS, KNOWN_START_PREFIX)
+        stored_format = self._get_meta("format")
         if stored_format not in FORMATS_READ:  # from a newer version: the store is intact, so do not quarantine it
             newest = FORMATS_READ[-1]
             raise StoreBroken(
@@ -165,15 +165,15 @@ class Store:
                 "install the version of food that wrote it"
             )
         if stored_format < FORMAT:
-            self._convert()
-        self._staging.discard()
-        starts = self._get("starts") + 1
-        self._put("starts", starts)
+            self._convert_to_segments()
+        self._staging.discard()  # a partly received snapshot
+        starts = self._get_meta("starts") + 1
+        self._put_meta("starts", starts)
         self._format = FORMAT
-        if type(store := self._get("store")) is not str:
+        if type(store := self._get_meta("store")) is not str:
             raise ValueError("the store ID saved in the database is invalid: it must be a string")
         recovered = self._recover(Member(node, store), starts)
-        self._put("format", self._format)  # only known after the memberships were read
+        self._put_meta("format", self._format)  # only known after the memberships were read
         return recovered
 
     def _create(self) -> None:
@@ -184,10 +184,10 @@ class Store:
     def _create_tables(self) -> None:
         for table in SCHEMA:
             self._db.execute(f"CREATE TABLE {table}")
-        for name, value in {"format": FORMAT, "store": uuid.uuid4().hex, **EMPTY}.items():
-            self._put(name, value)
+        for name, value in {"format": FORMAT, "store": uuid.uuid4().hex, **META_DEFAULTS}.items():
+            self._put_meta(name, value)
 
-    def _convert(self) -> None:
+    def _convert_to_segments(self) -> None:
         """Upgrade a store of on-disk format 1 or 2: move its keys from one SQLite row each into batches (segments)."""
         for name in {*self._db.tables()} - {"meta", "log", "state", "sessions"}:  # staged and discarded tables
             self._db.execute(f"DROP TABLE {name}")
@@ -198,7 +198,7 @@ class Store:
     def _recover(self, member: Member, starts: int) -> Recovered:
         """Read the state, the log and the metadata. Raise ValueError if they are damaged or inconsistent."""
         self._check_pages()
-        promise = Epoch(*self._get("promise"))
+        promise = Epoch(*self._get_meta("promise"))
         state = self._recover_state()
         self.budget = self.budget.for_state_size(growth.size(state))
         log, commit = self._recover_log(state.applied)
@@ -208,11 +208,13 @@ class Store:
                 f"the database has inconsistent log positions: compacted to {base}, applied {applied},"
                 f" commit {commit}, last {log.last}, promised epoch {promise}"
             )
-        meta = {name: self._get(name) for (name,) in self._db.execute("SELECT name FROM meta")}  # verifies every row
+        meta = {name: self._get_meta(name) for (name,) in self._db.execute("SELECT name FROM meta")}  # verifies each
         known_starts = {
-            name.removeprefix(SEEN): tuple(last_start) for name, last_start in meta.items() if name.startswith(SEEN)
+            name.removeprefix(KNOWN_START_PREFIX): tuple(last_start)
+            for name, last_start in meta.items()
+            if name.startswith(KNOWN_START_PREFIX)
         }
-        promotions = tuple(Promotion(*fields) for fields in meta.get(PROMOTIONS, ()))
+        promotions = tuple(Promotion(*fields) for fields in meta.get(PROMOTION_HISTORY, ()))
         return Recovered(member, starts, promise, log, commit, state, known_starts, promotions)
 
     def _check_pages(self) -> None:
@@ -233,12 +235,12 @@ class Store:
         have written them.
         """
         kept_bytes = 0 if self.low_memory else self.budget.kept_log
-        (base_epoch, base_index), packed_members = self._get("base")
+        (base_epoch, base_index), packed_members = self._get_meta("base")
         base_members = unpack_members(packed_members) if packed_members else None
         log = Log(Position(Epoch(*base_epoch), base_index), base_members)
         if base_members:
             self._raise_format_for_members(base_members)
-        commit = self._get("commit")
+        commit = self._get_meta("commit")
         for row_commit, entries in self._saved_entries():
             commit = max(commit, row_commit)
             self._raise_format_for_entries(entries)
@@ -285,7 +287,7 @@ class Store:
         """
         if self._format < needed:
             self._format = needed
-            self._put("format", needed)
+            self._put_meta("format", needed)
 
     def _recover_state(self) -> State:
         state = State()
@@ -299,7 +301,7 @@ class Store:
         for number, data, stored_sum in self._db.execute("SELECT id, data, sum FROM sessions"):
             verify(number, data, stored_sum, _record_name(number))
             builder.records[number] = data
-        applied, revision, state_hash, *version_2_fields = self._get("state")
+        applied, revision, state_hash, *version_2_fields = self._get_meta("state")
         state.restore(applied, StateMetadata(revision, int(state_hash, 16), *version_2_fields), builder)
 
     def load_state(self, feed_watchdog: Callable[[], None]) -> State:
@@ -336,33 +338,33 @@ class Store:
         except ValueError as error:
             raise classify(self.path, error) from error
         self._db.uncheckpointed_bytes += SAVE_BYTES_MIN
-        self.saves.observe(time.monotonic() - started_s)
+        self.save_latency.observe(time.monotonic() - started_s)
 
     def _write(self, save: Save) -> None:
         """Write each part of `save` to its table, within the caller's transaction."""
-        for chunk in save.staged:
+        for chunk in save.staged:  # of a snapshot that is being received
             self._staging.add(chunk)
         if save.snapshot:
-            self._install(save.snapshot)
+            self._install_snapshot(save.snapshot)
         if save.truncate_from is not None:
             self._truncate(save.truncate_from, save.commit)
         for row in _log_rows(save.entries):
             self._append(row, save.commit)
         if save.promise:
-            self._put("promise", save.promise)
+            self._put_meta("promise", save.promise)
         for store, last_start in save.known_starts.items():
-            self._put(SEEN + store, last_start)
+            self._put_meta(KNOWN_START_PREFIX + store, last_start)
         if save.promotions:
-            self._put(PROMOTIONS, save.promotions)
+            self._put_meta(PROMOTION_HISTORY, save.promotions)
         if changes := save.changes:
-            self._flush(changes)
+            self._flush_state(changes)
         if save.compact:
             position, members = save.compact
             # The condition on `last` would suffice, but only `first` is indexed. Rows do not overlap.
             self._db.execute("DELETE FROM log WHERE first <= ?1 AND last <= ?1", position.index)
             self._put_base(position, members)
         if save.changes or not save.entries:  # otherwise the log row has the commit index, which saves a page write
-            self._put("commit", save.commit)
+            self._put_meta("commit", save.commit)
         self._staging.cleanup_step()
 
     def _append(self, entries: list[Entry], commit: int) -> None:
@@ -382,7 +384,7 @@ class Store:
             self._db.execute("DELETE FROM log WHERE first = ?", first)
             self._append([entry for entry in _unpack_log_row(first, data)[1] if entry.index < index], commit)
 
-    def _flush(self, changes: Changes) -> None:
+    def _flush_state(self, changes: Changes) -> None:
         """Write the keys, sessions and leases that changed in memory to their tables on disk."""
         if changes.emptied:  # an import reuses old revisions, so a sweep could mistake an old row for a live one
             self._segments = self._staging.empty_segments()
@@ -396,7 +398,7 @@ class Store:
         self._flushed_bytes = self.written_bytes
         self._put_state(changes.applied, changes.numbers)
 
-    def _install(self, snapshot: SnapshotHeader) -> None:
+    def _install_snapshot(self, snapshot: SnapshotHeader) -> None:
         """Replace the stored state with the fully received snapshot, and empty the log so that it continues there."""
         self._db.execute("DELETE FROM log")
         self._segments = self._staging.install(snapshot)
@@ -408,20 +410,20 @@ class Store:
         if numbers.log_version > 1:
             self._raise_format_for_version(numbers.log_version)
             fields += [numbers.log_version, numbers.compacted]
-        self._put("state", fields)
+        self._put_meta("state", fields)
 
     def _put_base(self, position: Position, members: MemberList) -> None:
         self._raise_format_for_members(members)
-        self._put("base", [position, pack_members(members)])
+        self._put_meta("base", [position, pack_members(members)])
 
-    def _get(self, name: str) -> Any:
+    def _get_meta(self, name: str) -> Any:
         row = self._db.execute("SELECT value, sum FROM meta WHERE name = ?", name).fetchone()
         if row is None:
             raise ValueError(f"the database's metadata row {name} is missing, so the store cannot be loaded")
         verify(name, row[0], row[1], name)
         return msgpack.unpackb(row[0])
 
-    def _put(self, name: str, value: Any) -> None:
+    def _put_meta(self, name: str, value: Any) -> None:
         data = msgpack.packb(value)
         self._db.execute("INSERT OR REPLACE INTO meta VALUES (?, ?, ?)", name, data, checksum(name, data))
 
@@ -481,7 +483,7 @@ class Store:
         pending_bytes = self._db.uncheckpointed_bytes + 2 * (self.written_bytes - self._flushed_bytes)
         left = max(0, free + min(free, unused_bytes) - pending_bytes)
         reserve = min(RESERVE_BYTES, file_system.f_blocks * file_system.f_frsize // RESERVE_PART)
-        left += self.history.free_space(HISTORY_RESERVES * reserve - left)
+        left += self.history.delete_to_free(HISTORY_RESERVES * reserve - left)
         low = left < (reserve * RESERVE_HYSTERESIS if self._db.low_on_space else reserve)
         self._db.low_on_space = low
         few_inodes = file_system.f_files > 0 and file_system.f_favail < INODES_MIN  # btrfs has 0 of 0

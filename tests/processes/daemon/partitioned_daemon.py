@@ -9,16 +9,16 @@ from food.core.raft.messages import Message
 from food.daemon.__main__ import main
 from food.daemon.daemon import Daemon
 
-_step, _publish, _send = Daemon._step, Daemon.publish, Daemon.send
+_handle_peer_frame, _publish, _send = Daemon._handle_peer_frame, Daemon.publish, Daemon.send
 
 
 def _is_cut(self: Daemon) -> bool:
     return (self._data_dir / "cut").exists()
 
 
-def _cut_step(self: Daemon, *arguments: Any) -> None:
+def _cut_receive(self: Daemon, *arguments: Any) -> None:
     if not _is_cut(self):
-        _step(self, *arguments)
+        _handle_peer_frame(self, *arguments)
 
 
 def _cut_publish(self: Daemon, message: Message) -> None:
@@ -31,7 +31,7 @@ def _cut_send(self: Daemon, node: str, message: Message) -> None:
         _send(self, node, message)
 
 
-Daemon._step = _cut_step  # type: ignore[method-assign,assignment]  # replaced, like the next two
+Daemon._handle_peer_frame = _cut_receive  # type: ignore[method-assign,assignment]  # replaced, like the next two
 Daemon.publish = _cut_publish  # type: ignore[method-assign]  # as above
 Daemon.send = _cut_send  # type: ignore[method-assign]  # as above
 sys.exit(main())

@@ -102,7 +102,7 @@ class Node:
             self.pipe.receive()
             self.replica.tick(self.now_ms)
             iteration.finish_iteration(self.replica, self, self.now_ms)
-            self.guardian_orders.send_changes(self.now_ms, acting=self.requests.busy)
+            self.guardian_orders.send_changes(self.now_ms, action_pending=self.requests.has_pending_action)
             self.requests.reply_to_finished(self.now_ms)
             self.receive()
             if self.confirming:
@@ -357,14 +357,14 @@ def test_a_monitor_reports_the_role(node: Node) -> None:
 
 def test_degraded_states_are_reported_only_if_enabled(three: Node) -> None:
     assert three.request("monitor")[0]["rc"] == 0
-    three.requests.degraded = True
+    three.requests.use_degraded = True
     [reply] = three.request("monitor")
     assert reply["rc"] == 190 and "n2, n3" in reply["reason"]
 
 
 def test_a_primary_short_of_members_is_degraded() -> None:
     node = found_three()
-    node.requests.degraded = True
+    node.requests.use_degraded = True
     [reply] = node.request("monitor")
     node.close()
     assert reply["rc"] == 191 and "2 of 3 in sync" in reply["reason"]
@@ -534,7 +534,7 @@ def test_the_golden_reply_of_a_degraded_backup() -> None:
     node.step(OTHER, Heartbeat(Epoch(9, OTHER.store), Position(Epoch(9, OTHER.store), 50), 1, 0))
     node.replica.demote(node.now_ms, 0)
     node.turn()
-    node.requests.degraded = True
+    node.requests.use_degraded = True
     reply = node.request("monitor")[0]
     node.close()
     assert reply["rc"] == 190 and list(reply) == ["v", "rc", "reason", "role"]

@@ -7,7 +7,7 @@ from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
 from food.conditions.catalog import Code, Condition
 from food.daemon import cluster_status
-from food.daemon.cluster_status import INTERVAL_MS, ClusterStatus, ClusterStatusPoller
+from food.daemon.cluster_status import FAST_INTERVAL_MS, ClusterStatus, ClusterStatusPoller
 
 IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban="")
 BANNED = IDLE._replace(ban="cli-ban-food-clone-on-n2")
@@ -15,13 +15,13 @@ BANNED = IDLE._replace(ban="cli-ban-food-clone-on-n2")
 BAN = Code.BLOCKED_BANNED(constraint=BANNED.ban, node="n2", command=f"pcs constraint delete {BANNED.ban}")
 UNMANAGED = Code.BLOCKED_UNMANAGED(clone="food-clone")
 A_WHILE_MS = 8_000
-IDLE_INTERVAL_MS, LONG_MS = 2 * INTERVAL_MS, 6 * INTERVAL_MS  # a fraction of the real ones
+IDLE_INTERVAL_MS, FAST_POLLING_MS = 2 * FAST_INTERVAL_MS, 6 * FAST_INTERVAL_MS  # a fraction of the real ones
 
 
 @pytest.fixture(autouse=True)
 def short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster_status, "IDLE_INTERVAL_MS", IDLE_INTERVAL_MS)
-    monkeypatch.setattr(cluster_status, "LONG_MS", LONG_MS)
+    monkeypatch.setattr(cluster_status, "FAST_POLLING_MS", FAST_POLLING_MS)
 
 
 class Watched:
@@ -93,13 +93,13 @@ def test_deliberate_ban_is_not_reported_as_a_problem() -> None:
 )
 def test_nothing_is_said_while_pacemaker_may_still_act(answers: list[ClusterStatus | None]) -> None:
     watched = without_primary()
-    assert watched.run(LONG_MS, *answers) > 3
+    assert watched.run(FAST_POLLING_MS, *answers) > 3
     assert watched.said == {None}
 
 
 def test_ordinary_failover_causes_no_poll() -> None:
     watched = without_primary()
-    count = watched.run(INTERVAL_MS, IDLE)
+    count = watched.run(FAST_INTERVAL_MS, IDLE)
     watched.sim.promote("n2")
     assert count + watched.run(2 * IDLE_INTERVAL_MS, IDLE) == 0
 
@@ -125,7 +125,7 @@ def test_text_does_not_flap_and_polls_slow_down() -> None:
     watched = without_primary()
     watched.run(A_WHILE_MS, BANNED)
     watched.said.clear()
-    watched.run(LONG_MS, BANNED, BANNED._replace(busy=True))
+    watched.run(FAST_POLLING_MS, BANNED, BANNED._replace(busy=True))
     assert watched.run(2 * IDLE_INTERVAL_MS, BANNED) == 2
     assert watched.said == {Code.UNPROMOTED_BLOCKED(cause=BAN)}
 
@@ -138,7 +138,7 @@ def test_a_backup_knows_beforehand_that_it_would_not_be_promoted(
     watched = Watched(bootstrapped(3))
     assert watched.run(IDLE_INTERVAL_MS, survey._replace(promoted=True)) == 1
     assert watched.surveys.promotion_blocker == why and watched.said == {None}
-    watched.run(INTERVAL_MS, later)
+    watched.run(FAST_INTERVAL_MS, later)
     assert watched.surveys.promotion_blocker is None
 
 
@@ -148,7 +148,7 @@ def test_a_node_that_never_leads_asks_rarely_from_the_start() -> None:
 
 def test_intermittent_cli_failure_does_not_keep_polls_frequent() -> None:
     watched, answers = Watched(bootstrapped(3)), (BANNED._replace(promoted=True), None)
-    watched.run(IDLE_INTERVAL_MS + LONG_MS, *answers)
+    watched.run(IDLE_INTERVAL_MS + FAST_POLLING_MS, *answers)
     assert watched.run(3 * IDLE_INTERVAL_MS, *answers) == 3
 
 

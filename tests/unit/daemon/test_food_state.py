@@ -15,7 +15,7 @@ from food.conditions.entry import Severity
 from food.core.two_nodes.pair import FalseProof
 from food.core.two_nodes.proof import ProcessId
 from food.daemon.food_state import conditions_for_peers, format_food_state
-from food.daemon.guardian_client import ATTRIBUTE_LATE_MS, GuardianClient
+from food.daemon.guardian_client import ATTRIBUTE_DELAY_MS_MAX, GuardianClient
 from food.foodctl.health import OK, WARNING, evaluate_status
 from food.foodctl.status_text import describe
 
@@ -34,7 +34,7 @@ class Node:
 
     def run(self, ms):
         for _ in range(ms // 100):
-            self.orders.send_changes(self.sim.now, acting=False)
+            self.orders.send_changes(self.sim.now, action_pending=False)
             self.sim.run(100)
 
 
@@ -43,8 +43,8 @@ FALSE_PROOF = FalseProof(TEXT, ProcessId("store", 1), "fenced", 0)  # its warnin
 SOURCES = {
     "guardian": lambda node: node.health.guardian_conditions.append(TROUBLE),
     "agent": lambda node: setattr(node.health, "misconfigured", TROUBLE),
-    "inodes": lambda node: setattr(node.health, "inodes", TROUBLE),
-    "links": lambda node: node.health.links.append(TROUBLE),
+    "inodes": lambda node: setattr(node.health, "inode_shortage", TROUBLE),
+    "links": lambda node: node.health.link_problems.append(TROUBLE),
     "false proof": lambda node: setattr(node.replica.pair, "false_proof", FALSE_PROOF),
     "agent's libraries": lambda node: setattr(node.health, "agent_fault", TROUBLE),
     "tools": lambda node: setattr(node.health, "cib_update_error", TROUBLE),
@@ -80,7 +80,7 @@ def test_every_condition_that_is_not_ok_is_sent_to_peers():
 def test_constantly_changing_state_is_still_written():
     backup = Node(bootstrapped(3), "n3")
     backup.run(4_000)
-    for number in range(ATTRIBUTE_LATE_MS // 500 + 1):
+    for number in range(ATTRIBUTE_DELAY_MS_MAX // 500 + 1):
         backup.health.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=f"{TEXT} {number % 2}")
         backup.run(500)
     assert TEXT in backup.written[-1] and len(backup.written) == 2

@@ -16,8 +16,8 @@ from support.waiting import HANG_TIMEOUT_S, eventually
 from food.core.memory_budget import LARGE, MIB
 from food.core.state.machine import State
 from food.daemon.memory import reply_backlog
-from food.daemon.memory.reply_size import expected_bytes
-from food.daemon.net.transport import FETCHED_QUEUE_MAX, Transport, receive
+from food.daemon.memory.reply_size import expected_reply_bytes
+from food.daemon.net.transport import LARGE_FRAMES_MAX, Transport, receive
 
 PORT = 19_850
 
@@ -97,7 +97,7 @@ def test_few_large_messages_wait_for_a_node_that_does_not_read(served: Served) -
         arrived = []
         while peer.poll(HANG_TIMEOUT_S * 1000) and (frame := peer.recv_multipart()[-1]) != b"last":
             arrived.append(len(frame))
-    assert FETCHED_QUEUE_MAX <= arrived.count(MIB) < 30
+    assert LARGE_FRAMES_MAX <= arrived.count(MIB) < 30
 
 
 @pytest.mark.parametrize(
@@ -116,7 +116,7 @@ def test_what_a_transaction_will_read_is_known_beforehand(ops: list[Any], kiloby
     state = State()
     for number in range(40):
         state.put(b"%02d" % number, bytes(10_000))
-    assert expected_bytes(state, command("txn", [], [], ops)) // 10_000 == kilobytes // 10
+    assert expected_reply_bytes(state, command("txn", [], [], ops)) // 10_000 == kilobytes // 10
 
 
 def test_only_clients_without_a_backlog_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,6 +1,6 @@
 """Tests for memory reservations for large requests in flight."""
 
-from food.daemon.memory.request_memory import KEPT_MS, RequestMemory
+from food.daemon.memory.request_memory import RESERVATION_MS, RequestMemory
 
 
 def test_reservation_lasts_until_its_command_arrives_or_it_expires():
@@ -10,8 +10,8 @@ def test_reservation_lasts_until_its_command_arrives_or_it_expires():
     assert not memory.try_reserve(other, 60, 1)
     memory.on_command(one, 60)
     assert memory.try_reserve(other, 60, 1)
-    assert not memory.try_reserve(one, 40, KEPT_MS - 1) and memory.try_reserve(one, 40, KEPT_MS)
-    assert memory.try_reserve(one, 500, 2 * KEPT_MS), "alone, any command fits"
+    assert not memory.try_reserve(one, 40, RESERVATION_MS - 1) and memory.try_reserve(one, 40, RESERVATION_MS)
+    assert memory.try_reserve(one, 500, 2 * RESERVATION_MS), "alone, any command fits"
 
 
 def test_writes_count_until_they_are_applied_and_fewer_come_when_memory_is_short():

@@ -137,7 +137,7 @@ def test_other_protocols_are_refused_and_counted(run_dir: Path, port: int, said:
 def test_many_refused_addresses_take_bounded_memory(run_dir: Path) -> None:
     with opened(run_dir) as node:
         for number in range(3 * authenticator.KINDS_MAX):
-            node.authenticator._count(ConnectionRefusal.NO_KEY, f"from 10.0.0.{number} on the log port")
+            node.authenticator._count_refusal(ConnectionRefusal.NO_KEY, f"from 10.0.0.{number} on the log port")
         assert len(node.authenticator.refused) == authenticator.KINDS_MAX + 1
         assert max(node.authenticator.refused.values()) == 2 * authenticator.KINDS_MAX
         assert node.authenticator.recent_refusals == {ConnectionRefusal.NO_KEY: 3 * authenticator.KINDS_MAX}
@@ -226,7 +226,7 @@ def test_without_an_authenticator_nobody_is_admitted(run_dir: Path) -> None:
 
 def test_only_recent_refusals_are_shown(run_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with opened(run_dir) as node:
-        node.authenticator._count(ConnectionRefusal.SILENT, "from somewhere")
+        node.authenticator._count_refusal(ConnectionRefusal.SILENT, "from somewhere")
         assert node.authenticator.recent_refusals == {ConnectionRefusal.SILENT: 1}
         monkeypatch.setattr(authenticator, "RECENT_S", -1.0)
         assert not node.authenticator.recent_refusals

@@ -151,7 +151,7 @@ def test_a_transaction_of_new_keys_is_not_kept_in_memory(tmp_path: Path) -> None
     puts = [["put", b"%03d" % number, b"v", 0] for number in range(100)]
     usual, state = State(), _DiskState()
     with closing(DiskRows(tmp_path / "keys.db")) as rows:
-        state.use(rows)
+        state.use_disk_rows(rows)
         for one in (usual, state):
             one.raise_log_version(1, LOG_VERSION)
             one.apply(2, msgpack.packb([0, 0, 0, "txn", [], puts, []]))

@@ -89,7 +89,7 @@ def test_a_store_of_the_first_format_is_read(tmp_path: Path) -> None:
             first, data = batch[0].index, msgpack.packb(pack_runs(batch))
             row = (first, batch[-1].index, data, checksum(first, data))
             store._db.execute("INSERT OR REPLACE INTO log VALUES (?, ?, ?, ?)", *row)
-        store._put("commit", 4)
+        store._put_meta("commit", 4)
     for _ in range(2):
         found = reopen(tmp_path)
         assert entries_of(found.log) == log and found.commit == 4
@@ -123,7 +123,7 @@ def test_a_store_of_the_second_format_is_read(tmp_path: Path) -> None:
 
 
 def format_of(store: Store) -> int:
-    found: int = store._get("format")
+    found: int = store._get_meta("format")
     return found
 
 
@@ -160,7 +160,7 @@ def convert_back(store: Store, state: State, number: int) -> None:
     store._db.execute("CREATE TABLE state (key BLOB PRIMARY KEY, value BLOB NOT NULL, revision INTEGER NOT NULL)")
     rows = [(key, row.value, row.revision) for key, row in state.rows.items()]
     store._db.execute_many("INSERT INTO state VALUES (?, ?, ?)", rows)
-    store._put("format", number)
+    store._put_meta("format", number)
     store._db.execute("COMMIT")
 
 
@@ -287,7 +287,7 @@ def test_row_missing_from_its_page_is_detected(tmp_path: Path) -> None:
 
 def test_an_unknown_format_is_refused_with_the_remedy(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
-        store._put("format", 99)
+        store._put_meta("format", 99)
     with pytest.raises(StoreBroken, match=r"format 99.* install") as caught:
         Store(tmp_path, "n1")
     assert not isinstance(caught.value, StoreCorrupt), "the store is whole"

@@ -116,7 +116,7 @@ def test_diverged_member_is_reported(transport: Transport) -> None:
 
 @pytest.mark.parametrize(("reason", "name"), [("OTHER_KEY", OTHER_KEY), ("NOT_ADMITTED", NOT_ADMITTED)])
 def test_client_with_wrong_key_is_counted(transport: Transport, reason: str, name: str) -> None:
-    transport.authenticator._count(ConnectionRefusal[reason], "from 10.0.0.7 on the clients' port")
+    transport.authenticator._count_refusal(ConnectionRefusal[reason], "from 10.0.0.7 on the clients' port")
     assert page(one_of_two(BOTH), transport)[name] == 1
 
 
