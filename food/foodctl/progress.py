@@ -10,6 +10,7 @@ import os
 import stat
 import sys
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from time import monotonic
 from typing import Self
@@ -31,10 +32,13 @@ class Progress:
     Write nothing else to stderr within the block, because the line on a terminal has no newline.
     """
 
-    def __init__(self, verb: str, total: int, unit: str = "keys", *, shown: bool = True):
+    def __init__(
+        self, verb: str, total: int, unit: str = "keys", *, warn: Callable[[str], None] = warn, shown: bool = True
+    ):
         """Start measuring. The unit "bytes" is displayed in MiB."""
         self.done = 0
-        self._verb, self._total, self._unit, self._shown = verb, total, unit, shown
+        self._warn, self._shown = warn, shown
+        self._verb, self._total, self._unit = verb, total, unit
         self._live = _is_terminal()
         self._drawn = False
         self._started_s = monotonic()
@@ -62,7 +66,7 @@ class Progress:
         else:
             self._next_s = now_s + min(max(LOG_EVERY_S, (now_s - self._started_s) / 10), LOG_EVERY_S_MAX)
             if not _is_mailed():
-                warn(text)
+                self._warn(text)
 
     def _text(self, now_s: float) -> str:
         unit, size = ("MiB", MIB) if self._unit == "bytes" else (self._unit, 1)

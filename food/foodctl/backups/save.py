@@ -158,13 +158,13 @@ def open_export(client: Client, stale: bool = False, whole: bool = False) -> Ite
 
 def _save(client: Client, file: IO[bytes], stale: bool, with_users: bool) -> BackupHeader:
     with open_export(client, stale) as (export, users):
-        return write(export, file, users if with_users else NO_USERS)
+        return write(export, file, warn, users if with_users else NO_USERS)
 
 
-def write(export: ChunkedExport, file: IO[bytes], users: Users = NO_USERS) -> BackupHeader:
+def write(export: ChunkedExport, file: IO[bytes], warn: Callable[[str], None], users: Users = NO_USERS) -> BackupHeader:
     header = BackupHeader(export.revision, export.keys, datetime.now(UTC).isoformat(timespec="seconds"))
     writer = Writer(file, header, users)
-    with Progress("saved", header.keys, shown=not file.isatty()) as progress:
+    with Progress("saved", header.keys, warn=warn, shown=not file.isatty()) as progress:
         for chunk in export.pieces:
             writer.add(chunk)
             progress.add(len(chunk))

@@ -133,7 +133,7 @@ def test_a_backup_outlasts_an_output_that_stalls(cluster, monkeypatch):
     with Client(cluster.endpoints) as client, backup.open_export(client) as (export, _):
         assert all(asked.acquire(timeout=HANG_TIMEOUT_S) for _ in range(5))
         assert not asked.acquire(timeout=0.1), "not for ever"
-        assert backup.write(export, io.BytesIO()).keys == len(KEYS)
+        assert backup.write(export, io.BytesIO(), print).keys == len(KEYS)
 
 
 def test_a_restore_reads_a_pipe(foodctl, file):
