@@ -16,16 +16,16 @@ from typing import NamedTuple
 
 MIB = 1024 * 1024
 PROCESS_BYTES = 96 * MIB
-HISTORY_BYTES_MAX, HISTORY_PART = 256 * MIB, 14  # for the default; a 4 GiB node reaches the maximum
-KEPT_LOG_BYTES_MAX, KEPT_LOG_PART = 64 * MIB, 16
-READER_LOG_BYTES_MAX, READER_LOG_PART = 512 * MIB, 16
+HISTORY_BYTES_MAX, HISTORY_DIVISOR = 256 * MIB, 14  # for the default; a 4 GiB node reaches the maximum
+KEPT_LOG_BYTES_MAX, KEPT_LOG_DIVISOR = 64 * MIB, 16
+READER_LOG_BYTES_MAX, READER_LOG_DIVISOR = 512 * MIB, 16
 # Committed entries take at most half of this. Without a majority, uncommitted entries would grow without bound.
 LOG_BYTES_MAX = 1024 * MIB
-SPARE_PART = 8
-VIEWS_PART = 16
+SPARE_DIVISOR = 8
+VIEWS_DIVISOR = 16
 LOW_MEMORY_BYTES = MIB  # the minimum for the history and for the kept log, however large the state is
 LOW_MEMORY_PART = 4  # in low-memory mode, the history and the kept log shrink by this factor
-REPLIES_BYTES_MAX, REPLIES_PART = 16 * MIB, 32
+REPLIES_BYTES_MAX, REPLIES_DIVISOR = 16 * MIB, 32
 STATE_PERCENT = 110  # a state takes up to this much of what the quota counts
 QUOTA_BYTES_MIN = 4 * MIB  # the least default quota, so that even a very small node can store some keys
 
@@ -59,11 +59,10 @@ class MemoryBudget(NamedTuple):
     @classmethod
     def of(cls, memory: int, quota_mib: int | None = None, history_mib: int | None = None) -> MemoryBudget:
         """Divide `memory` bytes among the daemon's uses; `quota_mib` and `history_mib` override the defaults."""
-        # Each *_PART is a divisor: with 8, that use gets one eighth of the memory.
-        spare = memory // SPARE_PART
-        kept_log = min(KEPT_LOG_BYTES_MAX, memory // KEPT_LOG_PART)
+        spare = memory // SPARE_DIVISOR
+        kept_log = min(KEPT_LOG_BYTES_MAX, memory // KEPT_LOG_DIVISOR)
         state_and_history = memory - spare - PROCESS_BYTES - kept_log
-        history = min(HISTORY_BYTES_MAX, memory // HISTORY_PART)
+        history = min(HISTORY_BYTES_MAX, memory // HISTORY_DIVISOR)
         if history_mib is not None:  # all nodes get the same number, and it must not kill the smallest
             history = min(history_mib * MIB, max(history, state_and_history // 2))
         default_quota = max(QUOTA_BYTES_MIN, (state_and_history - history) * 100 // STATE_PERCENT // MIB * MIB)
@@ -73,11 +72,11 @@ class MemoryBudget(NamedTuple):
             configured_quota=None if quota_mib is None else quota_mib * MIB,
             history=history,
             kept_log=kept_log,
-            reader_log=min(READER_LOG_BYTES_MAX, kept_log + memory // READER_LOG_PART),
+            reader_log=min(READER_LOG_BYTES_MAX, kept_log + memory // READER_LOG_DIVISOR),
             log=min(LOG_BYTES_MAX, kept_log + spare),
             spare=spare,
-            views=memory // VIEWS_PART,
-            replies=min(REPLIES_BYTES_MAX, max(MIB, memory // REPLIES_PART)),
+            views=memory // VIEWS_DIVISOR,
+            replies=min(REPLIES_BYTES_MAX, max(MIB, memory // REPLIES_DIVISOR)),
         )
 
     def for_state_size(self, state_bytes: int) -> MemoryBudget:

@@ -117,7 +117,7 @@ class GuardianClient:
             self._request_attributes(now_ms, action_pending)
             self._report_deposed(now_ms, action_pending)
             if node := self._replica.pair.start_due_peer_check(now_ms):
-                self._pipe.request(look=node, began=self._replica.pair.moment(now_ms))  # a peer check
+                self._pipe.request(look=node, began=self._replica.pair.time_and_poll_round(now_ms))  # a peer check
 
     def on_peer_check(self, packet: guardian_packets.PeerCheck | None, now_ms: int) -> None:
         """Pass the core the result of a peer check: what Pacemaker and Corosync report about the other node.

@@ -46,7 +46,7 @@ from food.core.catch_up.fetcher import Fetcher
 from food.core.environment import Environment
 from food.core.raft.log import pack_members, unpack_members
 from food.core.raft.messages import Chunk, Entry, Epoch, Kind, Member, MemberList, Message, PollReply, Position
-from food.core.raft.promotions import Promotion, pack_promotion, with_barrier
+from food.core.raft.promotions import Promotion, pack_promotion, with_promotion_from
 from food.core.raft.replica_state import LogTooNew, ReplicaState
 from food.core.raft.snapshot import SnapshotSender
 from food.core.replica import Replica, StoreUnusable
@@ -269,7 +269,7 @@ def members(data: bytes) -> bool:
 @decoder(pack_promotion(Promotion(7, "n1", "n2", "demoted", 1, 2)))
 def promotion(data: bytes) -> bool:
     def known(barrier: bytes) -> tuple[Promotion, ...]:
-        return with_barrier((), Entry(1, Epoch(7, "b"), Kind.BARRIER, barrier))
+        return with_promotion_from((), Entry(1, Epoch(7, "b"), Kind.BARRIER, barrier))
 
     found = known(data)
     assert all(known(pack_promotion(one)) == (one,) for one in found)

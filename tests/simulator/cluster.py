@@ -236,7 +236,7 @@ class Cluster:
     def peer_check(self, observer: Node, name: str) -> None:
         """Start a peer check: read the fencing history now and the node state later, then deliver the result."""
         view, incarnation, now_ms = self._view(observer.name, name), observer.incarnation, self._sim.now
-        began = observer.running.pair.moment(observer.now)
+        began = observer.running.pair.time_and_poll_round(observer.now)
 
         def read_state(fenced: tuple[int, ...]) -> None:
             status, lost = view.status(self._sim.now), name in self._lost

@@ -870,10 +870,10 @@ def compaction_forgets_too_much(original: Any, self: RecentChanges, revision: in
     original(self, revision + 5)
 
 
-@defect(Watches, "_expire")
+@defect(Watches, "_reply_timed_out")
 def a_watch_runs_ahead(original: Any, self: Watches, watch: Any) -> None:
     """Reply with the node's own revision when it is behind its client."""
-    watch.after = min(watch.after, self._seen)
+    watch.after = min(watch.after, self._seen_revision)
     original(self, watch)
 
 

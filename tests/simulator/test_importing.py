@@ -24,7 +24,7 @@ def test_imports_violate_no_rule():
     [
         (imports, "KEYLESS_READS", ("together",), NO_PARTIAL_IMPORT),
         (imports, "allows", lambda *_: True, STATE_IS_FOLD),
-        (State, "begin_history", lambda *_: None, WATCHER_NOTIFIED),
+        (State, "reset_change_history", lambda *_: None, WATCHER_NOTIFIED),
     ],
 )
 @only_long

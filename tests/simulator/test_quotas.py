@@ -18,7 +18,7 @@ def writes_in_flight_not_counted(self):
 @pytest.mark.parametrize(
     ("method", "defect", "rule", "known_seeds"),
     [
-        pytest.param("_recount", writes_in_flight_not_counted, WITHIN_QUOTA, [307], marks=only_long),
+        pytest.param("_recompute_size_bound", writes_in_flight_not_counted, WITHIN_QUOTA, [307], marks=only_long),
         ("_is_retry", lambda self, command: False, REFUSED_IS_NOT_DONE, []),
     ],
 )

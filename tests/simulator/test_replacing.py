@@ -52,7 +52,7 @@ def keys_of_leases_are_deleted(patch):
         for lease in state.leases.values():
             for key in sorted(lease.keys):
                 State.delete(state, key)
-        state.begin_history(state.revision)
+        state.reset_change_history(state.revision)
         state._has_written = False
         return clear(state, record)
 

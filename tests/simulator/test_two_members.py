@@ -353,7 +353,7 @@ def reply_while_false_report_is_in_flight() -> None:
     """T12: a peer check has seen a false report. Before its result arrives, n2 replies, and then its links are cut."""
     sim = paired()
     pair = sim.replica("n1").pair
-    check = fenced(sim, "n2")._replace(began=pair.moment(sim.now))
+    check = fenced(sim, "n2")._replace(began=pair.time_and_poll_round(sim.now))
     sim.run(500)
     sim.run(1_000, "n1")
     pair.on_peer_check(check, sim.now)
@@ -364,7 +364,7 @@ def fencing_during_a_peer_check() -> None:
     """T12: n2 replies after a peer check has begun, and is then fenced. That reply is delayed too."""
     sim = paired()
     pair = sim.replica("n1").pair
-    began = pair.moment(sim.now)
+    began = pair.time_and_poll_round(sim.now)
     while not sim.is_in_flight("n1", "n2", Poll):
         sim.tick("n1")
     sim.deliver_next("n1", "n2", Poll)
@@ -389,7 +389,7 @@ def promote_during_a_peer_check() -> None:
     """T5: a peer check found food absent on n2, but it began before the promote."""
     sim = restarted_alone()
     pair = sim.replica("n1").pair
-    check = fenced(sim, "n2")._replace(began=pair.moment(sim.now))
+    check = fenced(sim, "n2")._replace(began=pair.time_and_poll_round(sim.now))
     sim.run(500, "n1")
     sim.promote("n1", "n1")
     pair.on_peer_check(check, sim.now)
@@ -404,7 +404,7 @@ def survivor_restarts_with_slow_cli() -> None:
     for checks in range(3):
         if checks == 2:
             sim.promote("n1", "n1", ms=60_000)
-        check = fenced(sim, "n2")._replace(began=replica.pair.moment(sim.now))
+        check = fenced(sim, "n2")._replace(began=replica.pair.time_and_poll_round(sim.now))
         for _ in range(24):
             sim.run(1_000, "n1")
             scores |= {replica.desired_score.score} if checks else set()

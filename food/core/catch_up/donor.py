@@ -29,7 +29,7 @@ CAUGHT_UP_MS = 700  # a lagging reader fetches again sooner than this, whenever 
 SOURCE_IDLE_MS = 10_000  # this long after the last request, close the snapshot and stop retaining the log
 DELAYED_COMMAND_BYTES_MIN = 1024  # smaller commands are never delayed: a snapshot outruns them, and failovers need them
 
-NOBODY = ("", -RECEIVER_TIMEOUT_MS)
+NO_NEXT_RECEIVER = ("", -RECEIVER_TIMEOUT_MS)
 
 
 class Donor:
@@ -39,7 +39,7 @@ class Donor:
         self._receiver = ""  # the store ID of the node that it is for
         self._opened_ms = self._chunk_requested_ms = 0
         self._receiver_timeout_ms = RECEIVER_TIMEOUT_MS
-        self._next_receiver = NOBODY  # the next store in line for a snapshot, and the time of its request
+        self._next_receiver = NO_NEXT_RECEIVER  # the next store in line for a snapshot, and the time of its request
         self._log_holds: dict[str, tuple[int, int]] = {}  # by snapshot receiver: keep the log after (index, as of when)
         self._deferred: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
         self.send_throttle = CatchUpThrottle(local)  # limits catch-up traffic, to protect clients' latency
@@ -185,7 +185,7 @@ class Donor:
                 min(2 * self._receiver_timeout_ms, SOURCE_IDLE_MS) if is_unfinished else RECEIVER_TIMEOUT_MS
             )
             self._close_snapshot()
-            self._receiver, self._next_receiver, self._backpressure = store, NOBODY, False
+            self._receiver, self._next_receiver, self._backpressure = store, NO_NEXT_RECEIVER, False
         return True
 
     def _open_snapshot(self) -> SnapshotSender:

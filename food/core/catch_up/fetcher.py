@@ -14,7 +14,7 @@ from food.shared.plurals import pluralize
 # A repeated request also tells the donor that this node is alive, so there is no backoff. The donor does not answer it
 # while the first reply is in flight (throttle.py).
 FETCH_RETRY_MS = 300
-OVERLAP_BYTES = 32 * 1024  # from this chunk size on, request the next chunk while the current one is being saved
+PREFETCH_CHUNK_BYTES_MIN = 32 * 1024  # from this size on, request the next chunk while this one is being saved
 
 
 class Fetcher:
@@ -87,7 +87,7 @@ class Fetcher:
                         "notice", f"catch-up: installed a snapshot at log index {chunk.at.index} with {keys}"
                     )
                     return chunk.at
-                self._stage_if_too_large(self._receiver)
+                self._keep_only_on_disk_if_too_large(self._receiver)
             else:
                 return None  # a duplicate, or a chunk of another snapshot
         except ValueError as error:
@@ -95,7 +95,7 @@ class Fetcher:
             self._receiver = None
             return None
         self._requested_ms, self.progress_ms = None, now_ms
-        if len(chunk.data) < OVERLAP_BYTES:
+        if len(chunk.data) < PREFETCH_CHUNK_BYTES_MIN:
             self.request(0, now_ms)
         else:
             self._request_before_save(FetchChunk(self._epoch, chunk.at, chunk.number + 1), now_ms)
@@ -110,7 +110,7 @@ class Fetcher:
         ready.send = [(node, message) for node, message in ready.send if not isinstance(message, FetchChunk)]
         ready.fetch.append((self.source.node, request))
 
-    def _stage_if_too_large(self, receiver: SnapshotReceiver) -> None:
+    def _keep_only_on_disk_if_too_large(self, receiver: SnapshotReceiver) -> None:
         """Stop keeping the snapshot's rows in memory once they no longer fit beside the current state.
 
         From then on, rows are only validated and staged on disk.

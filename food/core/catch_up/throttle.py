@@ -41,7 +41,7 @@ class CatchUpThrottle:
         self._total_commit_wait_ms = 0  # since then, by all entries together
         self._has_sent = False  # whether catch-up data was sent since then
         self._baseline_ms = 0.0  # the mean write latency without catch-up traffic
-        self._work, self._client_ms = local.state.work, -CLIENTS_MS  # `State.work`, and when a client last raised it
+        self._work, self._client_active_ms = local.state.work, -CLIENTS_MS  # `State.work`, and when it last rose
 
     def record_iteration(self, now_ms: int) -> None:
         """Add up how long uncommitted entries have waited, from which the throttle estimates mean write latency."""
@@ -53,7 +53,7 @@ class CatchUpThrottle:
         """Every EVALUATION_MS, adapt the rate to the write latency, or learn its baseline if no data was sent."""
         local, (evaluated_ms, evaluated_commit) = self._local, self._last_evaluation
         if local.state.work != self._work:
-            self._work, self._client_ms = local.state.work, now_ms  # clients have been active since the last tick
+            self._work, self._client_active_ms = local.state.work, now_ms  # clients were active since the last tick
         if now_ms - evaluated_ms < EVALUATION_MS:
             return
         writes = local.commit - evaluated_commit
@@ -68,7 +68,7 @@ class CatchUpThrottle:
         self._last_evaluation, self._total_commit_wait_ms, self._has_sent = (now_ms, local.commit), 0, False
 
     def has_clients(self, now_ms: int) -> bool:
-        return now_ms - self._client_ms < CLIENTS_MS
+        return now_ms - self._client_active_ms < CLIENTS_MS
 
     def allows(self, now_ms: int) -> bool:
         """Refill the token bucket, and return whether catch-up data may be sent now.

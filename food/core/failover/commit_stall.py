@@ -25,7 +25,7 @@ class CommitStall:
         self._local, self._peers, self._donor = local, peers, donor
         self.why: Condition | None = None  # None while commits progress
         self.has_specific_cause = False  # `why` says more than that members are silent
-        self.offers_role = False  # the primary offers its role, because another member has a majority without it
+        self.offers_primary_role = False  # set if another member has a majority without this primary
         self._waiting_at: object = None  # the epoch and commit index at which an entry waits
         self._waiting_since_ms = 0
         self._progress: object = None  # how far the lagging members have come with the log and a snapshot
@@ -38,7 +38,7 @@ class CommitStall:
         waiting_at = (primary.epoch, local.commit) if primary and local.commit < local.log.last.index else None
         if waiting_at != self._waiting_at:
             self._waiting_at, self._waiting_since_ms = waiting_at, now_ms
-        self.why, self.has_specific_cause, self.offers_role = None, False, False
+        self.why, self.has_specific_cause, self.offers_primary_role = None, False, False
         if primary and waiting_at:
             self._diagnose(primary, now_ms)
 
@@ -69,7 +69,7 @@ class CommitStall:
             self.why = Code.ENTRIES_NOT_DELIVERED(nodes=names)
             if self._yielded_ms is not None and now_ms - self._yielded_ms >= BACKOFF_RESET_MS:
                 self._offer_after_ms, self._yielded_ms = STALL_MS, None
-            self.offers_role = no_progress_ms >= self._offer_after_ms and self._is_replaceable(now_ms)
+            self.offers_primary_role = no_progress_ms >= self._offer_after_ms and self._is_replaceable(now_ms)
 
     def _heard_ms(self, primary: Primary, store: str) -> int:
         peer = self._peers.known.get(store)

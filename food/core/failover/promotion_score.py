@@ -220,7 +220,7 @@ class ScoreKeeper:
         needs_all = not local.members_pending and quorum.majority(local.voters) == len(local.voters)
         isolated = primary is not None and leads and primary.is_isolated(now_ms)
         peers = {} if leads and not isolated else self._peers.recent(now_ms, local.environment.isolation_ms)
-        if self._peers.awaits_identity:
+        if self._peers.awaits_peer_process_id:
             # No score yet: if the peer stopped now, Pacemaker would promote this node, and the promotion would fail.
             peers = {store: peer for store, peer in peers.items() if store not in local.voters}
         return ScoreInputs(
@@ -246,7 +246,7 @@ class ScoreKeeper:
             peers=peers,
             environment=local.environment,
             unpaired_reason=pair.unpaired_reason,
-            yield_reason=self._stall.why if self._stall.offers_role else None,
+            yield_reason=self._stall.why if self._stall.offers_primary_role else None,
             has_yielded=backup is None and self._stall.has_yielded(now_ms),
         )
 

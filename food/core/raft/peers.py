@@ -75,12 +75,12 @@ class Peers:
         """
         if self._local.log.members is None:
             return len(self.known) >= len(self._local.bootstrap.nodes) - 1
-        if self.awaits_identity:
+        if self.awaits_peer_process_id:
             return False
         return quorum.has_majority(self._local.voters, {self._local.store, *self.known})
 
     @property
-    def awaits_identity(self) -> bool:
+    def awaits_peer_process_id(self) -> bool:
         """Whether this is a two-member cluster in which the peer has not sent its process ID yet.
 
         The peer's first reply to a status poll may omit the ID (see `Replica._on_poll`). Evidence of termination refers

@@ -14,7 +14,7 @@ import msgpack
 from food.core.raft.messages import Entry
 from food.shared.wire.unpack import is_uint63, unpack_one
 
-KEPT_MAX = 100
+PROMOTIONS_MAX = 100
 
 
 class Promotion(NamedTuple):
@@ -32,10 +32,10 @@ def pack_promotion(promotion: Promotion) -> bytes:
     return packed
 
 
-def with_barrier(promotions: Sequence[Promotion], barrier: Entry) -> tuple[Promotion, ...]:
+def with_promotion_from(promotions: Sequence[Promotion], barrier: Entry) -> tuple[Promotion, ...]:
     """Return the promotion history with the record from `barrier`, a new primary's no-op entry, appended.
 
-    An invalid or already known record is ignored. Only the last KEPT_MAX records are kept.
+    An invalid or already known record is ignored. Only the last PROMOTIONS_MAX records are kept.
     """
     try:
         fields = unpack_one(barrier.data, len(Promotion._fields))
@@ -46,5 +46,5 @@ def with_barrier(promotions: Sequence[Promotion], barrier: Entry) -> tuple[Promo
     match fields:
         case [str(node), str(former), str(why), at_ms, int(unserved_ms)] if is_uint63(at_ms):
             added = Promotion(barrier.epoch.number, node, former, why, at_ms, unserved_ms)
-            return (*promotions, added)[-KEPT_MAX:]
+            return (*promotions, added)[-PROMOTIONS_MAX:]
     return tuple(promotions)

@@ -31,7 +31,7 @@ from food.core.raft.messages import (
     Position,
     incarnation,
 )
-from food.core.raft.promotions import Promotion, with_barrier
+from food.core.raft.promotions import Promotion, with_promotion_from
 from food.core.raft.ready import Outbox, Ready, Save
 from food.core.raft.snapshot import SnapshotHeader, StagedChunk
 from food.core.state import access, imports
@@ -353,7 +353,7 @@ class ReplicaState:
                 if kind == MEMBERS:
                     results.append((index, Result(0, self._on_committed_members(index, data))))
                 else:
-                    self.promotion_history = self._save.promotions = with_barrier(self.promotion_history, entry)
+                    self.promotion_history = self._save.promotions = with_promotion_from(self.promotion_history, entry)
             if index % HASH_EVERY_ENTRIES == 0:
                 self._keep_state_hash(index)
             if index % FEED_WATCHDOG_EVERY_ENTRIES == 0:

@@ -115,18 +115,18 @@ class SnapshotReceiver:
     def __init__(self, at: Position, header: bytes):
         """Begin receiving the snapshot taken at log position `at`; `header` is the data of chunk 0."""
         self.at = at
-        self.next = 1
+        self.next = 1  # the number of the chunk expected next
         match unpack_one(header, ITEM_PARTS_MAX):
             case [bytes(members), revision, int(state_hash), records, keys, *newer_metadata] if all(
                 map(is_uint63, (revision, records, keys, *newer_metadata))
             ):
-                numbers = StateMetadata(revision, state_hash, *newer_metadata[:2])
-                self.snapshot = SnapshotHeader(at, unpack_members(members), numbers, records, keys)
+                metadata = StateMetadata(revision, state_hash, *newer_metadata[:2])
+                self.snapshot = SnapshotHeader(at, unpack_members(members), metadata, records, keys)
             case _:
                 raise ValueError("invalid snapshot from a peer: its first chunk is not a header")
         self._builder = StateBuilder()
         self._last_key = b""
-        self._discarded_keys = 0  # keys dropped by `discard_rows`
+        self._discarded_keys = 0  # keys that `discard_rows` dropped from memory; they stay staged on disk
 
     @property
     def received_keys(self) -> int:

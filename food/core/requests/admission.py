@@ -28,8 +28,8 @@ from food.core.state import growth
 from food.core.state.commands import decode_committed, needs_space
 from food.core.state.machine import Result
 
-SMALL_BYTES = 4 * 1024  # the largest growth that may use the reserve
-FEW_KEYS = 8
+SMALL_GROWTH_BYTES = 4 * 1024  # the largest growth that may use the reserve
+SMALL_LEASE_KEYS = 8
 UNKNOWN = 2**63  # the size bound before the first recount
 FEED_WATCHDOG_EVERY_ENTRIES = 64
 BUSY_NEAR_QUOTA = Result(
@@ -44,7 +44,7 @@ class Admission:
         self._local = local
         self._quota = quota
         self._size_bound = UNKNOWN
-        self._reserve_start = UNKNOWN  # the size where the reserve begins: a store may be far above its quota
+        self._reserve_start_bytes = UNKNOWN  # the size where the reserve begins: a store may be far above its quota
         self._next_recount_index = 0  # a commit index
         # Keys whose deletion a pending transaction has offset against its growth, and that transaction's index. No
         # other write may count on the same space.
@@ -60,11 +60,11 @@ class Admission:
         size estimate that later checks use. A retry of a write that may have been executed always passes.
         """
         if self._local.environment.no_space and needs_space(op, args):
-            self._recount()
+            self._recompute_size_bound()
             return None if self._is_retry(command) else self._check_disk()
         new_bound = self._size_bound + growth.upper_bound(op, args)
         if new_bound <= self._quota.limit.bytes:  # far from the quota, every write ends here
-            self._size_bound = self._reserve_start = new_bound
+            self._size_bound = self._reserve_start_bytes = new_bound
             return None
         if new_bound == self._size_bound:  # it cannot grow any state
             return None
@@ -103,11 +103,11 @@ class Admission:
         writes in flight. A retry of an earlier write always passes.
         """
         state, quota_bytes = self._local.state, self._quota.limit.bytes
-        self._recount()
-        self._reserve_start = max(quota_bytes, min(self._reserve_start, self._size_bound))
+        self._recompute_size_bound()
+        self._reserve_start_bytes = max(quota_bytes, min(self._reserve_start_bytes, self._size_bound))
         growth_bytes, freed_keys = growth.of_command(state, op, args)
         reserve_bytes = self._reserve_for(op, args, growth_bytes)
-        size_max = self._reserve_start + reserve_bytes if reserve_bytes else quota_bytes
+        size_max = self._reserve_start_bytes + reserve_bytes if reserve_bytes else quota_bytes
         put_keys = [put.key for put in growth.puts(op, args)]
         conflicts_with_pending = not self._keys_freed_by_pending.isdisjoint(freed_keys + put_keys)
         fits = growth_bytes == 0 or self._size_bound + growth_bytes <= size_max
@@ -131,19 +131,19 @@ class Admission:
         may therefore use a reserve above the quota: all of it for leases with few keys, otherwise half. Large writes,
         and new keys without a lease, get 0.
         """
-        if growth_bytes > SMALL_BYTES:
+        if growth_bytes > SMALL_GROWTH_BYTES:
             return 0
         state, reserve = self._local.state, self._quota.reserve
         for key, value, lease_id in growth.puts(op, args):
             lease = state.leases.get(lease_id or 0)
-            has_small_lease = lease is not None and len(lease.keys) < FEW_KEYS
+            has_small_lease = lease is not None and len(lease.keys) < SMALL_LEASE_KEYS
             if growth.of_put(state, key, len(value)) > 0 and not has_small_lease:
                 if not lease_id and key not in state.rows:
                     return 0
                 reserve = self._quota.reserve // 2
         return reserve
 
-    def _recount(self) -> None:
+    def _recompute_size_bound(self) -> None:
         """Recompute the upper bound on the store's size from the applied state and the writes in flight.
 
         Between recounts, the bound grows with each write and ignores deletions. A recount scans all entries in flight.

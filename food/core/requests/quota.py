@@ -17,7 +17,7 @@ from food.core.raft.replica_state import ReplicaState
 from food.core.state import growth
 from food.core.state.machine import Result
 
-RESERVE_BYTES_MAX, RESERVE_PART = 16 * MIB, 8  # beyond the quota, for failovers of applications: admission.py
+RESERVE_BYTES_MAX, QUOTA_RESERVE_DIVISOR = 16 * MIB, 8  # beyond the quota, for failovers of applications: admission.py
 # The "full" condition clears only below this share of the quota, because each change of the food-state node
 # attribute makes Pacemaker recompute its transition.
 RELIEVED_PERCENT = 90
@@ -91,7 +91,7 @@ class Quota:
     def _update_limit(self, now_ms: int) -> None:
         """Recompute the effective quota from quota_mib and the members' memory limits.
 
-        Also recompute the reserve, the extra space above the quota that small writes may use.
+        Every node does this. Also recompute the reserve, the extra space above the quota that small writes may use.
         """
         local = self._local
         budget, own_node = local.budget, local.member.node
@@ -104,7 +104,7 @@ class Quota:
                 low_memory_quotas[node] = report.reply.low_memory_quota
         self._smallest_member = smallest
         self.limit = smallest if budget.configured_quota is None else QuotaLimit(budget.configured_quota)
-        self.reserve = min(RESERVE_BYTES_MAX, min(smallest.bytes, self.limit.bytes) // RESERVE_PART)
+        self.reserve = min(RESERVE_BYTES_MAX, min(smallest.bytes, self.limit.bytes) // QUOTA_RESERVE_DIVISOR)
         for node, low_quota in low_memory_quotas.items():
             if low_quota is not None and low_quota < self.limit.bytes:
                 self.limit = QuotaLimit(low_quota, node, low_memory=True)

@@ -76,8 +76,8 @@ class Watches:
     def __init__(self, local: ReplicaState):
         self._local = local
         self._to_scan: list[Watch] = []  # watches whose history scan is incomplete
-        self._waiting: dict[Span, dict[Watch, None]] = {}  # these have missed nothing up to the revision `_seen`
-        self._seen = 0
+        self._waiting: dict[Span, dict[Watch, None]] = {}  # these have missed nothing up to `_seen_revision`
+        self._seen_revision = 0
         self._waiting_ranges: dict[Span, None] = {}  # the keys of `_waiting` that are more than one key
         self._by_arrival: deque[Watch] = deque()  # both kinds, oldest first, and some that were answered already
         self._reply_budget_bytes = 0  # left in this iteration
@@ -134,20 +134,20 @@ class Watches:
         # After a snapshot, a very large change or a revision jump, the waiting watches are scanned again like new
         # ones, because they may have to be told "compacted".
         last_jump_end = state.recent.jumps[-1].end if state.recent.jumps else 0
-        if self._waiting and self._seen < max(state.recent.since, last_jump_end):
+        if self._waiting and self._seen_revision < max(state.recent.since, last_jump_end):
             for watch in chain.from_iterable(self._waiting.values()):
-                watch.after = max(watch.after, self._seen)
+                watch.after = max(watch.after, self._seen_revision)
                 self._to_scan.append(watch)
             self._waiting, self._waiting_ranges = {}, {}
-        elif self._waiting and self._seen < state.revision:
+        elif self._waiting and self._seen_revision < state.revision:
             self._scan_changes()
-        self._seen = state.revision  # the waiting watches have missed nothing up to here
+        self._seen_revision = state.revision  # the waiting watches have missed nothing up to here
         self._scan_history()
         if now_ms - followed_ms > self._local.environment.isolation_ms:
             for watch in [watch for watch in self._by_arrival if not watch.answered]:
                 self._reply(watch, NOT_FOLLOWING)
         while self._by_arrival and (self._by_arrival[0].answered or now_ms - self._by_arrival[0].since_ms >= WAIT_MS):
-            self._expire(self._by_arrival.popleft())
+            self._reply_timed_out(self._by_arrival.popleft())
 
     # --- New changes, for the waiting watches ---
 
@@ -156,7 +156,7 @@ class Watches:
 
         The cost is proportional to the events sent, plus a little for each watched range.
         """
-        changes = ChangesByKey(self._local.state.recent.after(self._seen))
+        changes = ChangesByKey(self._local.state.recent.after(self._seen_revision))
         for key in changes.keys:
             if (single_key := (key, key + b"\0")) in self._waiting:
                 self._notify(single_key, changes.of(single_key))
@@ -167,11 +167,13 @@ class Watches:
     def _notify(self, keys: Span, changes: list[Change]) -> None:
         results: dict[bool, Result] = {}  # the same for all clients that watch these keys
         for watch in [*self._waiting[keys]]:
-            if self._reply_budget_bytes <= 0 and (watch.after > self._seen or watch.with_before not in results):
+            if self._reply_budget_bytes <= 0 and (
+                watch.after > self._seen_revision or watch.with_before not in results
+            ):
                 self._stop_waiting(watch)
-                watch.after = max(watch.after, self._seen)
+                watch.after = max(watch.after, self._seen_revision)
                 self._to_scan.append(watch)
-            elif watch.after <= self._seen:
+            elif watch.after <= self._seen_revision:
                 if watch.with_before not in results:
                     results[watch.with_before] = self._result(changes, self._local.state.revision, watch.with_before)
                 self._reply(watch, results[watch.with_before])
@@ -308,13 +310,13 @@ class Watches:
             return Result(0, [*result.value, access.hash])
         return self._local.check_read_access(caller, "may", ["read", *keys]) or result
 
-    def _expire(self, watch: Watch) -> None:
+    def _reply_timed_out(self, watch: Watch) -> None:
         if watch.answered:
             return
         if watch.after > self._local.state.revision:
             self._reply(watch, Result("no_quorum", {"text": "this node has not caught up: try another node"}))
         else:  # a new watch's history was scanned only up to `after`
-            revision = self._seen if watch in self._waiting.get(watch.keys, {}) else watch.after
+            revision = self._seen_revision if watch in self._waiting.get(watch.keys, {}) else watch.after
             self._reply(watch, self._ok_result(revision, []))
 
     def _ok_result(self, revision: int, events: list[Any]) -> Result:

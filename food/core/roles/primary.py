@@ -49,7 +49,7 @@ BEGIN_IMPORT_OPS = (imports.BEGIN, replacement.BEGIN)
 OPS_THAT_MUST_FIT = (*BEGIN_IMPORT_OPS, replacement.SAVED)  # commands that are refused unless the whole import fits
 # Refusals that depend on the stored state, which a caller without permission must not learn.
 REVEALING_REASONS = (Reason.KEPT_SIZE, Reason.IMPORTING, Reason.OTHER_IMPORT, Reason.NOT_EMPTY)
-PLAINTEXT = Result("refused", {"text": advice.USERS_NEED_KEYS, "reason": Reason.PLAINTEXT})
+PLAINTEXT_REFUSAL = Result("refused", {"text": advice.USERS_NEED_KEYS, "reason": Reason.PLAINTEXT})
 
 
 class PendingRead(NamedTuple):
@@ -136,7 +136,7 @@ class Primary:
                 return self._refuse_if_authorized(request, command, caller, refusal)
             return local.outbox.reply(request, refusal)
         if op == "auth" and local.environment.plaintext and args[0] in AUTH_OPS_NEEDING_KEYS:
-            return local.outbox.reply(request, PLAINTEXT)
+            return local.outbox.reply(request, PLAINTEXT_REFUSAL)
         if op in OPS_THAT_MUST_FIT and (refusal := self._import_refusal(op, args)):
             return self._refuse_if_authorized(request, command, caller, refusal)
         if substitute := restore_guard.substitute(local.state, caller, op, args):
@@ -168,7 +168,11 @@ class Primary:
         if op != imports.BEGIN:
             return None
         brings_users = args[-1]
-        return PLAINTEXT if brings_users and self._local.environment.plaintext else self._admission.check_import(args)
+        return (
+            PLAINTEXT_REFUSAL
+            if brings_users and self._local.environment.plaintext
+            else self._admission.check_import(args)
+        )
 
     def _refuse_if_authorized(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
         """Send `refusal`, which rejects a write as too large or over the quota, if the caller may make that write.

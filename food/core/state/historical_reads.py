@@ -13,8 +13,8 @@ from food.core.state.recent_changes import RecentChanges
 from food.core.state.rows import Keys, Row, keys_in
 from food.shared.wire.queries import Page
 
-CORRECTIONS_MAX = 20_000  # for one page: about 10 ms
-KEYS_PER_INDEX = (1024, 256, 64, 16, 4, 1)  # decreasing limits, tried until a page fits CORRECTIONS_MAX
+FORMER_ROWS_MAX = 20_000  # for one page: about 10 ms
+KEYS_PER_INDEX = (1024, 256, 64, 16, 4, 1)  # decreasing limits, tried until a page fits FORMER_ROWS_MAX
 PAGE_KEYS_MIN = 500  # minimum of current keys examined per page, because most may be newer than the revision
 NOT_SORTED_YET = Result("busy", {"text": "this node is still indexing its history to read that revision: try again"})
 
@@ -46,7 +46,7 @@ def rows_at(state: State, revision: int, start: bytes, end: bytes | None, limit:
     keys_max = min(SCAN_MAX, max(limit, PAGE_KEYS_MIN))
     keys = [*islice(current_keys, keys_max + 1)]
     page_end = keys[keys_max] if len(keys) > keys_max else end
-    indexes = _indexes(state, revision, start, page_end)
+    indexes = _indexes_or_refusal(state, revision, start, page_end)
     if isinstance(indexes, Result):
         return indexes
     former_rows, page_end, examined = _former_rows(indexes, start, page_end)
@@ -61,7 +61,7 @@ def rows_at(state: State, revision: int, start: bytes, end: bytes | None, limit:
 
 
 def count_at(state: State, revision: int, start: bytes, end: bytes | None) -> Result:
-    indexes = [] if revision == state.revision else _indexes(state, revision, start, end)
+    indexes = [] if revision == state.revision else _indexes_or_refusal(state, revision, start, end)
     if isinstance(indexes, Result):
         return indexes
     return Result(0, state.count(start, end) - sum(index.growth(start, end) for index in indexes))
@@ -85,7 +85,7 @@ def check_revision(state: State, revision: int) -> Result | None:
     return None
 
 
-def _indexes(state: State, revision: int, start: bytes, end: bytes | None) -> list[KeyIndex] | Result:
+def _indexes_or_refusal(state: State, revision: int, start: bytes, end: bytes | None) -> list[KeyIndex] | Result:
     """Return indexes, by key, of the changes to [start, end) after `revision`, for undoing those changes.
 
     Return an error result if the revision is unreadable, or "busy" while the indexes are still being built.
@@ -110,7 +110,7 @@ def _former_rows(
     """
     positions = [index_range(index.keys, start, end) for index in indexes]
     for keys_max in KEYS_PER_INDEX:
-        if sum(map(len, positions)) <= CORRECTIONS_MAX:
+        if sum(map(len, positions)) <= FORMER_ROWS_MAX:
             break
         first_excess_keys = [
             index.keys[in_range[keys_max]]

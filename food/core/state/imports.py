@@ -164,14 +164,14 @@ class State(Keys, Protocol):
     access: AccessControl
     imported: Import
 
-    def record_import(self, imported: Import) -> None:
+    def set_import_progress(self, imported: Import) -> None:
         """Store the progress and totals of the running or most recent import of an etcd snapshot."""
 
-    def begin_history(self, since: int) -> None:
+    def reset_change_history(self, since: int) -> None:
         """Discard the change history, and start a new one after revision `since`."""
 
-    def mark_emptied(self) -> None:
-        """Record that the state has no keys, so that storage may drop all its rows."""
+    def discard_stored_rows_at_next_flush(self) -> None:
+        """Record that the state has no keys, so that the next flush drops all rows that are on disk."""
 
     def load_row(self, key: bytes, row: Row | None) -> None:
         """Add a row, or remove it if `row` is None, without a new revision or a watch event."""
@@ -301,9 +301,9 @@ def _begin(state: State, announced: Import) -> int:
     if announced.users and state.access.table.is_customized:
         raise refused(Reason.HAS_USERS, "the cluster has users or roles of its own: restore with --no-users")
     if not is_resuming:
-        state.begin_history(state.revision)  # earlier changes would be inconsistent with the imported rows
-        state.mark_emptied()
-    state.record_import(announced)
+        state.reset_change_history(state.revision)  # earlier changes would be inconsistent with the imported rows
+        state.discard_stored_rows_at_next_flush()
+    state.set_import_progress(announced)
     return len(state.rows)
 
 
@@ -346,7 +346,7 @@ def _end(state: State, index: int, name: str) -> int:
         assert not state.access.table.is_customized, "users were changed during an import that brings its own"
         state.change_users(index, "load", [announced.users])
     since = jump_to(state, announced.revision)
-    state.record_import(announced._replace(phase=INACTIVE, since=since, revision=state.revision, users=b""))
+    state.set_import_progress(announced._replace(phase=INACTIVE, since=since, revision=state.revision, users=b""))
     return state.revision
 
 
@@ -355,7 +355,7 @@ def jump_to(state: State, revision: int) -> int:
     # etcd clients watch from the revision at which they read. So the revision before it must be valid too, and must
     # be one that no client has seen.
     state.revision = state.compacted = max(revision, state.revision + 2)
-    state.begin_history(state.revision - 1)
+    state.reset_change_history(state.revision - 1)
     return state.revision - 1
 
 
@@ -366,12 +366,12 @@ def _abort(state: State) -> int:
     for key in [*islice(keys_in(state, b"", None), CHANGED_KEYS_MAX)]:
         state.load_row(key, None)
     if left := len(state.rows):
-        state.record_import(state.imported._replace(phase=ABORTING, users=b""))
+        state.set_import_progress(state.imported._replace(phase=ABORTING, users=b""))
         return left
     for number in [*state.leases]:
         state.load_lease(number, None)
-    state.mark_emptied()
-    state.record_import(Import(since=state.imported.since))
+    state.discard_stored_rows_at_next_flush()
+    state.set_import_progress(Import(since=state.imported.since))
     return 0
 
 

@@ -295,7 +295,7 @@ class State:
             self.put(args[0], args[1])  # fast path for the most common command; see `access.command_requirements`
             return Result(0, self._end_revision())
         if not rights.unrestricted and (
-            refusal := self._refusal(rights, access.command_requirements(op, args, rights.sender))
+            refusal := self._permission_refusal(rights, access.command_requirements(op, args, rights.sender))
         ):
             return refusal
         closing = self.sessions.get(args[0]) if op == "close" else None
@@ -309,9 +309,9 @@ class State:
     def check_access(self, caller: bytes, needs: Iterable[access.Requirement]) -> Result | None:
         """Return a refusal if the caller does not meet the requirements in `needs`, otherwise None."""
         rights = self.access.rights(caller)
-        return None if rights.unrestricted else self._refusal(rights, needs)
+        return None if rights.unrestricted else self._permission_refusal(rights, needs)
 
-    def _refusal(self, rights: Rights, needs: Iterable[access.Requirement]) -> Result | None:
+    def _permission_refusal(self, rights: Rights, needs: Iterable[access.Requirement]) -> Result | None:
         refusal = self.access.check(rights, needs, self.leases)
         self.work, self.access.work = self.work + self.access.work, 0
         return refusal
@@ -325,7 +325,7 @@ class State:
             self.put(args[0], args[1])
             return new(Result, (0, self._end_revision()))
         try:
-            if op == "txn" and (put := transaction.guarded_put(args)) and transaction.guard_holds(self, put):
+            if op == "txn" and (put := transaction.parse_guarded_put(args)) and transaction.guard_holds(self, put):
                 self.work += 1
                 _, _, key, value, lease = put
                 revision = self.put(key, value, lease)
@@ -355,7 +355,7 @@ class State:
                 self.work += transaction.check_compares(self, compares, then, otherwise)
                 chosen = transaction.choose(self, compares, then, otherwise)
                 if self.log_version >= 2 and (new_values := transaction.bulk_creations(self, chosen)):
-                    op_results = [self._put_new(new_values)] * len(new_values)
+                    op_results = [self._put_new_keys(new_values)] * len(new_values)
                 else:
                     transaction.check_chosen(self, chosen)
                     op_results = transaction.run(self, chosen)
@@ -428,7 +428,7 @@ class State:
             self.leased_bytes += len(key) + len(value)
         return revision
 
-    def _put_new(self, values: dict[bytes, bytes]) -> int:
+    def _put_new_keys(self, values: dict[bytes, bytes]) -> int:
         """Create keys that do not exist yet, and return their revision. This is twice as fast as `put` for each."""
         revision = self.revision + 1
         rows, hashes = first_rows(values, revision)
@@ -485,22 +485,22 @@ class State:
 
     # --- For imports.py and replacement.py. `imports.State` documents these methods. ---
 
-    def record_import(self, imported: Import) -> None:
+    def set_import_progress(self, imported: Import) -> None:
         self.hash ^= self.imported.hash ^ imported.hash
         self.imported, self.importing = imported, bool(imported.phase)
         self._changed_records.add(IMPORT)
 
-    def begin_history(self, since: int) -> None:
+    def reset_change_history(self, since: int) -> None:
         self.recent = RecentChanges(since, self.recent.bytes_max)
 
-    def mark_emptied(self) -> None:
+    def discard_stored_rows_at_next_flush(self) -> None:
         assert not self.rows
         self._emptied = True
 
     def load_row(self, key: bytes, row: Row | None) -> None:
         """Add an imported row, or remove the key if `row` is None, without a new revision or a watch event."""
         assert self.imported.is_partial and (key in self.rows) == (row is None)
-        self._record_imported(key, row)
+        self._record_row_for_views_and_flush(key, row)
         if row is None:
             row = self.rows.pop(key)
             self.keys.remove(key)
@@ -518,7 +518,7 @@ class State:
             self.leased_bytes += growth_bytes
         self.work += 1 + (len(row) >> 10)
 
-    def _record_imported(self, key: bytes, row: Row | None) -> None:
+    def _record_row_for_views_and_flush(self, key: bytes, row: Row | None) -> None:
         """Record an imported row for running snapshots and exports and for the next flush, but not for watches."""
         for view in self.views:
             view.preserve_row(key)
@@ -692,7 +692,7 @@ class State:
         no client may resume from them.
         """
         self.revision += revisions
-        self.begin_history(self.revision)
+        self.reset_change_history(self.revision)
 
     # --- Snapshots and the store ---
 
@@ -710,7 +710,7 @@ class State:
         self.views.append(view)
         return view
 
-    def restore(self, applied: int, numbers: StateMetadata, builder: StateBuilder) -> None:
+    def restore(self, applied: int, metadata: StateMetadata, builder: StateBuilder) -> None:
         """Replace the whole state with the builder's contents, taking ownership of its rows.
 
         Raise ValueError if the contents are inconsistent or do not match the expected hash.
@@ -728,9 +728,9 @@ class State:
         access_control = AccessControl(table, packed_users)
         actual_hash = builder.hash ^ access_control.hash ^ imported.hash
         actual_hash = reduce(xor, (lease.hash(number) for number, lease in leases.items()), actual_hash)
-        if actual_hash != numbers.hash:
+        if actual_hash != metadata.hash:
             raise ValueError(
-                f"state hash {actual_hash:016x} of {builder.added} keys, expected {numbers.hash:016x}: "
+                f"state hash {actual_hash:016x} of {builder.added} keys, expected {metadata.hash:016x}: "
                 "this node's database or a received snapshot is damaged, and was not loaded"
             )
         if builder.added != len(builder.rows):
@@ -739,7 +739,7 @@ class State:
             raise ValueError(f"keys refer to leases that do not exist: {sorted(builder.leased)[:3]}")
         self.applied, self.access = applied, access_control
         self.imported, self.importing = imported, bool(imported.phase)
-        self.revision, self.hash, self.log_version, self.compacted = numbers
+        self.revision, self.hash, self.log_version, self.compacted = metadata
         self.rows, self.bytes, self.leased_bytes = builder.rows, builder.bytes, builder.leased_bytes
         self.leases, self.views = leases, []
         self.keys = SortedList(builder.rows)  # fast if the rows are in order

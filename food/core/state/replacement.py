@@ -161,7 +161,7 @@ def _confirm_saved_copy(
     if (revision, keys, size) != (state.revision, *replaceable(state)):
         text = f"the saved file has {keys} keys at revision {revision}, which are not the cluster's current keys"
         raise refused(Reason.INCOMPLETE, text)
-    state.begin_history(state.revision)  # it would keep the deleted rows in memory
+    state.reset_change_history(state.revision)  # it would keep the deleted rows in memory
     _store_progress(state, CLEARING, record._replace(saved_name=name, saved_at=location))
     return keys
 
@@ -207,12 +207,12 @@ def _end(state: State, record: Replacement) -> int:
         raise refused(Reason.INCOMPLETE, text)
     since = imports.jump_to(state, record.revision)
     ended = record._replace(unreported=True)
-    state.record_import(state.imported._replace(phase=INACTIVE, since=since, replacement=ended))
+    state.set_import_progress(state.imported._replace(phase=INACTIVE, since=since, replacement=ended))
     return state.revision
 
 
 def _store_progress(state: State, phase: int, record: Replacement) -> None:
-    state.record_import(state.imported._replace(phase=phase, replacement=record))
+    state.set_import_progress(state.imported._replace(phase=phase, replacement=record))
 
 
 def _superseded_error() -> InvalidCommand:

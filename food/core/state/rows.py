@@ -268,7 +268,7 @@ class View:
         while self._keys_left and (stride := self._next_keys(VIEW_STRIDE_KEYS)):
             for key in stride:
                 self._next_key = key + b"\0"
-                row = self._release(key) if key in self._kept else self._rows[key]
+                row = self._pop_preserved_row(key) if key in self._kept else self._rows[key]
                 self._keys_left -= row is not None
                 yield (key, *row.stored) if row else ()
 
@@ -295,13 +295,13 @@ class View:
 
         last = min(len(keys) - 1, bisect_left(range(len(keys)), bytes_max, key=size_through))
         del keys[last + 1 :], rows[last + 1 :]
-        released_rows = [self._release(key) for key in changed_keys if key <= keys[last]]
+        released_rows = [self._pop_preserved_row(key) for key in changed_keys if key <= keys[last]]
         self._next_key = keys[last] + b"\0"
         self._keys_left -= len(keys) - released_rows.count(None)  # keys that were created later do not count
         self._mean_bytes = size_through(last) // len(keys)
         return keys, rows, size_through(last)
 
-    def _release(self, key: bytes) -> Row | None:
+    def _pop_preserved_row(self, key: bytes) -> Row | None:
         """Remove and return the old row that this view preserved when `key` changed; None if the key did not exist."""
         row = self._kept.pop(key)
         self.kept_bytes -= KEPT_BYTES + len(key) + len(row or b"")

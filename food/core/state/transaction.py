@@ -45,7 +45,7 @@ KEPT_BYTES_MAX = 8 * 1024 * 1024  # of existing values that puts keep: every nod
 TEXT_CHARS_MAX = 200
 CREATIONS_MIN = 8  # below this number of new keys, bulk creation is no faster
 RELATIONS = {"=": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operator.gt}
-NUMBERS = ("revision", "created", "version", "lease")
+NUMERIC_TARGETS = ("revision", "created", "version", "lease")
 
 
 class State(Keys, Protocol):
@@ -89,7 +89,7 @@ GuardedPut = tuple[str, int, bytes, bytes, int]  # the compare's target and oper
 GUARDED_PUT_TYPES = list, list, int, bytes, bytes, int
 
 
-def guarded_put(args: Sequence[Any]) -> GuardedPut | None:
+def parse_guarded_put(args: Sequence[Any]) -> GuardedPut | None:
     """Return the fields of a guarded put (a single-key compare-and-put), or None for any other transaction.
 
     A guarded put is well formed, compares one numeric field of a key for equality, and puts that key on success. On
@@ -102,7 +102,7 @@ def guarded_put(args: Sequence[Any]) -> GuardedPut | None:
         return None
     if (
         (name, relation, put_key) == ("put", "=", key)
-        and target in NUMBERS
+        and target in NUMERIC_TARGETS
         and (type(compare), type(put), type(operand), type(key), type(value), type(lease)) == GUARDED_PUT_TYPES
         and 0 <= operand < 2**63
         and lease < 2**63
@@ -144,7 +144,7 @@ def check(state: State, args: Sequence[Any]) -> None:
     Raise InvalidCommand if it is malformed, writes a key twice, or rewrites too many bytes through puts that keep the
     existing value.
     """
-    if guarded_put(args):
+    if parse_guarded_put(args):
         return
     check_structure(args)
     for branch in args[1:]:
@@ -212,7 +212,9 @@ def _check_compare(compare: Any) -> None:
         case ["value", str(relation), bytes(), *keys] if relation in RELATIONS:
             return _check_keys(keys)
         case [str(target), str(relation), operand, *keys] if (
-            target in NUMBERS and relation in RELATIONS and (is_int64 if target == "lease" else is_uint63)(operand)
+            target in NUMERIC_TARGETS
+            and relation in RELATIONS
+            and (is_int64 if target == "lease" else is_uint63)(operand)
         ):
             return _check_keys(keys)
     raise InvalidCommand(

@@ -181,7 +181,7 @@ class Pair:
         if check is None:
             self._last_checks.clear()
             return
-        began = check.began or self.moment(now_ms)
+        began = check.began or self.time_and_poll_round(now_ms)
         self._last_checks[check.node] = check._replace(began=began)
         self._check_duration_ms = now_ms - began.ms
         self._proofs.on_peer_check(check, self._peers.round)
@@ -515,7 +515,7 @@ class Pair:
 
     # --- Peer checks ---
 
-    def moment(self, now_ms: int) -> Moment:
+    def time_and_poll_round(self, now_ms: int) -> Moment:
         """Return the current time and the number of the last poll sent, to timestamp a query to Pacemaker."""
         return Moment(now_ms, self._peers.round)
 

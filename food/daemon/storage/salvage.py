@@ -126,7 +126,7 @@ class _DiskState(State):
     def _record_created(self, rows: dict[bytes, Row]) -> None:
         pass
 
-    def _record_imported(self, key: bytes, row: Row | None) -> None:
+    def _record_row_for_views_and_flush(self, key: bytes, row: Row | None) -> None:
         pass
 
 

@@ -84,6 +84,6 @@ def test_yielding_that_did_not_help_is_repeated_later(after_ms, offers_at_first)
     sim.run(500)
     sim.propose("n1", b"again")
     without_entries(sim, STALL_MS + 300)
-    assert n1.commit_stall.offers_role == offers_at_first
+    assert n1.commit_stall.offers_primary_role == offers_at_first
     without_entries(sim, STALL_MS)
-    assert n1.commit_stall.offers_role
+    assert n1.commit_stall.offers_primary_role

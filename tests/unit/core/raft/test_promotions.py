@@ -7,7 +7,7 @@ from simulator.scripted import ScriptedSimulation
 from unit.core.clusters import bootstrapped, paired
 
 from food.core.raft.messages import Entry, Epoch, Kind
-from food.core.raft.promotions import KEPT_MAX, Promotion, pack_promotion, with_barrier
+from food.core.raft.promotions import PROMOTIONS_MAX, Promotion, pack_promotion, with_promotion_from
 
 WALL_MS = 1_700_000_000_000
 
@@ -88,18 +88,18 @@ def barrier(number: int, data: bytes) -> Entry:
 
 def test_the_last_ones_are_kept() -> None:
     promotions: tuple[Promotion, ...] = ()
-    for number in range(1, KEPT_MAX + 3):
-        promotions = with_barrier(promotions, barrier(number, pack_promotion(Promotion(0, "n1", "", "", 1, -1))))
-    assert [promotion.epoch for promotion in promotions] == list(range(3, KEPT_MAX + 3))
+    for number in range(1, PROMOTIONS_MAX + 3):
+        promotions = with_promotion_from(promotions, barrier(number, pack_promotion(Promotion(0, "n1", "", "", 1, -1))))
+    assert [promotion.epoch for promotion in promotions] == list(range(3, PROMOTIONS_MAX + 3))
 
 
 def test_a_log_that_is_applied_again_adds_nothing() -> None:
     entry = barrier(7, pack_promotion(Promotion(0, "n1", "n2", "fenced", 1, 2)))
-    once = with_barrier((), entry)
+    once = with_promotion_from((), entry)
     assert once == (Promotion(7, "n1", "n2", "fenced", 1, 2),)
-    assert with_barrier(once, entry) == once
+    assert with_promotion_from(once, entry) == once
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", b"\x01", b"\x95\x01\x01\x01\x01\x01"])
 def test_unreadable_barrier_data_is_skipped(data: bytes) -> None:
-    assert with_barrier((), barrier(7, data)) == ()
+    assert with_promotion_from((), barrier(7, data)) == ()

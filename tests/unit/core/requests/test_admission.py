@@ -11,7 +11,7 @@ from support.long import LONG
 from food.core.memory_budget import LARGE
 from food.core.raft.log import pack_version
 from food.core.raft.messages import Kind
-from food.core.requests.admission import FEW_KEYS, SMALL_BYTES, Admission
+from food.core.requests.admission import SMALL_GROWTH_BYTES, SMALL_LEASE_KEYS, Admission
 from food.core.requests.quota import Quota
 from food.core.state import growth
 from food.core.state.commands import LOG_VERSION
@@ -111,13 +111,13 @@ def test_what_does_not_grow_passes_far_above_the_quota(full, args):
 @pytest.mark.parametrize(
     "args",
     [
-        ("put", b"a", bytes(10_001 + SMALL_BYTES)),
+        ("put", b"a", bytes(10_001 + SMALL_GROWTH_BYTES)),
         txn(["del", b"a"], otherwise=[put(b"c", 0)]),
         txn(["del", b"a"], put(b"c", 10_001)),
         txn(["del", b"a"], ["del", b"a", b"b"], put(b"c", 20_000)),
         txn(["txn", [], [], [["del", b"a"]]], put(b"c", 0)),
         txn(put(b"c", 0, 1), put(b"d", 0)),
-        txn(put(b"c", SMALL_BYTES, 1)),
+        txn(put(b"c", SMALL_GROWTH_BYTES, 1)),
     ],
 )
 def test_what_may_grow_is_refused(full, args):
@@ -189,7 +189,7 @@ def test_leader_election_works_after_a_flood_of_small_keys(full, quota):
     flood = 0
     while full.write(*txn(put(b"f%d" % flood, 0, 1))) == 0:
         flood += 1
-    assert flood >= FEW_KEYS and full.size <= QUOTA + quota // 12
+    assert flood >= SMALL_LEASE_KEYS and full.size <= QUOTA + quota // 12
     assert full.write("put", b"b", bytes(11_000)) == "no_space"
     assert (full.write("grant", 2, 5_000), full.write(*txn(put(b"leader", 10, 2)))) == (0, 0)
 
@@ -223,7 +223,7 @@ def test_no_order_of_writes_and_commits_takes_the_store_beyond_its_quota(store, 
             ("txn", [["version", "=", 0, one]], [put(one, size)], [put(other, size)]),
         ]
         args = rng.choice(choices)
-        if not 0 < growth.of_command(local.state, args[0], args[1:]).size <= SMALL_BYTES:
+        if not 0 < growth.of_command(local.state, args[0], args[1:]).size <= SMALL_GROWTH_BYTES:
             answers.add(store.propose(*args))
         while local.commit < local.log.last.index and rng.random() < 0.4:
             store.commit(local.commit + 1)

@@ -187,7 +187,7 @@ def test_chunks_are_asked_for_one_by_one_and_installed_whole(
 def test_after_a_large_chunk_the_next_is_asked_for_before_the_save(local, backup, pieces, monkeypatch) -> None:
     backup.on_chunk(pieces[0], 1)
     sent(local)
-    monkeypatch.setattr("food.core.catch_up.fetcher.OVERLAP_BYTES", 1)
+    monkeypatch.setattr("food.core.catch_up.fetcher.PREFETCH_CHUNK_BYTES_MIN", 1)
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 9), 9, 0), 1 + FETCH_RETRY_MS)  # it asks again
     backup.on_chunk(pieces[1], 1 + FETCH_RETRY_MS)
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 9), 9, 0), 2 * FETCH_RETRY_MS)

@@ -109,7 +109,7 @@ def changed_at_random(machine: Machine, rng: Random, commands: int) -> dict[int,
 def test_historical_pages_and_counts_match_past_states(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, machine = Random(seed), Machine(log_version=2)
     machine.state.recent._block_bytes = rng.choice((1, 2_000, 20_000))
-    monkeypatch.setattr(historical_reads, "CORRECTIONS_MAX", rng.choice((1, 50, 20_000)))
+    monkeypatch.setattr(historical_reads, "FORMER_ROWS_MAX", rng.choice((1, 50, 20_000)))
     monkeypatch.setattr(historical_reads, "PAGE_KEYS_MIN", rng.choice((1, 500)))
     states = changed_at_random(machine, rng, 60)
     for revision in rng.sample(sorted(states), size(5, 20, 20)):

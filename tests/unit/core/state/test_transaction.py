@@ -191,8 +191,10 @@ def test_new_keys_that_are_put_together_have_the_same_effect_as_one_by_one(monke
     for least in (1, PARTS_MAX + 1):
         monkeypatch.setattr(transaction, "CREATIONS_MIN", least)
         machine, chance, results, views = Machine(log_version=2), random.Random(1), [], []
-        state, create = machine.state, machine.state._put_new
-        monkeypatch.setattr(state, "_put_new", lambda values, create=create: together.append(values) or create(values))
+        state, create = machine.state, machine.state._put_new_keys
+        monkeypatch.setattr(
+            state, "_put_new_keys", lambda values, create=create: together.append(values) or create(values)
+        )
         machine("grant", 7, 5_000)
         for number in range(150):
             keys = [b"%d" % key for key in chance.sample(range(3_000), 5)]
@@ -241,7 +243,7 @@ def test_result_exceeds_the_admitted_size_only_slightly(machine):
 
 def test_guarded_put_fast_path_matches_the_general_path(monkeypatch):
     monkeypatch.setattr(transaction, "LEASE_KEYS_MAX", 2)
-    guarded_put, taken = transaction.guarded_put, []
+    parse_guarded_put, taken = transaction.parse_guarded_put, []
 
     def outcomes():
         rng, state, found = random.Random(1), State(), []
@@ -249,7 +251,7 @@ def test_guarded_put_fast_path_matches_the_general_path(monkeypatch):
         state.apply(2, pack([0, 0, 0, "grant", 7, 5_000]))
         odd = [None, True, -1, 2**63, 1.0, "x", b"", bytes(KEY_BYTES_MAX + 1), [], {}, "<", "value", "del", b"z"]
         for _ in range(3_000):
-            key, target = rng.choice([b"a", b"b", b"c"]), rng.choice(transaction.NUMBERS)
+            key, target = rng.choice([b"a", b"b", b"c"]), rng.choice(transaction.NUMERIC_TARGETS)
             operand = getattr(state.rows[key], target) if key in state.rows and rng.random() < 0.7 else 0
             parts = [target, "=", operand, key], ["put", key, b"v", rng.choice([0, 0, 7, 7, 8])], ["get", key]
             if rng.random() < 0.4:
@@ -263,9 +265,11 @@ def test_guarded_put_fast_path_matches_the_general_path(monkeypatch):
                 found.append((error.code, error.fields))
         return found
 
-    monkeypatch.setattr(transaction, "guarded_put", lambda args: taken.append(guarded_put(args)) or taken[-1])
+    monkeypatch.setattr(
+        transaction, "parse_guarded_put", lambda args: taken.append(parse_guarded_put(args)) or taken[-1]
+    )
     short = outcomes()
-    monkeypatch.setattr(transaction, "guarded_put", lambda args: None)
+    monkeypatch.setattr(transaction, "parse_guarded_put", lambda args: None)
     assert short == outcomes() and sum(map(bool, taken)) > 2_000
 
 
