@@ -28,17 +28,18 @@ class Adoption:
         self._log = log
         self.cleanup_incomplete = False  # the previous guardian left state in Pacemaker that could not be cleared
 
-    def clear_predecessor(self, identity: str) -> None:
-        """Delete the score and attributes that a killed guardian left in Pacemaker.
+    def clear_predecessor(self, instance_id: str) -> None:
+        """Delete the score and attributes that a killed guardian left in Pacemaker, when systemd starts the next one.
 
-        Otherwise Pacemaker could keep promoting this node based on the stale score.
+        Otherwise Pacemaker could keep promoting this node based on the stale score. `instance_id` is the parameter
+        `id`; the resource's name is in the file `adopted`.
         """
         if not self._files.has("adopted"):  # a guardian that exits cleanly removes this file
             return
         self._log("warning", "the previous guardian was killed: deleting this node's promotion score and attributes")
         pid = os.fork()  # the cleanup has its own signal handlers and child processes
         if pid == 0:
-            os._exit(0 if clear_pacemaker_state(self._files, identity) else 1)
+            os._exit(0 if clear_pacemaker_state(self._files, instance_id) else 1)
         _, status = os.waitpid(pid, 0)
         if status:
             self.cleanup_incomplete = True
@@ -91,4 +92,4 @@ class Adoption:
             "notice", f"released by resource {self._instance.resource}: the daemon keeps running outside Pacemaker"
         )
         self._instance.resource, self.cleanup_incomplete = "", False
-        self._files.mark_cleared()
+        self._files.forget_attributes_and_adoption()

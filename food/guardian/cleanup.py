@@ -20,11 +20,13 @@ ORPHANS_LIMIT_S = 2.0  # how long to wait for tools that the killed guardian had
 TIMEOUT_FRACTION = 1 / 3
 
 
-def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "", *, interruptible: bool = False) -> bool:
+def clear_pacemaker_state(
+    files: RunDirectory, instance_id: str, node: str = "", *, interruptible: bool = False
+) -> bool:
     """Delete this node's promotion score and attributes from Pacemaker, and return whether that succeeded.
 
     On failure the files in the run directory are kept, so that the next start or stop retries. If `interruptible`,
-    SIGTERM and SIGINT end the attempt.
+    SIGTERM and SIGINT end the attempt. `instance_id` is the parameter `id`, which by default names the resource, too.
     """
     poller = select.poll()
     signals = SignalPipe(poller)
@@ -33,8 +35,8 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "", *,
     ticket = None  # names the resource and the node, if systemd started the daemon
     with contextlib.suppress(ValueError):
         ticket = files.read_ticket("adopted")
-    resource, ticket_node = ticket or (identity, "")
-    files.load_attribute_names(attribute_prefixes(identity, resource))
+    resource, ticket_node = ticket or (instance_id, "")
+    files.load_attribute_names(attribute_prefixes(instance_id, resource))
 
     now = time.monotonic()
     # A reconciler that is stopping, and whose daemon has exited, runs exactly the deletions that are needed.
@@ -62,5 +64,5 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "", *,
     files.remove("moving")  # the marker of a failover in progress
     if not orphans_exited or not reconciler.is_cleared(now):  # an orphaned tool may restore what was deleted
         return False
-    files.mark_cleared()
+    files.forget_attributes_and_adoption()
     return True

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 
 from food.guardian.controllers.base import Job
 from food.guardian.pacemaker import EXIT_NOT_FOUND
-from food.guardian.processes import close_descriptors, environment
+from food.guardian.processes import child_environment, close_descriptors
 from food.guardian.reconciler import Reconciler
 
 TOOLS_MAX = 32  # more than one per job kind, so that hanging tools cannot block the deletion of the score
@@ -34,7 +34,7 @@ class CliProcess:
 
         Raises OSError if no file descriptors or processes are left.
         """
-        self.name = argv[0]
+        self.name = argv[0]  # a Pacemaker or Corosync CLI tool, or getent
         self.limit_s, self.deadline = limit_s, now + limit_s
         self.status: int | None = None  # the exit status; None while it runs
         self.overflowed = False  # it was killed because it printed too much
@@ -121,7 +121,7 @@ def _spawn(argv: Sequence[str], stdout: int, stderr: int, lock: int) -> int:
 
     posix_spawn would wait until the program is loaded, which a hung disk or fapolicyd can delay without limit.
     """
-    env = environment(os.environ)
+    env = child_environment(os.environ)
     paths = [os.path.join(directory, argv[0]) for directory in env["PATH"].split(":")]
     if pid := os.fork():
         with contextlib.suppress(OSError):  # the child has been quicker

@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from food.guardian.daemon_process import PACKET_BYTES_MAX
 
-RESTART_S = 1.0  # minimum interval between attempts to start a crash reporter
+START_INTERVAL_S = 1.0  # minimum interval between attempts to start a crash reporter
 NAME = b"food-successor"  # for ps and top; the command line is the guardian's
 
 
@@ -24,7 +24,7 @@ class CrashReporter:
 
     def __init__(self) -> None:
         self.pid = 0  # 0 while no crash reporter is running
-        self.start_at = 0.0
+        self.next_start_at = 0.0
         self._socket: socket.socket | None = None
         self._last_sent = b""
 
@@ -33,7 +33,7 @@ class CrashReporter:
 
         The child calls `take_over` with its socket to the guardian, and exits with the returned status.
         """
-        self.start_at = now + RESTART_S
+        self.next_start_at = now + START_INTERVAL_S
         guardian_end, reporter_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         pid = os.fork()
         if pid == 0:
@@ -49,7 +49,7 @@ class CrashReporter:
         self.pid, self._socket, self._last_sent = pid, guardian_end, b""
 
     def send_state(self, guardian_state: bytes) -> None:
-        """Send the guardian's serialized state to the standby process that takes over if the guardian is killed.
+        """Send the guardian's serialized state to the crash reporter, which needs it to take over.
 
         An unchanged state is not sent again, and a failed send is left to the next call.
         """
@@ -66,7 +66,7 @@ class CrashReporter:
         self.pid, self._socket = 0, None
 
     def stop(self) -> None:
-        """Kill and reap the standby process, so that it does not take over when the guardian exits cleanly."""
+        """Kill and reap the crash reporter, so that it does not take over when the guardian exits cleanly."""
         if self.pid:
             os.kill(self.pid, signal.SIGKILL)
             os.waitpid(self.pid, 0)

@@ -15,7 +15,7 @@ from food.guardian.controllers.attributes import attribute_prefixes
 from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
 from food.guardian.pacemaker import Instance
 from food.guardian.pauses import RecentPauses
-from food.guardian.processes import notify_systemd
+from food.guardian.processes import notify_systemd_ready_once
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
 from food.guardian.startup.bootstrap_record import BootstrapRecord
@@ -44,16 +44,16 @@ class DaemonLink:
         bootstrap_record: BootstrapRecord,
         instance: Instance,
         *,
-        identity: str,
+        instance_id: str,
         reload: Callable[[dict[str, object]], None],
         parameters_differ: Callable[[dict[str, object]], bool],
         log: Callable[[str, str], None],
     ) -> None:
         self._daemon, self._reconciler, self._files = daemon, reconciler, files
         self._adoption, self._bootstrap_record, self._instance = adoption, bootstrap_record, instance
-        self._identity = identity  # the parameter `id`
+        self._instance_id = instance_id  # the parameter `id`
         self._reload, self._parameters_differ, self._log = reload, parameters_differ, log
-        self._pauses = RecentPauses()  # pauses of the machine that were too short to report so far
+        self._recent_pauses = RecentPauses()  # pauses of the machine that were too short to report so far
         # The values last sent to the daemon:
         self.addresses: Addresses = {}  # of all nodes; empty until the hello packet is sent
         self.keys: Keys = None  # the encryption keys
@@ -78,7 +78,7 @@ class DaemonLink:
         if "beat" in message:
             self._reconciler.watchdog.on_heartbeat(now)
             if self._reconciler.external:
-                notify_systemd()
+                notify_systemd_ready_once()
         if "voters" in message:  # the other members, and how many of them could continue without this node
             voters, away = [*map(str, message["voters"])], [*map(str, message["away"])]
             if not isinstance(message["needed"], int):
@@ -122,7 +122,7 @@ class DaemonLink:
             self._reconciler.request_cluster_status(request_id)
         elif "fail" in message:
             reason = str(message["fail"])
-            self._files.write_reason(reason)
+            self._files.write_reason_for_agent(reason)
             self._reconciler.request_failure_report(request_id, reason, now)
         elif "adopt" in message:  # attach a daemon that systemd started to a resource; "release" detaches it
             self._adopt(request_id, message["adopt"])
@@ -142,7 +142,7 @@ class DaemonLink:
         exit_values = {
             escape_control_chars(name): escape_control_chars(str(value)) for name, value in exit_attributes.items()
         }
-        own_prefixes = attribute_prefixes(self._identity, self._instance.resource)
+        own_prefixes = attribute_prefixes(self._instance_id, self._instance.resource)
         if not all(name.startswith(own_prefixes) for name in (*values, *exit_values)):
             raise ValueError("the daemon asked to set a node attribute whose name lacks the resource's name as prefix")
         if values and (failure := self._files.last_failure):
@@ -229,7 +229,7 @@ class DaemonLink:
         # Report a pause before any peer check, whose proof may be newer than the peer's writes during the pause.
         if self.addresses:  # the hello packet has been sent
             threshold_s = self._reconciler.peer_checks.pause_threshold_s
-            if longest_s := self._pauses.take_reportable(
+            if longest_s := self._recent_pauses.record_and_take_reportable(
                 paused_s, threshold_s, peer_check_ended=any(outbox.peer_checks)
             ):
                 self._daemon.send({"paused_s": longest_s})

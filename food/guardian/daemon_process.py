@@ -12,7 +12,7 @@ import socket
 from collections.abc import Callable, Iterator, Sequence
 
 from food.guardian import locks
-from food.guardian.processes import SIGNALS, Owner, environment, set_oom_score
+from food.guardian.processes import HANDLED_SIGNALS, Owner, child_environment, set_oom_score
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ def start_child(argv: Sequence[str], owner: Owner, stderr: int, prepare: Callabl
     """
     libc = ctypes.CDLL(None, use_errno=True)
     guardian_pid = os.getpid()
-    env = environment(os.environ)
+    env = child_environment(os.environ)
     pid = os.fork()
     if pid:
         return pid
@@ -58,7 +58,7 @@ def start_child(argv: Sequence[str], owner: Owner, stderr: int, prepare: Callabl
         for target, source in ((0, null), (1, null), (2, stderr)):
             os.dup2(source, target)
         signal.set_wakeup_fd(-1)
-        for signal_number in (*SIGNALS, signal.SIGHUP):
+        for signal_number in (*HANDLED_SIGNALS, signal.SIGHUP):
             signal.signal(signal_number, signal.SIG_DFL)
         if owner.uid is not None and owner.gid is not None:
             os.setgroups([owner.gid])

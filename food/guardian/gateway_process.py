@@ -16,7 +16,7 @@ from food.guardian.processes import Owner, describe_exit_status, set_oom_score
 
 HEARTBEAT_TIMEOUT_S = 3.5  # then the gateway is killed, so that its clients notice a stall within 5 s
 START_S_MAX = 60.0  # time allowed until the gateway's first heartbeat
-STEADY_S = 10.0  # a restarted gateway counts as recovered after running this long
+RECOVERED_AFTER_S = 10.0  # a restarted gateway counts as recovered after running this long
 WARNING_PREFIX = "trouble: "  # marks a non-fatal error, which the gateway repeats every 30 s
 NOTICE_PREFIX = "note: "  # marks a line that is only logged, and never used as an exit reason
 EXPIRES_PREFIX = "expires: "  # followed by the certificates' expiry times as JSON
@@ -51,7 +51,7 @@ class GatewayProcess:
                 self._last_error = "it stalled"
             if is_stalled or argv != self._argv:
                 os.kill(self.pid, signal.SIGKILL)  # it is started again after `on_exit`
-            elif self._backoff.failures and now - self._started_at > STEADY_S:
+            elif self._backoff.failures and now - self._started_at > RECOVERED_AFTER_S:
                 self._backoff.on_success()  # it has recovered from an earlier exit
             elif not self._backoff.failures and now > self._warning_until:
                 self.condition = None  # it is healthy, and its last warning has expired

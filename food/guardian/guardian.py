@@ -61,7 +61,7 @@ from food.guardian.startup.preflight import (
 )
 from food.guardian.startup.start_check import StartCheck
 from food.guardian.startup.store_location import location_file, record_location
-from food.guardian.startup.validation import check_start, gateway_options
+from food.guardian.startup.validation import check_start_and_find_owner, gateway_options
 from food.shared.logger import error_location
 from food.shared.security.encryption_keys import INSECURE
 
@@ -80,7 +80,7 @@ class Guardian:
 
         Raises StartRefused, InvalidParameter, KeyMissing or KeyUnusable.
         """
-        self.given = given  # the arguments at startup
+        self.initial_arguments = given
         self.arguments = given  # the arguments that a start would get now, including reloaded values
         self.last_good = LastGoodParameters(given)
         self.start_check = StartCheck(self.last_good)  # periodically checks whether a restart would succeed
@@ -88,24 +88,24 @@ class Guardian:
         self.parameters, self.secret = effective.parameters, effective.secret
         self.parameter_conditions = [Code.SETTING_REPLACED(detail=text) for text in effective.warnings]
         self.foreground = foreground
-        self.identity = str(self.parameters["id"])  # names the instance's directories, log and keys
+        self.instance_id = str(self.parameters["id"])  # names the instance's directories, log and keys
         self.external = bool(self.parameters["external"])  # systemd started this guardian, not Pacemaker
-        self.owner = check_start(self.parameters)
+        self.owner = check_start_and_find_owner(self.parameters)
         self.daemon_lock: os.stat_result | None = None  # the daemon's lock file, until it is found missing
         self.stop_requested = False
         self.logger: QueuedLogger | None = None  # None until `prepare` has opened the log
         self.files = RunDirectory(str(self.parameters["run_dir"]))
         # With `external`, the resource's name is unknown until a resource adopts the daemon.
-        self.instance = Instance("" if self.external else self.identity, str(self.parameters["node"] or ""))
+        self.instance = Instance("" if self.external else self.instance_id, str(self.parameters["node"] or ""))
         # A file outside data_dir that says whether this node has ever had the cluster's data.
-        self.bootstrap_record = BootstrapRecord(location_file(self.identity, self.files.path), self.files.path)
+        self.bootstrap_record = BootstrapRecord(location_file(self.instance_id, self.files.path), self.files.path)
         self.crash_reporter = CrashReporter()
         self.create_components()
 
     def create_components(self) -> None:
         """Create the poller, the reconciler and the process handles.
 
-        The crash reporter calls this again after its fork, because it must not use the guardian's descriptors.
+        The crash reporter, a fork that takes over if the guardian is killed, calls this again for its own descriptors.
         """
         self.poller = select.poll()
         self.reconciler = Reconciler(
@@ -122,13 +122,17 @@ class Guardian:
         self.daemon = DaemonProcess(self.poller, self.log)
         self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log)
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
-        self.reloader = Reload(self.last_good, self.identity)
+        self.reloader = Reload(self.last_good, self.instance_id)
         self.link = self.new_link()  # the packet protocol with the daemon
 
     def new_link(self) -> DaemonLink:
         parts = self.daemon, self.reconciler, self.files, self.adoption, self.bootstrap_record, self.instance
         return DaemonLink(
-            *parts, identity=self.identity, reload=self.reload, parameters_differ=self.parameters_differ, log=self.log
+            *parts,
+            instance_id=self.instance_id,
+            reload=self.reload,
+            parameters_differ=self.parameters_differ,
+            log=self.log,
         )
 
     def log(self, level: str, text: str) -> None:
@@ -153,11 +157,11 @@ class Guardian:
             with refuse_on_os_error(parent):
                 os.makedirs(parent, 0o755, exist_ok=True)
         make_owned_directory(self.files.path, 0o750, self.owner)
-        data_dir, location_path = str(self.parameters["data_dir"]), location_file(self.identity, self.files.path)
+        data_dir, location_path = str(self.parameters["data_dir"]), location_file(self.instance_id, self.files.path)
         make_owned_directory(data_dir, 0o700, self.owner)
-        prepare_log(self.identity, self.owner)
+        prepare_log(self.instance_id, self.owner)
         level = str(self.parameters["log_level"])
-        self.logger = QueuedLogger(self.identity, "guardian", level, foreground=self.foreground)
+        self.logger = QueuedLogger(self.instance_id, "guardian", level, foreground=self.foreground)
         self.bootstrap_record.load(data_dir)  # whether this node has ever had the cluster's data
         if error := record_location(location_path, data_dir):
             self.log("warning", error)
@@ -170,7 +174,7 @@ class Guardian:
         if self.external:
             # "clearing" tells the agent not to expect a daemon yet.
             locks.write_holder(self.lock, os.getpid(), "external clearing")
-            self.adoption.clear_predecessor(self.identity)
+            self.adoption.clear_predecessor(self.instance_id)
         with refuse_on_os_error(self.files.path):
             locks.write_holder(self.lock, os.getpid(), "external" if self.external else "")
         for condition in self.parameter_conditions:
@@ -184,7 +188,7 @@ class Guardian:
         """
         refusal = "cannot start food: {}, which is not food; terminate that process"
         self.cli_runner.lock = acquire_lock(self.files.file(locks.TOOLS_LOCK), refusal, shared=True)
-        self.files.load_attribute_names(attribute_prefixes(self.identity, self.instance.resource))
+        self.files.load_attribute_names(attribute_prefixes(self.instance_id, self.instance.resource))
         self.reconciler.attributes.mark_unknown(self.files.attribute_names)
 
     def run(self) -> int:
@@ -205,7 +209,7 @@ class Guardian:
         except Exception as error:  # the daemon dies with this process, and nobody else would say why
             text = f"the guardian failed, please report it: {type(error).__name__}: {error} ({error_location(error)})"
             self.log("error", text)
-            self.files.write_reason(text)
+            self.files.write_reason_for_agent(text)
             self.reconciler.reason = text
             self.crash_reporter.send_state(self.serialize_state())
             raise StartRefused(EXIT_GENERIC, text) from None
@@ -215,7 +219,7 @@ class Guardian:
         for name in ("moving", *SOCKETS):  # "moving" marks a failover in progress
             self.files.remove(name)
         if self.reconciler.is_cleared(time.monotonic()) and not self.adoption.cleanup_incomplete:
-            self.files.mark_cleared()
+            self.files.forget_attributes_and_adoption()
         self.crash_reporter.stop()
         reason = self.reconciler.reason
         self.log("warning" if reason else "notice", "guardian exiting" + (f": {reason}" if reason else ""))
@@ -257,7 +261,7 @@ class Guardian:
         is_configured = parameters["etcd_port"] or parameters["metrics_port"]
         if not is_configured or not own_addresses or not self.daemon.pid or self.reconciler.phase != "up":
             return []
-        client_port = int(parameters["port"] or 0) + 2
+        client_port = int(parameters["port"] or 0) + 2  # `port` and the next one carry the traffic between nodes
         daemons = [self.files.file("client.sock")]
         for links in peers.values():
             daemons += [f"[{ip}]:{client_port}" if ":" in ip else f"{ip}:{client_port}" for ip in links.split(",")]
@@ -311,7 +315,7 @@ class Guardian:
             reason = f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}"
             self.log("error", f"{reason}: stopping food, so that it can be restarted")
             self.stop(now)
-            self.files.write_reason(reason)
+            self.files.write_reason_for_agent(reason)
         elif self.daemon.pid and self.daemon_lock and not self.files.is_same_file(locks.DAEMON_LOCK, self.daemon_lock):
             self.daemon_lock = None  # the saved stat result; this closes nothing
             self.reconciler.set_exit_reason(f"somebody removed {self.files.file(locks.DAEMON_LOCK)}")
@@ -355,7 +359,7 @@ class Guardian:
 
     def act(self, now: float) -> None:
         """Carry out the reconciler's decisions: update the daemon, supervise the children and run the due jobs."""
-        self.send_hello()
+        self.send_hello()  # only once: the daemon's initial settings
         self.link.send_addresses()
         self.gateway.reconcile(self.gateway_command(), now)
         self.bootstrap_record.persist_if_due(now)
@@ -402,12 +406,12 @@ class Guardian:
         outbox = self.reconciler.outbox
         paused_s = self.pauses.clock_advance_s(read_clocks())
         if outbox.peer_checks:  # the hardware clock is slow to read, and matters only before a peer check's result
-            paused_s = max(paused_s, self.pauses.by_hardware_clock())
+            paused_s = max(paused_s, self.pauses.paused_s_by_hardware_clock())
         self.link.send_replies(paused_s)
         for level, text in outbox.lines:
             self.log(level, text)
         if outbox.startup_wait_reason and self.reconciler.daemon_alive:
-            self.files.write_reason(outbox.startup_wait_reason)
+            self.files.write_reason_for_agent(outbox.startup_wait_reason)
         if outbox.new_failures:
             self.files.add_failures(outbox.new_failures)
             self.files.write_last_failure(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {self.reconciler.failure_report.why}")
@@ -420,7 +424,7 @@ class Guardian:
             return
         self.stop_requested = True
         if self.external and self.reconciler.adopted and self.daemon.pid:
-            self.files.write_reason("stopped from outside Pacemaker, while Pacemaker was managing it")
+            self.files.write_reason_for_agent("stopped from outside Pacemaker, while Pacemaker was managing it")
         self.reconciler.stop(now)
         self.daemon.signal(signal.SIGTERM)
 
@@ -428,27 +432,27 @@ class Guardian:
         self.daemon.on_exit(status)
         self.link.read(now)  # the daemon's last packets carry its role and exit reason
         self.daemon.read_stderr()
-        self.start_recovery(describe_exit_status(status, self.daemon.last_error), now)
+        self.begin_reporting_daemon_death(describe_exit_status(status, self.daemon.last_error), now)
 
-    def start_recovery(self, exit_description: str, now: float) -> None:
-        """Start the recovery from the daemon's death, so that Pacemaker promotes another node and restarts this one."""
+    def begin_reporting_daemon_death(self, exit_description: str, now: float) -> None:
+        """Start to tell Pacemaker of the daemon's death, so that it promotes another node and restarts this one."""
         self.reconciler.daemon_died(exit_description, now)
         if self.reconciler.awaits_demote():
             self.files.write_failover_marker(now)  # before the reason, because that is what a monitor waits for
         if self.reconciler.reason:
-            self.files.write_reason(self.reconciler.reason)
+            self.files.write_reason_for_agent(self.reconciler.reason)
         if not self.stop_requested:
             self.cli_runner.cancel(lambda job: not self.reconciler.may_outlive_daemon(job))
 
     # Crash reporter
 
     def maintain_crash_reporter(self, now: float) -> None:
-        """Keep a standby process ready to take over if this guardian is killed, and send it the current state.
+        """Keep the crash reporter, a fork that takes over if this guardian is killed, running and up to date.
 
         It is started only once the daemon is up.
         """
         if self.reconciler.phase == "up" and not self.crash_reporter.pid:
-            if now < self.crash_reporter.start_at:
+            if now < self.crash_reporter.next_start_at:
                 return
             try:
                 self.crash_reporter.start(now, self.take_over)
@@ -460,7 +464,7 @@ class Guardian:
         self.crash_reporter.send_state(self.serialize_state())
 
     def serialize_state(self) -> bytes:
-        """Serialize the state that a standby process needs to take over if this guardian is killed.
+        """Serialize the state that the crash reporter needs to take over if this guardian is killed.
 
         That is the daemon's role, why it died, the node attributes to set after its death, and whether to stop.
         """
@@ -470,7 +474,7 @@ class Guardian:
         ).encode()
 
     def take_over(self, guardian_socket: socket.socket) -> int:
-        """Wait in the forked standby process for the guardian to die, then take its place. Return the exit status.
+        """Wait in the forked crash reporter for the guardian to die, then take its place. Return the exit status.
 
         If systemd started the guardian, it starts another, so this only deletes the promotion score and attributes.
         """
@@ -483,17 +487,17 @@ class Guardian:
         guardian_state = wait_for_guardian_exit(guardian_socket) or state_at_fork
         try:
             if not self.external:
-                return self.run_until_stopped(lambda: self.inherit(guardian_state))
+                return self.run_until_stopped(lambda: self.replace_killed_guardian(guardian_state))
             locks.write_holder(self.lock, os.getpid(), "external clearing")  # the agent then expects no daemon
             if self.files.has("adopted"):  # a resource managed the daemon
                 self.log("error", "the guardian died: deleting this node's promotion score and attributes")
-                clear_pacemaker_state(self.files, self.identity)  # if that fails, the next guardian tries again
+                clear_pacemaker_state(self.files, self.instance_id)  # if that fails, the next guardian tries again
             return EXIT_OK
         finally:
             self.drain_log()
 
-    def inherit(self, guardian_state: bytes) -> None:
-        """Restore a killed guardian's state from `guardian_state`, in the standby process that takes its place.
+    def replace_killed_guardian(self, guardian_state: bytes) -> None:
+        """Restore a killed guardian's state from `guardian_state`, in its forked successor, the crash reporter.
 
         The kernel kills the daemon together with its guardian. This waits for its death, and then starts to delete the
         promotion score and to report the failure to Pacemaker.
@@ -510,7 +514,7 @@ class Guardian:
         self.reconciler.attributes.exit_attributes = exit_attributes
         if stop_requested:
             self.stop(now)
-        self.start_recovery(reason or "its guardian was killed", now)
+        self.begin_reporting_daemon_death(reason or "its guardian was killed", now)
 
     def wait_for_daemon_death(self) -> None:
         """Wait until a killed guardian's daemon has exited, or is killed and a hung disk keeps it from exiting."""
@@ -530,7 +534,7 @@ class Guardian:
         self.files.remove("reason")
         if self.external:  # the daemon now loads its store, within the unit's start timeout
             self.reconciler.watchdog.set_start_timeout(UNIT_START_S)
-        keys, self.secret = keys_packet(self.secret, self.identity), None  # while the daemon still imports its modules
+        keys, self.secret = keys_packet(self.secret, self.instance_id), None  # while the daemon imports its modules
         self.link.send_hello(self.parameters, keys, self.conditions())
 
     def conditions(self) -> list[Condition]:
@@ -549,7 +553,7 @@ class Guardian:
 
         If systemd started the guardian, an unset parameter falls back to the original command line.
         """
-        fallback = self.given if self.external else {}
+        fallback = self.initial_arguments if self.external else {}
         return {name: str(agent_parameters.get(name) or fallback.get(name) or "") for name in RELOADABLE}
 
     def parameters_differ(self, agent_parameters: dict[str, object]) -> bool:
@@ -563,7 +567,7 @@ class Guardian:
         (the resource parameter external=true), the command line's value takes precedence over that file. An invalid
         value is replaced by the last good one (last_good.py).
         """
-        self.arguments = {**self.given, **self.reloadable_arguments(agent_parameters)}
+        self.arguments = {**self.initial_arguments, **self.reloadable_arguments(agent_parameters)}
         self.start_check.expedite()
         self.reloader.request(self.arguments)
 
@@ -572,7 +576,7 @@ class Guardian:
         if (parameters := result.parameters) is None:
             return
         before, self.parameters = self.parameters, parameters
-        self.reconciler.watchdog.limit_ms = int(parameters["watchdog_ms"] or 0)
+        self.reconciler.watchdog.heartbeat_limit_ms = int(parameters["watchdog_ms"] or 0)
         self.reconciler.watchdog.isolation_ms = int(parameters["isolation_ms"] or 0)
         if self.logger:
             self.logger.set_level(str(parameters["log_level"]))

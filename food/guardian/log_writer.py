@@ -16,8 +16,8 @@ DRAIN_POLL_S = 0.002
 
 
 class QueuedLogger(Logger):
-    def __init__(self, identity: str, process: str, level: str, *, foreground: bool) -> None:
-        super().__init__(identity, process, level, foreground=foreground)
+    def __init__(self, instance_id: str, process: str, level: str, *, foreground: bool) -> None:
+        super().__init__(instance_id, process, level, foreground=foreground)
         self.reset()
 
     def reset(self) -> None:

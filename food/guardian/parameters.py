@@ -310,7 +310,7 @@ PARAMETERS = (
 )  # fmt: skip
 BY_NAME = {parameter.name: parameter for parameter in PARAMETERS if COMMAND_LINE in parameter.sources}
 RELOADABLE = tuple(parameter.name for parameter in PARAMETERS if parameter.reloadable)
-IN_CONFIG = tuple(parameter.name for parameter in PARAMETERS if CONFIG_FILE in parameter.sources)
+CONFIG_PARAMETERS = tuple(parameter.name for parameter in PARAMETERS if CONFIG_FILE in parameter.sources)
 
 
 def parse_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
@@ -353,12 +353,14 @@ def parse_config(text: str) -> dict[str, object]:
     for name, value in config.items():
         if isinstance(value, dict):
             raise InvalidParameter(f"the configuration file has a section {name!r}: remove the section header")
-        if name not in IN_CONFIG and (suggestion := name.lower().replace("-", "_")) in IN_CONFIG:
+        if name not in CONFIG_PARAMETERS and (suggestion := name.lower().replace("-", "_")) in CONFIG_PARAMETERS:
             raise InvalidParameter(
                 f"the configuration file sets the unknown parameter {name!r}: did you mean {suggestion}?"
             )
-        if name not in IN_CONFIG:
-            raise InvalidParameter(f"the configuration file sets {name!r}, but may set only {', '.join(IN_CONFIG)}")
+        if name not in CONFIG_PARAMETERS:
+            raise InvalidParameter(
+                f"the configuration file sets {name!r}, but may set only {', '.join(CONFIG_PARAMETERS)}"
+            )
     return config
 
 
@@ -393,7 +395,7 @@ def resolve_parameters(
     has_tls_files = [bool(resolved[name]) for name in ("etcd_cert", "etcd_key", "etcd_ca")]
     if any(has_tls_files) and not all(has_tls_files):
         raise InvalidParameter("only some of etcd_cert, etcd_key and etcd_ca are set: set all three, or none")
-    port = int(resolved["port"] or 0)
+    port = int(resolved["port"] or 0)  # the first of three ports: two between nodes, and one for clients
     if resolved["etcd_port"] in range(port, port + 3):
         raise InvalidParameter(
             f"etcd_port is {resolved['etcd_port']}: food itself uses {port} to {port + 2}; choose another, usually 2379"

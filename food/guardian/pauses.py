@@ -38,7 +38,7 @@ class PauseDetector:
     def __init__(self, clocks: Clocks) -> None:
         self._clocks, self._hardware_offset_s = clocks, read_lead()
 
-    def by_hardware_clock(self) -> float:
+    def paused_s_by_hardware_clock(self) -> float:
         """Return how long the machine was paused since the last call, in seconds, according to the hardware clock.
 
         That is what this clock has gained on the monotonic one. A small gain or an unreadable clock gives 0.
@@ -68,7 +68,7 @@ class RecentPauses:
     def __init__(self) -> None:
         self._since_check_s = self._before_check_s = 0.0  # the longest pauses since the last check, and before it
 
-    def take_reportable(self, paused_s: float, threshold_s: float, *, peer_check_ended: bool) -> float:
+    def record_and_take_reportable(self, paused_s: float, threshold_s: float, *, peer_check_ended: bool) -> float:
         """Record a pause of the machine. Return the longest unreported pause if it exceeds `threshold_s`, else 0.
 
         `peer_check_ended` says that the threshold was just read from Corosync again. A shorter pause is forgotten after

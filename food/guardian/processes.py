@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 OOM_NEVER = -1000
-SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD)
+HANDLED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD)
 
 
 class Owner:
@@ -30,7 +30,7 @@ class SignalPipe:
         os.set_blocking(self._descriptor, False)
         os.set_blocking(self._writing, False)
         signal.set_wakeup_fd(self._writing, warn_on_full_buffer=False)
-        for signal_number in SIGNALS:
+        for signal_number in HANDLED_SIGNALS:
             signal.signal(signal_number, lambda *_: None)
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         poller.register(self._descriptor, select.POLLIN)
@@ -78,7 +78,7 @@ def describe_exit_status(status: int, last_error: str = "") -> str:
     return f"{text}: {last_error}" if last_error else text
 
 
-def environment(source: Mapping[str, str]) -> dict[str, str]:
+def child_environment(source: Mapping[str, str]) -> dict[str, str]:
     """Return the environment for child processes: `source` with a fixed locale and without OCF_ variables.
 
     crm_attribute would otherwise take its resource and its node from those variables. The system directories are
@@ -104,7 +104,7 @@ def package_command(package: str) -> list[str]:
     return [*python_command(), "-P", "-c", code]  # -P: nothing is imported from the current directory
 
 
-def notify_systemd() -> None:
+def notify_systemd_ready_once() -> None:
     """Send READY=1 to systemd once, for a unit with Type=notify. If its socket is full, the next call tries again."""
     if name := os.environ.get("NOTIFY_SOCKET"):
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:

@@ -91,13 +91,13 @@ class Reconciler:
         self, now: float, watchdog_ms: int, instance: Instance, address: str = "", *, external: bool = False
     ) -> None:
         self._instance = instance
-        self.external = external
+        self.external = external  # systemd started the daemon, not Pacemaker
         self.adopted = not external  # a Pacemaker resource manages the daemon
         self.phase = "starting"  # then "up", then "dead"; "stopping" can follow each of them
         self.role = "starting"  # the role that the daemon reported last
         self.daemon_alive = True
         self.reason = ""  # why the daemon died
-        self._exit_reason = ""  # the exit reason that the daemon reported
+        self._exit_reason = ""  # a cause known before the exit, usually from the daemon; overrides `reason`
         self._killed = False  # `decide_kill` has returned True; the process may not have exited yet
         self._demoted = False  # Pacemaker has demoted the dead primary
         self._exit_at: float | None = None  # with `external`: when to exit after the daemon's death
@@ -235,7 +235,7 @@ class Reconciler:
             self.outbox.reply(request_id, "no resource has adopted this daemon: it runs outside Pacemaker")
         elif self._killed or not self.daemon_alive:
             self.outbox.reply(request_id, "the daemon has exited")
-        elif self.is_clearing:
+        elif self.is_stopping_or_releasing:
             self.outbox.reply(request_id, "the resource is being stopped")
         else:
             return True
@@ -287,7 +287,7 @@ class Reconciler:
         return now >= self._cleanup_deadline or self.is_cleared(now)
 
     @property
-    def is_clearing(self) -> bool:
+    def is_stopping_or_releasing(self) -> bool:
         """Whether score and attributes are being deleted, to stop the daemon or detach it from its resource."""
         return self.phase == "stopping" or self._release_request is not None
 
@@ -387,7 +387,7 @@ class Reconciler:
         """
         is_busy = any(job.kind not in CONCURRENT_KINDS and not self._is_overdue(job, now) for job in self._running_jobs)
         for job in self._due_jobs(now):
-            may_overlap = self.is_clearing or self._has_priority(job) or job.kind in CONCURRENT_KINDS
+            may_overlap = self.is_stopping_or_releasing or self._has_priority(job) or job.kind in CONCURRENT_KINDS
             if is_busy and not may_overlap:
                 return None  # less urgent jobs must not overtake this one
             conflicting_kinds = job.kind, OPPOSITE_WRITES.get(job.kind)
@@ -410,7 +410,7 @@ class Reconciler:
 
     def _due_jobs(self, now: float) -> Iterator[Job]:
         """Yield the due jobs of all controllers, most urgent first."""
-        if self.is_clearing:  # for a stop or release, only the deletions run
+        if self.is_stopping_or_releasing:  # for a stop or release, only the deletions run
             yield from self.score.writes(now)
             yield from self.attributes.writes(now)
             return
@@ -454,7 +454,7 @@ class Reconciler:
         """
         if job.kind == "set_score" and self.score.desired is None and self._is_overdue(job, now):
             return True
-        return self.is_clearing and self._job_kinds[job.kind].effect == SETS
+        return self.is_stopping_or_releasing and self._job_kinds[job.kind].effect == SETS
 
     def may_outlive_daemon(self, job: Job) -> bool:
         """Return whether a job may keep running after the daemon's death.
@@ -482,7 +482,7 @@ class Reconciler:
             times += controller.wake_times()
         if self.daemon_alive:
             times += [self.watchdog.deadline(), self.watchdog.stalls_at()]
-        if self.is_clearing:
+        if self.is_stopping_or_releasing:
             times.append(self._cleanup_deadline)
         if self._exit_at is not None:
             times.append(self._exit_at)

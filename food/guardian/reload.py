@@ -28,9 +28,9 @@ class ReloadResult:
 
 
 class Reload:
-    def __init__(self, last_good: LastGoodParameters, identity: str) -> None:
+    def __init__(self, last_good: LastGoodParameters, instance_id: str) -> None:
         self._last_good = last_good
-        self._identity = identity
+        self._instance_id = instance_id
         self._task = ChildTask()
         self._arguments: Mapping[str, object] | None = None  # those of the pending reload
         self._start_at = 0.0
@@ -68,7 +68,7 @@ class Reload:
             effective = self._last_good.resolve(arguments)
         except ValueError as error:
             return json.dumps([None, None, [shortened(error)]])
-        return json.dumps([effective.parameters, keys_packet(effective.secret, self._identity), effective.warnings])
+        return json.dumps([effective.parameters, keys_packet(effective.secret, self._instance_id), effective.warnings])
 
     def on_child_exit(self, pid: int) -> ReloadResult | None:
         """Return the result of the pending reload, or None if `pid` is another process or was killed."""

@@ -59,7 +59,7 @@ class RunDirectory:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self.file(name))
 
-    def write_reason(self, text: str) -> None:
+    def write_reason_for_agent(self, text: str) -> None:
         """Record why the daemon died or is not up yet, for the agent's monitor or start action to report."""
         with contextlib.suppress(OSError):
             self._replace("reason", text.encode(errors="replace")[:REASON_BYTES_MAX])
@@ -151,7 +151,7 @@ class RunDirectory:
         """Write the current node attribute names to the `attributes` file. Raises OSError on failure."""
         self._replace("attributes", "\n".join(self.attribute_names).encode())
 
-    def mark_cleared(self) -> None:
+    def forget_attributes_and_adoption(self) -> None:
         """Record that Pacemaker no longer has this node's promotion score and attributes."""
         self.attribute_names = []
         self.remove("attributes")

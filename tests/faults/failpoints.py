@@ -182,7 +182,7 @@ POINTS = [
         ("last-file", RUN_DIR + "remove", "stop", "'attributes'"),
         ("clear", CLI_START, "stop without guardian", "crm_master.*'-D'"),
         ("cleared", RUN_DIR + "remove", "stop without guardian", "'attributes'"),
-        ("take-over", GUARDIAN + "inherit", "kill the guardian"),
+        ("take-over", GUARDIAN + "replace_killed_guardian", "kill the guardian"),
     ),
     Point("guardian", "exec", "os:execve", "start", expected_text="signal 9"),  # the child that becomes the daemon
     Point("guardian", "forked", "signal:set_wakeup_fd", "start", where=r"^\(-1,", mode="parent"),

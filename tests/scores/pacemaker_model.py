@@ -49,7 +49,7 @@ class Links(ScriptedSimulation):
 
 
 class NullRunDirectory(RunDirectory):
-    def write_reason(self, text: str) -> None:
+    def write_reason_for_agent(self, text: str) -> None:
         pass
 
     def add_attribute_names(self, names: Iterable[str]) -> None:

@@ -14,7 +14,7 @@ ATTRIBUTES_MAX = 64
 CHECK_S = 15.0
 # Each write of an attribute makes Pacemaker compute a new transition, which delays a promotion in progress.
 QUIET_S = 1.5
-WAIT_S_MAX = 10.0
+DEFER_S_MAX = 10.0
 
 
 def attribute_prefixes(*names: str) -> tuple[str, ...]:
@@ -28,7 +28,7 @@ class AttributeController(Controller):
         self._desired: dict[str, str | None] = {}  # values by name; None: there must be no such attribute
         self.exit_attributes: dict[str, str] = {}  # attributes to write after the daemon has died
         self._urgent: dict[str, str] = {}  # `exit_attributes` once the daemon is dead; written without delay
-        self._observed: dict[str, object] = {}  # what Pacemaker has, by name: a value, None, UNKNOWN or LOST
+        self._observed: dict[str, object] = {}  # in Pacemaker: a value, None, UNKNOWN, or LOST (delete, then set)
         self._backoff = Backoff("writing node attributes", outbox)
         # Names not yet recorded in the run directory; not set until then, or a stop would miss them.
         self._unrecorded: set[str] = set()
@@ -36,7 +36,7 @@ class AttributeController(Controller):
         self._check_at = 0.0  # when to read the attributes back from the CIB next
         self._names_to_check: list[str] = []
         self._name_being_read = ""  # reset if a write to it starts meanwhile, so that the read is ignored
-        self.quiet_until = 0.0  # writes and checks wait until then, because the promoted role may be moving
+        self.deferred_until = 0.0  # writes and checks wait until then, because the promoted role may be moving
         self._pending_since: float | None = None  # since when writes have been pending
 
     # Requests
@@ -104,7 +104,7 @@ class AttributeController(Controller):
 
     def defer_writes(self, now: float) -> None:
         """Delay attribute writes and checks briefly, because Pacemaker may be moving the promoted role."""
-        self.quiet_until = now + QUIET_S
+        self.deferred_until = now + QUIET_S
 
     def schedule_check(self, now: float) -> None:
         self._check_at = now
@@ -133,7 +133,7 @@ class AttributeController(Controller):
     def jobs(self, now: float) -> Iterator[Job]:
         """Yield pending attribute writes, or else the next check of an attribute against the CIB.
 
-        Writes are delayed while Pacemaker may be promoting or demoting, but for at most WAIT_S_MAX seconds.
+        Writes are delayed while Pacemaker may be promoting or demoting, but for at most DEFER_S_MAX seconds.
         """
         if now < self._backoff.retry_at:
             return
@@ -149,11 +149,11 @@ class AttributeController(Controller):
         if not self._names_to_check and now >= self._check_at:
             self._check_at = now + CHECK_S
             self._names_to_check = [name for name, value in self._desired.items() if value is not None]
-        if self._names_to_check and now >= self.quiet_until:
+        if self._names_to_check and now >= self.deferred_until:
             yield Job("get_attribute", self._names_to_check[0])
 
     def _writes_due_at(self, pending_since: float) -> float:
-        return min(self.quiet_until, pending_since + WAIT_S_MAX)
+        return min(self.deferred_until, pending_since + DEFER_S_MAX)
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind == "get_attribute":

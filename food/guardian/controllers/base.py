@@ -86,7 +86,7 @@ class Backoff:
         self._outbox = outbox
         self.retry_at = 0.0
         self.failures = 0
-        self.is_persistent = False  # the failures have lasted long enough to be reported
+        self.keeps_failing = False  # the failures have lasted long enough to be reported
         self._is_slow = False  # the tool timed out, so the next retries may take half a minute
         self._first_failure_at = 0.0
         self._error = ""
@@ -94,7 +94,7 @@ class Backoff:
     @property
     def persistent_error(self) -> str:
         """A message with the operation and its last error, if it keeps failing or timed out; otherwise empty."""
-        return f"{self._operation} fails: {self._error}" if self.is_persistent or self._is_slow else ""
+        return f"{self._operation} fails: {self._error}" if self.keeps_failing or self._is_slow else ""
 
     def on_failure(self, now: float, error: str, *, is_slow: bool = False) -> None:
         self._error, self._is_slow = error, is_slow
@@ -104,7 +104,7 @@ class Backoff:
             self._first_failure_at = now
             self._outbox.log("warning", f"{self._operation} failed: {error}; retrying")
         failing_s = now - self._first_failure_at
-        self.is_persistent = self.failures >= PERSISTENT_FAILURES or failing_s >= PERSISTENT_FAILURE_S
+        self.keeps_failing = self.failures >= PERSISTENT_FAILURES or failing_s >= PERSISTENT_FAILURE_S
 
     def on_success(self) -> None:
         if self.failures:
@@ -113,7 +113,7 @@ class Backoff:
 
     def reset(self) -> None:
         """Clear the failure count and the delay, so that the next attempt can run immediately."""
-        self.retry_at, self.failures, self.is_persistent, self._is_slow = 0.0, 0, False, False
+        self.retry_at, self.failures, self.keeps_failing, self._is_slow = 0.0, 0, False, False
 
 
 class Controller:

@@ -153,7 +153,7 @@ class NodeListController(Controller):
         """Handle corosync-cmapctl's node list: store it and schedule the next reading, or retry if it is unusable."""
         error = result.error
         if result.succeeded and isinstance(result.value, list):
-            self._set_nodes(result.value, now)
+            self._set_nodes_and_update_addresses(result.value, now)
             error = ""
             awaits_lookups = self._unresolved_hosts() or self._awaits_pacemaker_names()
             if not self.addresses and not awaits_lookups:
@@ -209,7 +209,7 @@ class NodeListController(Controller):
     def peer_names(self) -> list[str]:
         return sorted(name for name in self.addresses if name != self._instance.node)
 
-    def _set_nodes(self, nodes: list[Node], now: float) -> None:
+    def _set_nodes_and_update_addresses(self, nodes: list[Node], now: float) -> None:
         previous = [(node.name, node.hosts) for node in self._listed_nodes]
         changed = previous != [(node.name, node.hosts) for node in nodes]
         if changed or now > self._resolve_again_at:

@@ -69,7 +69,7 @@ class DefaultScoreController(Controller):
 
     def _due_at(self) -> float:
         return max(
-            self._attributes.quiet_until, self._backoff.retry_at, 0.0 if self._nodes_to_check else self._check_at
+            self._attributes.deferred_until, self._backoff.retry_at, 0.0 if self._nodes_to_check else self._check_at
         )
 
     def wake_times(self) -> Iterator[float]:

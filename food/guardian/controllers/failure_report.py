@@ -136,5 +136,5 @@ class FailureReportController(Controller):
     def _retry_after_error(self, result: JobResult, now: float) -> None:
         self._backoff.on_failure(now, result.error)
         self.report_at = now
-        if self._backoff.is_persistent:
+        if self._backoff.keeps_failing:
             self._reply_to_all(result.error)

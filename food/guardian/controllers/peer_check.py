@@ -41,7 +41,7 @@ class PeerCheckController(Controller):
         # A shorter pause of this machine cannot get it fenced (protocol.md, T9).
         self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S
         self._external_nodes: set[str] = set()  # nodes whose food-store last said that systemd started the daemon
-        self._failure_log = Backoff("checking the peer's state in Pacemaker", outbox)  # delays nothing
+        self._failure_log = Backoff("checking the peer's state in Pacemaker", outbox)  # only for its logging
 
     def request(self, request_id: int, node: str, began: Moment | None = None) -> None:
         """Start reading the fencing history, CIB state and Corosync membership of `node`, unless a check is running.

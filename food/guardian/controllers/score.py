@@ -56,7 +56,7 @@ class ScoreController(Controller):
         self._why = ""  # the reason for the desired score, for the log
         self._pending_request: int | None = None  # ID of the daemon's request that awaits a reply
         self._backoff = Backoff("writing the promotion score", outbox)
-        self._unmarked_score: int | None = None  # the daemon's own score, while `desired` has the stall mark
+        self._unmarked_score: int | None = None  # the daemon's score, while `desired` is one less to mark a stall
         self._written_at = 0.0
         self._check_started_at = 0.0
         self._check_at = 0.0  # when to read the score back from the CIB next
@@ -198,8 +198,8 @@ class ScoreController(Controller):
         if not result.succeeded:
             if self.observed is not LOST:  # a lost score must still be deleted before it is set
                 self.observed = UNKNOWN
-            self._backoff.on_failure(now, result.error, is_slow=result.status < 0)
-            if self._backoff.is_persistent:
+            self._backoff.on_failure(now, result.error, is_slow=result.status < 0)  # negative: killed, as on a timeout
+            if self._backoff.keeps_failing:
                 self._reply_to_pending(result.error)
             return
         self._backoff.on_success()

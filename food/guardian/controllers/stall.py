@@ -48,7 +48,7 @@ class StallController(Controller):
         self._own_mark_in_cib = False
         self._peers_unpromotable: bool | None = None  # Pacemaker would promote no other member; None until queried
         self._running_query: Job | None = None
-        self._query_at = self._round_started_at = now
+        self._next_query_at = self._round_started_at = now
         self._peers_to_query: list[str] = []
         self._healthy_peers = 0  # in this round: nodes that show a score without a mark
         self._enough_healthy_at = NEVER  # start of the last round that found enough healthy nodes
@@ -88,9 +88,9 @@ class StallController(Controller):
         A primary reads the bans first. Then this node's promotion score is read until the CIB shows it marked as
         stalled (lowered by one), and then each peer's score. If too few peers can take over, the kill is postponed.
         """
-        if self._watchdog.limit_ms >= EXTENDED_TIMEOUT_S * 1000:
+        if self._watchdog.heartbeat_limit_ms >= EXTENDED_TIMEOUT_S * 1000:
             return  # the answer could not postpone the kill
-        if not self.stalled or self._running_query or now < self._query_at:
+        if not self.stalled or self._running_query or now < self._next_query_at:
             return
         voters = self._other_voters()
         if len(voters) < self._voters_needed or self._peers_unpromotable:
@@ -118,7 +118,7 @@ class StallController(Controller):
 
     def wake_times(self) -> Iterator[float]:
         if self.stalled:
-            yield from (self._query_at, self._kill_due_at())
+            yield from (self._next_query_at, self._kill_due_at())
 
     # Job results
 
@@ -144,20 +144,20 @@ class StallController(Controller):
         score = result.value if result.succeeded else None
         if job.name == self._instance.node:  # `job.name` is the node whose score was read
             self._own_mark_in_cib = has_stall_mark(score)
-            self._query_at = now if self._own_mark_in_cib else now + QUERY_INTERVAL_S
+            self._next_query_at = now if self._own_mark_in_cib else now + QUERY_INTERVAL_S
             return
         self._peers_to_query.pop(0)
         if can_take_over(score):
             self._healthy_peers += 1
         if self._healthy_peers >= self._voters_needed:
             self._enough_healthy_at = self._round_started_at
-            self._peers_to_query, self._query_at = [], self._round_started_at + QUERY_INTERVAL_S
+            self._peers_to_query, self._next_query_at = [], self._round_started_at + QUERY_INTERVAL_S
         elif self._healthy_peers + len(self._peers_to_query) < self._voters_needed:
             self._postpone_kill(now)
 
     def _postpone_kill(self, now: float) -> None:
         self._too_few_healthy_at = now
-        self._peers_to_query, self._query_at = [], now + QUERY_INTERVAL_S
+        self._peers_to_query, self._next_query_at = [], now + QUERY_INTERVAL_S
         if now >= self._watchdog.limit_at() and not self._kill_deferred:
             self._kill_deferred = True
             text = (

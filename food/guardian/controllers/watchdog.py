@@ -15,9 +15,9 @@ EXTENDED_TIMEOUT_S = 10.0
 
 
 class Watchdog:
-    def __init__(self, now: float, limit_ms: int) -> None:
-        self.limit_ms = limit_ms
-        self.isolation_ms = limit_ms
+    def __init__(self, now: float, heartbeat_limit_ms: int) -> None:
+        self.heartbeat_limit_ms = heartbeat_limit_ms
+        self.isolation_ms = heartbeat_limit_ms
         self.start_limit_s = START_LIMIT_S
         self._started_at = now
         self._last_beat: float | None = None  # the daemon sends a heartbeat every 50 ms, or 100 ms when idle
@@ -56,14 +56,14 @@ class Watchdog:
 
         The stall must show before either timeout, because a peer then decides whether this node could take over.
         """
-        return self.half_limit_at() - max(0, self.limit_ms - self.isolation_ms) / 2000
+        return self.half_limit_at() - max(0, self.heartbeat_limit_ms - self.isolation_ms) / 2000
 
     def half_limit_at(self) -> float:
-        return self.limit_at() - self.limit_ms / 2000
+        return self.limit_at() - self.heartbeat_limit_ms / 2000
 
     def limit_at(self) -> float:
         """Return the time at which the daemon will have sent no heartbeat for `watchdog_ms`."""
-        return float("inf") if self._last_beat is None else self._last_beat + self.limit_ms / 1000
+        return float("inf") if self._last_beat is None else self._last_beat + self.heartbeat_limit_ms / 1000
 
     def reason_to_kill(self, now: float, waits_for: str) -> str:
         """Return why the daemon must be killed now, or "". `waits_for` describes what its startup is waiting for."""

@@ -22,7 +22,7 @@ from collections.abc import Callable, Mapping, Sequence
 from food.guardian.child_task import ChildTask
 from food.guardian.parameters import (
     BY_NAME,
-    IN_CONFIG,
+    CONFIG_PARAMETERS,
     RELOADABLE,
     InvalidParameter,
     Parameter,
@@ -33,7 +33,7 @@ from food.guardian.startup.preflight import Secret, read_config_file, read_secre
 from food.shared.security.encryption_keys import INSECURE
 
 PERSISTED_PARAMETERS = tuple(name for name in RELOADABLE if name != "plaintext")
-PERSISTED_CONFIG = tuple(name for name in IN_CONFIG if name != "plaintext")
+PERSISTED_CONFIG = tuple(name for name in CONFIG_PARAMETERS if name != "plaintext")
 FILE_BYTES_MAX = 64 * 1024
 # An error quotes the invalid value, however long that is, and the daemon gets all errors in one packet.
 ERROR_CHARS_MAX = 500
@@ -78,7 +78,7 @@ class LastGoodParameters:
             effective = self.resolve(given)
         except ValueError:
             raise config_error from None
-        if not has_files(str(effective.parameters["data_dir"])):
+        if not is_nonempty_directory(str(effective.parameters["data_dir"])):
             raise config_error  # never start empty: the file may name another directory
         drops_plaintext = previous_config.get("plaintext") == INSECURE and effective.parameters["plaintext"] != INSECURE
         suffix = " with plaintext=no" if drops_plaintext else ""
@@ -179,7 +179,7 @@ def format_setting(name: str, parameters: Mapping[str, Value]) -> str:
     return f"{name}={str(value).lower() if isinstance(value, bool) else value}"
 
 
-def has_files(directory: str) -> bool:
+def is_nonempty_directory(directory: str) -> bool:
     try:
         return bool(os.listdir(directory))
     except OSError:

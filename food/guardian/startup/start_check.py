@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
-from food.guardian.parameters import IN_CONFIG, Value
+from food.guardian.parameters import CONFIG_PARAMETERS, Value
 from food.guardian.startup.last_good import LastGoodParameters, format_setting, shortened
 from food.guardian.startup.preflight import keys_packet
 from food.guardian.startup.validation import read_unit_options
@@ -78,7 +78,7 @@ class StartCheck:
         if new_keys and keys and new_keys["source"] == keys["source"] and new_keys["name"] != keys["name"]:
             conditions.append(Code.SECRET_CHANGED(file=keys["source"]))
         # With a misspelled data_dir, for example, all nodes would begin with an empty store after a power loss.
-        changed = [name for name in IN_CONFIG if effective.parameters[name] != running[name]]
+        changed = [name for name in CONFIG_PARAMETERS if effective.parameters[name] != running[name]]
         settings = ", ".join(format_setting(name, effective.parameters) for name in changed)
         return [*conditions, Code.CONFIGURATION_CHANGED(settings=settings)] if changed else conditions
 

@@ -36,7 +36,7 @@ PRIVILEGED_PORTS = 1024  # unless that file says otherwise
 ERRORS_BYTES_MAX = 64 * 1024
 
 
-def check_start(resolved: Mapping[str, Value]) -> Owner:
+def check_start_and_find_owner(resolved: Mapping[str, Value]) -> Owner:
     """Check that food can start with these parameters, without changing anything, and return the daemon's user.
 
     Raises StartRefused or InvalidParameter.
@@ -68,7 +68,7 @@ def validate(given: Mapping[str, object]) -> None:
         if not options:
             return  # a drop-in file of the unit may set them
         resolved = _read_config_and_resolve({"id": resolved["id"], "external": True, **options})
-    owner = check_start(resolved)
+    owner = check_start_and_find_owner(resolved)
     read_secret(resolved)  # raises if it is missing or unusable
     _check_address(str(resolved["address"] or ""))
     if resolved["etcd_port"] or resolved["etcd_cert"] or resolved["metrics_port"]:

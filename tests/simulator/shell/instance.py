@@ -63,7 +63,7 @@ class Runner(cli_runner.CliRunner):
 class Instance(Guardian):
     def __init__(self, sim, name):
         self.sim, self.node = sim, sim.scripted.node(name)
-        self.identity, self.instance, self.external, self.stop_requested = "food", Names("food", name), False, False
+        self.instance_id, self.instance, self.external, self.stop_requested = "food", Names("food", name), False, False
         self.reconciler = Reconciler(sim.now, 1_500, self.instance)
         self.reconciler.watchdog.set_start_timeout(2 * sim.timeout_s)
         self.cli_runner = Runner(sim, name, self.reconciler)
@@ -94,7 +94,7 @@ class Instance(Guardian):
     def kill(self):
         self.node.crash()
         if self.reconciler.daemon_alive:
-            self.start_recovery("killed", self.sim.now)
+            self.begin_reporting_daemon_death("killed", self.sim.now)
 
     def send_action(self, action):
         """Send an action as the agent does. Return a function that returns the exit status, or None until known."""

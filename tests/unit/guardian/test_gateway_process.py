@@ -71,7 +71,7 @@ def test_a_restarted_gateway_is_reported_as_down_until_it_runs_steadily(monkeypa
         gateway.reconcile(command, 3.0)
         assert gateway.condition and gateway.condition.code is Code.GATEWAY_DOWN
         for _ in range(2):
-            gateway.reconcile(command, 3.0 + gateway_process.STEADY_S)
+            gateway.reconcile(command, 3.0 + gateway_process.RECOVERED_AFTER_S)
         assert not gateway.condition
     finally:
         kill(3600.0)

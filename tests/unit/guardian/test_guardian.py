@@ -21,7 +21,7 @@ from food.conditions.catalog import Code
 from food.guardian import guardian as module
 from food.guardian import locks
 from food.guardian.guardian import Guardian
-from food.guardian.processes import notify_systemd
+from food.guardian.processes import notify_systemd_ready_once
 from food.shared.security.encryption_keys import INSECURE
 
 
@@ -84,7 +84,7 @@ def test_the_gateway_is_told_every_link(tmp_path: Path) -> None:
 def test_the_crash_reporter_continues_a_stop_that_the_killed_guardian_began(tmp_path: Path, was_stopping: bool) -> None:
     guardian = new(tmp_path)
     guardian.lock = locks.acquire(str(tmp_path / locks.GUARDIAN_LOCK))
-    guardian.inherit(json.dumps(["backup", "", {}, was_stopping]).encode())
+    guardian.replace_killed_guardian(json.dumps(["backup", "", {}, was_stopping]).encode())
     os.close(guardian.lock)
     assert guardian.stop_requested == (guardian.reconciler.phase == "stopping") == was_stopping
 
@@ -111,11 +111,11 @@ def test_a_full_socket_only_delays_the_notification_of_systemd(tmp_path, monkeyp
             while True:
                 with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as other:
                     other.sendto(b"other", path)
-        notify_systemd()
+        notify_systemd_ready_once()
         received = []
         for _ in range(3):
             with contextlib.suppress(BlockingIOError):
                 while True:
                     received.append(systemd.recv(100))
-            notify_systemd()
+            notify_systemd_ready_once()
     assert received.count(b"READY=1") == 1

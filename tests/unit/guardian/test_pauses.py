@@ -40,9 +40,9 @@ def test_the_hardware_clock_shows_a_pause_that_no_other_does(tmp_path, monkeypat
     pauses, found = PauseDetector((0.0,)), []
     for shown in ("1600", "1601", "", "1621", "900", "901"):  # a pause, a tick, unreadable, a pause, set back, a tick
         clock.write_text(shown)
-        found.append(pauses.by_hardware_clock())
+        found.append(pauses.paused_s_by_hardware_clock())
     clock.unlink()
-    assert [*found, pauses.by_hardware_clock()] == [600, 0, 0, 20, 0, 0, 0]
+    assert [*found, pauses.paused_s_by_hardware_clock()] == [600, 0, 0, 20, 0, 0, 0]
 
 
 # --- The threshold (T9) ---
@@ -144,7 +144,7 @@ class GuardianUnderTest:
     def __init__(self):
         self.sent, self.reconciler = [], Reconciler(0.0, 1500, Instance("food", "n1"), external=False)
         daemon, unused = SimpleNamespace(send=self.sent.append), dict.fromkeys(("reload", "parameters_differ", "log"))
-        self.link = DaemonLink(daemon, self.reconciler, None, None, None, None, identity="", **unused)
+        self.link = DaemonLink(daemon, self.reconciler, None, None, None, None, instance_id="", **unused)
         self.link.addresses = {"n1": "10.0.0.1"}
 
     def flush(self, paused_s=0.0):

@@ -17,7 +17,7 @@ from support.fake_cli import write_secret
 from support.text_encodings import FORMS
 
 from food.guardian.guardian import Guardian
-from food.guardian.parameters import IN_CONFIG, InvalidParameter
+from food.guardian.parameters import CONFIG_PARAMETERS, InvalidParameter
 from food.guardian.startup import validation
 from food.guardian.startup.last_good import LastGoodParameters
 from food.guardian.startup.preflight import StartRefused, refuse_on_os_error
@@ -66,7 +66,7 @@ def refusal(given):
     return texts[1][0]
 
 
-@pytest.mark.parametrize("name", IN_CONFIG)
+@pytest.mark.parametrize("name", CONFIG_PARAMETERS)
 def test_an_empty_value_in_the_configuration_file_means_unset(given, name):
     assert accepted(given(f'{name} = ""\n'.encode())) == accepted(given())
 
