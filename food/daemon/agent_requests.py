@@ -215,7 +215,7 @@ class AgentRequests:
         """Reply with this node's OCF status, and pass changed resource parameters on to the guardian."""
         if request.fields.get("probe") is True:
             # A probe may find a running primary that Pacemaker did not know. Without a score it would be demoted.
-            self.guardian.resend_score()
+            self.guardian.schedule_score_resend()
         settings = request.fields.get("settings")
         if settings is not None:
             # Changed values mean that Pacemaker dropped a reload because it computed a new transition. That may have
@@ -237,7 +237,7 @@ class AgentRequests:
         if not self.replica.environment.adopted:
             return OCF_NOT_RUNNING, Code.NOT_ADOPTED().text
         if replica.deposed:
-            self.guardian.expect_restart()
+            self.guardian.note_restart_expected()
             return OCF_FAILED_PROMOTED, replica.failure or "another node is primary"
         # A primary that renews its epoch is a candidate for a moment, and still promoted for Pacemaker.
         renewing = replica.candidate is not None and not any(isinstance(action, Promote) for action in self._pending)
@@ -312,7 +312,7 @@ class Promote(PendingAction):
         if role == Role.PRIMARY and score_is_settled:
             return OCF_SUCCESS, ""
         if is_overdue or (role == Role.BACKUP and score_is_settled):
-            agent.guardian.expect_restart()
+            agent.guardian.note_restart_expected()
             return OCF_ERR_GENERIC, agent.replica.failure or "not promoted within the timeout"
         return None
 

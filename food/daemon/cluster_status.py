@@ -50,7 +50,7 @@ class ClusterStatusPoller:
         self._blocked_since_ms: int | None = None
         self._last_unpromoted: Condition | None = None  # the value of `unpromoted` according to the last poll alone
 
-    def due(self, now_ms: int) -> bool:
+    def start_poll_if_due(self, now_ms: int) -> bool:
         """Return whether to query Pacemaker's cluster status now; if so, restart the polling interval.
 
         Also clears the reasons against promotion that no longer apply. Call this every tick, and pass each query's

@@ -76,7 +76,7 @@ class Daemon:
         self._stopping = False
         self._handled = 0  # client requests and replies since the last watchdog heartbeat
         self._dropped = DroppedFrames()
-        self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
+        self._space_checked_ms, self._written_bytes_at_space_check = -SPACE_CHECK_MS, 0
         self._network_check = NetworkCheck()
         self._data_dir = Path(self._settings["data_dir"])
         self._memory = MemoryControl(self._settings, self._logger)
@@ -92,7 +92,7 @@ class Daemon:
         port = self._settings["port"]
         self._transport = Transport(address, port, run_dir, keys=_parse_keys(hello["keys"]), budget=self._store.budget)
         self._connect_to_peers()
-        self._transport.watch(pipe.fileno())
+        self._transport.add_to_wait_set(pipe.fileno())
         self._clock = Clock()
         now_ms = self._clock.read()
         recovered = self._store.recovered
@@ -117,7 +117,7 @@ class Daemon:
         self._health.guardian_conditions = guardian_conditions(hello)
         self._agent_requests = AgentRequests(self.replica, pipe, self._guardian, log, external=external)
         self._client_requests = ClientRequests(self._health, self._transport, self._store, self._dropped)
-        self._client_requests.failures = hello.get("failures", 0)
+        self._client_requests.failure_count = hello.get("failures", 0)
         for error in self._apply_settings():  # not fatal, as after a reload: the remaining addresses work
             self._logger.error(error)
         keys, last = len(local.state.rows), local.log.last.index
@@ -126,7 +126,7 @@ class Daemon:
             f" last log index {last}, commit index {local.commit}, {pluralize(keys, 'key', grouped=False)},"
             f" on {address}"
         )
-        self._report_encryption()
+        self._apply_and_log_encryption_state()
 
     def _open_store(self, low_memory: bool) -> Store:
         """Open the on-disk store. If it is corrupt, move it aside and create an empty one, which cannot vote yet.
@@ -179,17 +179,17 @@ class Daemon:
             ticking = ticks.is_due() or agent_requests.has_pending_action or not ready.isdisjoint(urgent_sources)
             if ticking:
                 replica.tick(now_ms)
-                transport.reconnect_failed(now_ms)
+                transport.retry_failed_handshakes(now_ms)
                 self._check_network(now_ms)
                 if stalled := transport.disconnect_stalled():
                     self._logger.warning(f"disconnected {stalled} local clients that do not read their replies")
-            self._finish_iteration(now_ms)
+            self._save_send_and_reply(now_ms)
             if replica.local.log.members is not self._members:
                 self._update_addresses()
             if ticking or self._guardian.role != replica.role:
                 self._former_store.record_had_store(self._health, self._pipe, self._logger.error)
                 self._client_requests.notify_primary_waiters(now_ms)
-                self._guardian.send_changes(now_ms, action_pending=agent_requests.has_pending_action)
+                self._guardian.sync_with_pacemaker(now_ms, action_pending=agent_requests.has_pending_action)
                 agent_requests.reply_to_finished(now_ms)
             self._store.checkpoint_if_due()
             if self._store.defragmenting:
@@ -212,7 +212,7 @@ class Daemon:
             return min(self._ticks.sleep_s, max(0, self._read_rounds.due_ms - self._clock.now_ms) / 1000)
         return self._ticks.sleep_s
 
-    def _finish_iteration(self, now_ms: int) -> None:
+    def _save_send_and_reply(self, now_ms: int) -> None:
         iteration.finish_iteration(self.replica, self, now_ms)
         self._client_requests.end_iteration()
         if self._read_rounds.held and now_ms >= self._read_rounds.due_ms:
@@ -332,19 +332,19 @@ class Daemon:
             if "expiries" in packet:
                 self._client_requests.certificate_expiries = packet["expiries"]
             if "failures" in packet:
-                self._client_requests.failures = packet["failures"]
+                self._client_requests.failure_count = packet["failures"]
             if "paused_s" in packet:  # this machine stood still for that long
                 self.replica.pair.on_pause(packet["paused_s"])
-            if "look" in packet:
+            if "look" in packet:  # what Pacemaker and Corosync report about the other one of two nodes
                 self._guardian.on_peer_check(packet["look"], now_ms)
             if "survey" in packet:
                 self._guardian.on_cluster_status(packet["survey"], now_ms)
             if "adopted" in packet:
                 self._agent_requests.on_adopted(packet["adopted"])
-            if "keys" in packet:
+            if "keys" in packet:  # new encryption keys
                 for error in self._transport.change_keys(_parse_keys(packet["keys"])):
                     self._logger.error(error)
-                self._report_encryption()
+                self._apply_and_log_encryption_state()
             if nodes := packet.get("nodes"):
                 self._on_corosync_nodes(nodes)
 
@@ -363,7 +363,7 @@ class Daemon:
         addresses = (self._settings.get("client_addresses") or "").split(",")
         return self._transport.set_client_addresses([address for address in addresses if address])
 
-    def _report_encryption(self) -> None:
+    def _apply_and_log_encryption_state(self) -> None:
         keys = self._transport.keys
         self.replica.environment = self.replica.environment._replace(plaintext=keys is None)
         self._guardian.keys = keys_text(keys)
@@ -404,13 +404,13 @@ class Daemon:
         primary that is low on space accepts only writes that free some.
         """
         written_bytes = self._store.written_bytes
-        new_bytes = written_bytes - self._space_checked_bytes
+        new_bytes = written_bytes - self._written_bytes_at_space_check
         interval_ms = SPACE_CHECK_MS if new_bytes or not self._ticks.idle else SPACE_CHECK_IDLE_MS
         if now_ms - self._space_checked_ms < interval_ms and new_bytes < SPACE_CHECK_BYTES:
             return
-        self._space_checked_ms, self._space_checked_bytes = now_ms, written_bytes
-        self._check_memory(now_ms)
-        environment, space = self.replica.environment, self._store.measure_space()
+        self._space_checked_ms, self._written_bytes_at_space_check = now_ms, written_bytes
+        self._update_memory_limits(now_ms)
+        environment, space = self.replica.environment, self._store.measure_space()  # may delete history files
         if self._store.history.warning:
             self._logger.warning(self._store.history.warning)
             self._store.history.warning = ""
@@ -424,7 +424,7 @@ class Daemon:
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
         self._health.inode_shortage = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
         if new_bytes > IDLE_WRITE_BYTES_MAX or self._memory.pressure.quota is not None:
-            self._ticks.wake()
+            self._ticks.wake()  # leave idle mode, so that ticks keep the quota current
 
     def _defragment_step(self, ticking: bool) -> None:
         self._ticks.wake()
@@ -434,9 +434,9 @@ class Daemon:
             self.replica.environment = self.replica.environment._replace(sweep_due=True)
             self.replica.local.flush_soon()
 
-    def _check_memory(self, now_ms: int) -> None:
+    def _update_memory_limits(self, now_ms: int) -> None:
         """Measure the free memory, and pass the resulting limits to the parts that enforce or report them."""
-        self._client_requests.memory.memory_left = self._memory.measure(self.replica.local, now_ms)
+        self._client_requests.memory.headroom_bytes = self._memory.measure(self.replica.local, now_ms)
         self._health.low_memory = self._memory.is_low
         self.replica.environment = self.replica.environment._replace(low_memory_quota=self._memory.pressure.quota)
         self._update_memory_budget()
@@ -456,7 +456,7 @@ class Daemon:
 
         Such a heartbeat may go only to the fastest majority now, and to the others a few milliseconds later.
         """
-        if nodes := self._read_rounds.receivers(message, self._clock.now_ms):
+        if nodes := self._read_rounds.route_broadcast(message, self._clock.now_ms):
             for node in nodes:
                 self.send(node, message)
         else:

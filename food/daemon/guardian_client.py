@@ -60,7 +60,7 @@ class GuardianClient:
         self._condition_log = ConditionLog(log)
         self._members: MemberList | None = None  # as last sent to the guardian
         self._score: DesiredScore | None = None  # as last requested
-        self._score_request_number = 0
+        self._score_request_number = 0  # of the latest request to write the score
         self._conditions: list[Condition] = []
         self._summary, self._summary_since_ms = "", now_ms  # the text of food-state, and when it last changed
         # Since when Pacemaker's copy of these two texts has been out of date, at least intermittently.
@@ -69,7 +69,7 @@ class GuardianClient:
         self._exit_attributes = dict[str, str]()  # what the guardian writes after this daemon has exited
         self._deposed_since_ms: int | None = None  # since when this node has been deposed but still promoted
         self._status_poller = ClusterStatusPoller(health, now_ms)
-        self._now_ms = self._restart_expected_until_ms = now_ms
+        self._now_ms = self._restart_expected_until_ms = now_ms  # a restart follows a reported failure
 
     def begin(self, name: str) -> None:
         """Start publishing the promotion score and node attributes for resource `name`, which now manages the daemon.
@@ -79,14 +79,14 @@ class GuardianClient:
         self.is_adopted = True
         self._resource_name, self._score, self._attributes, self._exit_attributes = name, None, ("", ""), {}
 
-    def expect_restart(self) -> None:
+    def note_restart_expected(self) -> None:
         """Record that a failure was reported to Pacemaker, so a restart is expected.
 
         Otherwise this node would look healthy between the demote and the stop.
         """
         self._restart_expected_until_ms = self._now_ms + RESTART_MS
 
-    def resend_score(self) -> None:
+    def schedule_score_resend(self) -> None:
         self._score = None
 
     @property
@@ -98,7 +98,7 @@ class GuardianClient:
         """
         return not self._pipe.is_pending(self._score_request_number)
 
-    def send_changes(self, now_ms: int, action_pending: bool) -> None:
+    def sync_with_pacemaker(self, now_ms: int, action_pending: bool) -> None:
         """Send the guardian (the supervisor) any changed role, membership, promotion score and node attributes.
 
         This also updates the node's health conditions, requests the Pacemaker queries that are due, and reports a
@@ -116,7 +116,7 @@ class GuardianClient:
             self._request_score(self._replica.desired_score)
             self._request_attributes(now_ms, action_pending)
             self._report_deposed(now_ms, action_pending)
-            if node := self._replica.pair.start_due_peer_check(now_ms):
+            if node := self._replica.pair.start_due_peer_check(now_ms):  # two nodes: has the peer terminated?
                 self._pipe.request(look=node, began=self._replica.pair.time_and_poll_round(now_ms))  # a peer check
 
     def on_peer_check(self, packet: guardian_packets.PeerCheck | None, now_ms: int) -> None:
@@ -149,7 +149,7 @@ class GuardianClient:
 
     def _poll_cluster_status(self, now_ms: int) -> None:
         poller = self._status_poller
-        if poller.due(now_ms) and self.is_adopted:
+        if poller.start_poll_if_due(now_ms) and self.is_adopted:
             self._pipe.request(survey=True)
         self.health.promotion_blocker = poller.promotion_blocker or self._pending_restart_blocker()
         self.health.unpromoted = poller.unpromoted
@@ -255,4 +255,4 @@ class GuardianClient:
             reason = self._replica.failure or "another node is primary"
             self._log("error", f"reporting this instance to Pacemaker as failed: {reason}")
             self._pipe.request(fail=reason)
-            self.expect_restart()
+            self.note_restart_expected()

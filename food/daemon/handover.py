@@ -22,7 +22,7 @@ class Handover:
     def __init__(self, replica: Replica, now_ms: int) -> None:
         self._replica = replica
         self._started_ms = now_ms
-        self._member_round: int | None = None  # the first poll round in which the peer replied as a member
+        self._first_round_as_member: int | None = None  # the first poll round in which the peer replied as a member
 
     def awaited_node(self, now_ms: int) -> str:
         """Return the node that will soon be able to take over but cannot yet, or "" if there is no reason to wait."""
@@ -40,8 +40,8 @@ class Handover:
         reply = peer.reply
         if reply.membership_number != members.number or reply.commit < replica.local.log.members_index:
             return peer.member.node
-        if self._member_round is None:
-            self._member_round = reply.round
+        if self._first_round_as_member is None:
+            self._first_round_as_member = reply.round
         # The peer's blocker may be that it is not paired yet, or a permanent one, so wait only a few rounds.
-        may_be_pairing = reply.failover_blocker and reply.round < self._member_round + PAIRING_ROUNDS
+        may_be_pairing = reply.failover_blocker and reply.round < self._first_round_as_member + PAIRING_ROUNDS
         return peer.member.node if may_be_pairing else ""

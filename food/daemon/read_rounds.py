@@ -29,7 +29,7 @@ class ReadRounds:
         self._fastest: list[str] = []  # the nodes that acknowledged it first
         self._missing_acks = 0  # how many more acknowledgments make a majority
 
-    def receivers(self, message: Message, now_ms: int) -> Sequence[str]:
+    def route_broadcast(self, message: Message, now_ms: int) -> Sequence[str]:
         """Return the nodes to which to send a broadcast message now; an empty result means all nodes.
 
         Only a heartbeat that merely confirms more reads is limited, to the fastest majority. It is then kept in `held`

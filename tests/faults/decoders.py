@@ -496,7 +496,7 @@ def control(data: bytes) -> bool:
     for now_ms in (NOW_MS + 20, NOW_MS + 700_000):
         replica.tick(now_ms)
         replica.ready(now_ms)
-        guardian_client.send_changes(now_ms, action_pending=own.has_pending_action)
+        guardian_client.sync_with_pacemaker(now_ms, action_pending=own.has_pending_action)
         own.reply_to_finished(now_ms)
     assert len(replies) == 1, f"{len(replies)} replies"
     found = codec.unpack(replies[0], codec.FRAME_BYTES_MAX)

@@ -185,7 +185,7 @@ class PacemakerModel:
             reconciler.daemon_died("this store must not be used any more", self.now_s)
         elif reconciler.daemon_alive and node.up:
             reconciler.watchdog.on_heartbeat(self.now_s)
-            instance.guardian_client.send_changes(
+            instance.guardian_client.sync_with_pacemaker(
                 self.sim.now, action_pending=instance.agent_requests.has_pending_action
             )
             instance.agent_requests.reply_to_finished(self.sim.now)

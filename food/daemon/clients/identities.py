@@ -54,7 +54,7 @@ class Identities:
 
     def is_trusted(self, origin: zmq.Frame) -> bool:
         """Return whether a request on client.sock comes from root or from the daemon's own user."""
-        return _is_trusted(self._peer(True, origin))
+        return _is_root_or_own_uid(self._peer(True, origin))
 
     def _peer(self, local: bool, origin: zmq.Frame) -> str:
         """Return a local client's Peer-Address or a TCP client's User-Id (its public key), or "" if unavailable.
@@ -73,7 +73,7 @@ class Identities:
         `peer` has the uid of a `local` (Unix socket) client, or is a TCP client's public key in hex. A credential may
         name any user if it comes from root or the daemon's uid, or has `proof`, a secret derived from the node key.
         """
-        trusted = local and _is_trusted(peer)
+        trusted = local and _is_root_or_own_uid(peer)
         if credential:
             proof = credential[len(credentials.MAGIC) :][: credentials.PROOF_BYTES]
             claim = _decode_credential(credential)
@@ -93,7 +93,7 @@ class Identities:
         return Caller.of(self._cluster_identities.get(public, public))
 
 
-def _is_trusted(address: str) -> bool:
+def _is_root_or_own_uid(address: str) -> bool:
     """Return whether a local peer address belongs to root or to the daemon's user, who can edit the store anyway."""
     match address.split(":"):
         case ["localhost", uid, _, _]:

@@ -53,7 +53,7 @@ WRONG_FORM = (
 )
 SMALL_BYTES = 1_024  # replies up to this size are never refused, and requests need no reservation
 # A client that is looking for the primary polls every 100 ms. A node that becomes primary notifies it at once.
-SEEKING, SEEKING_MS, SEEKERS_MAX = 1, 150, 1_000
+SEEKING, SEEKING_MS, PRIMARY_WAITERS_MAX = 1, 150, 1_000
 READ_ONLY_KINDS = frozenset("rse")
 BACKLOG_FULL = Result("busy", {"text": "this node has too many replies that clients have not read yet: try again"})
 NO_MEMORY = Result("busy", {"text": "this node has no memory for another large write while others run: try again"})
@@ -93,9 +93,9 @@ class ClientRequests:
         self._latencies = {"w": Latency(), "r": Latency()}  # by request kind; successful requests only
         self._received_s = self._replied_s = 0.0  # for latencies: the clock is read once per iteration for each
         # Clients that are looking for the primary, as (time of request, request).
-        self._primary_waiters: deque[tuple[int, ClientRequest]] = deque(maxlen=SEEKERS_MAX)
+        self._primary_waiters: deque[tuple[int, ClientRequest]] = deque(maxlen=PRIMARY_WAITERS_MAX)
         self.certificate_expiries: Mapping[str, tuple[int, int]] = {}  # of the etcd port, from the gateway
-        self.failures = 0  # food's failures on this node, as counted by the guardian
+        self.failure_count = 0  # food's failures on this node, as counted by the guardian
         self.failover_s: int | None = None  # the resource parameter, only for the status
         self._cached_status: Result | None = None
         # Bytes of log entries that were appended and already applied, cached per iteration.
@@ -282,7 +282,7 @@ class ClientRequests:
             write_buckets=writes.buckets,
             reads=reads.total,
             expiries=self.certificate_expiries,
-            failures=self.failures,
+            failures=self.failure_count,
             failover_s=self.failover_s,
             denied=self.denials.total,
         )

@@ -18,7 +18,7 @@ from food.shared.wire.guardian_packets import Settings
 
 MARGIN_STEPS = 8  # the safety margin is divided into this many steps
 STEPS_MAX = 16 * MARGIN_STEPS  # with swap or cgroup's memory.high, the free memory can be negative
-GROWTH_PART = 4  # the store counts as growing once it has gained this part of a step
+GROWTH_STEP_DIVISOR = 4  # the store counts as growing once it has gained this part of a step
 LOW_MEMORY_MS = 600_000  # how long history and log stay small after a shortage, so that they do not cause another
 
 
@@ -108,7 +108,7 @@ class MemoryPressure:
             self._size_at_last_growth = self._smallest_size_since = size
             limits.clear()
         self._smallest_size_since = min(self._smallest_size_since, size)
-        if size - self._smallest_size_since >= step // GROWTH_PART:
+        if size - self._smallest_size_since >= step // GROWTH_STEP_DIVISOR:
             self._size_at_last_growth = self._smallest_size_since = size
         steps_below_margin = min(STEPS_MAX, (margin - headroom_bytes + step - 1) // step)  # rounded up
         has_recovered = headroom_bytes > margin + step  # the first limit lasts a step longer, to avoid flapping

@@ -1,7 +1,7 @@
 """Tracks how many bytes of replies ZeroMQ still holds for each client. ZeroMQ itself counts only messages.
 
 ZeroMQ reports when it frees a zero-copy message. Tracking every reply would cost too much, but replies to one client
-leave in order. So one reply per MARK_BYTES is tracked (a mark), and it represents those before it.
+leave in order. So one reply per TRACKING_BYTES is tracked (a mark), and it represents those before it.
 
 All clients share `bytes_max`. A client gets more only while it holds less than what is still free (Choudhury and Hahne,
 Dynamic Queue Length Thresholds for Shared-Memory Packet Switches, 1998). A single client thus gets half, and a few
@@ -23,10 +23,10 @@ from typing import NamedTuple
 
 import zmq
 
-MARK_BYTES = 64 * 1024
+TRACKING_BYTES = 64 * 1024
 MESSAGE_BYTES = 200  # ZeroMQ's memory overhead per message
 CLIENTS_MAX = 20_000  # clients without a backlog are pruned at this count, because disconnects are not reported
-COUNT_EVERY_S = 0.002  # how often all backlogs are recounted while there is no capacity
+RECOUNT_INTERVAL_S = 0.002  # how often all backlogs are recounted while there is no capacity
 STALLED_S = 5.0  # matches the kernel's timeout for TCP clients: DEAD_CLIENT_MS in transport.py
 # Multiples of `bytes_max`. Above the first, a write's reply omits its reads. Above the second, even "busy" is dropped.
 SOFT_LIMIT, HARD_LIMIT = 1.5, 2
@@ -61,8 +61,8 @@ class ReplyBacklog:
         self.bytes = 0  # total held for all clients
         self._readers: dict[tuple[object, bytes], ClientBacklog] = {}  # by socket and routing id
         self._backlogged: set[ClientBacklog] = set()  # those with marks
-        self._counted_s = 0.0
-        self._refused = False  # since the last `tick`
+        self._all_recounted_s = 0.0
+        self._refused_since_tick = False
 
     def reader(self, socket: object, identity: bytes) -> ClientBacklog:
         """Return the backlog of the client with this routing ID, creating it if necessary."""
@@ -82,15 +82,15 @@ class ReplyBacklog:
         clients share. The last reply may overshoot; otherwise a large one would never fit. A client without a backlog
         can always get a small reply. Before refusing, this releases the replies that have been sent meanwhile.
         """
-        if not reader.held_bytes and size <= MARK_BYTES:
+        if not reader.held_bytes and size <= TRACKING_BYTES:
             return True
         if reader.held_bytes + self.bytes >= self.bytes_max:
             self._release_sent(reader)
-            if time.monotonic() - self._counted_s >= COUNT_EVERY_S:
+            if time.monotonic() - self._all_recounted_s >= RECOUNT_INTERVAL_S:
                 self._release_all_sent()
-        fits = reader.held_bytes + self.bytes < self.bytes_max or (not reader.held_bytes and size <= MARK_BYTES)
+        fits = reader.held_bytes + self.bytes < self.bytes_max or (not reader.held_bytes and size <= TRACKING_BYTES)
         if not fits:
-            self._refused = True  # lets `tick` disconnect stalled clients
+            self._refused_since_tick = True  # lets `tick` disconnect stalled clients
         return fits
 
     def is_over_limit(self, reader: ClientBacklog, times: float = SOFT_LIMIT) -> bool:
@@ -113,11 +113,11 @@ class ReplyBacklog:
     def track_outgoing(self, reader: ClientBacklog, frame: bytes) -> bytes | zmq.Frame:
         """Count a reply toward the client's backlog, and return the frame to send.
 
-        Once per MARK_BYTES of replies, that is a tracked zmq.Frame, which shows when ZeroMQ has sent it. Otherwise it
-        is `frame` itself.
+        Once per TRACKING_BYTES of replies, that is a tracked zmq.Frame, which shows when ZeroMQ has sent it. Otherwise
+        it is `frame` itself.
         """
         reader.untracked_bytes += len(frame) + MESSAGE_BYTES
-        if reader.untracked_bytes < MARK_BYTES:
+        if reader.untracked_bytes < TRACKING_BYTES:
             return frame
         tracked = zmq.Frame(frame, track=True, copy=False)
         assert tracked.tracker is not None
@@ -148,7 +148,7 @@ class ReplyBacklog:
     def _release_all_sent(self) -> None:
         for reader in [*self._backlogged]:
             self._release_sent(reader)
-        self._counted_s = time.monotonic()
+        self._all_recounted_s = time.monotonic()
 
     def tick(self, local_path: str) -> int:
         """Recount all backlogs, disconnect stalled local clients if necessary, and return how many were disconnected.
@@ -158,10 +158,10 @@ class ReplyBacklog:
         starve the other clients forever.
         """
         self._release_all_sent()
-        refused, self._refused = self._refused, False
+        refused, self._refused_since_tick = self._refused_since_tick, False
         if not refused or self.bytes < self.bytes_max * 3 // 4:
             return 0
-        stalled = [reader for reader in self._backlogged if self._counted_s - reader.progressed_s >= STALLED_S]
+        stalled = [reader for reader in self._backlogged if self._all_recounted_s - reader.progressed_s >= STALLED_S]
         return sum(_disconnect(reader.descriptor, local_path) for reader in stalled)
 
 

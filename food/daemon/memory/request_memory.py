@@ -29,7 +29,7 @@ class RequestMemory:
     def __init__(self, bytes_max: int):
         self.bytes_max = bytes_max
         self.reservations: list[Reservation] = []
-        self.memory_left = COPIES_PER_WRITE * bytes_max  # bytes by which the process can still grow
+        self.headroom_bytes = COPIES_PER_WRITE * bytes_max  # bytes by which the process can still grow
 
     def try_reserve(self, client: object, size: int, now_ms: int, unapplied: int = 0) -> bool:
         """Reserve memory for a client's command of `size` bytes, and return whether that succeeded.
@@ -40,7 +40,7 @@ class RequestMemory:
         if size > FRAME_BYTES_MAX or len(self.reservations) >= RESERVATIONS_MAX:
             return False
         reserved = sum(reservation.size for reservation in self.reservations)
-        fits = reserved + unapplied + size <= min(self.bytes_max, self.memory_left // COPIES_PER_WRITE)
+        fits = reserved + unapplied + size <= min(self.bytes_max, self.headroom_bytes // COPIES_PER_WRITE)
         is_alone = not reserved and unapplied <= UNAPPLIED_IGNORED_BYTES
         if not (fits or is_alone):
             return False

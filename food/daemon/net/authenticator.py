@@ -106,7 +106,7 @@ class Authenticator:
         self._recent: deque[tuple[float, str]] = deque(maxlen=RECENT_MAX)  # (time, reason)
         self._context = context
         self._admitted: Mapping[bytes, Set[bytes]] = {}  # public keys by ZAP domain
-        self._client_key = b""
+        self._shared_client_key = b""
         self.is_users_key: Callable[[bytes], bool] = lambda _: False  # the daemon replaces it
         self.listeners: dict[zmq.Socket[bytes], tuple[SocketMonitor, Listener]] = {}  # keyed by the monitor socket
         self.zap = context.socket(zmq.ROUTER)
@@ -121,8 +121,8 @@ class Authenticator:
         if keys is None:
             self._admitted = {}
             return
-        node, self._client_key = public_key_of(keys.node), public_key_of(keys.client)
-        self._admitted = {PEERS: {node}, CLIENTS: {node, self._client_key}}
+        node, self._shared_client_key = public_key_of(keys.node), public_key_of(keys.client)
+        self._admitted = {PEERS: {node}, CLIENTS: {node, self._shared_client_key}}
 
     def watch(
         self,
@@ -134,8 +134,8 @@ class Authenticator:
     ) -> zmq.Socket[bytes]:
         """Start counting refused connections on a listening socket, and return the monitor socket to poll.
 
-        `port_name` is the port's name for the log, and `port_number` its TCP port number. A new connection is closed if
-        `admits(address, open connections)` returns False. Call this before binding.
+        `port_name` is the port's name for the log. If `admits(address, open connections)` returns False, a new
+        connection is closed, provided that it is to TCP port `port_number`. Call this before binding.
         """
         events = SocketMonitor(self._context, socket, ACCEPTED | SUCCEEDED | FAILED | DISCONNECTED)
         self.listeners[events.socket] = events, Listener(port_name, encrypted, admits, port_number)
@@ -172,7 +172,7 @@ class Authenticator:
             admitted = key in self._admitted.get(domain, set()) or (domain == CLIENTS and self.is_users_key(key))
             status, text = (b"200", b"OK") if admitted else (b"400", b"this key is not admitted here")
             if not admitted:
-                key_text = ", with the client key" if credentials and credentials[0] == self._client_key else ""
+                key_text = ", with the client key" if credentials and credentials[0] == self._shared_client_key else ""
                 self._count_refusal(
                     ConnectionRefusal.NOT_ADMITTED,
                     f"from {address.decode(errors='replace')} on the {domain.decode()}' ports{key_text}",

@@ -69,7 +69,7 @@ class NetworkCheck:
         try:
             interfaces = read_interfaces(remote)
             self._last_seen |= {address: found for address, found in interfaces.items() if found}
-            return evaluate({address: found or self._unplugged(address) for address, found in interfaces.items()})
+            return link_condition({address: found or self._unplugged(address) for address, found in interfaces.items()})
         except OSError:
             return None
 
@@ -85,7 +85,7 @@ class NetworkCheck:
         return [interface for interface in found if not interface.has_carrier]
 
 
-def evaluate(interfaces: Mapping[str, list[Interface]]) -> Condition | None:
+def link_condition(interfaces: Mapping[str, list[Interface]]) -> Condition | None:
     """Return a condition unless one of the addresses, given with the interfaces that have it, works.
 
     A direct cable also loses its carrier when the peer is switched off. That alone is therefore not critical.

@@ -35,7 +35,7 @@ import zmq
 from zmq.utils import garbage
 
 from food.core.memory_budget import LARGE, MemoryBudget
-from food.daemon.memory.reply_backlog import HARD_LIMIT, MARK_BYTES, MESSAGE_BYTES, ClientBacklog, ReplyBacklog
+from food.daemon.memory.reply_backlog import HARD_LIMIT, TRACKING_BYTES, MESSAGE_BYTES, ClientBacklog, ReplyBacklog
 from food.daemon.net import gateway_socket
 from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator, encrypt_listener
 from food.daemon.net.monitor_socket import MonitorSocket
@@ -52,8 +52,8 @@ BATCH_BYTES_MAX = 4 * 1024 * 1024
 PEER_QUEUE_MAX = 1_000
 CLIENT_QUEUE_MAX = 50_000  # replies; reply_backlog.py also limits them in bytes
 # ZeroMQ cannot limit queued requests and published entries in bytes. So a connection queues as many maximum-size
-# messages as fit into 1/QUEUE_PART of the memory, clamped to these bounds. The rest waits in the kernel.
-QUEUE_PART, QUEUE_MIN, QUEUE_MAX = 16, 8, 128
+# messages as fit into memory / QUEUE_MEMORY_DIVISOR, clamped to these bounds. The rest waits in the kernel.
+QUEUE_MEMORY_DIVISOR, QUEUE_MIN, QUEUE_MAX = 16, 8, 128
 PUBLISHED_BETWEEN_POLLS = 4
 LARGE_FRAMES_MAX = 4  # large messages queued per peer; it fetches one at a time, so more would be duplicates
 ROUTE_PARTS_MAX, ROUTE_PART_BYTES_MAX = 16, 255  # routing frames before a message; each proxy adds one
@@ -70,7 +70,7 @@ LOADED_WAITS, SHORT_WAIT_S = 8, 0.001  # this many short waits in a row mean loa
 # wait for the other process's time slice to end.
 SPIN_PAUSE_S = 0.25
 EVENTS_MAX = 32  # per epoll call; more than the number of descriptors
-RECONNECT_MS = 1_000  # how often failed handshakes are retried; ZeroMQ does not retry them
+HANDSHAKE_RETRY_MS = 1_000  # how often failed handshakes are retried; ZeroMQ does not retry them
 
 # On a busy machine, simultaneous handshakes of all clients take this long. With a shorter timeout, they would all be
 # aborted and restarted, and none would ever succeed.
@@ -120,41 +120,41 @@ class Transport:
 
         Raises CannotListen.
         """
-        _start_tracker_thread()
+        _start_tracker_thread()  # pyzmq's, which reports when a zero-copy message has been sent
         self._context = zmq.Context()
         # Run before pyzmq's own exit handler, which frees tracked messages even if ZeroMQ is still sending them.
         atexit.register(self._context.destroy, 0)
         self.reply_backlog = ReplyBacklog(budget.replies)
-        self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, budget.memory // QUEUE_PART // FRAME_BYTES_MAX))
+        self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, budget.memory // QUEUE_MEMORY_DIVISOR // FRAME_BYTES_MAX))
         self._connections_max = memory.connections_max(budget.memory)
-        self._published_count = 0
+        self._broadcast_count = 0  # messages sent on the PUB socket
         self._large_frames: dict[str, list[zmq.MessageTracker]] = {}  # by node: large messages not yet sent
         self._local_path = str(run_dir / "client.sock")
         self._epoll = select.epoll()
         self._short_waits = 0  # consecutive; many of them mean load, under which `_poll` spins before it sleeps
         self._spin_paused_until_s = 0.0
-        self._watched: dict[int, zmq.Socket[bytes] | int] = {}  # by descriptor in epoll: what `wait` returns for it
+        self._epoll_sources: dict[int, zmq.Socket[bytes] | int] = {}  # by descriptor: what `wait` returns for it
         self._maybe_readable: set[zmq.Socket[bytes]] = set()  # `wait` checks these, as epoll may miss their input
         self._links = address.split(",")  # this node's address on each Corosync link
-        self._port = port
+        self._base_port = port  # for broadcasts of the log; + 1 is for messages from peers, + 2 for clients
         self.endpoint = f"{_bracketed(self._links[0])}:{port + 2}"  # where clients reach this node
         self._own_addresses = [*self._links] if address.startswith("127.") else [*self._links, "127.0.0.1"]
         self._client_addresses: set[str] = set()  # additional addresses, for clients only
         self._peer_links: dict[str, list[str]] = {}  # by node: its address on each link
-        self._address_in_use: dict[str, str] = {}  # by node
-        self._reconnected_ms = 0
+        self._address_in_use: dict[str, str] = {}  # by node: the link on which messages are sent to it
+        self._handshakes_retried_ms = 0
         # Create this before any bind: without an authenticator, ZeroMQ would accept every client.
         self.authenticator = Authenticator(self._context)
         self._add_to_epoll(int(self.authenticator.zap.FD), self.authenticator.zap)
-        self.local_clients = self._router(CLIENT_QUEUE_MAX, self._queue_max)
-        self.agent = self._router(AGENT_QUEUE_MAX, AGENT_QUEUE_MAX)
+        self.local_clients = self._create_router(CLIENT_QUEUE_MAX, self._queue_max)
+        self.agent = self._create_router(AGENT_QUEUE_MAX, AGENT_QUEUE_MAX)
         self.gateway = gateway_socket.GatewaySocket(self._epoll)
         with suppress(OSError):  # the gateway is only slower without it
             self.gateway.listen(run_dir / "gateway.sock")
         self.monitor = MonitorSocket()  # the agent's fallback for monitor actions, without ZeroMQ
         with suppress(OSError):  # without it, an agent that lacks its libraries fails its monitor
             self.monitor.bind(run_dir / "monitor.sock")
-        self.watch(self.monitor.descriptor)
+        self.add_to_wait_set(self.monitor.descriptor)
         try:
             self._open_tcp(keys)
             self._bind_ipc(self.local_clients, run_dir / "client.sock", 0o660)
@@ -166,14 +166,17 @@ class Transport:
             self._add_to_epoll(int(socket.FD), socket)
 
     def _open_tcp(self, keys: DaemonKeys | None) -> None:
-        """Create and bind the TCP sockets, encrypted with `keys` if there are any. Raises CannotListen."""
+        """Create and bind the TCP sockets, encrypted with `keys` if there are any. Raises CannotListen.
+
+        The base port broadcasts the log, base + 1 receives messages from peers, and base + 2 serves clients.
+        """
         self.keys = keys
         self.authenticator.set_keys(keys)
         self._dealers: dict[tuple[str, str], tuple[zmq.Socket[bytes], SocketMonitor]] = {}  # by node and address
-        self._publisher = self._socket(zmq.PUB, 2 * self._queue_max, PEER_FRAME_BYTES_MAX)
-        self.peers = self._socket(zmq.ROUTER, PEER_QUEUE_MAX, PEER_FRAME_BYTES_MAX)
-        self.clients = self._router(CLIENT_QUEUE_MAX, self._queue_max)
-        self.published = self._socket(zmq.SUB, self._queue_max, PEER_FRAME_BYTES_MAX)  # receives peers' broadcasts
+        self._publisher = self._create_socket(zmq.PUB, 2 * self._queue_max, PEER_FRAME_BYTES_MAX)
+        self.peers = self._create_socket(zmq.ROUTER, PEER_QUEUE_MAX, PEER_FRAME_BYTES_MAX)
+        self.clients = self._create_router(CLIENT_QUEUE_MAX, self._queue_max)
+        self.published = self._create_socket(zmq.SUB, self._queue_max, PEER_FRAME_BYTES_MAX)  # from peers' PUB
         self.published.subscribe(b"")
         self._node_keys = ClientKeys(public_key_of(keys.node), keys.node) if keys else None
         if self._node_keys:
@@ -187,13 +190,13 @@ class Transport:
             if keys:
                 encrypt_listener(socket, keys, domain)
             admits = self._admits if socket is self.clients else None
-            events = self.authenticator.watch(socket, port_name, keys is not None, admits, self._port + 2)
+            events = self.authenticator.watch(socket, port_name, keys is not None, admits, self._base_port + 2)
             self._add_to_epoll(int(events.FD), events)
         for address in self._links:
-            self._bind_tcp(self._publisher, address, self._port)
-            self._bind_tcp(self.peers, address, self._port + 1)
+            self._bind_tcp(self._publisher, address, self._base_port)
+            self._bind_tcp(self.peers, address, self._base_port + 1)
         for address in self._own_addresses:
-            self._bind_tcp(self.clients, address, self._port + 2)
+            self._bind_tcp(self.clients, address, self._base_port + 2)
         for socket in (self.published, self.peers, self.clients):
             self._add_to_epoll(int(socket.FD), socket)
 
@@ -236,14 +239,14 @@ class Transport:
 
     # --- Opening sockets ---
 
-    def _router(self, replies_max: int, requests_max: int) -> zmq.Socket[bytes]:
-        socket = self._socket(zmq.ROUTER, replies_max, FRAME_BYTES_MAX)
+    def _create_router(self, replies_max: int, requests_max: int) -> zmq.Socket[bytes]:
+        socket = self._create_socket(zmq.ROUTER, replies_max, FRAME_BYTES_MAX)
         socket.setsockopt(zmq.RCVHWM, requests_max)
         enable_keepalive(socket, DEAD_CLIENT_MS)
         socket.setsockopt(zmq.ROUTER_MANDATORY, 1)  # raise on an undeliverable reply, so that it is counted
         return socket
 
-    def _socket(self, kind: int, queue_max: int, frame_bytes_max: int) -> zmq.Socket[bytes]:
+    def _create_socket(self, kind: int, queue_max: int, frame_bytes_max: int) -> zmq.Socket[bytes]:
         socket = self._context.socket(kind)
         for option, value in _SOCKET_OPTIONS.items():
             socket.setsockopt(option, value)
@@ -289,13 +292,13 @@ class Transport:
         the peers learn of the change at different times.
         """
         links, errors = address.split(","), []
-        self.endpoint = f"{_bracketed(links[0])}:{self._port + 2}"
+        self.endpoint = f"{_bracketed(links[0])}:{self._base_port + 2}"  # where clients reach this node
         self._maybe_readable |= {self.peers, self.clients}
         for link in (link for link in links if link not in self._links):
             serves_clients = link in (*self._own_addresses, *self._client_addresses)
             unbound = (self._publisher, self.peers) if serves_clients else (self._publisher, self.peers, self.clients)
             try:
-                for port, socket in enumerate(unbound, self._port):
+                for port, socket in enumerate(unbound, self._base_port):  # the sockets have consecutive ports
                     _bind_nonlocal(socket, link, port)
             except (zmq.ZMQError, OSError) as error:
                 errors.append(_bind_error(link, port, error))
@@ -316,7 +319,7 @@ class Transport:
 
         The machine need not have the addresses yet. This never blocks, because the daemon may be serving.
         """
-        port, errors = self._port + 2, []
+        port, errors = self._base_port + 2, []  # the clients' port
         additional = set(addresses) - set(self._own_addresses)
         self._maybe_readable.add(self.clients)
         for address in sorted(self._client_addresses - additional):
@@ -360,11 +363,11 @@ class Transport:
             self._unsubscribe(former)
         if address:
             self._address_in_use[node] = address
-            _connect_tcp(self.published, address, self._port)
+            _connect_tcp(self.published, address, self._base_port)
         self._maybe_readable.add(self.published)
 
     def _connect(self, node: str, address: str) -> None:
-        dealer = self._socket(zmq.DEALER, PEER_QUEUE_MAX, PEER_FRAME_BYTES_MAX)
+        dealer = self._create_socket(zmq.DEALER, PEER_QUEUE_MAX, PEER_FRAME_BYTES_MAX)
         dealer.setsockopt(zmq.IMMEDIATE, 1)  # queue nothing while the node is not connected
         first, *others = self._peer_links[node]
         if others:
@@ -375,7 +378,7 @@ class Transport:
         if self._node_keys:
             encrypt_connection(dealer, self._node_keys)
         self._dealers[node, address] = dealer, SocketMonitor(self._context, dealer, FAILED_PROTOCOL | FAILED_AUTH)
-        _connect_tcp(dealer, address, self._port + 1)
+        _connect_tcp(dealer, address, self._base_port + 1)
 
     def _disconnect(self, node: str, address: str) -> None:
         dealer, events = self._dealers.pop((node, address))
@@ -384,19 +387,19 @@ class Transport:
 
     def _unsubscribe(self, address: str) -> None:
         try:
-            self.published.disconnect(f"tcp://{_bracketed(address)}:{self._port}")
+            self.published.disconnect(f"tcp://{_bracketed(address)}:{self._base_port}")
         except zmq.ZMQError as error:
             if error.errno != errno.ENOENT:  # ZeroMQ has already dropped this connection
                 raise
 
-    def reconnect_failed(self, now_ms: int) -> None:
-        """Reconnect to the peers whose handshake failed, at most once per RECONNECT_MS.
+    def retry_failed_handshakes(self, now_ms: int) -> None:
+        """Reconnect to the peers whose handshake failed, at most once per HANDSHAKE_RETRY_MS.
 
         ZeroMQ does not retry, but the peer may only be slightly behind in a key change.
         """
-        if now_ms - self._reconnected_ms < RECONNECT_MS:
+        if now_ms - self._handshakes_retried_ms < HANDSHAKE_RETRY_MS:
             return
-        self._reconnected_ms = now_ms
+        self._handshakes_retried_ms = now_ms
         for (node, address), (dealer, events) in list(self._dealers.items()):
             dealer.getsockopt(_EVENTS)  # makes ZeroMQ free lost connections, even on an unused link
             if list(events.take()):  # only failed handshakes are monitored
@@ -404,9 +407,9 @@ class Transport:
                 self._connect(node, address)
         failed = {endpoint for _, _, endpoint in self._subscription_events.take()}
         for address in self._address_in_use.values():
-            if f"tcp://{_bracketed(address)}:{self._port}" in failed:
+            if f"tcp://{_bracketed(address)}:{self._base_port}" in failed:
                 self._unsubscribe(address)
-                _connect_tcp(self.published, address, self._port)
+                _connect_tcp(self.published, address, self._base_port)
                 self._maybe_readable.add(self.published)
 
     def client_endpoint(self, node: str) -> str | None:
@@ -417,7 +420,7 @@ class Transport:
         """
         if node not in self._peer_links:
             return None
-        return f"{_bracketed(self._working_link(node) or self._peer_links[node][0])}:{self._port + 2}"
+        return f"{_bracketed(self._working_link(node) or self._peer_links[node][0])}:{self._base_port + 2}"
 
     def _working_link(self, node: str) -> str | None:
         """Return the node's first address whose connection is writable, or None."""
@@ -428,19 +431,19 @@ class Transport:
 
     # --- Receiving ---
 
-    def watch(self, descriptor: int) -> None:
+    def add_to_wait_set(self, descriptor: int) -> None:
         """Add a file descriptor to those that `wait` reports."""
         self._add_to_epoll(descriptor, descriptor)
 
     def _add_to_epoll(self, descriptor: int, reported: zmq.Socket[bytes] | int) -> None:
         self._epoll.register(descriptor, select.EPOLLIN)
-        self._watched[descriptor] = reported
+        self._epoll_sources[descriptor] = reported
         if isinstance(reported, zmq.Socket):
             self._maybe_readable.add(reported)
 
     def _remove_from_epoll(self, socket: zmq.Socket[bytes]) -> None:
         self._epoll.unregister(int(socket.FD))
-        del self._watched[int(socket.FD)]
+        del self._epoll_sources[int(socket.FD)]
         self._maybe_readable.discard(socket)
 
     def wait(self, wait_s: float) -> set[zmq.Socket[bytes] | int]:
@@ -453,7 +456,7 @@ class Transport:
         unchecked = self._maybe_readable = {*filter(_readable, self._maybe_readable)}
         ready: set[zmq.Socket[bytes] | int] = {*unchecked}
         for descriptor, _ in self._poll(0 if ready else wait_s):
-            ready.add(source := self._watched.get(descriptor, descriptor))
+            ready.add(source := self._epoll_sources.get(descriptor, descriptor))
             if not isinstance(source, int):
                 unchecked.add(source)
         return ready - self.authenticator.handle(ready)
@@ -493,7 +496,7 @@ class Transport:
         self._maybe_readable.add(socket)
         if reader is None:
             return _send(socket, [*route, frame])
-        if self.reply_backlog.is_over_limit(reader, HARD_LIMIT):
+        if self.reply_backlog.is_over_limit(reader, HARD_LIMIT):  # a multiple of all clients' budget
             return False
         if len(route) > 1:  # the routing frames of proxies take memory too
             reader.untracked_bytes += sum(MESSAGE_BYTES + len(part) for part in route)
@@ -504,8 +507,8 @@ class Transport:
         return self.reply_backlog.tick(self._local_path)
 
     def publish(self, frame: bytes) -> None:
-        self._published_count += 1
-        if self._published_count % PUBLISHED_BETWEEN_POLLS == 0:
+        self._broadcast_count += 1
+        if self._broadcast_count % PUBLISHED_BETWEEN_POLLS == 0:
             # Otherwise the socket learns only once per millisecond what was sent, and considers its short queue full.
             self._publisher.getsockopt(_EVENTS)
         _send(self._publisher, [frame])
@@ -520,7 +523,7 @@ class Transport:
         if address is None:
             return None
         outgoing: bytes | zmq.Frame = frame
-        if len(frame) >= MARK_BYTES:
+        if len(frame) >= TRACKING_BYTES:
             unsent = [tracker for tracker in self._large_frames.get(node, ()) if not tracker.done]
             self._large_frames[node] = unsent
             if len(unsent) >= LARGE_FRAMES_MAX:

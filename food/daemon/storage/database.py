@@ -143,7 +143,7 @@ class Database:
         try:
             self.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
         except sqlite3.Error as error:
-            raise self.failure("checkpointing SQLite's write-ahead log", error) from error
+            raise self.fatal_error("checkpointing SQLite's write-ahead log", error) from error
         self.uncheckpointed_bytes = 0
 
     # --- Failures ---
@@ -182,7 +182,7 @@ class Database:
             except OSError as error:
                 raise StoreBroken(describe(path, error)) from error
 
-    def failure(self, what: str, error: Exception) -> StoreBroken:
+    def fatal_error(self, what: str, error: Exception) -> StoreBroken:
         """Return the fatal exception for a failed operation: StoreCorrupt if damage is confirmed, else StoreBroken.
 
         `what` names the operation. If SQLite reported corruption, this rolls back and runs an integrity check: some

@@ -18,7 +18,7 @@ from food.daemon.storage.database import Database
 INCREMENTAL = 2  # SQLite's auto_vacuum
 STEP_PAGES = 512
 REWRITE_BYTES_MAX = 256 * MIB  # rewriting this much takes a few seconds
-UNUSED_PART_MIN, UNUSED_BYTES_MIN = 4, MIB  # rewrite only if more than a quarter of the file, and 1 MiB, is unused
+UNUSED_DIVISOR, UNUSED_BYTES_MIN = 4, MIB  # rewrite only if more than a quarter of the file, and 1 MiB, is unused
 HEARTBEAT_S, HEARTBEATS_MAX = 0.1, 150  # watchdog heartbeats during a rewrite
 
 
@@ -41,15 +41,15 @@ def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
             db.run_script(f"PRAGMA incremental_vacuum({STEP_PAGES})")
             db.uncheckpointed_bytes += 2 * page_bytes * min(unused_pages, STEP_PAGES)
             return False
-        if auto_vacuum != INCREMENTAL and unused_pages > max(pages // UNUSED_PART_MIN, UNUSED_BYTES_MIN // page_bytes):
-            _rewrite(db, (pages - unused_pages) * page_bytes, disk_free_bytes)
+        if auto_vacuum != INCREMENTAL and unused_pages > max(pages // UNUSED_DIVISOR, UNUSED_BYTES_MIN // page_bytes):
+            _full_vacuum(db, (pages - unused_pages) * page_bytes, disk_free_bytes)
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()  # only this shrinks the files
     except sqlite3.Error as error:
-        raise db.failure("the defragmentation", error) from error
+        raise db.fatal_error("the defragmentation", error) from error
     return True
 
 
-def _rewrite(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
+def _full_vacuum(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
     """Rewrite the whole file with a blocking VACUUM. Raise CannotDefragment if it is too large for that."""
     remedy = (
         "if the other members are in sync, replace this node's data as for a lost disk (handbook/guides/recovery.md)"

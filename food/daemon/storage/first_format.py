@@ -11,12 +11,12 @@ import msgpack
 from food.daemon.storage.database import Database, checksum
 
 
-def add_checksums(db: Database, defaults: Mapping[str, Any], seen: str) -> None:
+def add_checksums(db: Database, defaults: Mapping[str, Any], known_start_prefix: str) -> None:
     """Upgrade a store from the earliest on-disk format by giving every metadata and session row a checksum.
 
     This runs in the caller's transaction, recomputes the log's checksums, and raises ValueError if the log is damaged.
     `defaults` supplies the `meta` rows that may be missing. The table `remembers` (the known start counts of other
-    stores) becomes `meta` rows whose names have the prefix `seen`.
+    stores) becomes `meta` rows whose names have the prefix `known_start_prefix`.
     """
     for first, data, stored_sum in db.execute("SELECT first, data, sum FROM log").fetchall():
         if stored_sum != blake2b(data, digest_size=8, key=first.to_bytes(8, "big")).digest():
@@ -25,7 +25,7 @@ def add_checksums(db: Database, defaults: Mapping[str, Any], seen: str) -> None:
             )
         db.execute("UPDATE log SET sum = ? WHERE first = ?", checksum(first, data), first)
     known_starts = {
-        seen + store: last_start
+        known_start_prefix + store: last_start
         for store, *last_start in db.execute("SELECT store, starts, life FROM remembers").fetchall()
     }
     db.execute("DROP TABLE remembers")

@@ -61,7 +61,7 @@ class HistoryFiles:
     """
 
     def __init__(self, directory: Path, store: str):
-        self.warning = ""
+        self.warning = ""  # the daemon logs and clears it
         self._directory = directory
         self._store = store.encode()
         self._files: deque[File] = deque()  # oldest first, without a gap
@@ -103,7 +103,7 @@ class HistoryFiles:
         self._last_revision, self._ends_with_mark = state.revision, True
         self._obsolete.extend(sorted({*paths} - {file.path for file in self._files}))
         while self._obsolete:  # delete them now, because a later file would hide the valid ones
-            self.prune_step()
+            self.delete_one_obsolete_file()
 
     def _recover_newest_first(self, paths: list[Path], revision: int) -> Iterator[SavedHistory]:
         """Yield each file's watch history, newest first, from `revision` back to the first gap or damaged file.
@@ -213,7 +213,7 @@ class HistoryFiles:
 
     # --- Freeing space ---
 
-    def prune_step(self) -> None:
+    def delete_one_obsolete_file(self) -> None:
         """Delete one obsolete file. Call this every loop iteration; deleting hundreds at once would stall the node."""
         if self._obsolete:
             with contextlib.suppress(OSError):
@@ -230,7 +230,7 @@ class HistoryFiles:
             self._obsolete.append(file.path)
             freed += file.size
         while self._obsolete and lacking_bytes > 0:
-            self.prune_step()
+            self.delete_one_obsolete_file()
         self._paused = freed < lacking_bytes
         if had_files and self._paused:
             self.warning = f"watch history will not survive a restart while {self._directory} is nearly full"

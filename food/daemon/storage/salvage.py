@@ -182,7 +182,7 @@ class Salvage(Store):
             raise StoreBroken(
                 f"{self.path} has unknown format {stored_format}: install the version of food that wrote it"
             )
-        self._check_pages()
+        self._run_sqlite_quick_check()
         builder = StateBuilder()
         has_segments = stored_format >= FORMAT
         stored_rows = Segments(self._db).newest_first() if has_segments else self._db.execute("SELECT * FROM state")

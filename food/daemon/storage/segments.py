@@ -42,9 +42,9 @@ class Segments:
     def __init__(self, db: Database, table: str = "segments"):
         self._db = db
         self._table = table
-        self._last = 0  # the newest segment's number
+        self._last_segment_number = 0
         self.stored_bytes = 0
-        self._current_bytes = 0  # what the state itself took at the last flush
+        self._live_bytes = 0  # what the state itself took at the last flush
 
     def recover(self) -> StateBuilder:
         """Read all stored keys, and return a state builder with the newest row of each key that is not deleted.
@@ -54,7 +54,7 @@ class Segments:
         builder, deleted = StateBuilder(), set[bytes]()
         self.stored_bytes = 0
         for number, data, stored_sum in self._newest_segments():
-            self._last = max(self._last, number)
+            self._last_segment_number = max(self._last_segment_number, number)
             self.stored_bytes += len(data)
             for key, value, *numbers in _unpack(number, data, stored_sum):
                 if key in builder.rows or key in deleted:
@@ -64,7 +64,7 @@ class Segments:
                 else:
                     builder.add(key, value, *numbers)
             self._db.feed_watchdog()
-        self._current_bytes = builder.bytes + ROW_BYTES * len(builder.rows)
+        self._live_bytes = builder.bytes + ROW_BYTES * len(builder.rows)
         return builder
 
     def newest_first(self) -> Iterator[StateRow]:
@@ -90,8 +90,8 @@ class Segments:
     def append(self, rows: Iterable[StateRow]) -> None:
         total = 0
         for data in _pack(rows):
-            self._last += 1
-            row = self._last, data, checksum(self._last, data)
+            self._last_segment_number += 1
+            row = self._last_segment_number, data, checksum(self._last_segment_number, data)
             self._db.execute(f"INSERT INTO {self._table} VALUES (?, ?, ?)", *row)
             total += len(data)
             self._db.feed_watchdog()  # a large save may take longer than the watchdog waits
@@ -105,14 +105,14 @@ class Segments:
         collection.
         """
         self._db.execute(f"ALTER TABLE {self._table} RENAME TO {table}")
-        self._table, self._current_bytes = table, self.stored_bytes
+        self._table, self._live_bytes = table, self.stored_bytes
 
     # --- Sweeping ---
 
     def needs_sweep(self, thorough: bool) -> bool:
         low = thorough or self._db.low_on_space
         multiple, slack = (STORED_LOW_SPACE_MAX, SLACK_LOW_SPACE_BYTES) if low else (STORED_MAX, SLACK_BYTES)
-        return self.stored_bytes > multiple * self._current_bytes + slack
+        return self.stored_bytes > multiple * self._live_bytes + slack
 
     def _sweep(self, changes: Changes, log_bytes: int, thorough: bool) -> list[StateRow]:
         """Collect garbage: delete the oldest segments (batches of rows), and return their still current rows.
@@ -124,7 +124,7 @@ class Segments:
         not among the changes. A deletion in the oldest segment hides nothing older, so it is dropped.
         """
         current = changes.live
-        self._current_bytes = changes.live_bytes + ROW_BYTES * len(current)
+        self._live_bytes = changes.live_bytes + ROW_BYTES * len(current)
         sweep_max = SWEEP_LOW_SPACE_BYTES_MAX if thorough or self._db.low_on_space else SWEEP_BYTES_MAX
         budget_bytes = sweep_max + 2 * log_bytes
         kept: list[StateRow] = []

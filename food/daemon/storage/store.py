@@ -59,7 +59,7 @@ RESERVE_PART = 8  # on a small file system the reserve is this part of it
 INODES_MIN = 64  # startup creates a few files, and the history occasionally creates one
 # Writes resume a little above the reserve, so that they do not stop and start all the time.
 RESERVE_HYSTERESIS = 17 / 16
-HISTORY_RESERVES = 2  # history files are deleted once free space is below this multiple of the reserve
+HISTORY_RESERVE_FACTOR = 2  # history files are deleted once free space is below this multiple of the reserve
 
 SCHEMA = (
     "meta (name TEXT PRIMARY KEY, value BLOB NOT NULL, sum BLOB NOT NULL) WITHOUT ROWID",
@@ -71,7 +71,7 @@ META_DEFAULTS = {"starts": 0, "promise": NO_EPOCH, "commit": 0, "base": [START, 
 KIND = itemgetter(Entry._fields.index("kind"))
 PROMOTION_HISTORY = "promotions"  # in `meta`: the most recent promotions, for operators
 QUARANTINE_PREFIX = "set-aside-"  # prefix of the directories of quarantined stores
-WAS_EMPTY = "was-empty"  # marker file in such a directory: the store held no log
+WAS_EMPTY_FILE = "was-empty"  # marker file in such a directory: the store held no log
 KNOWN_START_PREFIX = "seen "  # prefix in `meta`, followed by another store's ID: its known (starts, incarnation)
 
 
@@ -197,7 +197,7 @@ class Store:
 
     def _recover(self, member: Member, starts: int) -> Recovered:
         """Read the state, the log and the metadata. Raise ValueError if they are damaged or inconsistent."""
-        self._check_pages()
+        self._run_sqlite_quick_check()
         promise = Epoch(*self._get_meta("promise"))
         state = self._recover_state()
         self.budget = self.budget.for_state_size(growth.size(state))
@@ -217,7 +217,7 @@ class Store:
         promotions = tuple(Promotion(*fields) for fields in meta.get(PROMOTION_HISTORY, ()))
         return Recovered(member, starts, promise, log, commit, state, known_starts, promotions)
 
-    def _check_pages(self) -> None:
+    def _run_sqlite_quick_check(self) -> None:
         """Run SQLite's quick_check on the metadata, log and session tables, and raise ValueError on damage.
 
         This detects rows that their page no longer lists: no checksum fails then, but the page's byte count is wrong.
@@ -310,7 +310,7 @@ class Store:
         try:
             return self._recover_state()
         except (sqlite3.Error, OSError) as error:
-            raise self._db.failure("loading a snapshot into this node's database", error) from error
+            raise self._db.fatal_error("loading a snapshot into this node's database", error) from error
         except ValueError as error:
             raise classify(self.path, error) from error
         finally:
@@ -334,7 +334,7 @@ class Store:
             self._write(save)
             self._db.execute("COMMIT")
         except (sqlite3.Error, OSError, OverflowError) as error:
-            raise self._db.failure("saving", error) from error
+            raise self._db.fatal_error("saving", error) from error
         except ValueError as error:
             raise classify(self.path, error) from error
         self._db.uncheckpointed_bytes += SAVE_BYTES_MIN
@@ -435,7 +435,7 @@ class Store:
         Call this after a loop iteration's saves, when nothing is waiting for the disk.
         """
         self._db.checkpoint_if_due()
-        self.history.prune_step()
+        self.history.delete_one_obsolete_file()
 
     @property
     def sweep_due(self) -> bool:
@@ -483,7 +483,7 @@ class Store:
         pending_bytes = self._db.uncheckpointed_bytes + 2 * (self.written_bytes - self._flushed_bytes)
         left = max(0, free + min(free, unused_bytes) - pending_bytes)
         reserve = min(RESERVE_BYTES, file_system.f_blocks * file_system.f_frsize // RESERVE_PART)
-        left += self.history.delete_to_free(HISTORY_RESERVES * reserve - left)
+        left += self.history.delete_to_free(HISTORY_RESERVE_FACTOR * reserve - left)
         low = left < (reserve * RESERVE_HYSTERESIS if self._db.low_on_space else reserve)
         self._db.low_on_space = low
         few_inodes = file_system.f_files > 0 and file_system.f_favail < INODES_MIN  # btrfs has 0 of 0
@@ -523,7 +523,7 @@ class _Sample(Store):
         )
 
 
-def _require_sound_machine(directory: Path) -> None:
+def _run_storage_self_test(directory: Path) -> None:
     """Raise StoreBroken if this machine cannot read back even an in-memory sample store.
 
     Broken libraries raise the same exceptions as damaged data, and fail on all nodes alike, so they must not cause a
@@ -549,7 +549,7 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
     The next start creates an empty store with a new ID, which is a learner until it is added to the membership. `empty`
     says that the store is known to hold no log. Raises StoreBroken.
     """
-    _require_sound_machine(directory)
+    _run_storage_self_test(directory)
     try:
         candidates = (directory / f"{QUARANTINE_PREFIX}{stamp}-{suffix}" for suffix in range(100))
         target = next(path for path in candidates if not path.exists())
@@ -562,7 +562,7 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
                 _sync_directory(directory)
         (target / "why").write_text(why + "\n")
         if empty:
-            (target / WAS_EMPTY).touch()
+            (target / WAS_EMPTY_FILE).touch()
     except (OSError, StopIteration) as error:
         raise StoreBroken(
             f"{why}; moving the database to a quarantine directory also failed: {describe(directory, error)}"
@@ -572,7 +572,7 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
 
 def latest_quarantined(directory: Path) -> Path | None:
     """Return the directory of the newest quarantined store that may hold data, or None."""
-    paths = (path for path in directory.glob(f"{QUARANTINE_PREFIX}*") if not os.path.exists(path / WAS_EMPTY))
+    paths = (path for path in directory.glob(f"{QUARANTINE_PREFIX}*") if not os.path.exists(path / WAS_EMPTY_FILE))
     return max(paths, default=None)
 
 

@@ -143,7 +143,7 @@ class Daemon:
                 error = Code.PACEMAKER_TOOL_FAILS(detail=packet["unreported"]) if packet["unreported"] else None
                 self._node.health.cib_update_error = error
         self._guardian.reconciler.watchdog.on_heartbeat(self._guardian.sim.now)
-        self._client.send_changes(now_ms, action_pending=self.requests.has_pending_action)
+        self._client.sync_with_pacemaker(now_ms, action_pending=self.requests.has_pending_action)
         self.requests.reply_to_finished(now_ms)
 
 

@@ -102,7 +102,7 @@ class Node:
             self.pipe.receive()
             self.replica.tick(self.now_ms)
             iteration.finish_iteration(self.replica, self, self.now_ms)
-            self.guardian_orders.send_changes(self.now_ms, action_pending=self.requests.has_pending_action)
+            self.guardian_orders.sync_with_pacemaker(self.now_ms, action_pending=self.requests.has_pending_action)
             self.requests.reply_to_finished(self.now_ms)
             self.receive()
             if self.confirming:
@@ -198,7 +198,7 @@ def test_demote_is_answered_once_nothing_is_left_to_confirm(node: Node) -> None:
     node.turn()
     node.confirming = False
     node.turn(3)
-    node.guardian_orders.resend_score()  # a request that is in flight when the demote arrives
+    node.guardian_orders.schedule_score_resend()  # a request that is in flight when the demote arrives
     node.turn()
     reply = node.request("demote")
     node.turn(10)

@@ -37,7 +37,7 @@ class Watched:
         count = 0
         for _ in range(ms // 250):
             self.sim.run(250)
-            if self.surveys.due(self.node.now):
+            if self.surveys.start_poll_if_due(self.node.now):
                 self.surveys.on_result(answers[count % len(answers)], self.node.now)
                 count += 1
             self.said.add(self.surveys.unpromoted)

@@ -34,7 +34,7 @@ class Node:
 
     def run(self, ms):
         for _ in range(ms // 100):
-            self.orders.send_changes(self.sim.now, action_pending=False)
+            self.orders.sync_with_pacemaker(self.sim.now, action_pending=False)
             self.sim.run(100)
 
 

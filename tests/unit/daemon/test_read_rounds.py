@@ -17,10 +17,10 @@ def test_round_reaches_a_majority_at_once_and_all_in_time_without_delaying_updat
     beat, published, published_ms, spared = Heartbeat(EPOCH, Position(EPOCH, 1), 1, 0), None, 0, 0
     for now_ms in range(2_000):
         if chance.random() < 0.05:
-            assert not rounds.receivers(Append(EPOCH, beat.last, (), beat.commit), now_ms)
+            assert not rounds.route_broadcast(Append(EPOCH, beat.last, (), beat.commit), now_ms)
             beat = beat._replace(last=Position(EPOCH, beat.last.index + 1))
         beat = beat._replace(round=now_ms, commit=beat.last.index if chance.random() < 0.2 else beat.commit)
-        if nodes := [*rounds.receivers(beat, now_ms)]:
+        if nodes := [*rounds.route_broadcast(beat, now_ms)]:
             spared += 1
             assert len({*nodes} & {*voters}) == len(nodes) == len(voters) // 2
             assert published._replace(round=now_ms) == beat == rounds.held
@@ -35,7 +35,7 @@ def test_round_reaches_a_majority_at_once_and_all_in_time_without_delaying_updat
 
 def test_a_backup_that_lacks_entries_or_echoes_an_older_round_is_not_chosen():
     rounds, beat = ReadRounds(SimpleNamespace(voters="abc")), Heartbeat(EPOCH, Position(EPOCH, 5), 5, 7)
-    rounds.receivers(beat, 0)
+    rounds.route_broadcast(beat, 0)
     for node, matched, round_ in (("b", 4, 7), ("b", 5, 6), ("c", 5, 7), ("b", 5, 7)):
         rounds.on_ack(Member(node, node), Ack(EPOCH, matched, round_))
-    assert rounds.receivers(beat._replace(round=8), 1) == ["c"]
+    assert rounds.route_broadcast(beat._replace(round=8), 1) == ["c"]

@@ -17,6 +17,6 @@ def test_reservation_lasts_until_its_command_arrives_or_it_expires():
 def test_writes_count_until_they_are_applied_and_fewer_come_when_memory_is_short():
     memory, size = RequestMemory(8 << 20), 1 << 20
     assert [memory.try_reserve(client, size, 0, 6 * size) for client in "abc"] == [True, True, False]
-    memory.reservations, memory.memory_left = [], 4 << 20
+    memory.reservations, memory.headroom_bytes = [], 4 << 20
     assert not memory.try_reserve("a", size, 0, size)
     assert [memory.try_reserve(client, size, 0, 1_000) for client in "ab"] == [True, False]

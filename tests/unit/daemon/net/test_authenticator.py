@@ -22,7 +22,7 @@ from food.shared.security.curve import client_keys, encrypt_connection, public_k
 from food.shared.security.encryption_keys import ClientKeys, DaemonKeys, derive
 
 PORT = 19_930
-RECONNECT_MS = 100
+HANDSHAKE_RETRY_MS = 100
 HERE, THERE = "127.0.2.5", "127.0.2.6"
 KEYS, OTHER = derive(bytes(range(64)), "food", "/key"), derive(bytes(range(64)), "other", "/key")
 LOG, PEERS, CLIENTS = 0, 1, 2
@@ -162,7 +162,7 @@ def connected(one: Transport, two: Transport) -> Callable[[], bool]:
             for kind, sock in (("log", node.published), ("peers", node.peers)):
                 if list(receive(sock)):
                     got.add((name, kind))
-            node.reconnect_failed(int(time.monotonic() * 1000))
+            node.retry_failed_handshakes(int(time.monotonic() * 1000))
         return len(got) == 4
 
     return look
@@ -183,11 +183,11 @@ def test_keys_are_changed_one_node_after_the_other(
     run_dir: Path, before: DaemonKeys | None, after: DaemonKeys | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Between the two changes the nodes refuse each other. Then they connect again, although ZeroMQ does not retry."""
-    monkeypatch.setattr("food.daemon.net.transport.RECONNECT_MS", RECONNECT_MS)
+    monkeypatch.setattr("food.daemon.net.transport.HANDSHAKE_RETRY_MS", HANDSHAKE_RETRY_MS)
     with pair(run_dir, before, before) as (one, two):
         until(connected(one, two), one, two)
         assert one.change_keys(after) == []
-        apart = time.monotonic() + 2.5 * RECONNECT_MS / 1000
+        apart = time.monotonic() + 2.5 * HANDSHAKE_RETRY_MS / 1000
         met = connected(one, two)
 
         def each_has_refused_the_other() -> object:

@@ -376,7 +376,7 @@ def test_wait_misses_no_message(sockets: tuple[Transport, Transport]) -> None:
 def test_wait_ends_after_its_time_or_with_a_watched_descriptor(sockets: tuple[Transport, Transport]) -> None:
     one, _ = sockets
     reader, writer = os.pipe()
-    one.watch(reader)
+    one.add_to_wait_set(reader)
 
     def waits_in_vain() -> bool:
         begun = time.monotonic()

@@ -157,7 +157,7 @@ class Member:
         ready = local.take_ready(now_ms())
         if ready.save:
             self.store.save(ready.save)
-            self.store.history.prune_step()
+            self.store.history.delete_one_obsolete_file()
         for reply, result in ready.replies:
             reply(result)
 
