@@ -35,7 +35,7 @@ import zmq
 from zmq.utils import garbage
 
 from food.core.memory_budget import LARGE, MemoryBudget
-from food.daemon.memory.reply_backlog import HARD_LIMIT, TRACKING_BYTES, MESSAGE_BYTES, ClientBacklog, ReplyBacklog
+from food.daemon.memory.reply_backlog import HARD_LIMIT, MESSAGE_BYTES, TRACKING_BYTES, ClientBacklog, ReplyBacklog
 from food.daemon.net import gateway_socket
 from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator, encrypt_listener
 from food.daemon.net.monitor_socket import MonitorSocket
