@@ -14,33 +14,7 @@ if sys.version_info < (3, 11):  # noqa: UP036  # Python 3.6 must be able to pars
 
 TYPE_CHECKING = False  # type checkers assume True; importing `typing` for it would slow down every start
 if TYPE_CHECKING:
-    from food.client import (
-        BadRequest,
-        Client,
-        Compacted,
-        CompareFailed,
-        Condition,
-        Delete,
-        Event,
-        FoodError,
-        Get,
-        Item,
-        Lease,
-        LeaseLost,
-        NoSpace,
-        OutcomeUnknown,
-        PermissionDenied,
-        ProtocolError,
-        Put,
-        Refused,
-        Row,
-        Taken,
-        Term,
-        TooLarge,
-        Unavailable,
-        absent,
-        at_revision,
-    )
+    from food.client import *
 
 __version__ = "0.4.1"
 __all__ = [

@@ -3,19 +3,7 @@
 New code writes `from food import CompareFailed`.
 """
 
-from food.client.errors import (
-    BadRequest,
-    Behind,
-    CompareFailed,
-    FoodError,
-    ListChanged,
-    NoSpace,
-    OutcomeUnknown,
-    ProtocolError,
-    Refused,
-    TooLarge,
-    Unavailable,
-)
+from food.client.errors import *
 
 __all__ = [
     "BadRequest",

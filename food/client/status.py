@@ -13,19 +13,12 @@ from typing import Any, NamedTuple
 from food.client.compat import add_status_codes
 from food.conditions.catalog import Condition
 from food.shared.wire.schema import from_wire
-from food.shared.wire.status import AT_MS_MAX, Importing, MemberStatus, NodeStatus, Trouble, Usage
-
-__all__ = [
-    "Importing",
-    "MemberStatus",
-    "NodeStatus",
-    "Promotion",
-    "Status",
-    "Trouble",
-    "Usage",
-    "parse",
-    "parse_history",
-]
+from food.shared.wire.status import AT_MS_MAX
+from food.shared.wire.status import Importing as Importing
+from food.shared.wire.status import MemberStatus as MemberStatus
+from food.shared.wire.status import NodeStatus as NodeStatus
+from food.shared.wire.status import Trouble as Trouble
+from food.shared.wire.status import Usage as Usage
 
 
 def parse(reply: Any) -> NodeStatus:
