@@ -116,17 +116,13 @@ def _add_check_backup(commands: Commands) -> None:
         example="food.backup",
     )
     checking.add_argument("file", help="the backup or etcd snapshot to check; - reads from standard input")
-    checking.add_argument(
-        "--without",
-        action="append",
-        default=[],
-        metavar="PREFIX",
-        help="also report how many keys `restore --without` would skip for this prefix (repeatable)",
+    _add_import_options(checking, "also report how many keys `restore --without` would skip for this prefix")
+
+
+def _add_import_options(command: argparse.ArgumentParser, without_help: str) -> None:
+    command.add_argument(
+        "--without", action="append", default=[], metavar="PREFIX", help=f"{without_help} (repeatable)"
     )
-    _add_import_options(checking)
-
-
-def _add_import_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--no-users", action="store_true", help="skip users and roles, even if that leaves the keys unprotected"
     )
@@ -190,14 +186,7 @@ def _add_restore(commands: Commands) -> None:
         action="store_true",
         help="restore into a cluster that has keys, adding only the missing ones; not for etcd snapshots",
     )
-    restoring.add_argument(
-        "--without",
-        action="append",
-        default=[],
-        metavar="PREFIX",
-        help="skip the keys with this prefix (repeatable)",
-    )
-    _add_import_options(restoring)
+    _add_import_options(restoring, "skip the keys with this prefix")
     restoring.add_argument(
         "--above",
         type=integer(ABOVE_MAX),
