@@ -40,10 +40,6 @@ class InvalidSnapshot(ValueError):
     """The file cannot be read as an etcd snapshot: it is none, or it is damaged, unsupported or too large."""
 
 
-class NoHash(InvalidSnapshot):
-    """The snapshot lacks its trailing SHA-256, so most damage would go unnoticed."""
-
-
 class _File:
     """A file that is read with pread. With mmap, a file that shrinks meanwhile would kill the process."""
 
@@ -113,11 +109,11 @@ def has_snapshot_magic(beginning: bytes) -> bool:
     return beginning[PAGE_HEADER.size : PAGE_HEADER.size + 4] in (MAGIC.to_bytes(4, "little"), BIG_ENDIAN_MAGIC)
 
 
-def read(file: IO[bytes], name: str, need_hash: bool = True, progress: Progress | None = None) -> Snapshot:
+def read(file: IO[bytes], name: str, progress: Progress | None = None) -> Snapshot:
     """Validate and index the snapshot in a regular file, starting at the file's current position.
 
-    With `need_hash`, a file without a trailing SHA-256 is rejected. `progress` is called with (done, total).
-    Raise InvalidSnapshot, with a message that begins with `name`, if it cannot be used.
+    Raise InvalidSnapshot, with a message that begins with `name`, if it cannot be used. A file without a trailing
+    SHA-256 is accepted, although most damage to it goes unnoticed: see `has_hash`. `progress` gets (done, total).
     """
     source = _File(file, name)
     if not has_snapshot_magic(source.read_up_to(0, PAGE_HEADER.size + 4)):
@@ -134,7 +130,7 @@ def read(file: IO[bytes], name: str, need_hash: bool = True, progress: Progress 
             " then take a new snapshot"
         )
     try:
-        return _read(source, need_hash, progress or (lambda done, total: None))
+        return _read(source, progress or (lambda done, total: None))
     except CorruptFile as error:
         raise _damaged(name, str(error)) from None
 
@@ -143,14 +139,9 @@ def _damaged(name: str, how: str) -> InvalidSnapshot:
     return InvalidSnapshot(f"{name} is damaged or incomplete: {how}")
 
 
-def _read(file: _File, need_hash: bool, progress: Progress) -> Snapshot:
+def _read(file: _File, progress: Progress) -> Snapshot:
     meta = newest_meta(file.read_up_to)
     has_hash = _has_hash(file.size, meta)
-    if need_hash and not has_hash:
-        raise NoHash(
-            f"{file.name} has no SHA-256 at its end: it is cut off, or a copy of etcd's member/snap/db, which may lack"
-            " the last writes. `etcdctl snapshot save` makes a whole snapshot"
-        )
     # Both passes read about the whole file. The second takes longer, but how much depends on the size of the values.
     digest = _digest(file, has_hash, lambda done: progress(done // 10, file.size))
     bolt = Bolt(file.read_exactly, meta, _BUCKETS)

@@ -931,7 +931,7 @@ def etcd_snapshot(data: bytes) -> bool:
         file.write(_bolt_file(parts(data)) or data)
         file.seek(0)
         try:
-            found = snapshot_reader.read(file, "etcd.db", need_hash=False)
+            found = snapshot_reader.read(file, "etcd.db")
         except snapshot_reader.InvalidSnapshot as error:
             return refused(error)
         rows = list(found.rows())

@@ -74,7 +74,7 @@ def open_contents(
         status = os.fstat(file.fileno())
         try:
             with Progress("checked", status.st_size, "bytes") as progress:
-                snapshot = reader.read(file, name, False, lambda done, _: progress.add(done - progress.done))
+                snapshot = reader.read(file, name, lambda done, _: progress.add(done - progress.done))
             without, with_users = [*map(argument_bytes, options.without)], not (options.no_users or only_keys)
             contents = Contents(snapshot, without, with_users, not options.no_hash, with_leases=not only_keys)
         except reader.InvalidSnapshot as error:

@@ -75,7 +75,9 @@ def content(store):
 
 def rows_in(path):
     with open(path, "rb") as file:
-        return list(read(file, "it").rows())
+        snapshot = read(file, "it")
+        assert snapshot.has_hash
+        return list(snapshot.rows())
 
 
 def makers(gateway):

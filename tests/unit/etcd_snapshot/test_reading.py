@@ -4,6 +4,7 @@ import hashlib
 import os
 import struct
 import tracemalloc
+from contextlib import suppress
 
 import pytest
 from support.etcd_snapshots import SAMPLES, expected_rows, sample, sample_bytes
@@ -21,7 +22,7 @@ from food.etcd_snapshot.pages import (
     CorruptFile,
     Meta,
 )
-from food.etcd_snapshot.reader import InvalidSnapshot, NoHash, has_snapshot_magic, read
+from food.etcd_snapshot.reader import InvalidSnapshot, has_snapshot_magic, read
 from food.etcd_snapshot.records import REVISION_KEY, pack_lease, pack_row
 
 PAGE = 4096
@@ -81,7 +82,7 @@ def leaf(key, value):
 def test_sample_matches_what_etcd_reported(name, tmp_path):
     path, said = sample(name, tmp_path)
     with open(path, "rb") as file:
-        found = read(file, name, need_hash=name != "copied-3.5")
+        found = read(file, name)
         assert list(found.rows()) == list(found.rows()) == expected_rows(said)
     assert list(found.sizes()) == [(row[0], len(row[1]), row[5]) for row in expected_rows(said)]
     assert (found.revision, found.keys) == (said["revision"], len(said["rows"]))
@@ -112,46 +113,41 @@ def test_a_key_whose_lease_is_missing_has_none(reading):
     assert [row[5] for row in found.rows()] == [-5, 0]
 
 
-def test_copy_without_hash_is_refused_by_default(reading):
-    with pytest.raises(NoHash, match=r"etcd\.db"):
-        reading(sample_bytes("copied-3.5"))
-
-
 def test_other_meta_page_is_used_if_one_is_damaged(reading):
     data = with_pages(leaf(*put(2, b"k")))
     data[40] ^= 1
-    assert reading(data, need_hash=False).keys == 1
+    assert reading(data).keys == 1
     data[PAGE + 40] ^= 1
     with pytest.raises(InvalidSnapshot, match="meta pages"):
-        reading(data, need_hash=False)
+        reading(data)
 
 
 def test_truncation_or_bit_flip_is_refused(reading):
     data = sample_bytes("history-auth-3.5")
     for size in [*range(0, len(data), 1024), *range(32, len(data), PAGE)[:-1], len(data) - 1]:
-        with pytest.raises(InvalidSnapshot):
-            reading(data[:size])
+        with suppress(InvalidSnapshot):
+            assert not reading(data[:size]).has_hash  # foodctl refuses that without --no-hash
     for at in [*range(0, len(data), 997), len(data) - 1]:
         with pytest.raises(InvalidSnapshot):
             reading(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])
     with pytest.raises(InvalidSnapshot, match="30,000 of 53,248"):
-        reading(data[:30_000], need_hash=False)
+        reading(data[:30_000])
     with pytest.raises(InvalidSnapshot, match="appended"):
-        reading(data + b"\n", need_hash=False)
+        reading(data + b"\n")
 
 
 def test_other_files_are_named_as_such(reading):
     assert has_snapshot_magic(sample_bytes("copied-3.5")[:20])
     for data in (b"", b'{"kind": "food backup 1", "revision": 3}\n', bolt(things=[(b"a", b"b")])):
         with pytest.raises(InvalidSnapshot, match=r"etcd\.db is not"):
-            reading(data, need_hash=False)
+            reading(data)
 
 
 def test_a_big_endian_snapshot_is_named_as_such(reading):
     data = struct.pack(">QHHIIII", 0, 4, 0, 0, 0xED0CDAED, 2, 4096).ljust(16_384, b"\0")
     assert has_snapshot_magic(data[:20]), "or foodctl would read it as a backup of food's own"
     with pytest.raises(InvalidSnapshot, match=r"etcd\.db.* big-endian"):
-        reading(data, need_hash=False)
+        reading(data)
 
 
 def changed(data, at, new):

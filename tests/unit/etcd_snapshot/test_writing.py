@@ -47,6 +47,7 @@ def test_written_snapshot_is_read_back(count, tmp_path, monkeypatch):
         write(file, 2**41, rows, leases)
         file.seek(0)
         found = read(file, "etcd.db")
+        assert found.has_hash
         assert (found.revision, found.leases, list(found.rows())) == (2**41 + 1, leases, sorted(rows))
     assert (found.auth_enabled, found.users, found.roles) == (False, {}, {})
 
