@@ -67,6 +67,9 @@ def a_spare_takes_part(cluster: Cluster) -> None:
         cluster.standby(gone, on=False)
         cluster.settle()
         assert sorted(cluster.instances()) == cluster.hosts
+        # Pacemaker would restart the failed instance on an idle node whose name sorts first, if there is one.
+        idle = sorted(set(cluster.lab.nodes) - set(cluster.hosts))
+        cluster.operator("pcs", "constraint", "location", f"{FEW}-clone", "avoids", *idle)
         pid = cluster.kill(primary)
         cluster.wait_primary_not(primary)
         cluster.wait_restarted(primary, pid)
