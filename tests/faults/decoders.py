@@ -412,7 +412,9 @@ class _FakeShell:
             _dropped=self.dropped,
             _ticks=TickScheduler(replica, NOW_MS),
         )
-        self.requests = ClientRequests(NodeHealth(replica), transport, SimpleNamespace(saves=Latency()), self.dropped)
+        self.requests = ClientRequests(
+            NodeHealth(replica), transport, SimpleNamespace(save_latency=Latency()), self.dropped
+        )
         vars(self.requests).update(reply=lambda request, result: self.sent_replies.append((request, result)))
 
 

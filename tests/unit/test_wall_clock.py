@@ -47,7 +47,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("start_check.py", "time.time"),
         ("connectivity.py", "asyncio.get_running_loop().time"),
         ("locks.py", "asyncio.get_running_loop().time"),
-        ("budget.py", "call.task.get_loop().time"),
+        ("budget.py", "task.get_loop().time"),
         ("responses.py", "time.time"),  # HTTP's header Date
         ("temporary_constraints.py", "time.time"),  # the expiry of a constraint, like the next two
         ("temporary_constraints.py", "time.gmtime"),

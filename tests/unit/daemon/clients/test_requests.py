@@ -42,7 +42,7 @@ class Node:
         self.replica = Replica(ReplicaState(blank(Member("n1", "a")), "nonce", environment), 0)
         self.dropped = DroppedFrames()
         self.requests = ClientRequests(
-            NodeHealth(self.replica), cast(Any, self), SimpleNamespace(saves=Latency()), self.dropped
+            NodeHealth(self.replica), cast(Any, self), SimpleNamespace(save_latency=Latency()), self.dropped
         )
 
     def reply(self, socket: object, route: list[bytes], frame: bytes, reader: object) -> bool:
