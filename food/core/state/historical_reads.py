@@ -78,10 +78,8 @@ def check_revision(state: State, revision: int) -> Result | None:
         is_replaced = revision < state.imported.since  # so a listing must not continue at the current revision
         return Result("compacted", {"text": text, "revision": oldest} | ({"everywhere": 1} if is_replaced else {}))
     if jump := recent.jump_containing(revision):
-        return Result(
-            "compacted",
-            {"text": f"cannot read revision {revision}: the cluster skipped it, as in a restore", "revision": jump.end},
-        )
+        text = f"cannot read revision {revision}: the cluster skipped it, as in a restore"
+        return Result("compacted", {"text": text, "revision": jump.end, "everywhere": 1})
     return None
 
 

@@ -83,7 +83,9 @@ def test_skipped_revision_cannot_be_read(machine: Machine) -> None:
     assert [value_at(machine, revision) for revision in (5, 6, 98, 99)] == [
         [b"4"], ("compacted", 100), ("compacted", 100), [b"4"]
     ]  # fmt: skip
-    assert machine.state.query("count", [b"", None, 6]).status == "compacted"
+    refused = machine.state.query("count", [b"", None, 6])
+    assert refused.status == "compacted"
+    assert refused.value["everywhere"], "or a listing would continue with the keys of a restored cluster"
 
 
 def test_number_of_recorded_jumps_is_bounded(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
