@@ -449,7 +449,8 @@ class ReplicaState:
     def take_ready(self, now_ms: int) -> Ready:
         """Return and clear the queued messages, replies and log lines, with the disk write if one is needed.
 
-        That write also flushes the applied state and compacts the log when a flush is due.
+        That write also flushes the applied state and compacts the log when a flush is due. `Ready` says which messages
+        may leave before it.
         """
         self.iteration.on_ready(self.state.work)
         self.exports.on_iteration(self.state.work)

@@ -76,7 +76,7 @@ class Pair:
     def __init__(self, local: ReplicaState, peers: Peers):
         self._local = local
         self._peers = peers
-        self._membership_at_start = local.log.members_number  # 0 once this process has led
+        self._membership_at_start = local.log.members_number  # for a sole member's startup check; 0 after it led
         self._paired: tuple[int, ProcessId] | None = None  # (membership number, peer's process) that has committed it
         self._unpaired_round = 0  # only a reply to a later poll round restores the pairing
         self._proofs = TerminationProofs()

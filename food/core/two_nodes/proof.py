@@ -176,7 +176,7 @@ class TerminationProofs:
         began_round = check.began.round if check.began else poll_round
         if check.former:  # an earlier process, whose exit its guardian (the supervisor) has recorded
             self.prove(check.node, check.former, Termination("stopped", began_round, poll_round, self_reported=True))
-        if check.process and check.ended:
+        if check.process and check.ended:  # the guardian reports the exit
             self.prove(check.node, check.process, Termination("stopped", began_round, poll_round, self_reported=True))
         elif check.process and check.operation and not check.stopped:  # after a stop, somebody started it by hand
             record = self._lookup_or_add(check.node, check.process)

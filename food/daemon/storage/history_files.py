@@ -219,10 +219,11 @@ class HistoryFiles:
             with contextlib.suppress(OSError):
                 self._obsolete.popleft().unlink()
 
-    def delete_to_free(self, lacking_bytes: int) -> int:
+    def make_room_or_pause(self, lacking_bytes: int) -> int:
         """Delete the oldest history files to free `lacking_bytes`, and return the number of bytes freed.
 
-        Keys take priority over history: if deleting all files is not enough, writing history is paused.
+        Keys take priority over history: if deleting all files is not enough, writing history is paused until a later
+        call finds enough room.
         """
         freed, had_files = 0, bool(self._files)
         while self._files and freed < lacking_bytes:

@@ -483,7 +483,7 @@ class Store:
         pending_bytes = self._db.uncheckpointed_bytes + 2 * (self.written_bytes - self._flushed_bytes)
         left = max(0, free + min(free, unused_bytes) - pending_bytes)
         reserve = min(RESERVE_BYTES, file_system.f_blocks * file_system.f_frsize // RESERVE_PART)
-        left += self.history.delete_to_free(HISTORY_RESERVE_FACTOR * reserve - left)
+        left += self.history.make_room_or_pause(HISTORY_RESERVE_FACTOR * reserve - left)
         low = left < (reserve * RESERVE_HYSTERESIS if self._db.low_on_space else reserve)
         self._db.low_on_space = low
         few_inodes = file_system.f_files > 0 and file_system.f_favail < INODES_MIN  # btrfs has 0 of 0

@@ -195,11 +195,11 @@ def test_the_history_comes_back_with_a_directory_that_was_moved(node):
 
 def test_history_is_dropped_to_free_space_on_a_full_disk(node):
     history, whole = node.store.history, node.store.history.size
-    assert 0 < history.delete_to_free(1) < whole and not history.warning
-    assert history.delete_to_free(whole) < whole and "full" in history.warning
+    assert 0 < history.make_room_or_pause(1) < whole and not history.warning
+    assert history.make_room_or_pause(whole) < whole and "full" in history.warning
     node.write(2)
     assert not node.files
-    history.delete_to_free(0)
+    history.make_room_or_pause(0)
     node.write(2)
     node.restart()
     assert node.recent.since == 23
