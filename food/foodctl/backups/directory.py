@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from food.client.errors import Refused
+from food.foodctl.backups.save import sync_directory
 from food.foodctl.messages import warn
 from food.foodctl.mounts import FSTAB, fstab_mount_points, mount_of_directory
 
@@ -52,6 +53,7 @@ class ExpectedMounts:
                 file.flush()
                 os.fsync(file.fileno())
             new.rename(self._path)
+            sync_directory(str(self._path))
         except (FileNotFoundError, PermissionError):
             pass  # not root on a node: only /etc/fstab is checked
         except OSError as error:

@@ -227,6 +227,11 @@ def write_json(path: str, values: Mapping[str, object]) -> str:
             file.flush()
             os.fsync(file.fileno())
         os.rename(f"{path}.new", path)
+        directory = os.open(os.path.dirname(path) or ".", os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            os.fsync(directory)  # or a power loss could undo the rename
+        finally:
+            os.close(directory)
     except OSError as error:
         return error.strerror or str(error)
     return WRITTEN

@@ -93,6 +93,13 @@ def test_partial_write_keeps_the_old_file_and_leaks_no_descriptor(tmp_path: Path
     assert set(os.listdir("/proc/self/fd")) <= set(descriptors)
 
 
+def test_the_file_is_synced_before_the_rename_and_its_directory_after_it(tmp_path: Path, monkeypatch) -> None:
+    path, synced = tmp_path / "record", []
+    monkeypatch.setattr(os, "fsync", lambda fd: synced.append((os.readlink(f"/proc/self/fd/{fd}"), path.exists())))
+    assert write_json(str(path), {"founded": True}) == WRITTEN
+    assert synced == [(f"{path}.new", False), (str(tmp_path), True)]
+
+
 def test_write_failure_is_reported(directory: Path) -> None:
     error = keep(directory, data_dir=f"{directory}/nowhere/data")
     assert "nowhere/data.parameters" in error and os.strerror(errno.ENOENT) in error
