@@ -20,10 +20,7 @@ from food.guardian.startup.preflight import (
 )
 from food.guardian.startup.store_location import NotMounted
 from food.guardian.startup.validation import validate
-from food.shared.logger import escape_control_chars
 from food.shared.security.encryption_keys import KeyMissing, KeyUnusable
-
-SWITCHES = {"foreground", "check", "clear", "version", "help"}
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -34,8 +31,6 @@ def main(argv: Sequence[str] | None = None) -> int:
     argv = sys.argv[1:] if argv is None else argv
     try:
         given, switches = parse_arguments(argv)
-        for switch in switches - SWITCHES:
-            raise InvalidParameter(f"--{escape_control_chars(switch)} is not an option; --help lists them")
         if switches & {"version", "help"}:
             print(f"food {__version__}" if "version" in switches else usage())
             return EXIT_OK

@@ -313,6 +313,9 @@ RELOADABLE = tuple(parameter.name for parameter in PARAMETERS if parameter.reloa
 CONFIG_PARAMETERS = tuple(parameter.name for parameter in PARAMETERS if CONFIG_FILE in parameter.sources)
 
 
+SWITCHES = {"foreground", "check", "clear", "version", "help"}
+
+
 def parse_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
     """Parse `--name value`, `--name=value` and `--switch` into (values by name, switches). The last value wins."""
     values: dict[str, str] = {}
@@ -321,9 +324,10 @@ def parse_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
     for option in remaining:
         name, separator, value = option.partition("=")
         parameter_name = name[2:].replace("-", "_")
-        if not name.startswith("--") or (parameter_name not in BY_NAME and separator):
+        is_switch = parameter_name in SWITCHES and not separator
+        if not name.startswith("--") or not (is_switch or parameter_name in BY_NAME):
             raise InvalidParameter(f"{option!r} is not an option; --help lists them")
-        if parameter_name not in BY_NAME:
+        if is_switch:
             switches.add(parameter_name)
             continue
         if not separator:

@@ -133,6 +133,8 @@ def test_options_that_systemd_would_drop_are_refused_by_both(given):
     assert accepted(given(unit=b"port=10002\n")), "without external=true, nobody reads that file"
     with pytest.raises(InvalidParameter, match=r"port.*'many'"):
         validate(given(unit=b'FOOD_OPTIONS="--port many"\n', external="true"))
+    with pytest.raises(InvalidParameter, match="--forground"):
+        validate(given(unit=b'FOOD_OPTIONS="--forground"\n', external="true"))
 
 
 @pytest.mark.parametrize(
