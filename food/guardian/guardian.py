@@ -254,7 +254,7 @@ class Guardian:
         return [*python_command(), str(program)] if str(program).endswith(".py") else [str(program)]
 
     def gateway_command(self) -> list[str]:
-        """Return the gateway's command line, or [] if no gateway is configured or the daemon is not up."""
+        """Return the gateway's command line, or [] if none should run now. Any change ends the running gateway."""
         parameters = self.parameters
         peers = dict(self.link.addresses)  # comma-separated addresses by node
         own_addresses = peers.pop(self.instance.node, "")

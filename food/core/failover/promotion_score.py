@@ -80,7 +80,7 @@ class ScoreInputs(NamedTuple):
     can_take_over: bool  # this member may continue alone once the peer's termination is proven
     survive_requested: bool  # an operator ran `foodctl member survive`
     leadership_blocker: Condition | None  # why a member whose list names no other must not lead yet
-    handing_over: bool  # it was demoted a moment ago
+    was_just_demoted: bool
     diverged: Condition | None  # why its state counts as wrong
     in_sync: bool
     store_conflict: Condition | None  # set if its store is another node's or cluster's, or after a split brain
@@ -121,7 +121,7 @@ def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
         return DesiredScore(None, Blocked(Obstacle.NOT_ADOPTED, inputs))
     if inputs.environment.agent_broken:  # a promote would fail, and Pacemaker would then stop this healthy daemon
         return DesiredScore(None, backup.reason)
-    if inputs.handing_over and backup.score is not None:  # keep the score during a handover: see HANDOVER_MS
+    if inputs.was_just_demoted and backup.score is not None:  # keep the score during a handover: see HANDOVER_MS
         return None
     return backup
 
@@ -235,7 +235,7 @@ class ScoreKeeper:
             can_take_over=pair.can_take_over(),
             survive_requested=pair.forced_membership is not None,
             leadership_blocker=pair.leadership_blocker(pair.absence_cutoff_ms(now_ms)),
-            handing_over=self.hysteresis.current.score == SCORE_PRIMARY and now_ms - self.demoted_ms < HANDOVER_MS,
+            was_just_demoted=self.hysteresis.current.score == SCORE_PRIMARY and now_ms - self.demoted_ms < HANDOVER_MS,
             diverged=self._divergence.reason,
             in_sync=self._is_in_sync(backup, caught_up_ms, peers, now_ms),
             store_conflict=self.store_conflict(now_ms),

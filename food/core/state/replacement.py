@@ -105,7 +105,11 @@ def _check_saved(name: str, location: bytes) -> None:
 
 
 def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
-    """Apply a step of `foodctl restore --replace`, and return its result. After InvalidCommand, nothing has changed."""
+    """Apply a step of `foodctl restore --replace`. After InvalidCommand, nothing has changed.
+
+    The result is a number of keys for SAVED (to delete), CLEAR (remaining) and ROWS (skipped). For BEGIN, see `_begin`.
+    The other steps return the revision.
+    """
     if op == BEGIN:
         return _begin(state, index, *args)
     record = state.imported.replacement

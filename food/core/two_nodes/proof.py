@@ -59,7 +59,7 @@ class PeerCheck(NamedTuple):
     operation: tuple[int, int] | None = None  # food's last operation there: end time by that node's clock, call ID
     lost: bool = False  # the node is not in Corosync's membership
     joins: int | None = None  # how often it has joined that membership; None if that is unknown
-    left: bool = False  # Pacemaker was shut down cleanly there, so nobody will fence the node
+    left: bool = False  # Pacemaker was shut down cleanly there, or the node was fenced: no fencing will follow
     maintenance: bool = False  # the cluster is in maintenance mode
     former: ProcessId | None = None  # a process whose exit its guardian has recorded; another may run there by now
     began: Moment | None = None  # when the check was requested; None if it took no time

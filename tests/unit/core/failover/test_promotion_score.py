@@ -57,7 +57,7 @@ IN_SYNC = ScoreInputs(
     can_take_over=False,
     survive_requested=False,
     leadership_blocker=None,
-    handing_over=False,
+    was_just_demoted=False,
     diverged=None,
     in_sync=True,
     store_conflict=None,
@@ -95,9 +95,9 @@ CASES: dict[str, tuple[ScoreInputs, DesiredScore | None]] = {
     "a candidate": (IN_SYNC._replace(role="candidate"), None),
     "in sync": (IN_SYNC, DesiredScore(100, Code.IN_SYNC())),
     "behind": (IN_SYNC._replace(in_sync=False), DesiredScore(10, Code.CATCHING_UP())),
-    "just demoted": (IN_SYNC._replace(handing_over=True), None),
+    "just demoted": (IN_SYNC._replace(was_just_demoted=True), None),
     "just demoted, and cut off": (
-        IN_SYNC._replace(handing_over=True, peers={}, reaches_majority=False),
+        IN_SYNC._replace(was_just_demoted=True, peers={}, reaches_majority=False),
         DesiredScore(None, Code.ISOLATED(nodes="n2, n3")),
     ),
     "one of two, and the other one's end cannot be proven": (
