@@ -33,8 +33,7 @@ def install(node: Node, tree: Path) -> None:
     """Make the node run the daemon of that source tree from its next start."""
     node.program = ["-P", "-m", "food.daemon"]  # -P: the current directory's food is today's
     node.environment = {"PYTHONPATH": str(tree)}
-    proof = tree / "food" / "core" / "proof.py"
-    fields = proof.read_text() if proof.exists() else ""
+    fields = "".join(path.read_text() for path in tree.glob("food/core/**/proof.py"))
     node.newer_peer_check_fields = {
         name: value for name, value in NEWER_PEER_CHECK_FIELDS.items() if f"\n    {name}: " in fields
     }
