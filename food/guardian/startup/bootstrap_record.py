@@ -71,7 +71,7 @@ class BootstrapRecord:
 
         After an error, the file is written to the run directory instead, and the error is still returned.
         """
-        with contextlib.suppress(OSError):  # `write` reports the error
+        with contextlib.suppress(OSError):  # `write_json` reports the error
             os.makedirs(os.path.dirname(self._path), exist_ok=True)
         result = write_json(self._path, {"founded": self.had_store})
         if result != WRITTEN:
