@@ -2,6 +2,7 @@
 
 import errno
 import fcntl
+import os
 import re
 import shutil
 import time
@@ -188,3 +189,12 @@ def test_the_handbooks_cron_job_finds_foodctl_however_it_was_installed():
     page = (ROOT / "deploy/handbook/guides/backup.md").read_text()
     path = re.search(r"^PATH=(.*)\n0 4 \* \* \* root foodctl backup ", page, re.M)[1]
     assert {f"{LOCAL.prefix}/bin", "/usr/bin"} <= {*path.split(":")}
+
+
+def test_mount_record_is_synced_before_the_rename_and_its_directory_after_it(tmp_path, monkeypatch):
+    record, synced = tmp_path / "mounts", []
+    monkeypatch.setattr(directory, "MOUNT_RECORD", str(record))
+    monkeypatch.setattr(directory, "mount_of_directory", lambda _: SimpleNamespace(point="/mnt/backups"))
+    monkeypatch.setattr(os, "fsync", lambda fd: synced.append((os.readlink(f"/proc/self/fd/{fd}"), record.exists())))
+    directory.ExpectedMounts("food").record(tmp_path)
+    assert synced == [(f"{record}.{os.getpid()}", False), (str(tmp_path), True)]
