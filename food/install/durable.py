@@ -3,26 +3,24 @@
 from __future__ import annotations
 
 import errno
-import os
 import shutil
 from collections.abc import Iterable
 from pathlib import Path
+
+from food.shared.files.durable import sync_path
 
 AT_FDCWD = -100
 RENAME_EXCHANGE = 2
 
 
 def sync(paths: Iterable[Path]) -> None:
-    """Sync each of these files and directories. A new name is durable only once its directory has been synced."""
+    """Sync each of these files and directories, and name the path in an error."""
     for path in paths:
-        descriptor = os.open(path, os.O_RDONLY)
         try:
-            os.fsync(descriptor)
+            sync_path(path)
         except OSError as error:
             if error.errno != errno.EINVAL:  # the file system has nothing to sync, like a read-only image
                 raise OSError(error.errno, error.strerror, str(path)) from None
-        finally:
-            os.close(descriptor)
 
 
 def sync_tree(directory: Path) -> None:

@@ -42,7 +42,13 @@ MAY_IMPORT = {
     "aio": {"aio", "client", "conditions", "shared"},
     "etcd_snapshot": {"etcd_snapshot"},
     "foodctl": {"foodctl", "etcd_snapshot", "client", "conditions", "shared"},
-    "install": {"install", "shared.host.blake2b_check", "shared.host.fapolicyd", "shared.host.firewalld"},
+    "install": {
+        "install",
+        "shared.files.durable",
+        "shared.host.blake2b_check",
+        "shared.host.fapolicyd",
+        "shared.host.firewalld",
+    },
     "gateway": {"gateway", "etcd_snapshot", "aio", "client", "conditions", "shared"},
 }
 

@@ -39,6 +39,7 @@ from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, desc
 from food.daemon.storage.history_files import HistoryFiles
 from food.daemon.storage.segments import Segments
 from food.daemon.storage.staging import SEGMENTS, SESSIONS, Staging
+from food.shared.files.durable import sync_path
 from food.shared.host.blake2b_check import blake2b_error
 
 FORMAT = 3
@@ -144,7 +145,7 @@ class Store:
             recovered = self._load(node)
             self._db.execute("COMMIT")
             # SQLite syncs the directory for a new write-ahead log, but ignores a failure.
-            _sync_directory(self.path.parent)
+            sync_path(self.path.parent)
             self._db.record_file_identities()
             return recovered
         except Exception as error:
@@ -179,7 +180,7 @@ class Store:
     def _create(self) -> None:
         self._create_tables()
         with contextlib.suppress(PermissionError):
-            _sync_directory(self.path.parent.parent)
+            sync_path(self.path.parent.parent)
 
     def _create_tables(self) -> None:
         for table in SCHEMA:
@@ -559,7 +560,7 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
         for name in FILES:
             if (directory / name).exists():
                 os.rename(directory / name, target / name)
-                _sync_directory(directory)
+                sync_path(directory)
         (target / "why").write_text(why + "\n")
         if empty:
             (target / WAS_EMPTY_FILE).touch()
@@ -601,11 +602,3 @@ def _unpack_log_row(first: int, data: bytes) -> tuple[int, tuple[Entry, ...]]:
     row = msgpack.unpackb(data)
     commit, runs = row if type(row[0]) is int else (0, row)
     return commit, unpack_runs(first - 1, runs)
-
-
-def _sync_directory(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

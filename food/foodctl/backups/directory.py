@@ -11,9 +11,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from food.client.errors import Refused
-from food.foodctl.backups.save import sync_directory
 from food.foodctl.messages import warn
 from food.foodctl.mounts import FSTAB, fstab_mount_points, mount_of_directory
+from food.shared.files.durable import replace_file
 
 MOUNT_RECORD = "/etc/food/{}.backup-mounts"  # by clone: the mount points that held its backups, one per line
 MOUNT_POINTS_MAX = 16
@@ -46,14 +46,9 @@ class ExpectedMounts:
         if not mount or mount.point in ("/", *recorded):
             return
         lines = "".join(f"{point}\n" for point in [*recorded, mount.point][-MOUNT_POINTS_MAX:])
-        new = self._path.with_name(f"{self._path.name}.{os.getpid()}")
+        new = f"{self._path}.{os.getpid()}"
         try:
-            with new.open("wb") as file:
-                file.write(os.fsencode(lines))
-                file.flush()
-                os.fsync(file.fileno())
-            new.rename(self._path)
-            sync_directory(str(self._path))
+            replace_file(self._path, os.fsencode(lines), 0o666, new)
         except (FileNotFoundError, PermissionError):
             pass  # not root on a node: only /etc/fstab is checked
         except OSError as error:
@@ -62,7 +57,7 @@ class ExpectedMounts:
                 f" {error.strerror}"
             )
             with suppress(OSError):
-                new.unlink()
+                os.unlink(new)
 
     def _recorded(self) -> list[str]:
         try:

@@ -17,10 +17,11 @@ from food.client.client import Client
 from food.client.errors import Refused, Unavailable
 from food.foodctl.backups.file import InvalidBackup
 from food.foodctl.backups.replace_source import Source, Tally, Totals, open_backup
-from food.foodctl.backups.save import check, open_export, open_input, save, sync_directory
+from food.foodctl.backups.save import check, open_export, open_input, save
 from food.foodctl.disk_space import explain_write_errors, require_space
 from food.foodctl.mounts import mount_of_directory
 from food.foodctl.progress import MIB
+from food.shared.files.durable import sync_parent
 from food.shared.wire.queries import ReplacementStatus
 
 IN_MEMORY_TYPES = ("tmpfs", "ramfs", "devtmpfs")
@@ -81,7 +82,7 @@ class SavedFile:
             raise Refused(unusable)
         with explain_write_errors(path), open(path, "rb") as file:
             os.fsync(file.fileno())  # it may be a copy, or its writer may have been killed
-            sync_directory(path)
+            sync_parent(path)
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # verify what is on disk, not the page cache
             try:
                 header = check(file, path, on_chunk=tally.add)

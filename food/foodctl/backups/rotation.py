@@ -28,11 +28,12 @@ from food.client.errors import FoodError, Refused, Unavailable
 from food.foodctl.backups.alarm import Alarm
 from food.foodctl.backups.directory import ExpectedMounts, exclusive_lock
 from food.foodctl.backups.file import BackupHeader, InvalidBackup, Reader
-from food.foodctl.backups.save import check, save, sync_directory
+from food.foodctl.backups.save import check, save
 from food.foodctl.backups.unit_settings import find_ignored_setting
 from food.foodctl.disk_space import describe_os_error
 from food.foodctl.interface import make_client, print_result
 from food.foodctl.messages import warn
+from food.shared.files.durable import sync_parent
 from food.shared.plurals import pluralize
 from food.shared.wire.restore_leases import RESTORE_LEASE
 
@@ -142,7 +143,7 @@ def _save_verified(client: Client, directory: Path, series: str) -> tuple[Backup
     finally:
         with suppress(OSError):
             unchecked.unlink()
-    sync_directory(str(path))
+    sync_parent(path)
     return header, path
 
 

@@ -19,6 +19,7 @@ from food.foodctl.disk_space import explain_write_errors, guarded_stdout, guarde
 from food.foodctl.interface import STANDARD_STREAM, argument_bytes, standard_input
 from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
+from food.shared.files.durable import sync_parent
 from food.shared.host.blake2b_check import blake2b_error
 
 TRIES_MAX = 3  # a backup restarts if the primary changes
@@ -88,7 +89,7 @@ def atomic_create(path: str) -> Iterator[IO[bytes]]:
             finally:  # also on an interrupt
                 with suppress(FileNotFoundError):
                     os.unlink(part)
-        sync_directory(path)
+        sync_parent(path)
 
 
 def _rename(part: str, path: str) -> None:
@@ -101,14 +102,6 @@ def _rename(part: str, path: str) -> None:
         if os.path.lexists(path):
             raise
         os.rename(part, path)
-
-
-def sync_directory(path: str) -> None:
-    directory = os.open(os.path.dirname(os.path.abspath(path)), os.O_RDONLY)
-    try:
-        os.fsync(directory)  # otherwise a power failure may lose the directory entry
-    finally:
-        os.close(directory)
 
 
 def require_one_node(client: Client) -> None:

@@ -30,6 +30,7 @@ from food.guardian.parameters import (
     resolve_parameters,
 )
 from food.guardian.startup.preflight import Secret, read_config_file, read_secret
+from food.shared.files.durable import replace_file
 from food.shared.security.encryption_keys import INSECURE
 
 PERSISTED_PARAMETERS = tuple(name for name in RELOADABLE if name != "plaintext")
@@ -219,19 +220,7 @@ def valid_values(saved: Mapping[str, object], names: Sequence[str]) -> dict[str,
 def write_json(path: str, values: Mapping[str, object]) -> str:
     """Write `values` to a JSON file atomically, with fsync. Return WRITTEN, or an error message."""
     try:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(f"{path}.new")
-        # A buffered file raises an error where os.write would silently write only a part.
-        with open(os.open(f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-            file.write(json.dumps(values).encode() + b"\n")
-            file.flush()
-            os.fsync(file.fileno())
-        os.rename(f"{path}.new", path)
-        directory = os.open(os.path.dirname(path) or ".", os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(directory)  # or a power loss could undo the rename
-        finally:
-            os.close(directory)
+        replace_file(path, json.dumps(values).encode() + b"\n", 0o600, f"{path}.new")
     except OSError as error:
         return error.strerror or str(error)
     return WRITTEN
