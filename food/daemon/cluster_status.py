@@ -9,13 +9,12 @@ This module does no I/O: the time is passed in, and the core is only read.
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from food.conditions.catalog import Code, Condition
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.replica import Replica
 from food.daemon.food_state import NodeHealth
 from food.shared.cluster.deliberate_bans import is_deliberate_ban
+from food.shared.wire.guardian_packets import ClusterStatus
 from food.shared.wire.roles import Role
 
 IDLE_INTERVAL_MS = 10_000  # measured from the end of a poll, so that a slow crm_mon does not run continuously
@@ -23,17 +22,6 @@ IDLE_INTERVAL_MS = 10_000  # measured from the end of a poll, so that a slow crm
 # applies while promotion is blocked, so that the warning clears soon after a move or a short maintenance.
 FAST_INTERVAL_MS = 2_000
 FAST_POLLING_MS = 60_000  # after this long, polling slows to IDLE_INTERVAL_MS again
-
-
-class ClusterStatus(NamedTuple):
-    """Pacemaker's view of the cluster and of food's clone, as returned by one poll."""
-
-    clone: str  # the promotable clone that has an instance of food on this node; "" if there is none
-    managed: bool  # neither that instance nor the promoted one is unmanaged or in maintenance
-    busy: bool  # an action or fencing is pending, a node is joining, or no DC has been elected
-    quorum: bool
-    promoted: bool  # an instance counts as promoted, on any node
-    ban: str  # the ID of a constraint that bans the Promoted role from this node
 
 
 class ClusterStatusPoller:
@@ -84,7 +72,7 @@ class ClusterStatusPoller:
         self._polled_ms = now_ms
         self.promotion_blocker = _promotion_blocker(status, node) if status else None
         if status:  # a failed poll must not restart fast polling, which may be what overloads the machine
-            if not self.promotion_blocker or (status.managed and is_deliberate_ban(status.ban)):
+            if not self.promotion_blocker or (status["managed"] and is_deliberate_ban(status["ban"])):
                 self._blocked_since_ms = None
             elif self._blocked_since_ms is None:
                 self._blocked_since_ms = now_ms
@@ -120,17 +108,17 @@ def _has_primary_or_candidate(replica: Replica, now_ms: int) -> bool:
 
 def _promotion_blocker(status: ClusterStatus, node: str) -> Condition | None:
     """Return why Pacemaker would not promote `node` (unmanaged clone or a ban), or None."""
-    if not status.clone:  # the agent reports this misconfiguration itself
+    if not status["clone"]:  # the agent reports this misconfiguration itself
         return None
-    if not status.managed:
-        return Code.BLOCKED_UNMANAGED(clone=status.clone)
-    if not status.ban:
+    if not status["managed"]:
+        return Code.BLOCKED_UNMANAGED(clone=status["clone"])
+    if not status["ban"]:
         return None
-    if is_deliberate_ban(status.ban):
+    if is_deliberate_ban(status["ban"]):
         return Code.BLOCKED_NEVER_LEADS(node=node)
-    left_by_move = status.ban.startswith("cli-")  # any other constraint may also apply to other nodes and resources
-    command = f"pcs constraint delete {status.ban}" if left_by_move else "change or delete that constraint"
-    return Code.BLOCKED_BANNED(constraint=status.ban, node=node, command=command)
+    left_by_move = status["ban"].startswith("cli-")  # any other constraint may also apply to other nodes and resources
+    command = f"pcs constraint delete {status['ban']}" if left_by_move else "change or delete that constraint"
+    return Code.BLOCKED_BANNED(constraint=status["ban"], node=node, command=command)
 
 
 def _unpromoted_reason(status: ClusterStatus, node: str) -> Condition | None:
@@ -140,11 +128,11 @@ def _unpromoted_reason(status: ClusterStatus, node: str) -> Condition | None:
     instance or pending actions, because Pacemaker neither notices that its promoted instance has died nor fences for
     it.
     """
-    if not status.clone or (status.managed and (status.busy or status.promoted)):
+    if not status["clone"] or (status["managed"] and (status["busy"] or status["promoted"])):
         return None
-    if status.managed and not status.quorum:
+    if status["managed"] and not status["quorum"]:
         return Code.UNPROMOTED_NO_QUORUM()
-    if status.managed and is_deliberate_ban(status.ban):  # the promotable nodes report their own reasons
+    if status["managed"] and is_deliberate_ban(status["ban"]):  # the promotable nodes report their own reasons
         return None
     cause = _promotion_blocker(status, node)
-    return Code.UNPROMOTED_BLOCKED(cause=cause) if cause else Code.UNPROMOTED(clone=status.clone)
+    return Code.UNPROMOTED_BLOCKED(cause=cause) if cause else Code.UNPROMOTED(clone=status["clone"])

@@ -338,7 +338,7 @@ class Daemon:
             if "look" in packet:  # what Pacemaker and Corosync report about the other one of two nodes
                 self._guardian.on_peer_check(packet["look"], now_ms)
             if "survey" in packet:
-                self._guardian.on_cluster_status(packet["survey"], now_ms)
+                self._guardian.status_poller.on_result(packet["survey"], now_ms)
             if "adopted" in packet:
                 self._agent_requests.on_adopted(packet["adopted"])
             if "keys" in packet:  # new encryption keys

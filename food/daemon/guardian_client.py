@@ -15,7 +15,7 @@ from food.core.raft import quorum
 from food.core.raft.messages import MemberList
 from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId
 from food.daemon import food_state
-from food.daemon.cluster_status import ClusterStatus, ClusterStatusPoller
+from food.daemon.cluster_status import ClusterStatusPoller
 from food.daemon.condition_log import ConditionLog
 from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_pipe import GuardianPipe
@@ -68,7 +68,7 @@ class GuardianClient:
         self._attributes = ("", "")  # summary and keys, as last requested
         self._exit_attributes = dict[str, str]()  # what the guardian writes after this daemon has exited
         self._deposed_since_ms: int | None = None  # since when this node has been deposed but still promoted
-        self._status_poller = ClusterStatusPoller(health, now_ms)
+        self.status_poller = ClusterStatusPoller(health, now_ms)
         self._now_ms = self._restart_expected_until_ms = now_ms  # a restart follows a reported failure
 
     def begin(self, name: str) -> None:
@@ -140,15 +140,8 @@ class GuardianClient:
         self.health.fencing_command = packet.get("fencing_remedy", "")
         pair.on_peer_check(check, now_ms)
 
-    def on_cluster_status(self, packet: guardian_packets.ClusterStatus | None, now_ms: int) -> None:
-        """Update the reasons why Pacemaker would not promote this node, from a newly polled cluster status.
-
-        `packet` is None if the poll failed.
-        """
-        self._status_poller.on_result(ClusterStatus(**packet) if packet else None, now_ms)
-
     def _poll_cluster_status(self, now_ms: int) -> None:
-        poller = self._status_poller
+        poller = self.status_poller
         if poller.start_poll_if_due(now_ms) and self.is_adopted:
             self._pipe.request(survey=True)
         self.health.promotion_blocker = poller.promotion_blocker or self._pending_restart_blocker()

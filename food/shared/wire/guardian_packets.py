@@ -93,14 +93,14 @@ class PeerCheck(TypedDict):
 
 
 class ClusterStatus(TypedDict):
-    """Pacemaker's view of the cluster and of food's clone. food/daemon/cluster_status.py documents the fields."""
+    """Pacemaker's view of the cluster and of food's clone."""
 
-    clone: str
-    managed: bool
-    busy: bool
+    clone: str  # the promotable clone that has an instance of food on this node; "" if there is none
+    managed: bool  # neither that instance nor the promoted one is unmanaged or in maintenance
+    busy: bool  # an action or fencing is pending, a node is joining, or no DC has been elected
     quorum: bool
-    promoted: bool
-    ban: str
+    promoted: bool  # an instance counts as promoted, on any node
+    ban: str  # the ID of a constraint that bans the Promoted role from this node
 
 
 class ToDaemon(TypedDict, total=False):

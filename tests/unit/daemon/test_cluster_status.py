@@ -7,12 +7,13 @@ from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
 from food.conditions.catalog import Code, Condition
 from food.daemon import cluster_status
-from food.daemon.cluster_status import FAST_INTERVAL_MS, ClusterStatus, ClusterStatusPoller
+from food.daemon.cluster_status import FAST_INTERVAL_MS, ClusterStatusPoller
+from food.shared.wire.guardian_packets import ClusterStatus
 
 IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban="")
-BANNED = IDLE._replace(ban="cli-ban-food-clone-on-n2")
+BANNED = IDLE | {"ban": "cli-ban-food-clone-on-n2"}
 
-BAN = Code.BLOCKED_BANNED(constraint=BANNED.ban, node="n2", command=f"pcs constraint delete {BANNED.ban}")
+BAN = Code.BLOCKED_BANNED(constraint=BANNED["ban"], node="n2", command=f"pcs constraint delete {BANNED['ban']}")
 UNMANAGED = Code.BLOCKED_UNMANAGED(clone="food-clone")
 A_WHILE_MS = 8_000
 IDLE_INTERVAL_MS, FAST_POLLING_MS = 2 * FAST_INTERVAL_MS, 6 * FAST_INTERVAL_MS  # a fraction of the real ones
@@ -55,8 +56,8 @@ def without_primary() -> Watched:
     [
         (IDLE, Code.UNPROMOTED(clone="food-clone")),
         (BANNED, Code.UNPROMOTED_BLOCKED(cause=BAN)),
-        (IDLE._replace(quorum=False), Code.UNPROMOTED_NO_QUORUM()),
-        (IDLE._replace(managed=False, promoted=True, busy=True), Code.UNPROMOTED_BLOCKED(cause=UNMANAGED)),
+        (IDLE | {"quorum": False}, Code.UNPROMOTED_NO_QUORUM()),
+        (IDLE | {"managed": False, "promoted": True, "busy": True}, Code.UNPROMOTED_BLOCKED(cause=UNMANAGED)),
     ],
 )
 def test_a_ready_node_says_why_nobody_is_promoted_until_somebody_is(survey: ClusterStatus, why: Condition) -> None:
@@ -70,24 +71,24 @@ def test_a_ready_node_says_why_nobody_is_promoted_until_somebody_is(survey: Clus
 
 def test_no_command_deletes_a_ban_that_may_concern_other_resources() -> None:
     watched = without_primary()
-    watched.run(A_WHILE_MS, IDLE._replace(ban="mine"))
+    watched.run(A_WHILE_MS, IDLE | {"ban": "mine"})
     why = watched.surveys.unpromoted
     assert why.code is Code.UNPROMOTED_BLOCKED and "mine" in why.text and "pcs constraint delete" not in why.text
 
 
 def test_deliberate_ban_is_not_reported_as_a_problem() -> None:
     watched = without_primary()
-    watched.run(A_WHILE_MS, IDLE._replace(ban="food-never-leads"))
+    watched.run(A_WHILE_MS, IDLE | {"ban": "food-never-leads"})
     assert (watched.said, watched.surveys.promotion_blocker) == ({None}, Code.BLOCKED_NEVER_LEADS(node="n2"))
 
 
 @pytest.mark.parametrize(
     "answers",
     [
-        [BANNED._replace(busy=True)],  # a fencing is awaited
-        [BANNED._replace(promoted=True)],  # the primary is only cut off, or its demote takes long
-        [IDLE, IDLE._replace(busy=True)],  # a slow failover
-        [IDLE._replace(clone="")],
+        [BANNED | {"busy": True}],  # a fencing is awaited
+        [BANNED | {"promoted": True}],  # the primary is only cut off, or its demote takes long
+        [IDLE, IDLE | {"busy": True}],  # a slow failover
+        [IDLE | {"clone": ""}],
         [None],
     ],
 )
@@ -125,29 +126,29 @@ def test_text_does_not_flap_and_polls_slow_down() -> None:
     watched = without_primary()
     watched.run(A_WHILE_MS, BANNED)
     watched.said.clear()
-    watched.run(FAST_POLLING_MS, BANNED, BANNED._replace(busy=True))
+    watched.run(FAST_POLLING_MS, BANNED, BANNED | {"busy": True})
     assert watched.run(2 * IDLE_INTERVAL_MS, BANNED) == 2
     assert watched.said == {Code.UNPROMOTED_BLOCKED(cause=BAN)}
 
 
-@pytest.mark.parametrize(("survey", "why"), [(BANNED, BAN), (IDLE._replace(managed=False), UNMANAGED)])
+@pytest.mark.parametrize(("survey", "why"), [(BANNED, BAN), (IDLE | {"managed": False}, UNMANAGED)])
 @pytest.mark.parametrize("later", [IDLE, None])
 def test_a_backup_knows_beforehand_that_it_would_not_be_promoted(
     survey: ClusterStatus, why: Condition, later: ClusterStatus | None
 ) -> None:
     watched = Watched(bootstrapped(3))
-    assert watched.run(IDLE_INTERVAL_MS, survey._replace(promoted=True)) == 1
+    assert watched.run(IDLE_INTERVAL_MS, survey | {"promoted": True}) == 1
     assert watched.surveys.promotion_blocker == why and watched.said == {None}
     watched.run(FAST_INTERVAL_MS, later)
     assert watched.surveys.promotion_blocker is None
 
 
 def test_a_node_that_never_leads_asks_rarely_from_the_start() -> None:
-    assert Watched(bootstrapped(3)).run(3 * IDLE_INTERVAL_MS, IDLE._replace(ban="food-never-leads", promoted=True)) == 3
+    assert Watched(bootstrapped(3)).run(3 * IDLE_INTERVAL_MS, IDLE | {"ban": "food-never-leads", "promoted": True}) == 3
 
 
 def test_intermittent_cli_failure_does_not_keep_polls_frequent() -> None:
-    watched, answers = Watched(bootstrapped(3)), (BANNED._replace(promoted=True), None)
+    watched, answers = Watched(bootstrapped(3)), (BANNED | {"promoted": True}, None)
     watched.run(IDLE_INTERVAL_MS + FAST_POLLING_MS, *answers)
     assert watched.run(3 * IDLE_INTERVAL_MS, *answers) == 3
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from food.daemon.cluster_status import ClusterStatus
 from food.guardian.controllers.base import Job
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
+from food.shared.wire.guardian_packets import ClusterStatus
 
 BAN = "cli-ban-food-clone-on-n2"
 IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban=BAN)
@@ -32,16 +32,16 @@ def surveyed(output: str, node: str = "n2") -> ClusterStatus:
     reconciler, job = asking(node)
     reconciler.on_job_done(job, 0, output, "", 0.1)
     (found,) = reconciler.outbox.cluster_statuses
-    return ClusterStatus(**found)
+    return found
 
 
 @pytest.mark.parametrize(
     ("name", "survey"),
     [
         ("banned", IDLE),
-        ("promoted", IDLE._replace(promoted=True)),
-        ("unclean", IDLE._replace(promoted=True, busy=True)),
-        ("maintenance", IDLE._replace(promoted=True, managed=False)),
+        ("promoted", IDLE | {"promoted": True}),
+        ("unclean", IDLE | {"promoted": True, "busy": True}),
+        ("maintenance", IDLE | {"promoted": True, "managed": False}),
     ],
 )
 def test_recorded_output_is_parsed(name: str, survey: ClusterStatus) -> None:
@@ -66,7 +66,7 @@ def test_recorded_output_is_parsed(name: str, survey: ClusterStatus) -> None:
 )
 def test_each_xml_attribute_affects_the_status(old: str, new: str, change: dict[str, object]) -> None:
     assert old in printed("banned")
-    assert surveyed(printed("banned").replace(old, new)) == IDLE._replace(**change)
+    assert surveyed(printed("banned").replace(old, new)) == IDLE | change
 
 
 def test_another_promoted_resource_is_not_food() -> None:
@@ -79,11 +79,11 @@ def test_another_promoted_resource_is_not_food() -> None:
 def test_maintenance_of_the_promoted_instance_alone_counts() -> None:
     output = printed("maintenance").split('role="Unpromoted"')
     output[1] = output[1].replace('managed="false"', 'managed="true"')
-    assert not surveyed('role="Unpromoted"'.join(output)).managed
+    assert not surveyed('role="Unpromoted"'.join(output))["managed"]
 
 
 def test_a_node_without_an_instance_has_no_clone() -> None:
-    assert surveyed(printed("banned"), "n1") == IDLE._replace(clone="", ban="")
+    assert surveyed(printed("banned"), "n1") == IDLE | {"clone": "", "ban": ""}
 
 
 @pytest.mark.parametrize(("status", "output"), [(102, ""), (0, ""), (0, printed("banned")[:900])])
