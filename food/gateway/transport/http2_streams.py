@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Protocol
 
@@ -43,45 +44,25 @@ class Cancellable(Protocol):
     def cancel(self) -> object: ...
 
 
+@dataclass(slots=True, eq=False, repr=False)  # the headers may hold a login token
 class Stream:
-    __slots__ = (
-        "begun",
-        "body_bytes",
-        "credit",
-        "deadline",
-        "drained",
-        "ended",
-        "headers",
-        "id",
-        "kept",
-        "method",
-        "received",
-        "request_event",
-        "requests",
-        "task",
-        "timeout",
-        "unread",
-        "waiting",
-    )
-
-    def __init__(self, stream_id: int, headers: RequestHeaders, timeout: bytes | None):
-        self.id = stream_id
-        self.headers = headers
-        self.timeout = timeout  # the header grpc-timeout
-        self.deadline = 0.0  # on the monotonic clock; 0: none
-        self.method: Method | None = None
-        self.credit = 0  # the stream's send window, relative to the initial window size
-        self.received = bytearray()
-        self.body_bytes = 0  # received so far; counted only if there is a Content-Length
-        self.unread = 0  # bytes received since the last WINDOW_UPDATE
-        self.requests: deque[bytes] = deque()  # complete gRPC messages, with their prefixes
-        self.waiting = 0  # bytes held by `requests`
-        self.kept = 0  # bytes last reported to `RequestBuffers`
-        self.begun = False  # the response headers were sent
-        self.ended = False  # the client has sent END_STREAM
-        self.request_event: asyncio.Event | None = None  # set up only if the call reads a stream of requests
-        self.task: Cancellable | None = None
-        self.drained: asyncio.Event | None = None
+    id: int
+    headers: RequestHeaders
+    timeout: bytes | None  # the header grpc-timeout
+    deadline: float = 0.0  # on the monotonic clock; 0: none
+    method: Method | None = None
+    credit: int = 0  # the stream's send window, relative to the initial window size
+    received: bytearray = field(default_factory=bytearray)
+    body_bytes: int = 0  # received so far; counted only if there is a Content-Length
+    unread: int = 0  # bytes received since the last WINDOW_UPDATE
+    requests: deque[bytes] = field(default_factory=deque)  # complete gRPC messages, with their prefixes
+    waiting: int = 0  # bytes held by `requests`
+    kept: int = 0  # bytes last reported to `RequestBuffers`
+    begun: bool = False  # the response headers were sent
+    ended: bool = False  # the client has sent END_STREAM
+    request_event: asyncio.Event | None = None  # set up only if the call reads a stream of requests
+    task: Cancellable | None = None
+    drained: asyncio.Event | None = None
 
     def cancel_call(self) -> None:
         """Cancel the task or callback that handles this stream's request, unless it is the running task.
