@@ -351,8 +351,10 @@ os.chdir({!r})
 """
 KILL_REPLACEMENT = """
 from food import Client
-send = Client.replace_step
-Client.replace_step = lambda client, step, *args: os._exit(137) if step == "end" else send(client, step, *args)
+from food.foodctl.backups import replace
+owner, name = (Client, "replace_step") if hasattr(Client, "replace_step") else (replace, "_step")  # 75dc9e3b; later
+send = getattr(owner, name)
+setattr(owner, name, lambda client, step, *args: os._exit(137) if step == "end" else send(client, step, *args))
 """
 SCHEDULE_ON_N1 = """
 import socket
