@@ -35,12 +35,12 @@ from food.daemon.food_state import NodeHealth
 from food.daemon.former_store import FormerStore
 from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.heartbeat_router import ReadRounds
 from food.daemon.memory.control import MemoryControl
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.interfaces import NetworkCheck
 from food.daemon.net.transport import BATCH_MAX, Transport
 from food.daemon.net.wire import ACCEPTS_NEW_FIELDS, decode, encode
-from food.daemon.read_rounds import ReadRounds
 from food.daemon.status import keys_text
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.store import Store, quarantine

@@ -58,11 +58,11 @@ from food.daemon.clients.requests import ClientRequests
 from food.daemon.daemon import Daemon
 from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_client import GuardianClient
+from food.daemon.heartbeat_router import ReadRounds
 from food.daemon.latency import Latency
 from food.daemon.memory.reply_backlog import ReplyBacklog
 from food.daemon.net import wire
 from food.daemon.net.dropped_frames import DroppedFrames
-from food.daemon.read_rounds import ReadRounds
 from food.daemon.storage import sqlite_wal
 from food.daemon.storage.database import checksum
 from food.daemon.storage.errors import StoreBroken

@@ -79,7 +79,7 @@ async def test_write_whose_reply_is_lost_takes_effect_once(cluster, way):
 
 @connected
 async def test_reads_continue_whichever_backup_stalls(cluster, way):
-    """Read confirmation rounds initially go to only one of the two backup nodes (food/daemon/read_rounds.py)."""
+    """Read confirmation rounds initially go to only one of the two backup nodes (food/daemon/heartbeat_router.py)."""
     for name in ("n2", "n3"):
         revision = await way.ask("w", "put", b"stalls", b"")
         for number in (signal.SIGSTOP, signal.SIGCONT):

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from food.core.raft.messages import Ack, Append, Epoch, Heartbeat, Member, Position
-from food.daemon.read_rounds import HELD_MS, ReadRounds
+from food.daemon.heartbeat_router import HELD_MS, ReadRounds
 
 EPOCH = Epoch(1, "a")
 
