@@ -207,7 +207,7 @@ class AgentRequests:
         if name is None:
             self.guardian.is_adopted = False
         else:
-            self.guardian.begin(name)
+            self.guardian.start_publishing(name)
 
     # --- Requests with an immediate reply ---
 

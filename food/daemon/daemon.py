@@ -35,7 +35,7 @@ from food.daemon.food_state import NodeHealth
 from food.daemon.former_store import FormerStore
 from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.heartbeat_router import ReadRounds
+from food.daemon.heartbeat_router import HeartbeatRouter
 from food.daemon.memory.control import MemoryControl
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.interfaces import NetworkCheck
@@ -108,7 +108,7 @@ class Daemon:
         self.replica = Replica(local, now_ms)
         self._health = NodeHealth(self.replica, recovery)
         self._ticks = TickScheduler(self.replica, now_ms)
-        self._read_rounds = ReadRounds(local)
+        self._heartbeat_router = HeartbeatRouter(local)
         local.feed_watchdog = self._feed_watchdog  # set after the log replay, which is part of startup
         self._transport.authenticator.is_users_key = lambda key: key in local.state.access.by_key
         external = bool(self._settings.get("external"))
@@ -186,7 +186,7 @@ class Daemon:
             self._save_send_and_reply(now_ms)
             if replica.local.log.members is not self._members:
                 self._update_addresses()
-            if ticking or self._guardian.role != replica.role:
+            if ticking or self._guardian.reported_role != replica.role:
                 self._former_store.record_had_store(self._health, self._pipe, self._logger.error)
                 self._client_requests.notify_primary_waiters(now_ms)
                 self._guardian.sync_with_pacemaker(now_ms, action_pending=agent_requests.has_pending_action)
@@ -208,15 +208,15 @@ class Daemon:
         """Return how long the loop may sleep: not at all if work was deferred, otherwise until the next timer."""
         if self.replica.local.iteration.budget_exhausted or self.replica.watches.budget_exhausted:
             return 0
-        if self._read_rounds.held:
-            return min(self._ticks.sleep_s, max(0, self._read_rounds.due_ms - self._clock.now_ms) / 1000)
+        if self._heartbeat_router.held:
+            return min(self._ticks.sleep_s, max(0, self._heartbeat_router.due_ms - self._clock.now_ms) / 1000)
         return self._ticks.sleep_s
 
     def _save_send_and_reply(self, now_ms: int) -> None:
         iteration.finish_iteration(self.replica, self, now_ms)
         self._client_requests.end_iteration()
-        if self._read_rounds.held and now_ms >= self._read_rounds.due_ms:
-            self._broadcast(self._read_rounds.held)
+        if self._heartbeat_router.held and now_ms >= self._heartbeat_router.due_ms:
+            self._broadcast(self._heartbeat_router.held)
 
     def send_goodbye(self) -> None:
         """Tell the peer of a two-node cluster that this process is exiting, so that it may continue alone."""
@@ -296,7 +296,7 @@ class Daemon:
             self.replica.peers.on_foreign_message(envelope.sender.node, envelope.cluster, now_ms)
             return
         if type(envelope.message) is Ack:
-            self._read_rounds.on_ack(envelope.sender, envelope.message)
+            self._heartbeat_router.record_if_among_fastest(envelope.sender, envelope.message)
         self._ticks.on_message(envelope.message)
         self.replica.step(envelope.sender, envelope.message, now_ms)
 
@@ -366,7 +366,7 @@ class Daemon:
     def _apply_and_log_encryption_state(self) -> None:
         keys = self._transport.keys
         self.replica.environment = self.replica.environment._replace(plaintext=keys is None)
-        self._guardian.keys = keys_text(keys)
+        self._guardian.keys_text = keys_text(keys)
         self._logger.log("notice" if keys else "warning", f"tcp: {keys_text(keys)}")
 
     def _on_corosync_nodes(self, nodes: dict[str, str]) -> None:
@@ -411,9 +411,9 @@ class Daemon:
         self._space_checked_ms, self._written_bytes_at_space_check = now_ms, written_bytes
         self._update_memory_limits(now_ms)
         environment, space = self.replica.environment, self._store.measure_space()  # may delete history files
-        if self._store.history.warning:
-            self._logger.warning(self._store.history.warning)
-            self._store.history.warning = ""
+        if self._store.history.unlogged_warning:
+            self._logger.warning(self._store.history.unlogged_warning)
+            self._store.history.unlogged_warning = ""
         disk = DiskSpace(self._node, str(self._data_dir), space.left_bytes // MIB, space.reserve_bytes // MIB)
         if space.low and not environment.no_space:
             remedy = "free some disk space; until then this node, if primary, accepts no writes except deletes"
@@ -456,7 +456,7 @@ class Daemon:
 
         Such a heartbeat may go only to the fastest majority now, and to the others a few milliseconds later.
         """
-        if nodes := self._read_rounds.route_broadcast(message, self._clock.now_ms):
+        if nodes := self._heartbeat_router.route_broadcast(message, self._clock.now_ms):
             for node in nodes:
                 self.send(node, message)
         else:

@@ -34,8 +34,7 @@ class GuardianClient:
     """Keeps this node's promotion score and node attributes in Pacemaker up to date.
 
     It sends requests to the guardian (the daemon's supervisor), which runs Pacemaker's tools. It also requests
-    Pacemaker's view of the peer and of the cluster. `name` is the resource's name, and `keys` describes the encryption
-    keys in use.
+    Pacemaker's view of the peer and of the cluster. `name` is the resource's name.
     """
 
     def __init__(
@@ -48,10 +47,10 @@ class GuardianClient:
         *,
         external: bool,
     ):
-        self.keys = ""  # the text of the attribute food-keys: which encryption keys are in use
+        self.keys_text = ""  # the text of the attribute food-keys: which encryption keys are in use
         self.health = health
         self.is_adopted = not external  # whether a Pacemaker resource manages the daemon
-        self.role = ""  # as last sent to the guardian
+        self.reported_role = ""  # as last sent to the guardian
         self._external = external  # started outside Pacemaker
         self._replica = health.replica
         self._pipe = pipe
@@ -71,7 +70,7 @@ class GuardianClient:
         self.status_poller = ClusterStatusPoller(health, now_ms)
         self._now_ms = self._restart_expected_until_ms = now_ms  # a restart follows a reported failure
 
-    def begin(self, name: str) -> None:
+    def start_publishing(self, name: str) -> None:
         """Start publishing the promotion score and node attributes for resource `name`, which now manages the daemon.
 
         All values are sent again, because an earlier stop of the resource deleted them.
@@ -107,9 +106,9 @@ class GuardianClient:
         """
         self._now_ms = now_ms
         self._report_members()
-        if self._replica.role != self.role:
-            self.role = self._replica.role
-            self._pipe.send(role=self.role)
+        if self._replica.role != self.reported_role:
+            self.reported_role = self._replica.role
+            self._pipe.send(role=self.reported_role)
         self._poll_cluster_status(now_ms)
         self._update_conditions(now_ms)
         if self.is_adopted:
@@ -202,7 +201,7 @@ class GuardianClient:
         sent without delay.
         """
         text, is_quiet = self._summary, now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS
-        is_outdated = (text, self.keys) != self._attributes
+        is_outdated = (text, self.keys_text) != self._attributes
         if is_outdated and self._outdated_since_ms is None:
             self._outdated_since_ms = now_ms
         elif is_quiet and not is_outdated:
@@ -221,10 +220,10 @@ class GuardianClient:
             self._exit_attributes = exit_attributes
             self._pipe.request(attributes={}, will=exit_attributes)
         if is_outdated and (is_quiet or is_overdue) and not action_pending:
-            self._attributes, self._outdated_since_ms = (text, self.keys), None
+            self._attributes, self._outdated_since_ms = (text, self.keys_text), None
             # `store` shows an operator a store that was copied or rolled back; `keys`, two nodes with different keys.
             store = store_text(local, "external" if self._external else "")
-            texts: dict[str, str | None] = {"state": text, "store": store, "keys": self.keys}
+            texts: dict[str, str | None] = {"state": text, "store": store, "keys": self.keys_text}
             if one_of_two:
                 texts["ended"] = None
             # Nodes with different keys cannot exchange conditions, so the doctor reads this one from Pacemaker.

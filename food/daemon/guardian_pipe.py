@@ -30,7 +30,7 @@ class GuardianPipe:
         self._socket = socket.socket(fileno=descriptor)
         self._last_request = 0
         self._unconfirmed: set[int] = set()
-        self._failed = (0, "")  # the number and error of the last request that failed
+        self._last_failure = (0, "")  # the number and error of the last request that failed
         self._unsent: list[dict[str, Any]] = []  # in order; filled only while the guardian is slow to read
         self._heartbeat_ms = 0
         self._heartbeats = 0
@@ -57,7 +57,7 @@ class GuardianPipe:
             if "done" in packet:
                 self._unconfirmed.discard(packet["done"])
                 if error := packet.get("error"):
-                    self._failed = packet["done"], error
+                    self._last_failure = packet["done"], error
             packets.append(packet)
 
     def _receive(self) -> ToDaemon:
@@ -84,7 +84,7 @@ class GuardianPipe:
 
     def error(self, number: int) -> str:
         """Return the guardian's error for the request with this number, or "". Only the latest failure is kept."""
-        failed, why = self._failed
+        failed, why = self._last_failure
         return why if failed == number else ""
 
     def send(self, **fields: Unpack[ToGuardian]) -> None:

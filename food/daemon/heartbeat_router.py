@@ -15,7 +15,7 @@ from food.core.raft.replica_state import ReplicaState
 HELD_MS = 10
 
 
-class ReadRounds:
+class HeartbeatRouter:
     """Sends the heartbeats that confirm linearizable reads to the fastest majority first, to save messages.
 
     The newest such heartbeat is kept in `held`, for the daemon to broadcast to all backups at `due_ms`.
@@ -49,7 +49,7 @@ class ReadRounds:
         self._fastest, self._missing_acks = [], quorum.majority(voters) - 1
         return ()
 
-    def on_ack(self, sender: Member, ack: Ack) -> None:
+    def record_if_among_fastest(self, sender: Member, ack: Ack) -> None:
         last = self._last_broadcast
         if not self._missing_acks or not last or ack != (last.epoch, last.last.index, last.round):
             return

@@ -27,12 +27,12 @@ DAEMON_NICE = -10  # high priority, because CPU starvation beyond the watchdog t
 UNSENT_MAX = 256  # a daemon that leaves this many packets unread is effectively dead
 
 
-def start_daemon(argv: Sequence[str], owner: Owner, pipe: int, lock: int, stderr: int) -> int:
-    """Start the daemon with raised priority, passing it the `pipe` and `lock` descriptors, and return its PID."""
+def start_daemon(argv: Sequence[str], owner: Owner, packet_socket: int, lock: int, stderr: int) -> int:
+    """Start the daemon with raised priority, passing it the socket and lock descriptors, and return its PID."""
 
     def prepare() -> None:
         locks.write_holder(lock, os.getpid())
-        os.set_inheritable(pipe, True)
+        os.set_inheritable(packet_socket, True)
         os.set_inheritable(lock, True)
         set_oom_score(0)  # the daemon uses the most memory, so the OOM killer may choose it
         with contextlib.suppress(OSError):  # only root may raise the priority
@@ -82,7 +82,7 @@ class DaemonProcess:
         self.pid = 0  # 0 while it does not run
         self.exit_status = 0
         self.last_error = ""  # the last line of its standard error, which is the most useful one in a traceback
-        self._pipe: socket.socket | None = None
+        self._socket: socket.socket | None = None
         self._stderr = -1
         self._unsent: list[bytes] = []
 
@@ -91,8 +91,8 @@ class DaemonProcess:
 
         The guardian's copies are closed, so that the daemon's death releases both.
         """
-        self._pipe, daemon_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._pipe.setblocking(False)
+        self._socket, daemon_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._socket.setblocking(False)
         self._stderr, stderr_write_end = os.pipe()
         os.set_blocking(self._stderr, False)
         argv = [*argv, "--guardian-fd", str(daemon_end.fileno()), "--lock-fd", str(lock)]
@@ -101,7 +101,7 @@ class DaemonProcess:
         daemon_end.close()
         os.close(lock)
         os.close(stderr_write_end)
-        self._poller.register(self._pipe, select.POLLIN)
+        self._poller.register(self._socket, select.POLLIN)
 
     def signal(self, signal_number: int) -> None:
         if self.pid:
@@ -111,10 +111,10 @@ class DaemonProcess:
     def on_exit(self, status: int) -> None:
         self.pid, self.exit_status = 0, os.waitstatus_to_exitcode(status)
 
-    def close(self) -> None:
+    def close_inherited_descriptors(self) -> None:
         """Close the descriptors that lead to the daemon, in a forked process that only inherited them."""
-        if self._pipe is not None:
-            self._pipe.close()
+        if self._socket is not None:
+            self._socket.close()
         if self._stderr >= 0:
             os.close(self._stderr)
 
@@ -123,10 +123,10 @@ class DaemonProcess:
     def packets(self) -> Iterator[bytes]:
         """Yield a bounded number of packets received from the daemon, without blocking."""
         for _ in range(PACKETS_PER_ITERATION):
-            if self._pipe is None:
+            if self._socket is None:
                 return
             try:
-                packet = self._pipe.recv(PACKET_BYTES_MAX + 1)
+                packet = self._socket.recv(PACKET_BYTES_MAX + 1)
             except BlockingIOError:
                 return
             except ConnectionResetError:
@@ -134,29 +134,29 @@ class DaemonProcess:
             except OSError:
                 packet = b""
             if not packet:  # the daemon has closed its end: it is dying
-                self._poller.unregister(self._pipe)
-                self._pipe.close()
-                self._pipe = None
+                self._poller.unregister(self._socket)
+                self._socket.close()
+                self._socket = None
                 return
             yield packet
 
     def send(self, message: ToDaemon) -> None:
         """Queue a packet for `flush` to send to the daemon. Drop it if the socket is closed or the queue is full."""
-        if self._pipe is not None and len(self._unsent) < UNSENT_MAX:
+        if self._socket is not None and len(self._unsent) < UNSENT_MAX:
             self._unsent.append(json.dumps(message, separators=(",", ":")).encode())
 
     def flush(self) -> None:
-        while self._unsent and self._pipe is not None:
+        while self._unsent and self._socket is not None:
             try:
-                self._pipe.send(self._unsent[0])
+                self._socket.send(self._unsent[0])
             except BlockingIOError:
                 break
             except OSError:
                 self._unsent.clear()
                 break
             self._unsent.pop(0)
-        if self._pipe is not None:
-            self._poller.modify(self._pipe, select.POLLIN | (select.POLLOUT if self._unsent else 0))
+        if self._socket is not None:
+            self._poller.modify(self._socket, select.POLLIN | (select.POLLOUT if self._unsent else 0))
 
     # Standard error
 

@@ -123,9 +123,9 @@ class Guardian:
         self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log)
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
         self.reloader = Reload(self.last_good, self.instance_id)
-        self.link = self.new_link()  # the packet protocol with the daemon
+        self.daemon_link = self.new_daemon_link()
 
-    def new_link(self) -> DaemonLink:
+    def new_daemon_link(self) -> DaemonLink:
         parts = self.daemon, self.reconciler, self.files, self.adoption, self.bootstrap_record, self.instance
         return DaemonLink(
             *parts,
@@ -256,7 +256,7 @@ class Guardian:
     def gateway_command(self) -> list[str]:
         """Return the gateway's command line, or [] if none should run now. Any change ends the running gateway."""
         parameters = self.parameters
-        peers = dict(self.link.addresses)  # comma-separated addresses by node
+        peers = dict(self.daemon_link.addresses)  # comma-separated addresses by node
         own_addresses = peers.pop(self.instance.node, "")
         is_configured = parameters["etcd_port"] or parameters["metrics_port"]
         if not is_configured or not own_addresses or not self.daemon.pid or self.reconciler.phase != "up":
@@ -326,7 +326,7 @@ class Guardian:
 
         The packets come first, so that the watchdog has seen every heartbeat.
         """
-        self.link.read(now)
+        self.daemon_link.read(now)
         self.daemon.read_stderr()
         self.cli_runner.read()
         if self.signals.termination_requested():
@@ -360,15 +360,15 @@ class Guardian:
     def act(self, now: float) -> None:
         """Carry out the reconciler's decisions: update the daemon, supervise the children and run the due jobs."""
         self.send_hello()  # only once: the daemon's initial settings
-        self.link.send_addresses()
+        self.daemon_link.send_addresses()
         self.gateway.reconcile(self.gateway_command(), now)
         self.bootstrap_record.persist_if_due(now)
         if self.reconciler.attributes.must_retry_persist(now):
-            self.link.persist_attribute_names(now)
-        self.link.send_health_changes(self.conditions(), self.gateway.cert_expiries)
+            self.daemon_link.persist_attribute_names(now)
+        self.daemon_link.send_health_changes(self.conditions(), self.gateway.cert_expiries)
         if self.reconciler.phase == "up" and not self.reloader.is_pending:
             self.last_good.persist(self.parameters, now)  # as the fallback for invalid values at a later start
-            self.start_check.begin_if_due(self.arguments, self.parameters, self.link.keys, now)
+            self.start_check.begin_if_due(self.arguments, self.parameters, self.daemon_link.keys, now)
         if self.reconciler.decide_kill(now):
             if self.reconciler.phase == "up" and self.reconciler.role == "primary" and self.reconciler.adopted:
                 # Tell the agent that a failover begins. Do not wait for the exit, which a hanging disk may delay.
@@ -407,7 +407,7 @@ class Guardian:
         paused_s = self.pauses.clock_advance_s(read_clocks())
         if outbox.peer_checks:  # the hardware clock is slow to read, and matters only before a peer check's result
             paused_s = max(paused_s, self.pauses.paused_s_by_hardware_clock())
-        self.link.send_replies(paused_s)
+        self.daemon_link.send_replies(paused_s)
         for level, text in outbox.lines:
             self.log(level, text)
         if outbox.startup_wait_reason and self.reconciler.daemon_alive:
@@ -430,7 +430,7 @@ class Guardian:
 
     def daemon_died(self, status: int, now: float) -> None:
         self.daemon.on_exit(status)
-        self.link.read(now)  # the daemon's last packets carry its role and exit reason
+        self.daemon_link.read(now)  # the daemon's last packets carry its role and exit reason
         self.daemon.read_stderr()
         self.begin_reporting_daemon_death(describe_exit_status(status, self.daemon.last_error), now)
 
@@ -480,7 +480,7 @@ class Guardian:
         """
         state_at_fork = self.serialize_state()
         os.close(self.cli_runner.lock)  # otherwise this process would look like an orphaned tool
-        self.daemon.close()
+        self.daemon.close_inherited_descriptors()
         self.create_components()
         if self.logger:
             self.logger.reset()
@@ -529,13 +529,13 @@ class Guardian:
     def send_hello(self) -> None:
         """Send the daemon its first packet, with settings, nodes and keys, once Corosync's node list is known."""
         addresses = self.reconciler.nodes.addresses
-        if self.link.addresses or not addresses or not self.daemon.pid:
+        if self.daemon_link.addresses or not addresses or not self.daemon.pid:
             return
         self.files.remove("reason")
         if self.external:  # the daemon now loads its store, within the unit's start timeout
             self.reconciler.watchdog.set_start_timeout(UNIT_START_S)
         keys, self.secret = keys_packet(self.secret, self.instance_id), None  # while the daemon imports its modules
-        self.link.send_hello(self.parameters, keys, self.conditions())
+        self.daemon_link.send_hello(self.parameters, keys, self.conditions())
 
     def conditions(self) -> list[Condition]:
         """Return the health problems that the guardian has found, for the daemon to show to operators.
@@ -582,7 +582,7 @@ class Guardian:
             self.logger.set_level(str(parameters["log_level"]))
         changes = [f"{name}={parameters[name]}" for name in RELOADABLE if before[name] != parameters[name]]
         self.log("notice" if changes else "debug", f"parameters reloaded: {', '.join(changes) or 'no change'}")
-        self.link.send_settings(parameters, result.keys)
+        self.daemon_link.send_settings(parameters, result.keys)
 
     def set_parameter_conditions(self, conditions: list[Condition]) -> None:
         """Replace the warnings about parameters that the node attribute food-state shows, and log the new ones."""

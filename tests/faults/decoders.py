@@ -58,7 +58,7 @@ from food.daemon.clients.requests import ClientRequests
 from food.daemon.daemon import Daemon
 from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_client import GuardianClient
-from food.daemon.heartbeat_router import ReadRounds
+from food.daemon.heartbeat_router import HeartbeatRouter
 from food.daemon.latency import Latency
 from food.daemon.memory.reply_backlog import ReplyBacklog
 from food.daemon.net import wire
@@ -408,7 +408,7 @@ class _FakeShell:
         vars(self.daemon).update(
             replica=replica,
             _member=ALL[0],
-            _read_rounds=ReadRounds(local),
+            _heartbeat_router=HeartbeatRouter(local),
             _dropped=self.dropped,
             _ticks=TickScheduler(replica, NOW_MS),
         )
@@ -530,12 +530,12 @@ class _GuardianHarness:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with closing(ours), closing(theirs):
             ours.setblocking(False)
-            self.guardian.daemon._pipe = ours
+            self.guardian.daemon._socket = ours
             for packet in packets:
                 if packet:
                     theirs.send(packet)
-                    self.guardian.link.read(time.monotonic())
-        self.guardian.daemon._pipe = None
+                    self.guardian.daemon_link.read(time.monotonic())
+        self.guardian.daemon._socket = None
 
     def jobs(self) -> list[list[str]]:
         """Return the commands that the guardian would run next, assuming that each one fails."""

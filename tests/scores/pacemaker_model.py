@@ -65,7 +65,7 @@ class FakeGuardian(Guardian):
         self.reconciler = Reconciler(now_s, 1_500, self.instance)
         self.reconciler.nodes.addresses = dict.fromkeys(nodes, "10.0.0.1")
         self.files = NullRunDirectory("")
-        self.link = self.new_link()
+        self.daemon_link = self.new_daemon_link()
 
 
 def _ignore(level: str, text: str) -> None:
@@ -93,7 +93,7 @@ class Instance:
     def request(self, **fields: Any) -> int:
         self._last_request += 1
         self._open.add(self._last_request)
-        self.guardian.link.handle_request({"order": self._last_request, **fields}, self.model.now_s)
+        self.guardian.daemon_link.handle_request({"order": self._last_request, **fields}, self.model.now_s)
         return self._last_request
 
     def send(self, **fields: Any) -> None:

@@ -24,7 +24,7 @@ class Disk:
         self.entries: list[Entry] = []
         self.commit = 0
         self.known_starts: dict[str, tuple[int, str]] = {}
-        self.applied, self.numbers = 0, StateMetadata(0, 0)
+        self.applied, self.metadata = 0, StateMetadata(0, 0)
         self.rows: dict[bytes, Row] = {}
         self.records: dict[int, bytes] = {}  # sessions, and leases under negative numbers
         self.staged: list[StagedChunk] = []  # chunks of an incomplete snapshot
@@ -73,7 +73,7 @@ class Disk:
         if save.snapshot:
             snapshot = save.snapshot
             self.base, self.base_members, self.entries = snapshot.at, snapshot.members, []
-            self.applied, self.numbers = snapshot.at.index, snapshot.numbers
+            self.applied, self.metadata = snapshot.at.index, snapshot.metadata
             builder = build_staged(self.staged)
             self.rows, self.records, self.staged = builder.rows, builder.records, []
             self.commit = max(self.commit, snapshot.at.index)
@@ -88,7 +88,7 @@ class Disk:
         self.known_starts.update(save.known_starts)
         if save.changes:
             changes = save.changes
-            self.applied, self.numbers = changes.applied, changes.numbers
+            self.applied, self.metadata = changes.applied, changes.metadata
             for key, row in changes.rows.items():
                 if row is None:
                     self.rows.pop(key, None)
@@ -137,7 +137,7 @@ class Disk:
         for key, row in self.rows.items():
             builder.add(key, *row.stored)
         builder.records = {number: self.records[number] for number in sorted(self.records)}
-        state.restore(self.applied, self.numbers, builder)
+        state.restore(self.applied, self.metadata, builder)
         return state
 
     def recover(self, history_bytes: int = LARGE.history) -> Recovered:

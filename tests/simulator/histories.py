@@ -34,7 +34,7 @@ class Histories:
 
     def known_from(self, node: Node) -> int:
         """Return the revision after which a node that has just started must have every change."""
-        return node.disk.history[0].since if node.disk.history else node.disk.numbers.revision
+        return node.disk.history[0].since if node.disk.history else node.disk.metadata.revision
 
     def outgrown(self) -> int:
         """Return the revision up to which changes may have been evicted from a small history."""

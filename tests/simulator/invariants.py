@@ -216,7 +216,7 @@ class Invariants:
             before = save.snapshot.at
             must(before.index > disk.commit, rules.SNAPSHOT_ABOVE, before.index)
             self._check_snapshot(node, save)
-            self._known_from[node.name] = save.snapshot.numbers.revision
+            self._known_from[node.name] = save.snapshot.metadata.revision
         elif save.truncate_from is not None:
             before = disk.position(min(save.truncate_from - 1, disk.last.index))
         for entry in save.entries:
@@ -383,7 +383,7 @@ class Invariants:
         named = [(chunk.at, chunk.number) for chunk in staged]
         must(named == [(at, number) for number in range(len(staged))], rules.CHUNKS_APART, at.index)
         state = State()
-        state.restore(at.index, snapshot.numbers, build_staged(staged))
+        state.restore(at.index, snapshot.metadata, build_staged(staged))
         must(state_fingerprint(state) == self.model.fingerprints[at.index], rules.SNAPSHOT_IS_FOLD, at.index)
         must(snapshot.members == self._membership_at(at)[1], rules.SNAPSHOT_LIST, at.index)
         self.snapshots += 1

@@ -286,7 +286,7 @@ class ScriptedSimulation:
         self.invariants.flipped.add(disk.member.store)
         old = disk.rows[key]
         disk.rows[key] = new = Row.of(key, value, old.revision)
-        disk.numbers = disk.numbers._replace(hash=disk.numbers.hash ^ old.hash ^ new.hash)
+        disk.metadata = disk.metadata._replace(hash=disk.metadata.hash ^ old.hash ^ new.hash)
         self.start(name)
 
     def result(self, name: str) -> Result | None:

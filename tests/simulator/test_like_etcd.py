@@ -254,10 +254,10 @@ class Both:
             assert chunk
             assembly.add(chunk)
         before, local.state = local.state, assembly.finish()
-        assert (before.rows, before.leases, before.numbers) == (
+        assert (before.rows, before.leases, before.metadata) == (
             local.state.rows,
             local.state.leases,
-            local.state.numbers,
+            local.state.metadata,
         )
         self.known_from = self.etcd.revision
 

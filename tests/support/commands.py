@@ -46,5 +46,5 @@ def copy_of(state: State) -> State:
     for key, row in state.rows.items():
         builder.add(key, *row.stored)
     builder.records = state.pack_records()
-    copy.restore(state.applied, state.numbers, builder)
+    copy.restore(state.applied, state.metadata, builder)
     return copy

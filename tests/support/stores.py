@@ -65,7 +65,7 @@ def staged(state: State, at: Position, commit: int = 0) -> tuple[list[Save], Sna
     rows = [(key, *row.stored) for key, row in sorted(state.rows.items())]
     chunks = [StagedChunk(at, 0, [], []), StagedChunk(at, 1, records, [])]
     chunks += [StagedChunk(at, number, [], rows[3 * number - 6 :][:3]) for number in range(2, len(rows) // 3 + 3)]
-    snapshot = SnapshotHeader(at, MEMBERS, state.numbers, len(records), len(rows))
+    snapshot = SnapshotHeader(at, MEMBERS, state.metadata, len(records), len(rows))
     return [Save(staged=[chunk], commit=commit) for chunk in chunks], snapshot
 
 

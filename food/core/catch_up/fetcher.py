@@ -72,7 +72,7 @@ class Fetcher:
         try:
             if chunk.number == 0:  # also when the source no longer had the snapshot and began another
                 self._receiver, self._started_ms = SnapshotReceiver(chunk.at, chunk.data), now_ms
-                local.require_supported_version(self._receiver.snapshot.numbers.log_version)
+                local.require_supported_version(self._receiver.snapshot.metadata.log_version)
                 local.stage(self._receiver.begin())
                 local.outbox.log(
                     "notice", f"catch-up: receiving a snapshot at log index {chunk.at.index} from {self.source.node}"

@@ -108,7 +108,7 @@ class ReaderLink:
         self._request: object = None  # the request whose reply may be in flight
         self._sent_bytes = 0
         self._poll_round = 0  # of the last poll before that reply
-        self._log = local.log.last.index, local.log.appended_bytes  # when the last reply was sent
+        self._log_at_last_reply = local.log.last.index, local.log.appended_bytes
 
     def is_in_flight(self, request: object, answered_round: int, now_ms: int) -> bool:
         """Record a fetch request, and return whether it is a retry whose reply may still be in flight.
@@ -141,7 +141,7 @@ class ReaderLink:
         The limit is at least twice what clients have written since the last chunk, so that the lag of the node that is
         catching up keeps shrinking. It reaches that size in steps, because the link may not carry a sudden burst.
         """
-        log, (index, appended_bytes) = self._local.log, self._log
+        log, (index, appended_bytes) = self._local.log, self._log_at_last_reply
         bytes_max = self._window_bytes
         if gentle:
             writes, waited_ms = max(0, log.last.index - index), now_ms - self.sent_ms
@@ -151,4 +151,4 @@ class ReaderLink:
     def on_sent(self, request: object, size: int, poll_round: int, now_ms: int) -> None:
         log = self._local.log
         self._request, self._sent_bytes, self._poll_round, self.sent_ms = request, size, poll_round, now_ms
-        self._log = log.last.index, log.appended_bytes
+        self._log_at_last_reply = log.last.index, log.appended_bytes

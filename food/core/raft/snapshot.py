@@ -30,7 +30,7 @@ class SnapshotHeader(NamedTuple):
 
     at: Position
     members: MemberList
-    numbers: StateMetadata
+    metadata: StateMetadata
     records: int  # sessions and leases
     keys: int
 
@@ -60,9 +60,9 @@ class SnapshotSender:
         self._items = view.items()
         self._packer = msgpack.Packer(autoreset=False)
         self.view = view  # while it is open, the state retains old versions of the rows that change
-        revision, state_hash, *newer_metadata = view.numbers
+        revision, state_hash, *newer_metadata = view.metadata
         header = [pack_members(members), revision, state_hash, *view.size]
-        if view.numbers.log_version > 1:  # older versions reject a longer header
+        if view.metadata.log_version > 1:  # older versions reject a longer header
             header += newer_metadata
         self._number, self._data = 0, msgpack.packb(header)
         self.finished = False  # the final chunk has been produced
@@ -182,5 +182,5 @@ class SnapshotReceiver:
                 f" but its header announced {snapshot.records} and {snapshot.keys}"
             )
         state = State()
-        state.restore(self.at.index, snapshot.numbers, builder)
+        state.restore(self.at.index, snapshot.metadata, builder)
         return state

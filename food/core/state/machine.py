@@ -122,7 +122,7 @@ class Changes(NamedTuple):
     """
 
     applied: int
-    numbers: StateMetadata
+    metadata: StateMetadata
     rows: dict[bytes, Row | None]
     records: dict[int, bytes | None]  # as in `Records`
     live: Mapping[bytes, Row]
@@ -166,7 +166,7 @@ class State:
         self._emptied = False  # the state had no keys at some point since the last flush
 
     @property
-    def numbers(self) -> StateMetadata:
+    def metadata(self) -> StateMetadata:
         return StateMetadata(self.revision, self.hash, self.log_version, self.compacted)
 
     # --- Commands ---
@@ -760,7 +760,7 @@ class State:
         rows, emptied = self._changed_rows, self._emptied
         records = {number: self._pack_record(number) for number in self._changed_records}
         self._changed_rows, self._changed_records, self._emptied = {}, set(), False
-        return Changes(self.applied, self.numbers, rows, records, self.rows, self.bytes, emptied)
+        return Changes(self.applied, self.metadata, rows, records, self.rows, self.bytes, emptied)
 
     def _pack_record(self, number: int) -> bytes | None:
         if number == USERS:

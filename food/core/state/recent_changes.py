@@ -36,7 +36,7 @@ class RevisionJump(NamedTuple):
     """A gap in the revision numbers: the store went directly from `start` to `end`, as before a restore."""
 
     start: int
-    end: int
+    end: int  # `end - 1` counts as readable, too: see `jump_containing`
 
 
 class UnsavedHistory(NamedTuple):

@@ -202,7 +202,7 @@ class Viewed(Keys, Protocol):
     views: list[View]
 
     @property
-    def numbers(self) -> StateMetadata:
+    def metadata(self) -> StateMetadata:
         """The state's revision, hash, log version and compaction revision."""
 
     def pack_records(self) -> Records:
@@ -217,7 +217,7 @@ class View:
     """
 
     def __init__(self, state: Viewed, records: bool, start: bytes, end: bytes | None):
-        self.numbers = state.numbers
+        self.metadata = state.metadata
         self._records = state.pack_records() if records else {}
         self.size = len(self._records), state.count(start, end)  # number of records and of keys
         self._keys_left = self.size[1]

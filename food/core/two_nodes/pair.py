@@ -76,24 +76,24 @@ class Pair:
     def __init__(self, local: ReplicaState, peers: Peers):
         self._local = local
         self._peers = peers
-        self._membership_at_start = local.log.members_number  # for a sole member's startup check; 0 after it led
+        self._startup_check_membership = local.log.members_number  # see `leadership_blocker`; 0 after it led
         self._paired: tuple[int, ProcessId] | None = None  # (membership number, peer's process) that has committed it
         self._unpaired_round = 0  # only a reply to a later poll round restores the pairing
         self._proofs = TerminationProofs()
         self._evicted: dict[str, ProcessId] = {}  # by node: the last process that this one continued without
         self.false_proof: FalseProof | None = None  # the latest termination report that turned out to be wrong
         self._last_checks: dict[str, PeerCheck] = {}  # by node: what Pacemaker last reported; a failure clears all
-        self._absent_ms: dict[str, int] = {}  # by node: the start of the last check that found no daemon there
-        self._polled_ms: dict[str, int] = {}  # by node: when it last polled this process
+        self._absent_at_ms: dict[str, int] = {}  # by node: the start of the last check that found no daemon there
+        self._polled_at_ms: dict[str, int] = {}  # by node: when it last polled this process
         # By store: the process that is waiting to rejoin, and since when.
         self._awaiting_rejoin: dict[str, tuple[ProcessId, int]] = {}
-        self._checked_ms: dict[str, int] = {}  # by node: when its last check began
+        self._checked_at_ms: dict[str, int] = {}  # by node: when its last check began
         self._check_ended_ms: int | None = None  # None: the next check is due at once
         self._check_deadline_ms = 0  # until then, the last check's result may still arrive
         self._checking_node = ""  # the node whose check is in progress
         self._check_duration_ms = 0  # the duration of the last successful check
         self._checks_since_ms: int | None = None  # since when a failover or promotion has waited for checks
-        self._silent_ms: int | None = None  # when the peer was last silent
+        self._silent_at_ms: int | None = None  # when the peer was last silent
         self.unpaired_reason = ""  # why this process lost its pairing
         self.forced_membership: MemberList | None = None  # an operator's command `survive`: lead with this list
 
@@ -166,7 +166,7 @@ class Pair:
         started with a membership and has not been primary since.
         """
         members = self._local.log.members
-        if members is None or self._membership_at_start:
+        if members is None or self._startup_check_membership:
             return None
         away_peers = (peer for peer in self._peers.known.values() if peer.member.node in members.away)
         return next(
@@ -186,11 +186,11 @@ class Pair:
         self._check_duration_ms = now_ms - began.ms
         self._proofs.on_peer_check(check, self._peers.round)
         absent = check.ended if check.process else check.absent  # no daemon runs on that node
-        has_polled_since = self._polled_ms.get(check.node, began.ms) > began.ms
+        has_polled_since = self._polled_at_ms.get(check.node, began.ms) > began.ms
         if absent and not has_polled_since:
-            self._absent_ms[check.node] = began.ms
+            self._absent_at_ms[check.node] = began.ms
         elif check.process:
-            self._absent_ms.pop(check.node, None)
+            self._absent_at_ms.pop(check.node, None)
 
     def on_goodbye(self, sender: Member, goodbye: Goodbye, now_ms: int) -> None:
         """Accept a peer's Goodbye, its last message at a clean shutdown, as proof that its process has terminated.
@@ -222,8 +222,8 @@ class Pair:
 
     def on_poll(self, sender: Member, now_ms: int) -> None:
         """Record that a daemon is running on the sender's node."""
-        self._polled_ms[sender.node] = now_ms
-        self._absent_ms.pop(sender.node, None)
+        self._polled_at_ms[sender.node] = now_ms
+        self._absent_at_ms.pop(sender.node, None)
 
     def termination_cause(self, peer: Peer) -> str:
         """Return how the peer's process terminated: "fenced", "stopped" or "replaced"; "" if there is no proof."""
@@ -435,8 +435,11 @@ class Pair:
         self._local.quorum_exemption = exemption
         return is_new
 
-    def survive(self, members: MemberList) -> tuple[str, ...]:
-        """Make the next promotion drop all other members and change the cluster ID; return the dropped nodes."""
+    def prepare_forced_membership(self, members: MemberList) -> tuple[str, ...]:
+        """Make the next promotion drop all other members and change the cluster ID; return the dropped nodes.
+
+        A dropped node never rejoins with its data. Until that promotion, a reply from a node with data cancels this.
+        """
         local = self._local
         # Include the membership number, because this process may have named the former cluster too.
         cluster_id = f"{local.store}-{local.incarnation}-{members.number + 1}"
@@ -475,7 +478,7 @@ class Pair:
         been shown to run no daemon by a Pacemaker query that began after `since_ms`.
         """
         local, members = self._local, self._local.log.members
-        if members is None or len(members.members) != 1 or members.number != self._membership_at_start:
+        if members is None or len(members.members) != 1 or members.number != self._startup_check_membership:
             return None
         replies = {peer.member.node: peer.reply for peer in self._peers.known.values()}
         for node in local.nodes:
@@ -484,7 +487,7 @@ class Pair:
             if node in replies:
                 if replies[node].membership_number > members.number:
                     return Code.PEER_IS_NEWER(node=node)
-            elif node not in self._absent_ms or self._absent_ms[node] < since_ms:
+            elif node not in self._absent_at_ms or self._absent_at_ms[node] < since_ms:
                 return Code.PEER_MAY_BE_NEWER(node=node)
         return None
 
@@ -511,7 +514,7 @@ class Pair:
         This ends the startup check for a newer membership on other nodes, and clears a pending `foodctl member
         survive`.
         """
-        self._membership_at_start, self.forced_membership = 0, None
+        self._startup_check_membership, self.forced_membership = 0, None
 
     # --- Peer checks ---
 
@@ -535,13 +538,13 @@ class Pair:
         elif self._checks_since_ms is None:
             self._checks_since_ms = now_ms
         if self.silent_peer(now_ms):
-            self._silent_ms = now_ms
+            self._silent_at_ms = now_ms
         if node is None or now_ms < self._check_deadline_ms:  # or the last check may still deliver its result
             return None
         if self._check_ended_ms is not None and now_ms - self._check_ended_ms < self._check_interval_ms(now_ms):
             return None
         node = self._checking_node = self._checking_node or node
-        self._checked_ms[node], self._check_deadline_ms = now_ms, now_ms + PEER_CHECK_TIMEOUT_MS
+        self._checked_at_ms[node], self._check_deadline_ms = now_ms, now_ms + PEER_CHECK_TIMEOUT_MS
         return node
 
     def _next_node_to_check(self, now_ms: int) -> str | None:
@@ -556,12 +559,12 @@ class Pair:
             nodes.append(peer.member.node)
         elif returning := self._returning_peer(now_ms):
             return returning.member.node
-        return min(nodes, key=lambda node: self._checked_ms.get(node, -1), default=None)
+        return min(nodes, key=lambda node: self._checked_at_ms.get(node, -1), default=None)
 
     def _unanswered_nodes(self) -> list[str]:
         """Return the nodes that have never replied to a poll; empty unless this process started as the only member."""
         members, own = self._local.log.members, self._local.member
-        if members is None or self._local.voters != (own.store,) or members.number != self._membership_at_start:
+        if members is None or self._local.voters != (own.store,) or members.number != self._startup_check_membership:
             return []
         answered = {peer.member.node for peer in self._peers.known.values()}
         return [node for node in self._local.nodes if node not in {own.node, *answered, *self._peers.abandoned_nodes}]
@@ -574,7 +577,7 @@ class Pair:
         """Return the time between peer checks: short while a failover waits for one, long while all is well."""
         if not self._is_check_urgent(now_ms):
             # A fence agent that has only woken a suspended machine reports after that machine has answered again.
-            was_silent = self._silent_ms is not None and now_ms - self._silent_ms < LONG_SILENT_MS
+            was_silent = self._silent_at_ms is not None and now_ms - self._silent_at_ms < LONG_SILENT_MS
             is_degraded = not self.paired_peer() or self.failover_blocker()
             return PEER_CHECK_IDLE_MS if was_silent or is_degraded else PEER_CHECK_HEALTHY_MS
         has_waited_long = self._checks_since_ms is not None and now_ms - self._checks_since_ms >= LONG_SILENT_MS

@@ -61,7 +61,7 @@ class HistoryFiles:
     """
 
     def __init__(self, directory: Path, store: str):
-        self.warning = ""  # the daemon logs and clears it
+        self.unlogged_warning = ""  # the daemon logs and clears it
         self._directory = directory
         self._store = store.encode()
         self._files: deque[File] = deque()  # oldest first, without a gap
@@ -93,13 +93,13 @@ class HistoryFiles:
                 state.recent.restore(self._recover_newest_first(paths, state.revision), state.rows, state.compacted)
         except (OSError, ValueError, TypeError, struct.error, MemoryError, msgpack.UnpackException) as error:
             self._files.clear()
-            self.warning = f"{type(error).__name__}: {error}"
+            self.unlogged_warning = f"{type(error).__name__}: {error}"
         finally:
             if gc_was_enabled:
                 gc.enable()
-        if self.warning:
+        if self.unlogged_warning:
             lost = f"changes up to revision {state.recent.since} can no longer be watched here"
-            self.warning = f"{lost}: {self.warning}"
+            self.unlogged_warning = f"{lost}: {self.unlogged_warning}"
         self._last_revision, self._ends_with_mark = state.revision, True
         self._obsolete.extend(sorted({*paths} - {file.path for file in self._files}))
         while self._obsolete:  # delete them now, because a later file would hide the valid ones
@@ -120,13 +120,13 @@ class HistoryFiles:
                     continue
                 mark_end = mark_start + len(mark)
                 if data[mark_end : mark_end + CHECKSUM.size] != CHECKSUM.pack(crc32(memoryview(data)[:mark_end])):
-                    self.warning = f"{path} is damaged"
+                    self.unlogged_warning = f"{path} is damaged"
                     return
                 data = data[: mark_end + CHECKSUM.size]
                 os.truncate(path, len(data))
                 self._checksum = crc32(data)
             elif not data or crc32(data) != expected_checksum:
-                self.warning = f"{path} is damaged, or the file after it is missing"
+                self.unlogged_warning = f"{path} is damaged, or the file after it is missing"
                 return
             _, _, follows, expected_checksum, since = HEADER.unpack_from(data)
             self._files.appendleft(File(path, since, len(data)))
@@ -134,7 +134,9 @@ class HistoryFiles:
             if not follows:
                 return
         if paths and not self._files and revision:  # before the first revision there is nothing to lose
-            self.warning = f"the files {PREFIX}* in {self._directory} do not reach the store's current revision"
+            self.unlogged_warning = (
+                f"the files {PREFIX}* in {self._directory} do not reach the store's current revision"
+            )
 
     def _read(self, path: Path) -> bytes:
         """Return a history file's content, or b"" if it is unreadable or does not belong to this store."""
@@ -172,7 +174,9 @@ class HistoryFiles:
                 self._failing = False
             except (OSError, MemoryError) as error:
                 if not self._failing:
-                    self.warning = f"watch history will not survive a restart, as it cannot be written: {error}"
+                    self.unlogged_warning = (
+                        f"watch history will not survive a restart, as it cannot be written: {error}"
+                    )
                 self._failing = True
                 self._discard_all()
         last_changed = unsaved.changes[-1][0] if unsaved.changes else 0
@@ -234,7 +238,7 @@ class HistoryFiles:
             self.delete_one_obsolete_file()
         self._paused = freed < lacking_bytes
         if had_files and self._paused:
-            self.warning = f"watch history will not survive a restart while {self._directory} is nearly full"
+            self.unlogged_warning = f"watch history will not survive a restart while {self._directory} is nearly full"
         return freed
 
     def _discard_all(self) -> None:

@@ -329,7 +329,7 @@ class Store:
             self.history.save(save.history, self.budget.history)
             self._db.feed_watchdog()
         try:
-            if self.history.warning:  # if the directory was moved, its state must not pass its history's last mark
+            if self.history.unlogged_warning:  # a moved directory's state must not pass its history's last mark
                 self._db.check_files()
             self._db.execute("BEGIN IMMEDIATE")
             self._write(save)
@@ -397,20 +397,20 @@ class Store:
         changed = ((number, data) for number, data in changes.records.items() if data is not None)
         self._db.replace_rows("sessions", changed)
         self._flushed_bytes = self.written_bytes
-        self._put_state(changes.applied, changes.numbers)
+        self._put_state(changes.applied, changes.metadata)
 
     def _install_snapshot(self, snapshot: SnapshotHeader) -> None:
         """Replace the stored state with the fully received snapshot, and empty the log so that it continues there."""
         self._db.execute("DELETE FROM log")
         self._segments = self._staging.install(snapshot)
-        self._put_state(snapshot.at.index, snapshot.numbers)
+        self._put_state(snapshot.at.index, snapshot.metadata)
         self._put_base(snapshot.at, snapshot.members)
 
-    def _put_state(self, applied: int, numbers: StateMetadata) -> None:
-        fields = [applied, numbers.revision, f"{numbers.hash:x}"]
-        if numbers.log_version > 1:
-            self._raise_format_for_version(numbers.log_version)
-            fields += [numbers.log_version, numbers.compacted]
+    def _put_state(self, applied: int, metadata: StateMetadata) -> None:
+        fields = [applied, metadata.revision, f"{metadata.hash:x}"]
+        if metadata.log_version > 1:
+            self._raise_format_for_version(metadata.log_version)
+            fields += [metadata.log_version, metadata.compacted]
         self._put_meta("state", fields)
 
     def _put_base(self, position: Position, members: MemberList) -> None:

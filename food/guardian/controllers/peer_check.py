@@ -31,7 +31,7 @@ class PeerCheckController(Controller):
         self._instance = instance
         self._external = external  # systemd started this node's daemon, not Pacemaker
         self._node = ""  # the node being checked; empty if no check is in progress
-        self._started_at: Moment | None = None  # the daemon's timestamp for the check, echoed in the result
+        self._began: Moment | None = None  # the daemon's timestamp for the check, echoed in the result
         # Results of the current check so far:
         self._fencing: FencingRecord | None = None
         self._state: NodeState | None = None
@@ -51,7 +51,7 @@ class PeerCheckController(Controller):
         progress keeps its own timestamp: if every request restarted it, a slow check would never finish.
         """
         if not self._node:
-            self._node, self._started_at = node, began
+            self._node, self._began = node, began
             self._fencing, self._state, self._membership, self._started_jobs = None, None, None, []
         self._outbox.reply(request_id)
 
@@ -136,7 +136,7 @@ class PeerCheckController(Controller):
             "left": state.shut_down_or_fenced,
             "maintenance": state.maintenance,
             "former": former_process,
-            "began": self._started_at,
+            "began": self._began,
         }
 
 

@@ -68,7 +68,7 @@ BLANK = Contents(None, 0, NO_EPOCH, START, None, (), 0, {}, (0, StateMetadata(0,
 
 def contents_of(disk: Disk) -> Contents:
     log = disk.base, disk.base_members, tuple(disk.entries), disk.commit
-    state = (disk.applied, disk.numbers), dict(disk.rows), dict(disk.records)
+    state = (disk.applied, disk.metadata), dict(disk.rows), dict(disk.records)
     return Contents(disk.member, disk.starts, disk.promise, *log, dict(disk.known_starts), *state)
 
 
@@ -81,7 +81,7 @@ def to_disk(contents: Contents) -> Disk:
         dict(contents.rows),
         dict(contents.records),
     )
-    disk.applied, disk.numbers = contents.applied
+    disk.applied, disk.metadata = contents.applied
     return disk
 
 
@@ -97,7 +97,7 @@ def recovered_contents(found: Recovered) -> Contents:
         entries,
         found.commit,
         found.known_starts,
-        (state.applied, state.numbers),
+        (state.applied, state.metadata),
         state.rows,
         state.pack_records(),
     )
@@ -275,7 +275,7 @@ class Workload:
         for key, row in local.state.rows.items():
             builder.add(key, *row.stored)
         builder.records = local.state.pack_records()
-        state.restore(local.state.applied, local.state.numbers, builder)
+        state.restore(local.state.applied, local.state.metadata, builder)
         if local.commit < local.log.last.index and self._rng.random() < 0.5:
             at = local.log.position(self._rng.randint(local.commit + 1, local.log.last.index))
             entries = [local.log.entry(index) for index in range(local.commit + 1, at.index + 1)]

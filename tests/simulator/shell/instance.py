@@ -74,14 +74,14 @@ class Instance(Guardian):
         self.gateway_command = self.maintain_crash_reporter = self.adoption = NOTHING
         self.conditions = list
         self.daemon = Daemon(self)
-        self.link = self.new_link()
+        self.daemon_link = self.new_daemon_link()
 
     def log(self, level, text):
         self.sim.note(self.node.name, text)
 
     def send_hello(self):
-        if self.reconciler.nodes.addresses and not self.link.addresses and self.reconciler.daemon_alive:
-            self.link.addresses = self.reconciler.nodes.addresses
+        if self.reconciler.nodes.addresses and not self.daemon_link.addresses and self.reconciler.daemon_alive:
+            self.daemon_link.addresses = self.reconciler.nodes.addresses
             self.daemon.start()
 
     def run_iteration(self):
@@ -158,7 +158,7 @@ class Pipe:
         return self._last_request
 
     def send(self, **fields):
-        self._guardian.link.handle_packet(json.dumps(fields).encode(), self._guardian.sim.now)
+        self._guardian.daemon_link.handle_packet(json.dumps(fields).encode(), self._guardian.sim.now)
 
     def is_pending(self, number):
         return number in self.pending

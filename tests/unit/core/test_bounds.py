@@ -47,9 +47,9 @@ def behind() -> ScriptedSimulation:
 
 def is_level(sim: ScriptedSimulation, name: str = "n3") -> bool:
     ours, theirs = (sim.replica(one).local.state for one in (name, "n2"))
-    return (ours.rows, ours.numbers, ours.leases, [*ours.keys]) == (
+    return (ours.rows, ours.metadata, ours.leases, [*ours.keys]) == (
         theirs.rows,
-        theirs.numbers,
+        theirs.metadata,
         theirs.leases,
         [*theirs.keys],
     )

@@ -484,7 +484,7 @@ def test_attributes_are_written_once_the_role_is_stable(primary: Node) -> None:
     assert primary.orders("attributes") == [state | {"food-keys": ""}]
     primary.wait_ms(5_000)
     assert len(primary.orders("attributes")) == 1
-    primary.guardian_orders.keys = "keys 01020304 from /key"
+    primary.guardian_orders.keys_text = "keys 01020304 from /key"
     primary.wait_ms(100)
     assert primary.orders("attributes")[1:] == [state | {"food-keys": "keys 01020304 from /key"}]
 

@@ -74,9 +74,9 @@ def test_the_gateway_is_told_every_link(tmp_path: Path) -> None:
     guardian, own = new(tmp_path), f"{tmp_path}/client.sock"
     guardian.parameters["etcd_port"] = 2379
     guardian.daemon.pid, guardian.reconciler.phase = 1, "up"
-    guardian.link.addresses = {"n1": "10.0.0.1,fd00::1", "n2": "10.0.0.2,fd00::2"}
+    guardian.daemon_link.addresses = {"n1": "10.0.0.1,fd00::1", "n2": "10.0.0.2,fd00::2"}
     assert {f"{own},10.0.0.2:10001,[fd00::2]:10001", "10.0.0.1,fd00::1"} <= {*guardian.gateway_command()}
-    guardian.link.addresses = {"n1": "10.0.0.1"}
+    guardian.daemon_link.addresses = {"n1": "10.0.0.1"}
     assert own in guardian.gateway_command(), "there is no other node"
 
 

@@ -151,7 +151,7 @@ def install(local: ReplicaState, at: Position) -> None:
     state.apply(at.index, put(b"k", b"s"))
     local.stage(StagedChunk(at, 0, [], []))
     local.stage(StagedChunk(at, 1, [], [(b"k", b"s", 1)]))
-    local.install(SnapshotHeader(at, LIST, state.numbers, 0, 1), state)
+    local.install(SnapshotHeader(at, LIST, state.metadata, 0, 1), state)
 
 
 def test_a_snapshot_replaces_state_and_log(local: ReplicaState) -> None:

@@ -82,7 +82,7 @@ def test_chunks_can_be_staged_one_by_one() -> None:
     rows = [(key, row.value, row.revision) for key, row in sorted(state.rows.items())]
     assert [row for piece in aside for row in piece.rows] == rows
     assert [session for piece in aside for session in piece.records] == [(1, state.sessions[1].pack())]
-    assert assembly.snapshot == SnapshotHeader(AT, MEMBERS, state.numbers, 1, len(state.rows))
+    assert assembly.snapshot == SnapshotHeader(AT, MEMBERS, state.metadata, 1, len(state.rows))
     assert assembly.received_keys == len(state.rows)
 
 
@@ -107,7 +107,7 @@ def test_at_one_index_every_node_gives_the_same_chunks() -> None:
     for key, row in reversed(state.rows.items()):
         draft.add(key, row.value, row.revision)
     draft.records[1] = state.sessions[1].pack()
-    again.restore(state.applied, state.numbers, draft)
+    again.restore(state.applied, state.metadata, draft)
     assert pieces(source_of(state)) == pieces(source_of(again))
 
 

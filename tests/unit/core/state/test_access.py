@@ -58,9 +58,9 @@ def test_permitted_writes_succeed(machine, asked):
 
 @pytest.mark.parametrize("asked", DENIED)
 def test_forbidden_writes_are_denied(machine, asked):
-    before = machine.state.numbers
+    before = machine.state.metadata
     status, fields = machine.by(ALICE, *asked)
-    assert (status, fields["reason"], machine.state.numbers) == ("denied", "permission", before)
+    assert (status, fields["reason"], machine.state.metadata) == ("denied", "permission", before)
     assert "secret" not in fields["text"] or "secret" in str(asked)
     assert machine.by(SHARED, *asked).status != "denied"
 

@@ -43,7 +43,7 @@ def test_the_revision_never_falls(node):
 
 
 def test_partial_import_cannot_be_read_or_written(halfway):
-    node, before = halfway, halfway.state.numbers
+    node, before = halfway, halfway.state.metadata
     key, lease = SOME.rows[0][0], 5
     for write in (
         ("put", b"k", b""), ("del", key), ("cas", key, 0, b""), ("txn", [], [["get", key]], []), ("grant", 1, 1_000),
@@ -59,7 +59,7 @@ def test_partial_import_cannot_be_read_or_written(halfway):
     node.replica.watch("e", ALL, node.now)
     node.turn()
     assert node.answers.pop("e") == imports.IMPORT_IN_PROGRESS
-    assert node.state.numbers == before and copy_of(node.state).importing
+    assert node.state.metadata == before and copy_of(node.state).importing
     assert node.read("history").status == node.read("auth", "status").status == 0
 
 
@@ -90,11 +90,11 @@ def test_a_snapshot_for_another_node_shows_the_import_as_it_was(halfway):
 
 
 def test_two_imports_do_not_mix(halfway):
-    before = halfway.state.numbers
+    before = halfway.state.metadata
     assert {reason(halfway.write(*one)) for one in OTHER.commands()} == {"other_import"}
     assert reason(halfway.write(*SOME._replace(rows=[]).begin())) == "other_import"
     assert reason(halfway.write(*SOME.end())) == "incomplete"
-    assert halfway.state.numbers == before
+    assert halfway.state.metadata == before
 
 
 def test_abort_leaves_the_store_as_it_was(node, monkeypatch):
@@ -208,9 +208,9 @@ def rows(*given, leases=()):
 def test_invalid_command_changes_nothing(node, bad, monkeypatch):
     monkeypatch.setattr(imports, "LEASE_KEYS_MAX", 1)
     node.run([("import_begin", "a", 2, 1, 4, 9, b"")])
-    before = node.state.numbers
+    before = node.state.metadata
     assert node.write(*bad).status in ("bad_request", "too_large", "no_lease")
-    assert node.state.numbers == before and rows_and_leases(node.state) == ([], {})
+    assert node.state.metadata == before and rows_and_leases(node.state) == ([], {})
 
 
 @pytest.mark.parametrize("record", [[3, 0, "", 0, 0, 0, 0, b""], [1, -1, "", 0, 0, 0, 0, b""], 1])

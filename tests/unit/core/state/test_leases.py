@@ -78,10 +78,10 @@ def test_a_state_whose_leases_and_keys_do_not_fit_is_refused(machine: Machine) -
     draft = StateBuilder()
     draft.add(b"a", *machine.state.rows[b"a"].stored)
     with pytest.raises(ValueError, match=r"\[7\]"):
-        State().restore(3, machine.state.numbers._replace(hash=draft.hash), draft)
+        State().restore(3, machine.state.metadata._replace(hash=draft.hash), draft)
     draft.records = {-7: b"\xa1x"}
     with pytest.raises(ValueError, match="damaged"):
-        State().restore(3, machine.state.numbers, draft)
+        State().restore(3, machine.state.metadata, draft)
 
 
 # --- The primary's clock ---

@@ -293,7 +293,7 @@ def test_take_changes_returns_only_unsaved_changes(machine: Machine) -> None:
     changes = machine.state.take_changes()
     assert changes.rows == {b"a": Row.of(b"a", b"1", 1), b"b": None}
     assert set(changes.records) == {session}
-    assert (changes.applied, changes.numbers) == (4, StateMetadata(3, machine.state.hash))
+    assert (changes.applied, changes.metadata) == (4, StateMetadata(3, machine.state.hash))
     again = machine.state.take_changes()
     assert not again.rows
     assert not again.records

@@ -85,13 +85,13 @@ def test_in_every_phase_writes_are_refused_and_reads_are_whole_or_refused(node, 
     first = node.write("put", b"a", b"old", session=session, seq=1)
     node.run(steps(node)[:done])
     node.local.state = copy_of(node.state)
-    before = node.state.numbers
+    before = node.state.metadata
     for write in (
         ("put", b"k", b""), ("del", b"lock"), ("txn", [], [["get", b"a"]], []), ("grant", 1, 1_000), ("revoke", LEASE),
         ("compact", 1), ("raise", 99), content(1).begin(), ("import_give_up",),
     ):  # fmt: skip
         assert node.write(*write) == REPLACEMENT_IN_PROGRESS
-    assert node.write("put", b"a", b"old", session=session, seq=1) == first and node.state.numbers == before
+    assert node.write("put", b"a", b"old", session=session, seq=1) == first and node.state.metadata == before
     for op, *args in (
         ("get", b"a"), ("gets", b"a"), ("rows", *ALL, 9, False, first.value), ("count", *ALL), ("range", b"", 1),
         ("export",), ("hash",), ("txn", [], [["get", b"a"]], []), ("together", ["leases"], ["get", b"a"]),
@@ -148,11 +148,11 @@ def test_steps_out_of_order_or_with_wrong_totals_change_nothing(node):
     wrong = [(revision - 1, keys, size), (revision, keys - 1, size), (revision, keys, size + 1)]
     assert {reason(node.write("replace_saved", attempt, *one, *where)) for one in wrong} == {"incomplete"}
     for at, step in enumerate(remaining):
-        before = node.state.numbers
+        before = node.state.metadata
         assert all(node.write(*other).status == "refused" for other in remaining if other != step), at
         if step[0] == "replace_rows":
             assert node.write(*step[:3], msgpack.packb([[b"k", b""]] * 4)).status == "bad_request"
-        assert node.state.numbers == before
+        assert node.state.metadata == before
         node.run([step])
 
 

@@ -135,9 +135,9 @@ def test_permissions_survive_a_restart_and_a_snapshot(machine, way):
     session = machine.by(ALICE, "open").value
     state, draft, again = machine.state, StateBuilder(), MachineWithAuth([])
     draft.records = dict(state.take_changes().records) if way == "a start" else dict(state.open_view().items())
-    again.state.restore(state.applied, state.numbers, draft)
+    again.state.restore(state.applied, state.metadata, draft)
     assert again.table == machine.table and again.state.sessions[session].owner == ALICES_KEY
     assert [again.by(ALICE, "put", key, b"").status for key in (b"app/k", b"k")] == [0, "denied"]
     del draft.records[0]
     with pytest.raises(ValueError, match="state hash"):
-        State().restore(state.applied, state.numbers, draft)
+        State().restore(state.applied, state.metadata, draft)

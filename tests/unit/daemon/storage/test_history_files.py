@@ -94,7 +94,7 @@ def test_the_history_outlives_restarts(node):
         if flushed:
             node.flush()
         node.restart()
-        assert (node.recent.since, node.store.history.warning) == (0, "")
+        assert (node.recent.since, node.store.history.unlogged_warning) == (0, "")
 
 
 def test_restart_before_the_first_flush_loses_nothing_and_does_not_warn(tmp_path):
@@ -103,7 +103,7 @@ def test_restart_before_the_first_flush_loses_nothing_and_does_not_warn(tmp_path
     assert node.files
     node.restart()
     node.store.close()
-    assert (node.recent.since, node.store.history.warning) == (0, "")
+    assert (node.recent.since, node.store.history.unlogged_warning) == (0, "")
 
 
 def test_a_jump_outlives_a_restart(node):
@@ -149,7 +149,7 @@ def test_damage_loses_only_the_history_up_to_that_point(node, damage, which):
     node.restart()
     since = node.recent.since
     assert node.local.state.rows == rows and (since == 21 if which == -1 else 2 < since < 21)
-    assert f"revision {since} " in node.store.history.warning
+    assert f"revision {since} " in node.store.history.unlogged_warning
     node.write(5)
     node.restart()
     assert node.recent.since == since
@@ -173,10 +173,10 @@ def test_failing_write_is_not_fatal_and_warns_once(node, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(os, "fdatasync", refuse)
         node.write(1)
-        assert "[Errno 5]" in node.store.history.warning
-        node.store.history.warning = ""
+        assert "[Errno 5]" in node.store.history.unlogged_warning
+        node.store.history.unlogged_warning = ""
         node.write(1)
-        assert not node.store.history.warning
+        assert not node.store.history.unlogged_warning
     node.write(2)
     node.restart()
     assert node.recent.since == 23
@@ -190,13 +190,13 @@ def test_the_history_comes_back_with_a_directory_that_was_moved(node):
         node.flush()
     away.rename(node.directory)
     node.restart()
-    assert (node.recent.since, node.store.history.warning) == (0, "")
+    assert (node.recent.since, node.store.history.unlogged_warning) == (0, "")
 
 
 def test_history_is_dropped_to_free_space_on_a_full_disk(node):
     history, whole = node.store.history, node.store.history.size
-    assert 0 < history.make_room_or_pause(1) < whole and not history.warning
-    assert history.make_room_or_pause(whole) < whole and "full" in history.warning
+    assert 0 < history.make_room_or_pause(1) < whole and not history.unlogged_warning
+    assert history.make_room_or_pause(whole) < whole and "full" in history.unlogged_warning
     node.write(2)
     assert not node.files
     history.make_room_or_pause(0)

@@ -56,7 +56,7 @@ class World:
         if self.store:
             self.store.close()
         self.store = Store(self.directory, "n1")
-        assert "contradicts" not in self.store.history.warning
+        assert "contradicts" not in self.store.history.unlogged_warning
         self.follower = ReplicaState(self.store.recovered, "x", ENVIRONMENT)
         if self.follower.promise != ONE:
             self.follower.promise_epoch(ONE)
@@ -67,7 +67,7 @@ class World:
         self.follower.append(self.log[self.follower.log.last.index :])
         self.follower.advance(len(self.log))
         self.save()
-        assert self.follower.state.numbers == self.leader.state.numbers
+        assert self.follower.state.metadata == self.leader.state.metadata
 
     def take_snapshot(self):
         """Install the snapshot that the previous call opened, which the leader has since passed, and open the next."""

@@ -155,5 +155,5 @@ def test_a_transaction_of_new_keys_is_not_kept_in_memory(tmp_path: Path) -> None
         for one in (usual, state):
             one.raise_log_version(1, LOG_VERSION)
             one.apply(2, msgpack.packb([0, 0, 0, "txn", [], puts, []]))
-        assert (dict(rows), state.numbers) == (usual.rows, usual.numbers)
+        assert (dict(rows), state.metadata) == (usual.rows, usual.metadata)
     assert not state.changed_keys and not [*state.recent.after(0)]
