@@ -441,7 +441,7 @@ class Replica:
         if self.candidate and self.divergence.reason:
             self._step_down(self.divergence.reason.text)
 
-    def _is_verified_by_majority_and(self, sender: Member) -> bool:
+    def _is_own_store_verified(self, sender: Member) -> bool:
         """Return whether peers have confirmed that our store is no stale copy, so we may vote for or follow `sender`.
 
         A data directory that was copied or rolled back has forgotten its votes, and could vote twice. Peers remember
@@ -467,7 +467,7 @@ class Replica:
         The vote is sent only after the promise is durable.
         """
         local = self.local
-        if epoch.candidate != sender.store or not self._is_verified_by_majority_and(sender) or self.divergence.reason:
+        if epoch.candidate != sender.store or not self._is_own_store_verified(sender) or self.divergence.reason:
             return None
         if epoch != local.promise:
             if epoch.number <= local.promise.number:
@@ -541,7 +541,7 @@ class Replica:
         message is also ignored until peers have confirmed that our store is no stale copy, and in a split brain.
         """
         local = self.local
-        if epoch.candidate != sender.store or not self._is_verified_by_majority_and(sender):
+        if epoch.candidate != sender.store or not self._is_own_store_verified(sender):
             return None
         if epoch != local.promise:
             if epoch.number <= local.promise.number:

@@ -157,7 +157,7 @@ def polling_peer_not_checked(original: Any, self: Replica, sender: Member, poll:
     self.peers.known = heard
 
 
-@defect(Replica, "_is_verified_by_majority_and")
+@defect(Replica, "_is_own_store_verified")
 def unlisted_store_votes_at_once(original: Any, self: Replica, sender: Member) -> bool:
     return not self.local.is_voter or bool(original(self, sender))
 

@@ -462,12 +462,12 @@ def test_a_node_votes_again_if_all_other_members_were_replaced() -> None:
     own.environment = own.environment._replace(nodes=("n3", "n4", "n5"))
     own.peers.known.clear()
     sender = Member("n4", "n4.1")
-    assert not own._is_verified_by_majority_and(sender)
+    assert not own._is_own_store_verified(sender)
     heard = {**sim.replica("n1").peers.known}
     for number, (_, old) in enumerate(sorted(heard.items()), 4):
         member = old.member._replace(node=f"n{number}", store=f"n{number}.1")
         own.peers.known[member.store] = old._replace(member=member)
-    assert own._is_verified_by_majority_and(sender)
+    assert own._is_own_store_verified(sender)
 
 
 def test_a_store_that_was_rolled_back_votes_for_nobody_who_may_remember_more() -> None:
@@ -483,8 +483,8 @@ def test_a_store_that_was_rolled_back_votes_for_nobody_who_may_remember_more() -
     sim.tick("n2")
     sim.deliver_next("n2", "n1", Poll)
     sim.deliver_next("n1", "n2", PollReply)
-    assert sim.replica("n2")._is_verified_by_majority_and(Member("n1", "n1.1"))
-    assert not sim.replica("n2")._is_verified_by_majority_and(Member("n3", "n3.1"))
+    assert sim.replica("n2")._is_own_store_verified(Member("n1", "n1.1"))
+    assert not sim.replica("n2")._is_own_store_verified(Member("n3", "n3.1"))
     sim.run(500)
     assert node.disk.member.store == "n2.2", "n3's answer has exposed the old one"
 
@@ -504,7 +504,7 @@ def test_copy_of_a_running_nodes_store_is_excluded_and_quarantined() -> None:
     why = Code.MISPLACED_STORE(node="n2").text
     assert sim.replica("n4").failure == why
     assert sim.score_reason("n4") == Code.PROMOTION_LOST(epoch=1, cause=why)
-    assert not sim.replica("n4")._is_verified_by_majority_and(Member("n1", "n1.1"))
+    assert not sim.replica("n4")._is_own_store_verified(Member("n1", "n1.1"))
     assert sim.replica("n1").peers.known["n2.1"].member.node == "n2"
     assert sim.replica("n1").peers.latest_starts["n2.1"] == 1
     sim.run(START_MS)
