@@ -45,10 +45,11 @@ Admits = Callable[[str, int], bool]  # (address, number of open connections) -> 
 class Listener:
     """Tracks the connections to one listening socket, to find out why a handshake failed and from which address.
 
-    It also closes the new connections that the `admits` callback rejects.
+    `port_name` is the port's name for the log. If `admits(address, open connections)` returns False, a new connection
+    is closed, provided that it is to TCP port `port_number`.
     """
 
-    def __init__(self, port_name: str, encrypted: bool, admits: Admits | None = None, port_number: int = 0):
+    def __init__(self, port_name: str, encrypted: bool, admits: Admits | None, port_number: int):
         self._admits, self._port_number = admits, port_number
         self._port_name = port_name
         self._encrypted = encrypted
@@ -124,21 +125,13 @@ class Authenticator:
         node, self._shared_client_key = public_key_of(keys.node), public_key_of(keys.client)
         self._admitted = {PEERS: {node}, CLIENTS: {node, self._shared_client_key}}
 
-    def watch(
-        self,
-        socket: zmq.Socket[bytes],
-        port_name: str,
-        encrypted: bool,
-        admits: Admits | None = None,
-        port_number: int = 0,
-    ) -> zmq.Socket[bytes]:
+    def watch(self, socket: zmq.Socket[bytes], listener: Listener) -> zmq.Socket[bytes]:
         """Start counting refused connections on a listening socket, and return the monitor socket to poll.
 
-        `port_name` is the port's name for the log. If `admits(address, open connections)` returns False, a new
-        connection is closed, provided that it is to TCP port `port_number`. Call this before binding.
+        Call this before binding.
         """
         events = SocketMonitor(self._context, socket, ACCEPTED | SUCCEEDED | FAILED | DISCONNECTED)
-        self.listeners[events.socket] = events, Listener(port_name, encrypted, admits, port_number)
+        self.listeners[events.socket] = events, listener
         return events.socket
 
     def unwatch_all(self) -> None:

@@ -37,7 +37,7 @@ from zmq.utils import garbage
 from food.core.memory_budget import LARGE, MemoryBudget
 from food.daemon.memory.reply_backlog import HARD_LIMIT, MESSAGE_BYTES, TRACKING_BYTES, ClientBacklog, ReplyBacklog
 from food.daemon.net import gateway_socket
-from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator, encrypt_listener
+from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator, Listener, encrypt_listener
 from food.daemon.net.monitor_socket import MonitorSocket
 from food.daemon.net.wire import PEER_FRAME_BYTES_MAX
 from food.shared.host import memory
@@ -133,7 +133,7 @@ class Transport:
         self._epoll = select.epoll()
         self._short_waits = 0  # consecutive; many of them mean load, under which `_poll` spins before it sleeps
         self._spin_paused_until_s = 0.0
-        self._epoll_sources: dict[int, zmq.Socket[bytes] | int] = {}  # by descriptor: what `wait` returns for it
+        self._epoll_sources: dict[int, zmq.Socket[bytes]] = {}  # by descriptor; `wait` returns any other as it is
         self._maybe_readable: set[zmq.Socket[bytes]] = set()  # `wait` checks these, as epoll may miss their input
         self._links = address.split(",")  # this node's address on each Corosync link
         self._base_port = port  # for broadcasts of the log; + 1 is for messages from peers, + 2 for clients
@@ -145,7 +145,7 @@ class Transport:
         self._handshakes_retried_ms = 0
         # Create this before any bind: without an authenticator, ZeroMQ would accept every client.
         self.authenticator = Authenticator(self._context)
-        self._add_to_epoll(int(self.authenticator.zap.FD), self.authenticator.zap)
+        self._add_to_epoll(self.authenticator.zap)
         self.local_clients = self._create_router(CLIENT_QUEUE_MAX, self._queue_max)
         self.agent = self._create_router(AGENT_QUEUE_MAX, AGENT_QUEUE_MAX)
         self.gateway = gateway_socket.GatewaySocket(self._epoll)
@@ -163,7 +163,7 @@ class Transport:
             self.close()
             raise
         for socket in (self.local_clients, self.agent):
-            self._add_to_epoll(int(socket.FD), socket)
+            self._add_to_epoll(socket)
 
     def _open_tcp(self, keys: DaemonKeys | None) -> None:
         """Create and bind the TCP sockets, encrypted with `keys` if there are any. Raises CannotListen.
@@ -190,15 +190,15 @@ class Transport:
             if keys:
                 encrypt_listener(socket, keys, domain)
             admits = self._admits if socket is self.clients else None
-            events = self.authenticator.watch(socket, port_name, keys is not None, admits, self._base_port + 2)
-            self._add_to_epoll(int(events.FD), events)
+            listener = Listener(port_name, keys is not None, admits, self._base_port + 2)
+            self._add_to_epoll(self.authenticator.watch(socket, listener))
         for address in self._links:
             self._bind_tcp(self._publisher, address, self._base_port)
             self._bind_tcp(self.peers, address, self._base_port + 1)
         for address in self._own_addresses:
             self._bind_tcp(self.clients, address, self._base_port + 2)
         for socket in (self.published, self.peers, self.clients):
-            self._add_to_epoll(int(socket.FD), socket)
+            self._add_to_epoll(socket)
 
     def set_budget(self, budget: MemoryBudget) -> None:
         """Apply a new budget to replies and connections. The sockets' queue lengths stay until the next start."""
@@ -433,13 +433,12 @@ class Transport:
 
     def add_to_wait_set(self, descriptor: int) -> None:
         """Add a file descriptor to those that `wait` reports."""
-        self._add_to_epoll(descriptor, descriptor)
-
-    def _add_to_epoll(self, descriptor: int, reported: zmq.Socket[bytes] | int) -> None:
         self._epoll.register(descriptor, select.EPOLLIN)
-        self._epoll_sources[descriptor] = reported
-        if isinstance(reported, zmq.Socket):
-            self._maybe_readable.add(reported)
+
+    def _add_to_epoll(self, socket: zmq.Socket[bytes]) -> None:
+        self._epoll.register(int(socket.FD), select.EPOLLIN)
+        self._epoll_sources[int(socket.FD)] = socket
+        self._maybe_readable.add(socket)
 
     def _remove_from_epoll(self, socket: zmq.Socket[bytes]) -> None:
         self._epoll.unregister(int(socket.FD))
