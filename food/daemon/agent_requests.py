@@ -38,7 +38,6 @@ HANDOVER_SHARE = 0.6  # for letting the peer of a two-node cluster rejoin before
 DRAIN_SHARE = 0.2  # for writes in flight when a primary is demoted
 REPLY_SHARE = 0.95  # the agent always gets a reply by then, before Pacemaker kills it
 DRAIN_MS_MAX = 2_000
-NOT_EXTERNAL = "cannot adopt or release a daemon that Pacemaker itself started"
 
 Reply = Callable[[bytes], None]
 Outcome = tuple[int, str]  # an OCF exit code, and the reason for an operator
@@ -111,6 +110,9 @@ class AgentRequests:
             self._record_misconfiguration(request.fields["trouble"])
         if action in ("monitor", "promote", "demote") and not request.fields.get("by_hand"):
             self._record_agent_fault(request.fields.get("agent_fault"))
+        if action in ("adopt", "release") and not self._external:
+            send_reply(reply, OCF_ERR_ARGS, "cannot adopt or release a daemon that Pacemaker itself started")
+            return
         handler(request, now_ms)
 
     def _record_agent_fault(self, detail: object) -> None:
@@ -174,9 +176,6 @@ class AgentRequests:
         self.replica.demote(now_ms, min(int(request.timeout_ms * DRAIN_SHARE), DRAIN_MS_MAX))
 
     def _adopt(self, request: Request, now_ms: int) -> None:
-        if not self._external:
-            send_reply(request.reply, OCF_ERR_ARGS, NOT_EXTERNAL)
-            return
         if any(isinstance(action, Release) for action in self._pending):
             send_reply(request.reply, OCF_ERR_GENERIC, "cannot start: the previous stop action is still running")
             return
@@ -186,12 +185,8 @@ class AgentRequests:
     def _release(self, request: Request, now_ms: int) -> None:
         """Begin a release: the stop action for a daemon that was started outside Pacemaker.
 
-        The daemon keeps running, but steps down if it is primary and no longer updates node attributes. A daemon that
-        Pacemaker started refuses the request.
+        The daemon keeps running, but steps down if it is primary and no longer updates node attributes.
         """
-        if not self._external:
-            send_reply(request.reply, OCF_ERR_ARGS, NOT_EXTERNAL)
-            return
         self._log("notice", f"release {request.origin_text}")
         self.guardian.is_adopted = False  # the guardian deletes this node's attributes, so write no more of them
         self._step_down(request, now_ms)
@@ -284,7 +279,7 @@ class AgentRequests:
         outcome = action.outcome(self, is_overdue=now_ms >= action.deadline_ms)
         if outcome is None:
             return False
-        send_reply(action.reply, *outcome)
+        send_reply(action.request.reply, *outcome)
         return True
 
 
@@ -292,7 +287,7 @@ class PendingAction:
     """An agent action that is in progress and has not been replied to yet."""
 
     def __init__(self, request: Request, now_ms: int):
-        self.reply = request.reply
+        self.request = request
         self.deadline_ms = now_ms + int(request.timeout_ms * REPLY_SHARE)
 
     def outcome(self, agent: AgentRequests, is_overdue: bool) -> Outcome | None:
@@ -326,7 +321,6 @@ class Demote(PendingAction):
 
     def __init__(self, request: Request, now_ms: int, handover: Handover):
         super().__init__(request, now_ms)
-        self.request = request
         self.handover: Handover | None = handover  # None once that wait is over
         self.step_down_ms = now_ms + int(request.timeout_ms * HANDOVER_SHARE)
 
@@ -360,9 +354,7 @@ class Release(PendingAction):
     Once the node has become a backup, it asks the guardian (the daemon's supervisor) to detach from the resource.
     """
 
-    def __init__(self, request: Request, now_ms: int):
-        super().__init__(request, now_ms)
-        self._request_number = 0
+    _request_number = 0  # until the guardian has been asked
 
     def outcome(self, agent: AgentRequests, is_overdue: bool) -> Outcome | None:
         if not self._request_number and agent.replica.role == Role.BACKUP:

@@ -118,8 +118,7 @@ class Daemon:
         self._agent_requests = AgentRequests(self.replica, pipe, self._guardian, log, external=external)
         self._client_requests = ClientRequests(self._health, self._transport, self._store, self._dropped)
         self._client_requests.failure_count = hello.get("failures", 0)
-        for error in self._apply_settings():  # not fatal, as after a reload: the remaining addresses work
-            self._logger.error(error)
+        self._apply_settings()
         keys, last = len(local.state.rows), local.log.last.index
         self._logger.notice(
             f"up: food {__version__}, store {local.store}, start {local.starts}, epoch {local.promise.number},"
@@ -322,8 +321,7 @@ class Daemon:
                 )
             if "settings" in packet:
                 self._settings = packet["settings"]
-                for error in self._apply_settings():
-                    self._logger.error(error)
+                self._apply_settings()
             if "complaints" in packet:
                 self._health.guardian_conditions = guardian_conditions(packet)
             if "unreported" in packet:  # why the score or the attributes could not be written
@@ -348,8 +346,8 @@ class Daemon:
             if nodes := packet.get("nodes"):
                 self._on_corosync_nodes(nodes)
 
-    def _apply_settings(self) -> list[str]:
-        """Apply the settings that can change at runtime. Return an error message for each failed bind."""
+    def _apply_settings(self) -> None:
+        """Apply the settings that can change at runtime."""
         self._logger.set_level(self._settings["log_level"])
         self.replica.environment = self.replica.environment._replace(isolation_ms=self._settings["isolation_ms"])
         self._ticks.watchdog_ms = self._settings.get("watchdog_ms") or LIMIT_MS_MIN
@@ -361,7 +359,8 @@ class Daemon:
         self._agent_requests.use_degraded = bool(self._settings.get("degraded"))
         self._client_requests.failover_s = self._settings.get("failover_s")
         addresses = (self._settings.get("client_addresses") or "").split(",")
-        return self._transport.set_client_addresses([address for address in addresses if address])
+        for error in self._transport.set_client_addresses([address for address in addresses if address]):
+            self._logger.error(error)  # not fatal: the remaining addresses work
 
     def _apply_and_log_encryption_state(self) -> None:
         keys = self._transport.keys
