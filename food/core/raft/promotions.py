@@ -6,7 +6,6 @@ Nothing else depends on it, and a barrier with missing or unknown data is skippe
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgpack
@@ -32,7 +31,7 @@ def pack_promotion(promotion: Promotion) -> bytes:
     return packed
 
 
-def with_promotion_from(promotions: Sequence[Promotion], barrier: Entry) -> tuple[Promotion, ...]:
+def with_promotion_from(promotions: tuple[Promotion, ...], barrier: Entry) -> tuple[Promotion, ...]:
     """Return the promotion history with the record from `barrier`, a new primary's no-op entry, appended.
 
     An invalid or already known record is ignored. Only the last PROMOTIONS_MAX records are kept.
@@ -40,11 +39,11 @@ def with_promotion_from(promotions: Sequence[Promotion], barrier: Entry) -> tupl
     try:
         fields = unpack_one(barrier.data, len(Promotion._fields))
     except ValueError:
-        return tuple(promotions)
+        return promotions
     if barrier.epoch.number <= (promotions[-1].epoch if promotions else 0):
-        return tuple(promotions)
+        return promotions
     match fields:
         case [str(node), str(former), str(why), at_ms, int(unserved_ms)] if is_uint63(at_ms):
             added = Promotion(barrier.epoch.number, node, former, why, at_ms, unserved_ms)
             return (*promotions, added)[-PROMOTIONS_MAX:]
-    return tuple(promotions)
+    return promotions

@@ -59,10 +59,10 @@ class Block:
 
     __slots__ = ("bytes", "changes", "index", "saved")
 
-    def __init__(self, changes: list[PlainChange], size: int = 0, saved: int = 0):
+    def __init__(self, changes: list[PlainChange], size: int = 0):
         self.changes = changes
         self.bytes = size
-        self.saved = saved  # number of changes already handed to storage
+        self.saved = 0  # number of changes already handed to storage
         self.index: KeyIndex | None = None  # only full blocks are indexed
 
     @property
