@@ -173,9 +173,9 @@ class _Release:
         self.now()
 
 
-def _resolve(future: asyncio.Future[Outcome], outcome: Outcome) -> None:
+def resolve_future(future: asyncio.Future[T], result: T) -> None:
     try:
-        future.set_result(outcome)
+        future.set_result(result)
     except asyncio.InvalidStateError:  # a check beforehand would not do: Ctrl-C cancels tasks from a signal handler
         return
 
@@ -233,7 +233,7 @@ class Channels:
     async def run(self, request: Request, timeout_s: float | None) -> Any:
         """Run a request and return the reply's value. Raise FoodError if it fails."""
         future: asyncio.Future[Outcome] = self._bind_loop().create_future()
-        done, requester = partial(_resolve, future), None
+        done, requester = partial(resolve_future, future), None
         try:
             self._awaited[future] = request
             requester = self.start(request, timeout_s, done)
@@ -341,7 +341,7 @@ class Channels:
         if closer.finish(time.monotonic(), CLOSE_WAIT_S):
             closed: asyncio.Future[Outcome] = self._loop.create_future()
             self._awaited[closed] = Request("w", "close", ())
-            self._in_flight[closer] = partial(_resolve, closed)
+            self._in_flight[closer] = partial(resolve_future, closed)
             self._send_soon(closer)
             await closed
 
@@ -374,7 +374,7 @@ class Channels:
     def _fail_all(self, error_for: Callable[[Request | None], FoodError]) -> None:
         """End each pending request with `error_for(request)`, abandon all sessions, and stop the timer."""
         pending = [(done, requester.request) for requester, done in self._in_flight.items()]
-        pending += [(partial(_resolve, future), request) for future, request in self._awaited.items()]
+        pending += [(partial(resolve_future, future), request) for future, request in self._awaited.items()]
         for requester in self._requesters:
             requester.interrupt()
             requester.session.abandon()

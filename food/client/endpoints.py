@@ -9,13 +9,12 @@ import errno
 import glob
 import os
 import re
-import socket
 import sys
 from collections.abc import Callable, Sequence
 
 from food.client.discovery import zmq_address
 from food.client.errors import FoodError, Unavailable
-from food.client.selinux import selinux_denial
+from food.client.selinux import connect_errno, selinux_denial
 
 RUN_DIR = "/run/food"
 DEFAULT_RESOURCE = "food"
@@ -54,12 +53,7 @@ def dev_run_dir() -> str:
 
 def is_listening(path: str) -> bool:
     """Return whether a daemon listens on a Unix socket. A dead daemon's socket file stays until the next start."""
-    try:
-        with socket.socket(socket.AF_UNIX) as probe:
-            probe.setblocking(False)  # do not block on a paused daemon
-            return probe.connect_ex(path) not in (errno.ECONNREFUSED, errno.ENOENT)
-    except OSError:  # out of file descriptors; ZeroMQ will report that
-        return True
+    return connect_errno(path) not in (errno.ECONNREFUSED, errno.ENOENT)  # ZeroMQ will report a lack of descriptors
 
 
 def local_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:

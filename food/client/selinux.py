@@ -13,7 +13,7 @@ OWN_CONTEXT = "/proc/self/attr/current"
 def selinux_denial(path: str) -> str:
     """Return an error message if SELinux keeps this process from connecting to the socket, else an empty string."""
     domain = _own_domain()
-    if not domain or _connect_errno(path) != errno.EACCES or _modes_deny(Path(path)):
+    if not domain or connect_errno(path) != errno.EACCES or _modes_deny(Path(path)):
         return ""
     return (
         f"SELinux denies this process ({domain}) access to {path}: use TCP, with --endpoints host:port,… and a key file"
@@ -30,10 +30,11 @@ def _own_domain() -> str:
     return parts[2] if len(parts) > 2 and parts[1].endswith("_r") else ""
 
 
-def _connect_errno(path: str) -> int | None:
+def connect_errno(path: str) -> int | None:
+    """Try to connect to a Unix socket, and return 0 or the error number."""
     try:
         with socket.socket(socket.AF_UNIX) as probe:
-            probe.setblocking(False)
+            probe.setblocking(False)  # do not block on a paused daemon
             return probe.connect_ex(path)
     except OSError as error:
         return error.errno

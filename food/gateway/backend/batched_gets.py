@@ -12,8 +12,8 @@ import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
+from food.aio.channels import resolve_future
 from food.client.retry import KEY_BYTES_MAX, Outcome, Request
 from food.gateway.backend.caller import CALLER
 from food.gateway.backend.daemons import Daemons
@@ -64,7 +64,7 @@ class GetBatcher:
         Raises EtcdError.
         """
         reply: asyncio.Future[GetResult | EtcdError | None] = asyncio.get_running_loop().create_future()
-        if self.start(key, stale, CALLER.get().credential, partial(_resolve, reply)) and (result := await reply):
+        if self.start(key, stale, CALLER.get().credential, partial(resolve_future, reply)) and (result := await reply):
             if isinstance(result, EtcdError):
                 raise result.copy()
             return result
@@ -115,8 +115,3 @@ class GetBatcher:
         if len(self._large) >= LARGE_KEYS_KEPT:
             self._large.clear()
         self._large.add(key)
-
-
-def _resolve(reply: asyncio.Future[Any], result: object) -> None:
-    if not reply.done():
-        reply.set_result(result)

@@ -43,7 +43,7 @@ class Share:
 
 
 class Budget:
-    def __init__(self, limits: memory.Limits, daemons_bytes: Callable[[], int] = int):
+    def __init__(self, limits: memory.Limits, daemons_bytes: Callable[[], int]):
         """Derive the byte budget for large calls, and the connection limit, from the process's memory limits.
 
         `daemons_bytes` returns the local daemon's memory use.
@@ -82,8 +82,7 @@ class Budget:
 
     def _available_bytes(self) -> int:
         """Return how many more bytes the node can actually give to the gateway."""
-        shared = self._limits._replace(resident=self._limits.resident - self._daemons_bytes())
-        return min(shared.headroom(memory.current_usage()), memory.available())
+        return min(self._limits.headroom(memory.current_usage(), self._daemons_bytes()), memory.available())
 
     def _abort_stuck(self, now: float) -> None:
         for share in [*self._shares.values()]:

@@ -10,16 +10,11 @@ those two need none. Without the proof, a credential is anonymous, unless it is 
 
 from __future__ import annotations
 
-import msgpack
+from food.shared.wire.codec import pack
 
 MAGIC = b"\xc1food"
 PROOF_BYTES = 16
 NAME_BYTES_MAX = 128
-
-
-def _packed(value: object) -> bytes:
-    packed: bytes = msgpack.packb(value)
-    return packed
 
 
 def for_user(name: str, generation: int = 0) -> bytes:
@@ -28,7 +23,7 @@ def for_user(name: str, generation: int = 0) -> bytes:
     `generation` is the version of the user's account at login, which lets the daemon reject outdated logins. It is 0 if
     a certificate identified the user. A name that is too long gives the credential of an unauthenticated client.
     """
-    return _packed([name, generation]) if len(name.encode(errors="replace")) <= NAME_BYTES_MAX else NOBODY
+    return pack([name, generation]) if len(name.encode(errors="replace")) <= NAME_BYTES_MAX else NOBODY
 
 
 def for_key(secret: bytes) -> bytes:
@@ -37,12 +32,12 @@ def for_key(secret: bytes) -> bytes:
     The frame contains the secret itself. It is for the local socket client.sock, which has no CURVE handshake to
     identify the client. A client with a key file is thus the same user on every node.
     """
-    return _packed(secret)
+    return pack(secret)
 
 
-ROOT = _packed(None)
-GATEWAY = _packed([])  # like ROOT, but its watches are also notified when users or roles change
-NOBODY = _packed(["", 0])  # an unauthenticated client of a gateway
+ROOT = pack(None)
+GATEWAY = pack([])  # like ROOT, but its watches are also notified when users or roles change
+NOBODY = pack(["", 0])  # an unauthenticated client of a gateway
 
 
 def frame(credential: bytes, proof: bytes = b"") -> bytes:
