@@ -122,13 +122,11 @@ class PrimaryFinder:
     def learn_others(self, now: float) -> None:
         """Add the other members' endpoints, as reported by a configured node, to those that are probed."""
         for endpoint in self.others:
-            if endpoint not in self.endpoints and self._learn(endpoint):
-                self._next_probe = now
+            self._learn(endpoint, now)
 
     def probe_frame(self) -> bytes:
         self._probes += 1
-        frame: bytes = pack([PROBE_BIT | self._probes, "i", 1])  # 1: reply again on becoming primary
-        return frame
+        return pack([PROBE_BIT | self._probes, "i", 1])  # 1: reply again on becoming primary
 
     def on_info(self, endpoint: str, info: Any, now: float) -> None:
         """Record a node's reply to a status probe, and update which endpoint the client treats as the primary."""
@@ -234,29 +232,27 @@ class PrimaryFinder:
         if node is not None:  # prefer the configured endpoint of the same node: that one can be reached from here
             own = [known for known in self.configured if self.infos.get(known, {}).get("node") == node]
             endpoint = own[0] if own else endpoint
-        if not isinstance(endpoint, str):
+        if not isinstance(endpoint, str) or not self._learn(endpoint, now):
             return
-        if endpoint not in self.endpoints:
-            if not self._learn(endpoint):
-                return
-            self._next_probe = now  # probe it at once: it may be the only node left
         # Two nodes that name each other must not send the client back and forth without a pause.
         if self.target is None and now - self._refused.get(endpoint, now - 1) > self.probe_every_s:
             self._set_target(endpoint, -1)
 
-    def _learn(self, endpoint: str) -> bool:
+    def _learn(self, endpoint: str, now: float) -> bool:
         """Add an endpoint that a node reported to those that the client probes, and return whether it is valid.
 
         Beyond LEARNED_MAX such endpoints, the oldest is forgotten.
         """
+        if endpoint in self.endpoints:
+            return True
         if len(endpoint) > ENDPOINT_CHARS_MAX:
             return False
         try:
             zmq_address(endpoint)
         except ValueError:
             return False
-        if endpoint not in self.endpoints:
-            self.learned[endpoint] = None
+        self.learned[endpoint] = None
+        self._next_probe = now  # probe it at once: it may be the only node left
         while len(self.learned) > LEARNED_MAX:
             oldest = next(iter(self.learned))
             del self.learned[oldest]

@@ -49,8 +49,6 @@ class History:
         """
         try:
             revision, _ = await self._watch(queries.WATCH_START)
-        except Unavailable:
-            raise EtcdError(*STOPPED) from None
         except Refused as error:
             if not resumed:
                 raise to_etcd_error(error) from None
@@ -61,8 +59,6 @@ class History:
         """Poll for the changes to `keys` after revision `after`. Raises Compacted or EtcdError."""
         try:
             return await self._watch(queries.Watch(self._identity.cluster, *keys, after))
-        except Unavailable:
-            raise EtcdError(*STOPPED) from None
         except Compacted as compacted:
             if not compacted.revision:  # the cluster ID has changed, so this gateway is about to be restarted
                 raise EtcdError(*STOPPED) from None
@@ -70,7 +66,10 @@ class History:
 
     async def _watch(self, watch: queries.Watch | tuple[bytes, None]) -> Changes:
         query = partial(self._daemons.watch, *watch, timeout_s=FOLLOW_S)
-        revision, changes, *users = await self._identity.connectivity.retry_during_failover(query)
+        try:
+            revision, changes, *users = await self._identity.connectivity.retry_during_failover(query)
+        except Unavailable:
+            raise EtcdError(*STOPPED) from None
         if users:
             await self._on_users(users[0])
         return revision, changes
