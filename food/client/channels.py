@@ -200,7 +200,6 @@ class Sockets:
         path = endpoint.removeprefix("ipc://")
         if path.startswith("/") and (denial := selinux_denial(path)):  # ZeroMQ would retry without reporting it
             self.finder.on_failed(endpoint, denial, time.monotonic())
-        assert connection.events
         self._by_socket |= dict.fromkeys(connection.sockets, connection)
         for socket in connection.sockets:
             self.poller.register(socket, POLLIN)

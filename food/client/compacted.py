@@ -32,9 +32,8 @@ class CompactedReplies:
         knows_members = len(finder.configured) > 1 or bool(finder.infos)
         finder.needs_primary = finder.needs_primary or not knows_members
         all_refuse = knows_members and all(endpoint in self.by_endpoint for endpoint in finder.endpoints)
-        if not all_refuse and now - self.since < (
-            OTHER_MEMBERS_TIMEOUT_S_MIN if last_chance else OTHER_MEMBERS_TIMEOUT_S
-        ):
+        timeout_s = OTHER_MEMBERS_TIMEOUT_S_MIN if last_chance else OTHER_MEMBERS_TIMEOUT_S
+        if not all_refuse and now - self.since < timeout_s:
             return None
         # Report the longest history. Revision 0 comes from a member of another cluster and carries no information.
         return min(self.by_endpoint.values(), key=lambda error: (not error.revision, error.revision))

@@ -77,7 +77,7 @@ class Keyring:
         return keys
 
 
-def request_keys(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, wait_ms: int = 0) -> ClientKeys | None:
+def request_keys(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, wait_ms: int) -> ClientKeys | None:
     """Request the client encryption keys from the daemon at a client.sock.
 
     Return None if the daemon runs in plaintext. Raise Unavailable if it sends no valid reply in time.
@@ -90,7 +90,7 @@ def request_keys(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, wait_ms
         socket.setsockopt(zmq.MAXMSGSIZE, REPLY_BYTES_MAX)
         socket.connect(address)
         socket.send(pack([1, "k", None]))
-        if not socket.poll(wait_ms or LOCAL_WAIT_MS):
+        if not socket.poll(wait_ms):
             raise Unavailable(f"cannot fetch the encryption keys: the daemon at {endpoint} does not reply")
         try:
             return parse_keys_reply(socket.recv())

@@ -438,8 +438,7 @@ class Session:
 
     def command(self, request: Request) -> bytes:
         """Encode a write with this session's ID and next sequence number, without consuming that number yet."""
-        command: bytes = pack([self.id, self.seq + 1, self.seq, request.op, *request.args])
-        return command
+        return pack([self.id, self.seq + 1, self.seq, request.op, *request.args])
 
     def used(self) -> None:
         self.seq += 1
@@ -565,8 +564,7 @@ class Requester:
         assert self.call
         self._attempts += 1
         kind, body = ("i", len(self.call.body)) if self.call.requests_memory else (self.call.kind, self.call.body)
-        frame: bytes = pack([self._attempts, kind, body])
-        return frame
+        return pack([self._attempts, kind, body])
 
     def on_sent(self, endpoint: str, now: float) -> None:
         assert self.call
@@ -623,12 +621,8 @@ class Requester:
             if hint := self.finder.explain_timeout(now):
                 text += f". {hint}"
         if self._phase in ("write", "members") and self.call.uncertain:
-            return self._end(
-                Outcome(
-                    None,
-                    OutcomeUnknown(f"{text}. Outcome unknown: the change took effect once, still may, or never will"),
-                )
-            )
+            text += ". Outcome unknown: the change took effect once, still may, or never will"
+            return self._end(Outcome(None, OutcomeUnknown(text)))
         return self._end(Outcome(None, Unavailable(text)))
 
     def interrupt(self) -> None:
@@ -674,11 +668,8 @@ class Requester:
         elif type(outcome.value) is int and outcome.value > 0:
             session.opened(outcome.value)
         else:
-            return self._end(
-                Outcome(
-                    None, ProtocolError(f"invalid reply to opening a session: {short_repr(outcome.value)} is not an ID")
-                )
-            )
+            text = f"invalid reply to opening a session: {short_repr(outcome.value)} is not an ID"
+            return self._end(Outcome(None, ProtocolError(text)))
         self._next_call()
         return None if self.call else Outcome(None)
 

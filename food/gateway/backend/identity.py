@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from hashlib import blake2b
-from typing import Any
 
 from food.client.status import MemberStatus, NodeStatus, parse
 from food.gateway.backend.connectivity import Connectivity
@@ -143,19 +142,19 @@ class Identity:
         known = self._last_status  # report the last known size while the daemon is down
         size = max(1, known.usage.size if known.usage else 0)  # etcdctl 3.6 divides by it
         last = known.last or 0
-        found: dict[str, Any] = {
+        leader = status.primary_node if status.reaches_primary else None
+        alarm = f"memberID:{etcd_id(self.node)} alarm:NOSPACE " if lacks_space(status) else ""
+        return {
+            "header": self.header(),
             "version": VERSION,
             "dbSize": size,
             "dbSizeInUse": size,
             "raftIndex": last,
             "raftAppliedIndex": last,
             "raftTerm": self.epoch,
+            "leader": etcd_id(leader) if leader else 0,
+            "errors": [text for text in ("" if leader else "etcdserver: no leader", alarm, status.no_space) if text],
         }
-        leader = status.primary_node if status.reaches_primary else None
-        found["leader"] = etcd_id(leader) if leader else 0
-        alarm = f"memberID:{etcd_id(self.node)} alarm:NOSPACE " if lacks_space(status) else ""
-        found["errors"] = [text for text in ("" if leader else "etcdserver: no leader", alarm, status.no_space) if text]
-        return {"header": self.header(), **found}
 
     async def alarms(self, request: Message) -> Message:
         """Handle Maintenance.Alarm: list this node's alarms.

@@ -82,8 +82,8 @@ class Connection(asyncio.Protocol):
         if tls := transport.get_extra_info("ssl_object"):
             self._read_certificate(tls)
         if policy.users:
-            self.peer.uid = peer_uid(cast(socket.socket, transport.get_extra_info("socket")))
-            verdict = policy.users.check_user(self.peer.uid)
+            uid = peer_uid(cast(socket.socket, transport.get_extra_info("socket")))
+            verdict = policy.users.check_user(uid)
         if isinstance(verdict, str):
             self._admit(verdict)
         else:

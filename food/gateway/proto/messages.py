@@ -501,10 +501,9 @@ JSON_SHAPES: dict[str, Callable[[Any], Any]] = {
 }
 
 
-for _line in TABLES.split("\n"):
-    if _line:
-        _name, _, _fields = _line.partition(":")
-        for _field in filter(None, _fields.split(",")):
-            _number, _field_name, _kind = _field.split()
-            _schema(_name).add(int(_number), _field_name, _kind)
-        _schema(_name)
+for _line in TABLES.strip().splitlines():
+    _name, _, _fields = _line.partition(":")
+    _message = _schema(_name)
+    for _field in filter(None, _fields.split(",")):
+        _number, _field_name, _kind = _field.split()
+        _message.add(int(_number), _field_name, _kind)

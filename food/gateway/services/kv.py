@@ -340,7 +340,6 @@ class Kv:
             if error.reason not in UNSUPPORTED_REASONS:
                 raise
             return await self._write_txn(request)
-        context.stale = stale
         return await self._txn_response(request, context, succeeded, results)
 
     async def _send_txn(self, request: Message, writes: bool, stale: bool = False) -> tuple[TxnContext, bool, Any]:
@@ -358,7 +357,7 @@ class Kv:
                 refuse_if(refusal[1] in error.text, refusal)
             raise
         wrote = results is not None and has_written(then if succeeded else otherwise, results)
-        return TxnContext(revision - wrote, revision, old), succeeded, results
+        return TxnContext(revision - wrote, revision, old, stale=stale), succeeded, results
 
     async def _txn_response(
         self, request: Message, context: TxnContext, succeeded: bool, results: Sequence[Any]

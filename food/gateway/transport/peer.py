@@ -24,7 +24,6 @@ class Peer:
     loopback: bool = False  # the client connected to a loopback address
     tls: bool = False  # if true, the client's certificate was verified
     common_name: str | None = None  # in that certificate
-    uid: int | None = None  # owner of the client's socket; known only with etcd_local=group
     rejection_reason: str = ""  # if set, all requests are refused for this reason
     over_capacity: bool = False  # the rejection is due to the connection limit
     hosts: Collection[str] = ()  # accepted Host names on loopback, in lowercase
