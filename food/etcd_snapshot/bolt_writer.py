@@ -89,11 +89,12 @@ class _Plan:
             for page in self._tree(buckets[name]):
                 yield page
             roots.append((name, BUCKET.size, BUCKET.pack(page.number, 0)))
-        yield self._page(LEAF, roots, _size(roots), IS_BUCKET)
+        yield self._page(LEAF, roots, IS_BUCKET)
 
-    def _page(self, kind: int, items: list[Item], size: int, flags: int = 0) -> _Page:
+    def _page(self, kind: int, items: list[Item], flags: int = 0) -> _Page:
         assert kind == LEAF or len(items) >= CHILDREN_MIN
-        page = _Page(self._next, -(-size // PAGE_BYTES), kind, items, flags)
+        used_bytes = PAGE_HEADER.size + sum(ELEMENT_BYTES + len(key) + size for key, size, _ in items)
+        page = _Page(self._next, -(-used_bytes // PAGE_BYTES), kind, items, flags)
         self._next += page.length
         return page
 
@@ -104,7 +105,7 @@ class _Plan:
             yield from self._add_page(leaf, levels, 0)
         for level, orphans in enumerate(levels):  # `levels` grows during the loop
             if len(orphans) > 1:
-                yield from self._add_page(self._page(BRANCH, orphans, _size(orphans)), levels, level + 1)
+                yield from self._add_page(self._page(BRANCH, orphans), levels, level + 1)
 
     def _add_page(self, page: _Page, levels: list[list[Item]], level: int) -> Iterator[_Page]:
         """Add a page to the tree at `level` (0 for leaves). Yield it, and then any parent branch pages that it fills.
@@ -120,7 +121,7 @@ class _Plan:
         if len(orphans) == CHILDREN + CHILDREN_MIN:
             children = orphans[:CHILDREN]
             del orphans[:CHILDREN]
-            yield from self._add_page(self._page(BRANCH, children, _size(children)), levels, level + 1)
+            yield from self._add_page(self._page(BRANCH, children), levels, level + 1)
 
     def _leaves(self, items: Iterable[Item]) -> Iterator[_Page]:
         """Pack items into leaf pages and yield them. An empty bucket gets one empty leaf."""
@@ -129,12 +130,8 @@ class _Plan:
         for item in items:
             more = ELEMENT_BYTES + len(item[0]) + item[1]
             if leaf and size + more > PAGE_BYTES:
-                yield self._page(LEAF, leaf, size)
+                yield self._page(LEAF, leaf)
                 leaf, size = [], PAGE_HEADER.size
             leaf.append(item)
             size += more
-        yield self._page(LEAF, leaf, size)
-
-
-def _size(items: list[Item]) -> int:
-    return PAGE_HEADER.size + sum(ELEMENT_BYTES + len(key) + size for key, size, _ in items)
+        yield self._page(LEAF, leaf)

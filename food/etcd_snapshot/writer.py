@@ -1,7 +1,8 @@
 """Write a snapshot that etcd 3.4 to 3.6 can restore: the keys, leases and users at one revision, without history.
 
 The restored etcd is one empty revision ahead, and compacted up to there. A watcher that has seen every change can
-resume, and any other gets "compacted". Without the extra revision, a watcher could miss the last one's deletions.
+resume, and any other gets "compacted". The snapshot holds no deleted keys, so without the extra revision, a watch that
+starts at the last one would silently miss its deletions.
 """
 
 from __future__ import annotations
@@ -34,8 +35,6 @@ class Writer:
     def __init__(self, revision: int, leases: Mapping[int, int], users: Sequence[Any] = ()):
         """Start a snapshot of the data at `revision`. The snapshot's own revision is `revision + 1`.
 
-        The snapshot holds no deleted keys, so a watch on the restored etcd that starts at `revision` would silently
-        miss that revision's deletions. With the extra, empty revision, such a watch fails as compacted instead.
         `leases` maps IDs to TTLs in seconds, and `users` is food's table of users and roles in wire format.
         """
         self._small = {records.FOOD: {records.MADE: int(time.time()).to_bytes(8)}}  # buckets

@@ -85,8 +85,7 @@ class Stage:
         self.timeout_s = timeout_s
         self.times = array("d")
         self.errors = 0
-        self.error_texts: list[str] = []
-        self.first_error: FoodError | None = None
+        self.first_errors: list[FoodError] = []
         self.has_unknown_outcome = False  # a request failed, but may have taken effect
         self.measuring = False
         self.working = 0  # number of clients with a request in flight
@@ -106,10 +105,10 @@ class Stage:
             # An interrupt in the middle of a loop iteration would lose replies.
             with defer_signals(signal.SIGINT) as interrupts:
                 self._submit_all(self.first, self.timeout_s, interrupts)
-            if self.first_error:
+            if self.first_errors:
                 has_written = self.has_unknown_outcome or self.errors < len(self.clients)
                 with after_change(KEYS_MAY_REMAIN) if has_written else nullcontext():
-                    raise self.first_error
+                    raise self.first_errors[0]
             return self._measure(seconds)
         finally:
             if self._may_have_written():  # otherwise an unreachable cluster would cost a second timeout
@@ -126,9 +125,8 @@ class Stage:
                 self.pool.run_once(0.1)
                 now = time.monotonic()
         cpu = time.process_time() - cpu
-        return BenchResult.of(
-            len(self.clients), self.kind, now - started, self.times, cpu, self.errors, self.error_texts
-        )
+        error_texts = [str(error) for error in self.first_errors]
+        return BenchResult.of(len(self.clients), self.kind, now - started, self.times, cpu, self.errors, error_texts)
 
     def _may_have_written(self) -> bool:
         """Return whether a put may have reached the cluster. A client opens a session before its first put."""
@@ -166,9 +164,8 @@ class Stage:
         if outcome.error:
             self.errors += 1
             self.has_unknown_outcome |= outcome.error.maybe_executed
-            self.first_error = self.first_error or outcome.error
-            if len(self.error_texts) < ERRORS_SHOWN_MAX:
-                self.error_texts.append(str(outcome.error))
+            if len(self.first_errors) < ERRORS_SHOWN_MAX:
+                self.first_errors.append(outcome.error)
         if self.measuring:
             if not outcome.error:
                 self.times.append(now - client.requester.started)
@@ -247,5 +244,5 @@ def _percentile_ms(times: Sequence[float], fraction: float) -> float:
     """Return the nearest-rank percentile, in milliseconds, of latencies that are sorted and in seconds."""
     if not times:
         return 0.0
-    rank = max(0, min(len(times) - 1, math.ceil(len(times) * fraction) - 1))
-    return round(times[rank] * 1000, 3)
+    rank = math.ceil(len(times) * fraction)
+    return round(times[rank - 1] * 1000, 3)

@@ -132,10 +132,6 @@ class Cib:
         """Return the name for Promoted or Unpromoted that this CIB's schema accepts."""
         return LEGACY_ROLES[role] if self._schema and self._schema < NEW_ROLES_SCHEMA else role
 
-    def option_name(self, name: str) -> str:
-        """Return the name under which a cluster option takes effect: `name`, or its new `fencing-*` name."""
-        return self.options.name_in_effect(name)
-
     def option(self, name: str) -> str:
         """Return a cluster option's value as Pacemaker understands it, or "" if its default applies."""
         value = self.options.get(name)

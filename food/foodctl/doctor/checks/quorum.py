@@ -45,7 +45,7 @@ def examine(facts: Facts) -> Iterator[Finding]:
             yield from _race(facts)
     pair = has_two_nodes or any(is_pair(facts, food) for food in facts.foods)
     if pair and fence_devices.has_sbd_disk(facts.cib) and fence_devices.trusts_watchdog(facts.cib):
-        name = facts.cib.option_name("stonith-watchdog-timeout")
+        name = facts.cib.options.name_in_effect("stonith-watchdog-timeout")
         text = f"with {name}, a node that is cut off counts as fenced although sbd's disk keeps it running"
         command = facts.commands.option("stonith-watchdog-timeout", "")
         yield Finding(DANGER, "watchdog-trusted", f"{text}, {LOSS}", "Unset it", command)

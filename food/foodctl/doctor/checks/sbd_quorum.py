@@ -60,10 +60,11 @@ def examine_diskless(facts: Facts, watchdog_s: int) -> Iterator[Finding]:
         )
     # A node that is cut off can keep its quorum for sync_timeout, and only then does its watchdog start to run out.
     elif sync_s and 0 < seconds(facts.cib.option("stonith-watchdog-timeout")) < sync_s + watchdog_s:
+        name = facts.cib.options.name_in_effect("stonith-watchdog-timeout")
         yield Finding(
             DANGER,
             "sbd-sync-timeout",
-            f"{facts.cib.option_name('stonith-watchdog-timeout')} is below the sum of the quorum device's sync_timeout"
+            f"{name} is below the sum of the quorum device's sync_timeout"
             f" ({sync_s} s) and sbd's watchdog timeout ({watchdog_s} s): a node that is cut off can count as fenced"
             f" while it still runs, {LOSS}",
             "Raise it to twice the watchdog timeout",

@@ -219,7 +219,7 @@ def _watchdog_timeout_s(cib: Cib, sbd: Sbd) -> float:
     """Return stonith-watchdog-timeout. For a negative value, Pacemaker takes twice SBD_WATCHDOG_TIMEOUT."""
     timeout_s = seconds(cib.option("stonith-watchdog-timeout"))
     if timeout_s < 0 and not sbd.watchdog_s:
-        name = cib.option_name("stonith-watchdog-timeout")
+        name = cib.options.name_in_effect("stonith-watchdog-timeout")
         raise NoEstimate(
             f"{name} is negative, so the fencing time depends on SBD_WATCHDOG_TIMEOUT,"
             " which was not found in this node's sbd configuration"
