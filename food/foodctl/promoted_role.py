@@ -101,11 +101,9 @@ def _readiness_blocker(member: MemberStatus) -> str:
         return f"{member.node} does not answer, although Pacemaker runs food there: check the network, and its log"
     if not (member.voting and member.in_sync):
         return f"{member.node} is not in sync ({member.state}): wait until foodctl status shows it in sync"
-    return (
-        f"{member.node} has no promotion score: its food-state attribute in crm_mon -A1 says why"
-        if member.score is None
-        else ""
-    )
+    if member.score is None:
+        return f"{member.node} has no promotion score: its food-state attribute in crm_mon -A1 says why"
+    return ""
 
 
 def _promotion_blocker(facts: Facts, resource: Resource, primary: NodeStatus, node: str) -> str:

@@ -57,6 +57,8 @@ def describe(status: Status) -> str:
 
 def describe_history(promotions: Sequence[Promotion]) -> str:
     """Format the output of `foodctl history`, with the newest promotion last."""
+    if not promotions:
+        return "The node that answered knows of no promotion since the cluster was bootstrapped."
     rows = [
         [
             time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(promotion.at_ms / 1000)),
@@ -67,12 +69,7 @@ def describe_history(promotions: Sequence[Promotion]) -> str:
         ]
         for promotion in promotions
     ]
-    header = ["PROMOTED", "EPOCH", "PRIMARY", "PREVIOUS PRIMARY", "DOWNTIME"]
-    return (
-        table(header, rows)
-        if rows
-        else "The node that answered knows of no promotion since the cluster was bootstrapped."
-    )
+    return table(["PROMOTED", "EPOCH", "PRIMARY", "PREVIOUS PRIMARY", "DOWNTIME"], rows)
 
 
 def describe_members(node: NodeStatus, view: MembershipView, has_primary: bool) -> str:

@@ -382,14 +382,12 @@ def _permission_text(permission: Permission) -> str:
     key, end, kind = permission
     if (key, end) == (TO_END, TO_END):
         return f"{KINDS[kind]} '' --prefix"
-    how = (
-        " --from-key"
-        if end == TO_END
-        else " --prefix"
-        if end == prefix_range_end(key)
-        else f" --to {display_text(end)}"
-    )
-    return f"{KINDS[kind]} {display_text(key)}{how if end else ''}"
+    text = f"{KINDS[kind]} {display_text(key)}"
+    if not end:
+        return text
+    if end == TO_END:
+        return f"{text} --from-key"
+    return f"{text} --prefix" if end == prefix_range_end(key) else f"{text} --to {display_text(end)}"
 
 
 def _permission_fields(permission: Permission) -> dict[str, str]:

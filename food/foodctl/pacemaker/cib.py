@@ -155,9 +155,8 @@ class Cib:
         Bundle nodes are omitted, because Pacemaker keeps other resources off them by itself.
         """
         remotes = {one.id for one in self.resources if (one.provider, one.agent) == ("pacemaker", "remote")}
-        return remotes | {
-            resource.option("remote-node") for resource in self.resources if resource.option("remote-node")
-        }
+        guests = {name for resource in self.resources if (name := resource.option("remote-node"))}
+        return remotes | guests
 
     def element(self, name: str) -> Element:
         """Return the element of the configuration with this ID, or an empty one."""

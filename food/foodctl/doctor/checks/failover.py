@@ -37,12 +37,10 @@ def examine(facts: Facts, food: FoodResource, others: Sequence[Finding]) -> Iter
         name, learner = food.resource.id, min(food.versions.keys() - {food.primary or food.members[0]})
         text = f"{food.members[0]} is the only member of {name}, so there is no failover to {learner}"
         add = shlex.join(["foodctl", "--id", name, "member", "add", learner])
-        remedy = (
-            ("Add that node as a voting member", add)
-            if food.primary
-            else ("Add that node as a voting member once there is a primary", "")
-        )
-        yield Finding(DANGER, "one-member", text, *remedy)
+        if food.primary:
+            yield Finding(DANGER, "one-member", text, "Add that node as a voting member", add)
+        else:
+            yield Finding(DANGER, "one-member", text, "Add that node as a voting member once there is a primary")
     if facts.locations is None:
         text = (
             "crm_resource failed or timed out, or TMPDIR is not writable, so the location constraints were not checked"

@@ -42,9 +42,8 @@ def _device_findings(facts: Facts, pair: bool) -> Iterator[Finding]:
     for node in facts.nodes if len(facts.nodes) > 1 else ():
         methods = fence_devices.usable(facts, node)
         in_use |= {device.id: device for method in methods for device in method}
-        if all(
-            fence_devices.requires_kernel_crash(method) for method in methods
-        ) and not fence_devices.is_fenced_by_watchdog(facts, node):
+        has_device = any(not fence_devices.requires_kernel_crash(method) for method in methods)
+        if not has_device and not fence_devices.is_fenced_by_watchdog(facts, node):
             yield _no_device_finding(facts, node, pair)
         yield from _left_running(facts, node, pair)
     for device in in_use.values():
@@ -92,9 +91,8 @@ def _no_device_finding(facts: Facts, node: str, pair: bool) -> Finding:
         if is_unsafe(device):
             return finding(why, f"It can report success while {node} still runs, so correct it or add another device")
         return finding(why, remedy, command)
-    if any(
-        device.agent != fence_agents.KDUMP for device in fence_devices.usable_devices(facts, node).values()
-    ):  # so it has levels
+    usable = fence_devices.usable_devices(facts, node).values()
+    if any(device.agent != fence_agents.KDUMP for device in usable):  # so it has levels
         # No command: one device may not be enough, and a level for the node would hide those for a pattern.
         return finding(
             f"no fencing level of {node} has only devices that can turn it off",
@@ -140,19 +138,11 @@ def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
             "Add power fencing before you shrink the cluster to two members",
         )
         return
-    strong = next(
-        (
-            method
-            for index, method in working.items()
-            if index not in weak and not fence_devices.requires_kernel_crash(method)
-        ),
-        None,
-    )
+    others = (method for index, method in working.items() if index not in weak)
+    strong = next((method for method in others if not fence_devices.requires_kernel_crash(method)), None)
     if strong is None:
-        remedy, command = (
-            "Add a device that turns it off, then run the doctor again",
-            facts.commands.create_device(node),
-        )
+        remedy = "Add a device that turns it off, then run the doctor again"
+        command = facts.commands.create_device(node)
     else:
         added = [device.id for device in strong if not fence_agents.leaves_running(device, requested)]
         remedy, command = f"Let {', '.join(added)} turn it off as well", _with_devices(facts, node, [*weak], added)

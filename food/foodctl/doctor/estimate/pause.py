@@ -164,10 +164,8 @@ def _fencing(facts: Facts, food: FoodResource, node: str, *, longest: bool = Fal
             raise NoEstimate("fencing is off, so writes would wait until the lost node returns")
         return Fencing(), False
     levels = fence_devices.usable_by_level(facts, node)
-    if (
-        not fence_devices.has_levels(facts, node)
-        and len({_waits(facts, method, node, longest) for method in levels.values()}) > 1
-    ):
+    is_ordered = fence_devices.has_levels(facts, node)
+    if not is_ordered and len({_waits(facts, method, node, longest) for method in levels.values()}) > 1:
         raise NoEstimate("the node's fence devices differ in how long they take, and no fencing levels set their order")
     now_s = facts.forecast.fencing_delays_s.get(node, 0) if facts.forecast else 0
     priority_s = max(now_s, fence_delays.possible_priority_delay_s(facts)) if longest else now_s
