@@ -383,19 +383,19 @@ class Replica:
     def _on_poll(self, sender: Member, poll: Poll, now_ms: int) -> None:
         """Reply to a peer's status poll with this node's status, state hashes and supported log version.
 
-        A node whose data directory belongs to another node does not reply.
+        `PollReply` describes the fields. A node whose data directory belongs to another node ignores the poll.
         """
         local = self.local
         if local.copied_from:
             return  # peers would mistake this copy for a restart of the original
-        self.peers.on_poll(sender, poll)
-        self.pair.on_poll(sender, now_ms)
+        self.peers.on_poll(sender, poll)  # a newer process ends the pairing with the former one (protocol.md, T3)
+        self.pair.on_poll(sender, now_ms)  # withdraws any evidence that no daemon runs on that node (T5)
         # Reveal this incarnation only after the peer has reported what it remembers of our store. If this store is a
         # copy, the peer's record of the original is the only evidence, and our reply would overwrite it.
         reveals_incarnation = sender.store in self.peers.known
         reached_stores = {local.store, *self.peers.recent(now_ms, self.environment.isolation_ms)}
         reply = PollReply(
-            incarnation=poll.incarnation,
+            incarnation=poll.incarnation,  # the poller's, echoed; ours is `own_incarnation`
             round=poll.round,
             promise=local.promise,
             last=local.log.last,
@@ -412,9 +412,9 @@ class Replica:
             verdict=int(self.pair.liveness_verdict(sender, poll)),  # is the poller running, terminated or evicted?
             alone=self.pair.is_alone_without(sender.node),
             quota=local.budget.default_quota,
-            low_memory_quota=self.environment.low_memory_quota,
-            refused_bytes=self.quota.refused_bytes,
-            independent=local.is_quorum(reached_stores - {sender.store}),
+            low_memory_quota=self.environment.low_memory_quota,  # a smaller quota, while memory is short
+            refused_bytes=self.quota.refused_bytes,  # the last write refused for the quota, so backups show "full" too
+            independent=local.is_quorum(reached_stores - {sender.store}),  # could we replace a stalled primary?
         )
         local.outbox.send(sender.node, self.add_health(reply))
         local.outbox.send(sender.node, self.divergence.digest())

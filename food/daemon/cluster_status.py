@@ -41,8 +41,8 @@ class ClusterStatusPoller:
     def start_poll_if_due(self, now_ms: int) -> bool:
         """Return whether to query Pacemaker's cluster status now; if so, restart the polling interval.
 
-        Also clears the reasons against promotion that no longer apply. Call this every tick, and pass each query's
-        result to `on_result`.
+        Only a backup with a promotion score polls. This also clears the reasons against promotion that no longer
+        apply. Call it every tick, and pass each query's result to `on_result`.
         """
         replica = self._health.replica
         is_eligible = _is_backup_with_score(self._health)
@@ -51,7 +51,7 @@ class ClusterStatusPoller:
             self.unpromoted, self._last_unpromoted, self._no_primary_since_ms = None, None, None
         elif self._no_primary_since_ms is None:
             self._no_primary_since_ms = self._polled_ms = now_ms
-        if not is_eligible:
+        if not is_eligible:  # restarting the interval at every tick keeps it from polling
             self.promotion_blocker, self._blocked_since_ms, self._polled_ms = None, None, now_ms
         urgent = any(
             since is not None and now_ms - since < FAST_POLLING_MS
@@ -65,15 +65,15 @@ class ClusterStatusPoller:
     def on_result(self, status: ClusterStatus | None, now_ms: int) -> None:
         """Update the reasons why Pacemaker would not promote this node, from a newly polled cluster status.
 
-        `status` is None if the poll failed. That counts as no known reason, since the previous one may no longer be
-        true.
+        `status` is None if the poll failed. That counts as no reason, since the previous one may no longer be true.
+        `promotion_blocker` follows each poll, but `unpromoted` (why no node is promoted) only two equal ones in a row.
         """
         node = self._health.replica.local.member.node
         self._polled_ms = now_ms
         self.promotion_blocker = _promotion_blocker(status, node) if status else None
         if status:  # a failed poll must not restart fast polling, which may be what overloads the machine
             if not self.promotion_blocker or (status["managed"] and is_deliberate_ban(status["ban"])):
-                self._blocked_since_ms = None
+                self._blocked_since_ms = None  # a deliberate ban (its ID ends in -never-leads) is meant to stay
             elif self._blocked_since_ms is None:
                 self._blocked_since_ms = now_ms
         if self._no_primary_since_ms is not None:

@@ -114,13 +114,13 @@ def core_conditions(health: NodeHealth, now_ms: int) -> list[Condition]:
     replica = health.replica
     divergence, state, is_primary = replica.divergence, replica.local.state, replica.primary is not None
     conditions = [*_role_conditions(health, now_ms)]
-    if divergence.differing and not divergence.reason:  # otherwise the role's condition already says so
+    if divergence.differing and not divergence.reason:  # `reason`: this node diverged, as its score's reason says
         conditions.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
     if is_primary and replica.quota.reached:
         conditions.append(Code.QUOTA_REACHED())
-    if is_primary and state.importing:
+    if is_primary and state.importing:  # an etcd snapshot, or `foodctl restore --replace`; requests are refused
         conditions.append(Code.IMPORT_UNFINISHED())
-    if is_primary and any(lease in state.leases for lease in RESTORE_LEASES):
+    if is_primary and any(lease in state.leases for lease in RESTORE_LEASES):  # held during a plain `foodctl restore`
         conditions.append(Code.RESTORE_UNFINISHED())
     if replica.environment.no_space:
         conditions.append(Code.NO_SPACE())
@@ -230,8 +230,8 @@ def renamed_members(replica: Replica) -> dict[str, str]:
 def renamed_condition(replica: Replica, former: str, node: str, now_ms: int, *, with_remedy: bool = True) -> Condition:
     """Return the health condition that reports that the member listed as `former` is now named `node`.
 
-    It includes the repair steps only if `with_remedy` is set and they would succeed now. They remove the member for a
-    moment, so all others must be responsive, and if it is the primary, another node must be able to take over.
+    It includes the repair steps only if `with_remedy` is set and they would succeed now. They remove the member and add
+    it again, so every voter must be responsive, and if it is the primary, another node must be able to take over.
     """
     local = replica.local
     responsive = replica.peers.recent(now_ms, replica.environment.isolation_ms)
@@ -242,7 +242,7 @@ def renamed_condition(replica: Replica, former: str, node: str, now_ms: int, *, 
         else [peer.member.node for peer in responsive_voters if peer.accepts_writes]
     )
     successors = [peer for peer in responsive_voters if peer.reply.matched and peer.reply.score]
-    has_successor = bool(successors) if replica.primary else local.is_voter
+    has_successor = bool(successors) if replica.primary else local.is_voter  # a backup counts itself, even if it lags
     can_work = {*local.voters} <= {local.store, *responsive} and (node not in primaries or has_successor)
     first_step = "move the role away, " if node in primaries else ""
     return Code.MEMBER_RENAMED(node=node, former=former, first=first_step, with_remedy=with_remedy and can_work)

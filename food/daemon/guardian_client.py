@@ -116,7 +116,7 @@ class GuardianClient:
             self._request_attributes(now_ms, action_pending)
             self._report_deposed(now_ms, action_pending)
             if node := self._replica.pair.start_due_peer_check(now_ms):  # two nodes: has the peer terminated?
-                self._pipe.request(look=node, began=self._replica.pair.time_and_poll_round(now_ms))  # a peer check
+                self._pipe.request(look=node, began=self._replica.pair.time_and_poll_round(now_ms))  # look: peer check
 
     def on_peer_check(self, packet: guardian_packets.PeerCheck | None, now_ms: int) -> None:
         """Pass the core the result of a peer check: what Pacemaker and Corosync report about the other node.
@@ -142,7 +142,7 @@ class GuardianClient:
     def _poll_cluster_status(self, now_ms: int) -> None:
         poller = self.status_poller
         if poller.start_poll_if_due(now_ms) and self.is_adopted:
-            self._pipe.request(survey=True)
+            self._pipe.request(survey=True)  # run crm_mon; unrelated to the polls between daemons
         self.health.promotion_blocker = poller.promotion_blocker or self._pending_restart_blocker()
         self.health.unpromoted = poller.unpromoted
 
@@ -218,7 +218,7 @@ class GuardianClient:
         # No debounce: the peer may be waiting for proof that this process exited.
         if exit_attributes != self._exit_attributes:
             self._exit_attributes = exit_attributes
-            self._pipe.request(attributes={}, will=exit_attributes)
+            self._pipe.request(attributes={}, will=exit_attributes)  # `will` is written after the exit
         if is_outdated and (is_quiet or is_overdue) and not action_pending:
             self._attributes, self._outdated_since_ms = (text, self.keys_text), None
             # `store` shows an operator a store that was copied or rolled back; `keys`, two nodes with different keys.

@@ -24,7 +24,7 @@ def explain(reason: Condition | Blocked, recovery_commands: str) -> Condition:
     if isinstance(reason, Condition):
         return reason
     obstacle, inputs = reason
-    if obstacle is Obstacle.NOT_ADOPTED:
+    if obstacle is Obstacle.NOT_ADOPTED:  # no Pacemaker resource manages the daemon; add its state as a backup
         return Code.NOT_ADOPTED().followed_by(explain(backup_score(inputs).reason, recovery_commands))
     if obstacle is Obstacle.CANNOT_BOOTSTRAP:
         return _explain_bootstrap(inputs, recovery_commands)
@@ -33,7 +33,7 @@ def explain(reason: Condition | Blocked, recovery_commands: str) -> Condition:
         return _explain_isolated_primary(inputs, inputs.members).stopping_writes()
     if obstacle is Obstacle.BACKUP_ISOLATED:
         return _explain_isolated_backup(inputs, inputs.members)
-    return _explain_non_voter(inputs, inputs.members)
+    return _explain_non_voter(inputs, inputs.members)  # Obstacle.NOT_VOTER
 
 
 def _explain_bootstrap(inputs: ScoreInputs, recovery_commands: str) -> Condition:

@@ -120,11 +120,12 @@ def _spawn(argv: Sequence[str], stdout: int, stderr: int, lock: int) -> int:
     """Start a program in a new process group, and return its PID. Raises OSError if the fork fails.
 
     posix_spawn would wait until the program is loaded, which a hung disk or fapolicyd can delay without limit.
+    The program inherits `lock` (-1 for none), so that the next guardian can wait for it if this one is killed.
     """
     env = child_environment(os.environ)
     paths = [os.path.join(directory, argv[0]) for directory in env["PATH"].split(":")]
     if pid := os.fork():
-        with contextlib.suppress(OSError):  # the child has been quicker
+        with contextlib.suppress(OSError):  # fails if the child has already set its group and called exec
             os.setpgid(pid, pid)
         return pid
     # The rest runs in the child.
@@ -168,7 +169,7 @@ class CliRunner:
         self._reconciler = reconciler
         self._poller = poller
         self._running: list[tuple[Job, CliProcess]] = []
-        self.lock = -1  # the descriptor of the lock that the tools share
+        self.lock = -1  # the lock that the tools share, by which the next guardian waits for orphaned ones (locks.py)
 
     def is_full(self) -> bool:
         return len(self._running) >= TOOLS_MAX

@@ -85,10 +85,10 @@ class NodeState:
 
     def __init__(self, elements: list[Element]) -> None:
         """Interpret the elements that the query `get_node_state` selects."""
-        self.attributes: dict[str, str] = {}  # the selected nvpairs, by name
+        self.attributes: dict[str, str] = {}  # the selected node attributes and cluster options, by name
         self._operations: dict[str, dict[str, str]] = {}  # the selected entries of the operation history, by ID
         state: dict[str, str] = {}
-        has_history = False
+        has_history = False  # whether there is an <lrm> element, even an empty one
         for tag, fields, _ in elements:
             if tag == "node_state":
                 state = fields
@@ -103,7 +103,7 @@ class NodeState:
         # Since Pacemaker 2.1.7 `in_ccm` and `crmd` are times, and 0 while the node is away.
         self.lost = state.get("in_ccm") in ("false", "0")  # it is not in Corosync's membership
         offline = state.get("crmd") in ("offline", "0")
-        # After a clean shutdown, Pacemaker's last knowledge of the resource is still valid.
+        # The node left on purpose, so its last probe's result still counts: see `_probe_status`.
         self.shut_down_or_fenced = state.get("expected") == "down" and offline
         # Only fencing erases the history. The node's Corosync may be back by the time that the fencing is reported.
         self.was_fenced = state.get("expected") == "down" and (offline or self.lost) and not has_history

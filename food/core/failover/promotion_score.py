@@ -43,7 +43,7 @@ class Obstacle(Enum):
     PRIMARY_ISOLATED = auto()
     BACKUP_ISOLATED = auto()
     NOT_VOTER = auto()
-    NOT_ADOPTED = auto()
+    NOT_ADOPTED = auto()  # started outside Pacemaker, and no resource manages the daemon
     CANNOT_BOOTSTRAP = auto()
 
 

@@ -133,7 +133,7 @@ class Verdict(IntEnum):
 class PollReply(NamedTuple):
     """A node's status, sent in reply to a Poll. Older versions omit the fields that have defaults."""
 
-    incarnation: str  # of the polling process
+    incarnation: str  # of the polling process, echoed from its Poll like `round`
     round: int
     promise: Epoch
     last: Position
@@ -142,7 +142,7 @@ class PollReply(NamedTuple):
     nodes: tuple[str, ...]  # its bootstrap nodes, sorted
     role: str
     score: int | None
-    matched: bool  # its log equals the current primary's, as far as it knows that one
+    matched: bool  # it leads, or is caught up with its primary as far as it knows; not an index, unlike in Ack
     role_age_ms: int  # how long it has had this role
     starts: int  # its store's start count; 0 until the poller has reported what it remembers of that store
     own_incarnation: str  # of the replying process
@@ -154,7 +154,7 @@ class PollReply(NamedTuple):
     quota: int = 0  # what its memory allows
     low_memory_quota: int | None = None  # what it allows for now, if its process is short of memory
     refused_bytes: int = 0  # the growth of the last refused write, while that still does not fit
-    independent: bool = False  # it reaches a majority without the poller
+    independent: bool = False  # it reaches a majority without the poller, so a stalled primary may yield to it
     conditions: tuple[tuple[str, str], ...] = ()  # the kind and text of each of the sender's health problems
     # Codes from food/conditions/catalog.py. They trail, because released daemons accept no other shape of the above.
     failover_blocker_code: str = ""

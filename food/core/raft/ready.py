@@ -30,7 +30,7 @@ class Save:
     truncate_from: int | None = None  # cut saved entries from this index on
     entries: list[Entry] = field(default_factory=list)
     promise: Epoch | None = None
-    known_starts: dict[str, tuple[int, str]] = field(default_factory=dict)  # store: (starts, incarnation)
+    known_starts: dict[str, tuple[int, str]] = field(default_factory=dict)  # see `ReplicaState.persist_metadata`
     history: UnsavedHistory | None = None  # written before the transaction; a failure is not fatal
     changes: Changes | None = None  # to the state tables
     promotions: tuple[Promotion, ...] = ()  # the promotion history, if it changed; never forces a transaction

@@ -99,7 +99,7 @@ class ReplicaState:
         self.state = recovered.state
         self.exports = Exports(self.incarnation)
         self.state_hashes: dict[int, int] = {}  # by applied index, ascending: see HASH_EVERY_ENTRIES
-        self.known_starts = recovered.known_starts  # by store: (starts, incarnation); also other local metadata
+        self.known_starts = recovered.known_starts  # all local metadata, despite its name: see `persist_metadata`
         self.promotion_history = recovered.promotions  # the whole cluster's, from the log
         self.keep_log_after: int | None = None  # somebody is about to fetch the entries after this index
         # (number of a two-member list, store ID): a pending change of that list commits without this terminated member.
@@ -110,7 +110,7 @@ class ReplicaState:
         self._staged: tuple[Position, int] | None = None  # the staged snapshot's position and last chunk number
         self.staged_only = False  # the incoming snapshot's rows are only on disk: see `install`
         self.needs_state_load = False  # such a snapshot was installed, but `state` is still the old one
-        self.commit_target = 0  # Raft's commitIndex; ahead of `commit` only while `advance` is out of budget
+        self.commit_target = 0  # Raft's commitIndex while `advance` is out of budget; otherwise at most `commit`
         self._flushed_ms = self._flushed_bytes = 0  # a flush writes the applied state to disk
         self._flushed_index = self.state.applied
         self._flush_delays = 0  # for how many iterations the flush has waited for the watch history to be saved
@@ -440,7 +440,8 @@ class ReplicaState:
     def persist_metadata(self, key: str, number: int, text: str) -> None:
         """Persist a (number, text) pair of local metadata under `key`, with the next disk write.
 
-        The pairs are kept in `known_starts`: daemon start counts, this node's name and the peers' quotas.
+        The keys in `known_starts` are "STORE" for a peer's last start and "STORE N" for our Nth, each with (start
+        count, incarnation); "STORE node" for this node's name; and "NODE quota" for a peer's quota.
         """
         self.known_starts[key] = self._save.known_starts[key] = (number, text)
 

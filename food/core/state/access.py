@@ -180,7 +180,7 @@ def _range_text(first: bytes, end: bytes | None) -> str:
 
 def command_requirements(op: str, args: Sequence[Any], sender: bytes) -> Iterable[Requirement]:
     """Return the permissions that a validated command requires."""
-    if op in ("put", "del"):
+    if op in ("put", "del"):  # `State._execute_as` repeats the rule for a put, as a fast path
         return ((WRITE, args[0], args[0] + b"\0"),)
     if op == "cas":  # requires READ too, because a failed compare reveals the key's revision
         return [(kind, args[0], args[0] + b"\0") for kind in (READ, WRITE)]
@@ -188,11 +188,11 @@ def command_requirements(op: str, args: Sequence[Any], sender: bytes) -> Iterabl
         return dict.fromkeys(chain(ANY_USER, _transaction_requirements(*args)))  # many puts may name the same lease
     if op == "revoke":
         return [(LEASE_WRITE, args[0], None)]
-    # A gateway's sessions serve all its clients. A caller that has lost its rights can still close its session, to
-    # end a pending write.
+    # A gateway sends as NODE, and its sessions serve all its clients. A caller that has lost its rights can still
+    # close its session, to end a pending write.
     if op == "close" or (op == "open" and sender == callers.NODE):
         return []
-    return ANY_USER if op in ("open", "grant") else ONLY_ROOT
+    return ANY_USER if op in ("open", "grant") else ONLY_ROOT  # "grant" creates a lease; roles change by "auth"
 
 
 def _transaction_requirements(compares: Sequence[Any], *branches: Sequence[Any]) -> Iterator[Requirement]:

@@ -103,8 +103,8 @@ class Export:
     def _next(self, bytes_max: int) -> list[Any] | None:
         """Return the next chunk of about `bytes_max` bytes of rows; an empty list marks the end of the export.
 
-        Return None if too many keys in a row were skipped because they are leased or newer than the export. The client
-        then retries.
+        Keys newer than the export are skipped, and so are leased keys in a backup. Return None if SKIPPED_KEYS_MAX
+        were skipped and none was found. The client then retries, and the search continues.
         """
         chunk_rows: list[Any] = []
         skipped = 0

@@ -153,7 +153,7 @@ class State:
         self.session_base = 0  # added to new session IDs, so that they differ between clusters
         self.leases: dict[int, Lease] = {}
         self.access = AccessControl(users.Table())
-        self.imported = NO_IMPORT  # the progress of the running or last restore (an import or a replacement)
+        self.imported = NO_IMPORT  # the running or last import (of an etcd snapshot) or replacement (of the keys)
         self.importing = False  # cached from `imported`, because every request checks it
         self.recent = RecentChanges(0)  # the history, for watches and reads at older revisions
         self.views: list[View] = []  # point-in-time views of running snapshots and exports
@@ -599,9 +599,9 @@ class State:
                 return historical_reads.count_at(self, revision or self.revision, start, end)
             case "txn", _:
                 return self._read_txn(args)
-            case "hash", _:
+            case "hash", _:  # for etcd's HashKV
                 return key_hash.query(self, args)
-            case "replacement", []:
+            case "replacement", []:  # the progress of `foodctl restore --replace`
                 return Result(0, replacement.status(self))
             case "leases", []:
                 self.work += len(self.leases) // 4

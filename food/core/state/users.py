@@ -206,7 +206,7 @@ class Table:
         self._role(name)
         del self.roles[name]
         for holder, user in self.users.items():
-            if name in user.roles and (holder, name) != (SHARED, ROOT):  # etcd clients do not see this user
+            if name in user.roles and (holder, name) != (SHARED, ROOT):  # SHARED keeps root: etcd clients do not see it
                 user.roles.remove(name)
 
     def _grant(self, index: int, name: str, key: bytes, range_end: bytes, kind: int) -> None:

@@ -221,7 +221,7 @@ class Pair:
             self._local.outbox.log("error", advice.FALSE_PROOF.format(node=node, cause=cause))
 
     def on_poll(self, sender: Member, now_ms: int) -> None:
-        """Record that a daemon is running on the sender's node."""
+        """Record that a daemon runs on the sender's node, and discard evidence that none does (protocol.md, T5)."""
         self._polled_at_ms[sender.node] = now_ms
         self._absent_at_ms.pop(sender.node, None)
 

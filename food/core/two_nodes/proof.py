@@ -178,7 +178,8 @@ class TerminationProofs:
             self.prove(check.node, check.former, Termination("stopped", began_round, poll_round, self_reported=True))
         if check.process and check.ended:  # the guardian reports the exit
             self.prove(check.node, check.process, Termination("stopped", began_round, poll_round, self_reported=True))
-        elif check.process and check.operation and not check.stopped:  # after a stop, somebody started it by hand
+        elif check.process and check.operation and not check.stopped:
+            # Pacemaker shows it running (T2). A process that appears after a stop was started by hand, and is ignored.
             record = self._lookup_or_add(check.node, check.process)
             if record.baseline is None:  # only once: a later check may already include the fencing that kills it
                 record.baseline, record.fencing_failed = Baseline.of(check), check.fencing_failed

@@ -515,8 +515,8 @@ class Transport:
     def send(self, node: str, frame: bytes) -> str | None:
         """Send a frame to a peer, or drop it if the peer is unknown, unreachable or has too many large frames queued.
 
-        If the link in use fails, switch to a working one and return its address; in all other cases return None.
-        The new link stays in use until it fails too, because switching back would only lose more messages.
+        If the link in use fails, drop the frame, switch to a working link and return its address. Otherwise return
+        None, whether or not it was sent. The new link stays in use until it fails: switching back loses messages.
         """
         address = self._address_in_use.get(node)
         if address is None:
