@@ -96,8 +96,8 @@ def outdated_package() -> str | None:
     installed = {"pyzmq": zmq.pyzmq_version_info(), "msgpack": msgpack.version}
     for name, minimum in VERSIONS_MIN.items():
         if (version := tuple(installed[name][:3])) < minimum:
-            versions = [".".join(map(str, numbers)) for numbers in (version, minimum)]
-            return f"{name} {versions[0]} of {sys.executable} is too old: install {versions[1]} or newer"
+            found, needed = (".".join(map(str, numbers)) for numbers in (version, minimum))
+            return f"{name} {found} of {sys.executable} is too old: install {needed} or newer"
     return None
 
 

@@ -243,9 +243,9 @@ def renamed_condition(replica: Replica, former: str, node: str, now_ms: int, *, 
     )
     successors = [peer for peer in responsive_voters if peer.reply.matched and peer.reply.score]
     has_successor = bool(successors) if replica.primary else local.is_voter  # a backup counts itself, even if it lags
-    can_work = {*local.voters} <= {local.store, *responsive} and (node not in primaries or has_successor)
+    is_feasible = {*local.voters} <= {local.store, *responsive} and (node not in primaries or has_successor)
     first_step = "move the role away, " if node in primaries else ""
-    return Code.MEMBER_RENAMED(node=node, former=former, first=first_step, with_remedy=with_remedy and can_work)
+    return Code.MEMBER_RENAMED(node=node, former=former, first=first_step, with_remedy=with_remedy and is_feasible)
 
 
 def _unlisted(replica: Replica) -> list[Member]:

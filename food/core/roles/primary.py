@@ -160,7 +160,7 @@ class Primary:
         replacement is checked again before it deletes keys, because leases may have grown until writes were blocked.
         """
         if op == replacement.BEGIN:
-            key_count, size_bytes = args[3:5]
+            *_, key_count, size_bytes, _revision = args
             return self._admission.check_replacement(key_count, size_bytes)
         if op == replacement.SAVED:
             announced = self._local.state.imported.replacement
@@ -415,7 +415,7 @@ class Primary:
                 return Result(0, self.leases.renewed(lease_id, read.since_ms, now_ms))
             case "lease", [int(lease_id)]:
                 lease = self.leases.describe(lease_id, read.since_ms, now_ms)
-                self._local.state.work += len(lease[2]) if lease else 0
+                self._local.state.work += len(lease[2]) if lease else 0  # its keys
                 return Result(0, lease)
             case "leases", ["by end"]:
                 self._local.state.work += len(self._local.state.leases)

@@ -197,8 +197,8 @@ def command_requirements(op: str, args: Sequence[Any], sender: bytes) -> Iterabl
 
 def _transaction_requirements(compares: Sequence[Any], *branches: Sequence[Any]) -> Iterator[Requirement]:
     """Yield the permissions that a transaction's compares and both its branches require, at any depth."""
-    for compare in compares:
-        yield READ, *span(compare[3:])
+    for _target, _relation, _operand, *keys in compares:
+        yield READ, *span(keys)
     for name, *args in chain(*branches):
         if name == "txn":
             yield from _transaction_requirements(*args)
@@ -208,7 +208,7 @@ def _transaction_requirements(compares: Sequence[Any], *branches: Sequence[Any])
             if lease_id:
                 yield LEASE_WRITE, lease_id, None
         elif name == "get":
-            yield READ, *span(args[:2])
+            yield READ, *span(args[:2])  # [key], or [from, to] without the limit and keys_only
         elif name == "del":
             yield WRITE, *span(args)
         else:
@@ -230,9 +230,12 @@ def as_refused_txn(op: str, args: Sequence[Any]) -> list[Any]:
 
 
 def _without_values(op: Sequence[Any]) -> Sequence[Any]:
-    if op[0] == "txn":
-        return [*op[:2], *([*map(_without_values, branch)] for branch in op[2:])]
-    return ["put", op[1], b"", op[3]] if op[0] == "put" else op
+    match op:
+        case ["txn", compares, *branches]:
+            return ["txn", compares, *([*map(_without_values, branch)] for branch in branches)]
+        case ["put", key, _, lease_id]:
+            return ["put", key, b"", lease_id]
+    return op
 
 
 def query_requirements(op: object, args: Sequence[Any]) -> Iterable[Requirement]:

@@ -123,11 +123,11 @@ class Export:
         pairs = zip(keys, rows, strict=True)
         if self.initial_args == WHOLE:
             return [row.to_wire(key) for key, row in pairs if row]
-        leased = bool(self.initial_args)  # whether keys with a lease are shown
+        with_leased = bool(self.initial_args)  # a backup omits keys with a lease
         return [
-            [key, row[ROW_HEADER_BYTES:], numbers[1]]
+            [key, row[ROW_HEADER_BYTES:], header[1]]  # key, value and revision
             for key, row in pairs
-            if row and (not (numbers := HEADER_OF_ROW(row))[4] or leased)
+            if row and (not (header := HEADER_OF_ROW(row))[4] or with_leased)  # [4] is the lease
         ]
 
 

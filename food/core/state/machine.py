@@ -588,7 +588,7 @@ class State:
                 return Result(0, self._gets(keys))
             case "scan", [bytes(start), None | bytes() as end, int(limit), bool(keys_only)] if limit > 0:
                 rows, next_key = self.page(start, end, limit, keys_only)
-                return Result(0, ([row[:3] for row in rows], next_key))
+                return Result(0, ([row[:3] for row in rows], next_key))  # key, value and revision
             case "rows", [bytes(start), None | bytes() as end, int(limit), bool(keys_only), revision] if (
                 limit > 0 and is_uint63(revision)
             ):

@@ -211,11 +211,11 @@ class Table:
 
     def _grant(self, index: int, name: str, key: bytes, range_end: bytes, kind: int) -> None:
         permission = _permission(key, range_end, kind)
-        others = [other for other in self._role(name) if other[:2] != (key, range_end)]
+        others = [other for other in self._role(name) if (other.key, other.range_end) != (key, range_end)]
         self.roles[name] = sorted([*others, permission])
 
     def _revoke(self, index: int, name: str, key: bytes, range_end: bytes) -> None:
-        others = [other for other in self._role(name) if other[:2] != (key, range_end)]
+        others = [other for other in self._role(name) if (other.key, other.range_end) != (key, range_end)]
         if others == self.roles[name]:
             raise refused(Reason.PERMISSION_NOT_GRANTED, f"the role {name!r} has no permission for exactly this range")
         self.roles[name] = others

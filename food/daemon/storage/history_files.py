@@ -260,7 +260,7 @@ def _parts(unsaved: UnsavedHistory) -> Iterator[tuple[bytes | memoryview, int]]:
     pending = [unsaved.changes[start : start + PART_CHANGES] for start in starts]  # a stack
     while pending:
         changes = pending.pop()
-        if len(changes) > 1 and sum([len(change[3] or b"") for change in changes]) > PART_BYTES:
+        if len(changes) > 1 and sum([len(before or b"") for _, _, _, before in changes]) > PART_BYTES:
             pending += changes[len(changes) // 2 :], changes[: len(changes) // 2]
         else:
             yield _packed([*chain.from_iterable(map(STORED, changes))]), changes[-1][0]

@@ -99,7 +99,7 @@ class _Wal:
             yield self._header_checksum
             return
         before = offset - self._frame_bytes
-        yield _FRAME.unpack_from(self._wal, before)[4:6]
+        yield _FRAME.unpack_from(self._wal, before)[4:6]  # the previous frame's stored checksum
         yield self._frame_checksum(before, next(self._starts(before)))
 
     def _frame_checksum(self, offset: int, start: tuple[int, int]) -> tuple[int, int]:

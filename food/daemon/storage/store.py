@@ -421,8 +421,9 @@ class Store:
         row = self._db.execute("SELECT value, sum FROM meta WHERE name = ?", name).fetchone()
         if row is None:
             raise ValueError(f"the database's metadata row {name} is missing, so the store cannot be loaded")
-        verify(name, row[0], row[1], name)
-        return msgpack.unpackb(row[0])
+        packed, stored_sum = row
+        verify(name, packed, stored_sum, name)
+        return msgpack.unpackb(packed)
 
     def _put_meta(self, name: str, value: Any) -> None:
         data = msgpack.packb(value)
