@@ -13,7 +13,7 @@ INTRODUCTION = """\
 other machines it needs [endpoints and a key file](../guides/connect.md).
 
 `foodctl COMMAND --help` and `man foodctl` show the same texts as this page.
-[Input and output of foodctl](foodctl-io.md) describes quoting, input limits and the JSON output.
+[Use food from a shell script](../guides/shell.md) is the introduction, and describes the JSON output.
 """
 
 

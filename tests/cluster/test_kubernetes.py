@@ -52,6 +52,8 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def plane(pair: Cluster) -> Iterator[ControlPlane]:
     """Provide the control plane after the page's setup steps for food."""
     with contextlib.closing(ControlPlane(pair)) as found:
+        found.type("n1", "foodctl setup --yes")  # the page begins after it
+        pair.settle()
         for step in steps("Set up")[:-1]:
             found.follow(step)
             pair.settle()

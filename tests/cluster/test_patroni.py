@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from datetime import datetime
 from itertools import pairwise
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 
 import pytest
@@ -74,10 +75,13 @@ class Postgres:
         self.env = {**SUPERUSER, "PGHOST": addresses, "PGTARGETSESSIONATTRS": "read-write"}
 
     def prepare(self) -> None:
-        (usermod,), (update,) = (re.findall(rf"\b{tool} .*food .*\w", PAGE.read_text()) for tool in ("usermod", "pcs"))
+        (usermod,) = re.findall(r"^ *(usermod .*)", PAGE.read_text(), re.M)
+        (port,) = re.findall(r"^ *foodctl setup (.*)", PAGE.read_text(), re.M)
         for node in self.cluster.hosts:
             self.cluster.operator(*usermod.split(), node=node)
-        self.cluster.operator(*update.split())
+        # `foodctl setup` would also change the fencing delays, which other tests of this cluster rely on.
+        # test_setup.py checks that it sets these two parameters.
+        self.cluster.operator("pcs", "resource", "update", "food", port, "etcd_local=group")
         self.cluster.settle()
         (commands,) = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.S)
         self.cluster.operator("sh", "-ec", f"mkdir -p /etc/patroni; echo SECRET >/etc/patroni/password\n{commands}")
@@ -115,7 +119,7 @@ class Postgres:
         assert "quota_mib" in self.cluster.foodctl("put", "one", "more", code=REFUSED).err
 
     def configure(self, node: str) -> None:
-        whole, login = re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), re.S)
+        whole, login = map(dedent, re.findall(r"```yaml\n(.*?) *```", PAGE.read_text(), re.S))
         text = re.sub(r"etcd3: .*\n", login, whole)
         for name, seconds in self.timeouts.items():
             text = re.sub(rf"\b{name}: \d+", f"{name}: {seconds}", text)
@@ -129,7 +133,7 @@ class Postgres:
         prepare = f"mkdir -p {self.disk} && chown postgres: {self.disk} && mount --bind {self.disk} {DATA}"
         self.lab.run(node, ["sh", "-c", f"{prepare}; install -d -o postgres /run/postgresql"])
         as_postgres = ["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups"]
-        waits = re.findall(r"^ExecStartPre=(.*)", PAGE.read_text(), re.M) if self.store == "food" else []
+        waits = re.findall(r"^ *ExecStartPre=(.*)", PAGE.read_text(), re.M) if self.store == "food" else []
         argv = [*as_postgres, "sh", "-c", " && ".join([*waits, f"exec patroni {CONFIG}"])]
         with self.log(node).open("a") as log:
             self.processes.append(self.lab.popen(node, argv, stdout=log, stderr=log))

@@ -35,7 +35,7 @@ from food.gateway.proto.messages import SCHEMAS, decode, encode, to_json
 
 pytestmark = only_long  # it starts thousands of clients
 ROUTES = "direct", "tls", "nginx", "haproxy"
-PAGE = ROOT / "deploy/handbook/reference/etcd-http.md"
+PAGE = ROOT / "deploy/handbook/reference/etcd-api.md"
 ROUNDS = count(1_000)
 TRIES = 8
 # Debian 12's etcd 3.4 responds differently to these, so food is checked against the status of 3.5.

@@ -139,7 +139,7 @@ def test_agent_parameter_starts_a_gateway_that_is_replaced_if_it_hangs(tmp_path)
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to add an address")
 def test_clients_on_other_machines_use_tls_as_the_page_says(tmp_path):
     page = (ROOT / "deploy/handbook/guides/etcd-tls.md").read_text()
-    (settings,) = re.findall(r"^ *pcs resource update food (etcd_cert=.*)$", page, re.MULTILINE)
+    (settings,) = re.findall(r"^ *foodctl setup (etcd_cert=.*)$", page, re.MULTILINE)
     (command,) = re.findall(r"^ *\$ etcdctl (--endpoints=https:.*) get lamp$", page, re.MULTILINE)
     issue(tmp_path, ELSEWHERE)
     given = dict(word.replace("/etc/food", str(tmp_path)).split("=") for word in settings.split())
