@@ -1,5 +1,5 @@
 # The fencing delays of two nodes, with pcs: paste the lines on one node after those of food.pcs.sh, or run `sh FILE`.
-# `foodctl setup` does this too, and also checks the fencing and the quorum: see ../handbook/guides/two-nodes.md.
+# `foodctl setup` does this too, and also checks the fencing and the quorum: see ../handbook/guides/setup.md.
 #
 # If the nodes lose contact, each tries to fence the other. Whoever fences the primary waits for five seconds first,
 # which suits a fence device that turns a node off within three. The last line breaks a tie between equal priorities,

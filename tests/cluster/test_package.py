@@ -37,10 +37,9 @@ def test_the_pages_lead_from_no_food_to_the_first_write_to_a_newer_package_and_b
         speed_up_apt(lab)
         cluster = Cluster(lab)
         cluster.directory, reader = tmp_path, Reader(cluster, checkout)
-        reader.follow("deploy/handbook/guides/install.md", "Install the Debian package")
+        reader.follow("deploy/handbook/guides/setup.md", "Install the Debian package")
         cluster.operator("foodctl", "setup", "--yes")  # test_setup.py compares its output with the page
-        for heading in ("Check the cluster", "Write the first key"):
-            reader.follow("deploy/handbook/guides/create-clone.md", heading)
+        reader.follow("deploy/handbook/guides/setup.md", "Check the cluster")
 
         (older,) = checkout.glob("*.deb")
         newer = build_package(tmp_path)  # the version contains the build time in seconds

@@ -106,7 +106,7 @@ def test_one_command_sets_up_a_new_cluster(tmp_path, nodes, shell):
         if shell == "crmsh":
             assert "clone food-clone food" in cluster.operator("crm", "configure", "show")
         if (nodes, shell) == (2, "pcs"):
-            page = (ROOT / "deploy/handbook/guides/create-clone.md").read_text()
+            page = (ROOT / "deploy/handbook/guides/setup.md").read_text()
             ((_, _, shown),) = code_blocks(page, "Run foodctl setup")
             lines = [line for line in shown.splitlines() if not line.startswith((PROMPT, "Apply"))]
             assert [*map(general, lines)] == [*map(general, output.replace("n1 is", "n2 is").splitlines())]

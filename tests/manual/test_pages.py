@@ -316,7 +316,7 @@ def test_wrong_parameters_are_found() -> None:
 def test_the_handbook_creates_the_clone_as_the_recipe_does() -> None:
     lines = (ROOT / "deploy" / "recipes" / "food.pcs.sh").read_text().splitlines()
     commands = [line for line in lines if line and not line.startswith("#")]
-    assert commands and "\n".join(commands) in (HANDBOOK / "guides" / "create-clone.md").read_text()
+    assert commands and "\n".join(commands) in (HANDBOOK / "reference" / "cluster-commands.md").read_text()
 
 
 @pytest.mark.parametrize("recipe", [*ROOT.glob("deploy/recipes/*.crm")], ids=lambda path: path.name)

@@ -159,6 +159,8 @@ def to_sample(words: Words) -> Sample:
     arguments = [_replace_variable(word, sample[position : position + 1]) for position, word in enumerate(given)]
     if any(re.fullmatch(r"stonith-watchdog-timeout=[1-9].*", word) for word in arguments):
         needs = Needs.SBD
+    if name == ("cluster", "setup") and arguments:
+        arguments.append("--overwrite")  # the test's corosync.conf exists
     if needs not in (Needs.CIB, Needs.COROSYNC_CONF) and name != ("cluster", "node", "add"):
         # The lab has two nodes, and n1 runs the commands.
         arguments = [re.sub(r"\bn\d\b", "n2", word) for word in arguments]

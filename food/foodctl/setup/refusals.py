@@ -36,7 +36,7 @@ def check_plan(plan: Plan, *, creates: bool) -> None:
     if creates and hosts != facts.nodes:
         raise Refused(
             f"nothing was changed: symmetric-cluster=false or a constraint would keep {food.resource.id} off some "
-            "nodes. Create the clone and its constraints yourself (handbook/guides/create-clone.md), and then run "
+            "nodes. Create the clone and its constraints yourself (handbook/guides/configure.md), and then run "
             "this command"
         )
     # A cleanup alone would repeat a start that failed because of a parameter, such as a port that is in use.

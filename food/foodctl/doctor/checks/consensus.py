@@ -58,7 +58,7 @@ def _restore_default(facts: Facts, totem: Totem) -> str:
     if len(facts.nodes) == 2 and totem.token_ms >= DEFAULT_TOKEN_MS and is_current:
         remedy += (
             f". To keep a short timeout, run `sh {RECIPE} set` on both nodes instead, and then reload: "
-            "it makes knet bring a link back up sooner (see the handbook's guides/faster-failover.md)"
+            "it makes knet bring a link back up sooner (see the handbook's guides/configure.md)"
         )
     return remedy
 

@@ -19,7 +19,7 @@ from food.foodctl.pacemaker.commands import join_commands
 
 SYNC_MARGIN_S = 5  # by which a recommended watchdog timeout exceeds sync_timeout, as in crmsh
 WATCHDOG_S = SYNC_TIMEOUT_MS // 1000 + SYNC_MARGIN_S
-GUIDE = "handbook/guides/two-nodes.md"
+GUIDE = "handbook/guides/hardened-systems.md"
 
 
 def watchdog_only(facts: Facts) -> Finding:
