@@ -142,13 +142,14 @@ def wait_for_reply(
 
 
 def parse_reply(action: str, decode: "Callable[[bytes], Any]", frame: bytes) -> tuple[int, str]:
+    malformed = f"the daemon's reply to {action} is malformed: install food again on this node, and restart it"
     try:
         reply = decode(frame)
         code, reason = reply["rc"], reply.get("reason", "")
     except (ValueError, TypeError, KeyError, AttributeError) as error:
-        raise NotReady(OCF_ERR_GENERIC, f"the daemon's reply to {action} is malformed: {error!r}") from None
+        raise NotReady(OCF_ERR_GENERIC, f"{malformed} ({error!r})") from None
     if type(code) is not int or type(reason) is not str:
-        text = f"the daemon's reply to {action} is malformed: {reply!r}"
+        text = f"{malformed} ({reply!r})"
         raise NotReady(OCF_ERR_GENERIC, text[:TEXT_BYTES_MAX])
     return code, reason
 

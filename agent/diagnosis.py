@@ -48,7 +48,7 @@ def inferred_reason() -> str:
     except OSError:
         return f"somebody removed {run_path('').rstrip('/')}"
     if is_full:
-        return f"{RUN_DIRECTORY} is full, so the reason is only in food's log"
+        return f"{RUN_DIRECTORY} is full, so the reason is only in food's log: free space there"
     if lock_holder(RESTART_LOCK) is not None:
         return "its restart for new parameters did not finish in time: see food's log"
     if is_guardian_running():

@@ -48,7 +48,8 @@ def terminate_processes(kill_at: float) -> None:
         if timer.remaining_s() <= 0:
             holders = (("guardian", guardian), ("daemon", daemon))
             alive = " and ".join(f"the {name} (process {pid or 'unknown'})" for name, pid in holders if pid is not None)
-            raise OcfError(OCF_ERR_GENERIC, f"stop failed, processes still running after SIGKILL: {alive}")
+            reason = f"stop failed, processes still running after SIGKILL: {alive}; check the disk"
+            raise OcfError(OCF_ERR_GENERIC, reason)
         if time.monotonic() >= kill_at or guardian is None:
             signal_holder(GUARDIAN_LOCK, guardian, SIGKILL)
             signal_holder(DAEMON_LOCK, daemon, SIGKILL)

@@ -96,6 +96,8 @@ def launch_guardian(arguments: list[str]) -> None:
     problem = wait_until_ready(check_guardian, confirm_ready)
     if problem:
         reason = (problem == NOT_UP and recorded_reason()) or problem
+        if reason == NOT_UP:
+            reason += ": if it has much data to load, raise the start timeout"
         raise OcfError(OCF_ERR_GENERIC, START_TIMED_OUT + reason)
 
 

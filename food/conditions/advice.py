@@ -48,6 +48,14 @@ GRANT_OUTSTANDING = (
 # --- Promotion and fencing ---
 
 VOTER_HAD_STORE = "{node} once had data: not bootstrapping an empty cluster; see crm_mon -A1"
+NODE_LISTS_DIFFER = (
+    "{node} has another node list than {nodes}: not bootstrapping;"
+    " make corosync.conf the same, or repeat foodctl member bootstrap"
+)
+# Only a location constraint that prefers the node gets a learner promoted, and the doctor names it.
+NOT_A_VOTER = (
+    "this node's store is not in member list version {number}: only a voting member can be primary; run foodctl doctor"
+)
 FALSE_PROOF = (
     "FALSE PROOF: Pacemaker reported {node} as {cause}, but food was still running there:"
     " risk of lost writes; check fencing and the system log on {node}"

@@ -151,7 +151,7 @@ class Code(Enum):
             " replaced, follow [the recovery steps](guides/recovery.md). The command needs a primary, so it is shown"
             " only while there is one.")
     YIELDING = Entry(Kind.ROLE, WARNING, "this node gave up the primary role because it could not commit writes",
-        doc="The node gave up the primary role because its commits stalled. This ends after 10 s.")
+        doc="This ends after 10 s.")
     PROMOTION_LOST = Entry(Kind.ROLE, WARNING,
         "this node failed to take or keep the primary role in epoch {epoch}: {cause}",
         doc="The promotion failed, or another node has taken over. Pacemaker moves the role.")
@@ -292,7 +292,7 @@ class Code(Enum):
     # --- Another node, as a status shows it ---
 
     PEER_NEVER_ANSWERED = Entry(Kind.PEER, WARNING, "this peer has not answered since the reporting daemon started",
-        doc="The node has not answered since the reporting daemon started.")
+        doc="")
     PEER_UNREACHABLE = Entry(Kind.PEER, WARNING, "no answer for {seconds} s from this peer",
         doc="Start food there, or check the network and the firewall.")
     PEER_RECEIVING_SNAPSHOT = Entry(Kind.PEER, WARNING, "{state}: receiving a snapshot, {progress}",
@@ -319,10 +319,10 @@ class Code(Enum):
     BLOCKED_SILENT = Entry(Kind.FAILOVER, WARNING, "{node} does not answer", doc="Start food there, or open its ports.")
     BLOCKED_CATCHING_UP = Entry(Kind.FAILOVER, WARNING, "{node} is still catching up", doc="Wait.")
     BLOCKED_DEPARTED = Entry(Kind.FAILOVER, WARNING, "{node} left Corosync, but is still a voter",
-        "foodctl member remove {node}", doc="Run that command. It is shown only while the primary has a majority.")
+        "foodctl member remove {node}", doc="The command is shown only while the primary has a majority.")
     BLOCKED_NEW_STORE = Entry(Kind.FAILOVER, WARNING,
         "{node} has a new data directory, so it is not a voting member yet", "{command}",
-        doc="Run that command. It is shown only while the primary has a majority.")
+        doc="The command is shown only while the primary has a majority.")
     BLOCKED_DIVERGED = Entry(Kind.FAILOVER, WARNING, "{node} does not vote, because its data has diverged",
         "see its food-state in crm_mon -A1", doc=_DIVERGED)
     BLOCKED_NO_SCORE = Entry(Kind.FAILOVER, WARNING, "{node} has no promotion score",
@@ -330,7 +330,7 @@ class Code(Enum):
         doc="No backup node may be promoted.")
     BLOCKED_NO_SPACE = Entry(Kind.FAILOVER, WARNING,
         "{node} is out of disk space, and as primary would accept only deletes",
-        "free some space there", doc="Free disk space on that backup node.")
+        "free some space there", doc="")
     BLOCKED_NOT_ADOPTED = Entry(Kind.FAILOVER, WARNING,
         "food on {node} runs, but Pacemaker has not started the resource there",
         doc="With `external=true`: let Pacemaker start the resource there.")
@@ -372,7 +372,7 @@ class Code(Enum):
     # --- Why Pacemaker does not run or promote food. foodctl finds these when root runs it on a node. ---
 
     PACEMAKER_DOWN = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker does not run on this node", "start the cluster here",
-        doc="Start the cluster here, or run `foodctl` on another node.")
+        doc="You can also run `foodctl` on another node.")
     PACEMAKER_STARTING = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker has not elected a DC yet",
         doc="This takes up to 20 s after the cluster starts. Until then, Pacemaker starts nothing.")
     NO_QUORUM = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker has no quorum without {nodes}",

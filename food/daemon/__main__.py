@@ -36,7 +36,8 @@ try:
     from food.shared.host.blake2b_check import blake2b_error
     from food.shared.logger import error_location
 except ImportError as error:
-    print(f"ImportError: {error}", file=sys.stderr)  # the guardian reports this line as the exit reason
+    # The guardian reports this line as the exit reason.
+    print(f"ImportError: {error}: reinstall the package that provides it", file=sys.stderr)
     sys.exit(OCF_ERR_INSTALLED)
 
 VERSIONS_MIN = {"pyzmq": (24, 0, 1), "msgpack": (1, 0, 3)}  # Debian 12's versions; older ones are untested

@@ -31,6 +31,7 @@ OCF_DEGRADED, OCF_DEGRADED_PROMOTED = 190, 191
 VERSION = 1
 FRAME_BYTES_MAX = 8 * 1024
 TIMEOUT_MS_MAX = 24 * 3600 * 1000
+REINSTALL = "the agent and the daemon are of different versions: install food again on this node, and restart it"
 PENDING_MAX = 16  # Pacemaker runs one action at a time
 # Fractions of an action's timeout:
 PROMOTE_SHARE = 0.8  # for the promotion; the rest is for writing the score or aborting cleanly
@@ -101,7 +102,7 @@ class AgentRequests:
         action = request.fields.get("action")
         handler = self._handlers.get(action) if isinstance(action, str) else None
         if handler is None:
-            send_reply(reply, OCF_ERR_GENERIC, f"the daemon does not support action {short_repr(action)}")
+            send_reply(reply, OCF_ERR_GENERIC, f"the daemon does not support action {short_repr(action)}; {REINSTALL}")
             return
         if action in ("promote", "demote", "adopt", "release") and len(self._pending) >= PENDING_MAX:
             send_reply(reply, OCF_ERR_GENERIC, f"too many agent actions: {PENDING_MAX} are already waiting")
@@ -375,10 +376,7 @@ def _parse_request(frame: bytes, reply: Reply) -> Request:
     """Decode and validate an agent request. Raise InvalidFrame if it is malformed."""
     fields = unpack(frame, FRAME_BYTES_MAX, REQUEST_ITEMS_MAX)
     if not isinstance(fields, dict) or fields.get("v") != VERSION:
-        raise InvalidFrame(
-            f"it is not in protocol version {VERSION}: the resource agent and the daemon are of "
-            "different versions of food"
-        )
+        raise InvalidFrame(f"it is not in protocol version {VERSION}; {REINSTALL}")
     timeout_ms = fields.get("timeout_ms")
     if type(timeout_ms) is not int or not 0 < timeout_ms <= TIMEOUT_MS_MAX:
         raise InvalidFrame(f"timeout_ms must be a whole number from 1 to {TIMEOUT_MS_MAX}")

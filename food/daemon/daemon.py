@@ -83,7 +83,8 @@ class Daemon:
         if low_memory:
             self._logger.warning(
                 "the daemon's last start did not finish, perhaps for lack of memory: dropping watch history,"
-                " so watches on this node cannot resume from revisions before this start"
+                " so watches on this node cannot resume from revisions before this start;"
+                " if this start fails too, see handbook/guides/recovery.md"
             )
         self._store = self._open_store(low_memory)
         self._former_store = FormerStore(self._settings, bool(hello.get("had_store")))  # evidence of earlier data
@@ -181,7 +182,10 @@ class Daemon:
                 transport.retry_failed_handshakes(now_ms)
                 self._check_network(now_ms)
                 if stalled := transport.disconnect_stalled():
-                    self._logger.warning(f"disconnected {stalled} local clients that do not read their replies")
+                    self._logger.warning(
+                        f"disconnected {stalled} local clients that do not read their replies:"
+                        " look for a suspended process that is connected to client.sock"
+                    )
             self._save_send_and_reply(now_ms)
             if replica.local.log.members is not self._members:
                 self._update_addresses()
@@ -487,7 +491,8 @@ class Daemon:
         self._ticks.on_sent(message)
         if address := self._transport.send(node, self._encode(message)):
             self._logger.warning(
-                f"lost the connection to {node} on one network link: switching to its address {address}"
+                f"lost the connection to {node} on one network link: switching to its address {address};"
+                " unless food has stopped there, corosync-cfgtool -s shows which link failed"
             )
 
     def reply(self, request: object, result: Result) -> None:

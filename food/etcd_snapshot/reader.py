@@ -136,7 +136,7 @@ def read(file: IO[bytes], name: str, progress: Progress | None = None) -> Snapsh
 
 
 def _damaged(name: str, how: str) -> InvalidSnapshot:
-    return InvalidSnapshot(f"{name} is damaged or incomplete: {how}")
+    return InvalidSnapshot(f"{name} is damaged or incomplete: {how}; copy it again, or use another snapshot")
 
 
 def _read(file: _File, progress: Progress) -> Snapshot:

@@ -68,7 +68,7 @@ class DaemonLink:
             try:
                 self.handle_packet(packet, now)
             except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
-                self._log("error", f"invalid packet from the daemon ({error!r}): {packet[:200]!r}")
+                self._log("error", f"invalid packet from the daemon, please report it ({error!r}): {packet[:200]!r}")
 
     def handle_packet(self, packet: bytes, now: float) -> None:
         """Parse one JSON packet from the daemon, and act on each field that it has. Raises if it is malformed."""

@@ -165,7 +165,7 @@ class Guardian:
         self.bootstrap_record.load(data_dir)  # whether this node has ever had the cluster's data
         if error := record_location(location_path, data_dir):
             self.log("warning", error)
-        self.lock = acquire_lock(self.files.file(locks.GUARDIAN_LOCK), "food is already running: {}")
+        self.lock = acquire_lock(self.files.file(locks.GUARDIAN_LOCK), "food is already running: {}; stop it first")
         if not self.foreground and not self.external and has_parent_exited():
             # The start was killed. The stop after it may have found this lock free, so food must not come up any more.
             raise StartRefused(
@@ -313,7 +313,9 @@ class Guardian:
             return
         if not self.files.is_same_file(locks.GUARDIAN_LOCK, os.fstat(self.lock)):
             reason = f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}"
-            self.log("error", f"{reason}: stopping food, so that it can be restarted")
+            self.log(
+                "error", f"{reason}: stopping food, so that it can be restarted; keep cleanup jobs away from there"
+            )
             self.stop(now)
             self.files.write_reason_for_agent(reason)
         elif self.daemon.pid and self.daemon_lock and not self.files.is_same_file(locks.DAEMON_LOCK, self.daemon_lock):

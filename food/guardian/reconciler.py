@@ -327,7 +327,10 @@ class Reconciler:
             self.reason = self.watchdog.reason_to_kill(now, self.nodes.describe_startup_wait())
             if not self.reason:
                 return False
-            self.outbox.log("error", f"{self.reason}: killing the daemon")
+            remedy = (
+                "; check the disk and the load, or raise watchdog_ms" if self.watchdog.is_checking_heartbeats() else ""
+            )
+            self.outbox.log("error", f"{self.reason}: killing the daemon{remedy}")
         self._killed = True
         if self.phase == "up" and self.adopted:
             # Do not wait for the exit: with a dead disk, the process may hang in the kernel. It runs no more code, so
@@ -349,7 +352,8 @@ class Reconciler:
         came_up = self.phase == "up"
         self.phase = "dead"
         self.reason = self._exit_reason or self.reason or exit_description
-        self.outbox.log("error", f"the daemon exited (last role: {self.role}): {self.reason}")
+        hint = "; dmesg shows whether memory ran out" if "SIGKILL" in self.reason else ""
+        self.outbox.log("error", f"the daemon exited (last role: {self.role}): {self.reason}{hint}")
         if not came_up or not self.adopted:
             # There is nothing to report. Either the agent's start is still waiting, finds the daemon's lock free and
             # fails with the reason, or Pacemaker does not know this daemon.

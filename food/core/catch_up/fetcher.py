@@ -91,7 +91,8 @@ class Fetcher:
             else:
                 return None  # a duplicate, or a chunk of another snapshot
         except ValueError as error:
-            local.outbox.log("warning", f"snapshot from {self.source.node} rejected, retrying: {error}")
+            text = f"snapshot from {self.source.node} rejected, retrying: {error}"
+            local.outbox.log("warning", f"{text}; if this happens often, please report it")
             self._receiver = None
             return None
         self._requested_ms, self.progress_ms = None, now_ms

@@ -204,7 +204,7 @@ class Candidate:
         nodes = local.bootstrap.nodes
         differing_node = next((voter.node for voter, vote in sorted(votes.items()) if vote.nodes != nodes), None)
         if differing_node:
-            self.failure = f"{differing_node} has another node list than {', '.join(nodes)}: not bootstrapping"
+            self.failure = advice.NODE_LISTS_DIFFER.format(node=differing_node, nodes=", ".join(nodes))
             return
         if sorted(member.node for member in votes) != list(nodes):
             return
@@ -272,7 +272,8 @@ class Candidate:
         if self.epoch is None:
             self._request_votes_if_ready(now_ms)  # proof of the peer's termination may have arrived
         if now_ms >= self.deadline_ms:
-            self.failure = f"promotion timed out: {self.describe_wait()}"
+            remedy = "; start food there, or check the network" if self._fetcher else ""
+            self.failure = f"promotion timed out: {self.describe_wait()}{remedy}"
         elif now_ms - self._majority_ms >= self._isolation_ms:
             # Pacemaker restarts daemons that died only after this promote has ended: do not wait for them.
             self.failure = f"isolated: {self._describe_missing_replies()}"
@@ -315,4 +316,4 @@ def _describe_position(position: Position) -> str:
 
 
 def _describe_non_voter(members: MemberList) -> str:
-    return f"this node's store is not in member list version {members.number}: only a voting member can be primary"
+    return advice.NOT_A_VOTER.format(number=members.number)

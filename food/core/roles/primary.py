@@ -366,7 +366,7 @@ class Primary:
         store = sender.store
         if ack.matched > self._local.log.last.index:
             cause = f"{sender.node} reports entry {ack.matched}, which was never appended"
-            return self._local.outbox.log("error", f"invalid acknowledgment ignored: {cause}")
+            return self._local.outbox.log("error", f"invalid acknowledgment ignored: {cause}; please report it")
         self._matched[store] = max(self._matched.get(store, 0), ack.matched)
         self._acked_round[store] = max(self._acked_round.get(store, 0), ack.round)
         self._last_ack_ms[store] = now_ms

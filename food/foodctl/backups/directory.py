@@ -79,7 +79,8 @@ def exclusive_lock(path: Path) -> Iterator[None]:
     while descriptor is None:
         if time.monotonic() > deadline:
             raise Refused(
-                f"another backup has held the lock {path} for {LOCK_WAIT_S:,} s: stop that process, and try again"
+                f"another backup has held the lock {path} for {LOCK_WAIT_S:,} s:"
+                " stop the process that fuser shows for it, and try again"
             )
         time.sleep(LOCK_POLL_S)
         descriptor = _try_lock(path)

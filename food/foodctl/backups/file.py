@@ -301,4 +301,4 @@ class Reader:
         return InvalidBackup(f'{self._name} is not a backup: its first line does not say "{KIND}"')
 
     def _damaged(self, how: str) -> InvalidBackup:
-        return InvalidBackup(f"{self._name} is damaged or incomplete: {how}")
+        return InvalidBackup(f"{self._name} is damaged or incomplete: {how}; copy it again, or use another backup")

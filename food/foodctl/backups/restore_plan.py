@@ -31,7 +31,10 @@ IN_USE = (
     f" its clients out: add users and run foodctl auth enable first, {OPEN_INSTEAD}"
 )
 KEPT = "the cluster has users or roles of its own, and keeps them: those of the file were not restored"
-NOT_RECREATED = "the file's users and roles were not restored: in a cluster that has been in use, only keys are added"
+NOT_RECREATED = (
+    "the file's users and roles were not restored: in a cluster that has been in use, only keys are added;"
+    " create the users that you need with foodctl user add"
+)
 
 
 class BackupOrigin(NamedTuple):

@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import errno
 import json
 import socket
 import time
@@ -223,7 +224,8 @@ def bound(address: str, port: int) -> socket.socket:
             listener.bind((address, port))
             listener.listen(BACKLOG)
         except OSError as error:
-            raise OSError(f"cannot listen on {address} port {port}: {error.strerror}") from None
+            remedy = "; free that port, or choose another" if error.errno == errno.EADDRINUSE else ""
+            raise OSError(f"cannot listen on {address} port {port}: {error.strerror}{remedy}") from None
         listener.setblocking(False)
         stack.pop_all()
     return listener

@@ -157,7 +157,8 @@ class NodeListController(Controller):
             error = ""
             awaits_lookups = self._unresolved_hosts() or self._awaits_pacemaker_names()
             if not self.addresses and not awaits_lookups:
-                error = f"no usable node list from Corosync for node {self._instance.node or 'unknown'}"
+                node = self._instance.node or "unknown"
+                error = f"no usable node list from Corosync for node {node}: check Corosync and its nodelist"
         self.read_error = error
         if error:
             self._backoff.on_failure(now, error)
@@ -248,7 +249,9 @@ class NodeListController(Controller):
     def _resolution_error(self, host: str) -> str:
         first, *others = FAMILIES[self._ip_version]
         family = "" if others else f" to an IPv{first} address, which totem.ip_version requires"
-        return f"Corosync's node address {host!r} cannot be resolved{family}"
+        return (
+            f"Corosync's node address {host!r} cannot be resolved{family}: add it to /etc/hosts, or use an IP address"
+        )
 
     def _link_addresses(self, node: Node) -> str:
         """Return a node's IP addresses, separated by commas.
@@ -287,8 +290,9 @@ def check_addresses(own_name: str, addresses: dict[str, str]) -> str:
     """
     if own_name not in addresses:
         text = f"this node, {own_name}, is not in Corosync's node list ({', '.join(addresses)})"
-        nameless = any(map(is_numeric_address, addresses))  # Pacemaker uses `uname -n` then
-        return text + (f": add `name: {own_name}` to its entry in corosync.conf, on all nodes" if nameless else "")
+        if any(map(is_numeric_address, addresses)):  # nameless nodes, for which Pacemaker uses `uname -n`
+            return f"{text}: add `name: {own_name}` to its entry in corosync.conf, on all nodes"
+        return f"{text}: give it the same name in Pacemaker and Corosync"
     has_loopback = {node: any(map(is_loopback, links.split(","))) for node, links in addresses.items()}
     for node, address in addresses.items():
         if has_loopback[own_name] and not has_loopback[node]:

@@ -72,8 +72,13 @@ class Watchdog:
         if self._stopped_at is not None:
             return f"the daemon did not exit within {STOP_LIMIT_S:.0f} s of the stop request"
         if self._last_beat is None:
-            return f"the daemon did not come up within {self.start_limit_s:.0f} s{waits_for and f': {waits_for}'}"
+            advice = waits_for or "if it has much data to load, raise the start timeout"
+            return f"the daemon did not come up within {self.start_limit_s:.0f} s: {advice}"
         return f"the daemon's loop stalled for {(now - self._last_beat) * 1000:.0f} ms"
+
+    def is_checking_heartbeats(self) -> bool:
+        """Return whether the deadline is that of `watchdog_ms`, and not that of a start or a stop."""
+        return self._stopped_at is None and self._last_beat is not None
 
     def deadline(self) -> float:
         if self._stopped_at is not None:

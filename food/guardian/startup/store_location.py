@@ -39,7 +39,8 @@ def check_location(record_path: str, data_dir: str) -> None:
     alternative = f"to start without that store, remove {record_path}"
     if not record and not current_mtime and os.path.lexists(record_path):
         raise InvalidParameter(
-            f"data_dir={data_dir} has no store, and {record_path}, the store location record, is damaged; {alternative}"
+            f"data_dir={data_dir} has no store, and {record_path}, the store location record, is damaged: "
+            f"check data_dir and its mount. Or, {alternative}"
         )
     # The record dates from when the store got its location. So a newer store was moved here, and an older one is stale.
     if mount not in _mounts() and current_mtime + MTIME_TOLERANCE_S < _mtime(record_path):
