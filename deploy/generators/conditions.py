@@ -5,16 +5,19 @@ from __future__ import annotations
 import re
 
 from food.conditions.catalog import Code
-from food.conditions.entry import Kind
+from food.conditions.entry import Kind, Severity
 from generators import markdown
 
 INTRODUCTION = """\
 food reports these conditions in the node attribute `food-state`, in `foodctl status`, `check` and `doctor`, in the
-metrics and in the log. [Monitor a cluster](../guides/monitoring.md) shows where to find each of those.
+metrics and in the log.
 
 Each heading below is a condition's code. Programs should decide by the code, because messages may be reworded. In the
 messages, words in capitals stand for values. food leaves a remedy out of a message when the remedy cannot work at that
-moment. Any condition that stops the primary's writes is reported as critical.
+moment.
+
+A condition is a warning unless its entry gives another severity. Any condition that stops the primary's writes is
+reported as critical.
 """
 # A placeholder without a space before or after it stands for an optional clause, which brings its own separator.
 OPTIONAL = re.compile(r"(?<=[a-z}])\{\w+\}|\{\w+\}(?=[a-z])")
@@ -31,9 +34,10 @@ def reference_page() -> str:
     for code in Code:
         entry = code.value
         message = re.sub(r"\{(\w+)\}", lambda name: name[1].upper(), OPTIONAL.sub("", entry.template)).replace("`", "")
-        explanation = f"Severity: {entry.severity.name.lower()}. {markdown.from_handbook_root(entry.doc)}".rstrip()
+        severity = "" if entry.severity is Severity.WARNING else f"Severity: {entry.severity.name.lower()}. "
+        explanation = severity + markdown.from_handbook_root(entry.doc)
         sections.setdefault(TITLES.get(entry.kind, DEFAULT_TITLE), []).append(
-            f"### `{code}`\n\n`{message}`\n\n{explanation}"
+            f"### `{code}`\n\n`{message}`\n\n{explanation}".rstrip()
         )
     blocks = (block for title, entries in sections.items() for block in (f"## {title}", *entries))
     return markdown.page("Conditions", "food/conditions/catalog.py", INTRODUCTION, *blocks)

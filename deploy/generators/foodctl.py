@@ -15,19 +15,35 @@ other machines it needs [endpoints and a key file](../guides/connect.md).
 `foodctl COMMAND --help` and `man foodctl` show the same texts as this page.
 [Use food from a shell script](../guides/shell.md) is the introduction, and describes the JSON output.
 """
+# A longer help text that an earlier command has, too, is replaced with a link to that command.
+REPEATED_CHARS_MAX = 75
 
 
-def argument_list(command: argparse.ArgumentParser, skipped: set[str]) -> str:
-    return "\n".join(f"- `{syntax}`: {markdown.from_help(text)}" for syntax, text in arguments(command, skipped))
+def argument_list(name: str, command: argparse.ArgumentParser, skipped: set[str], first_use: dict[str, str]) -> str:
+    """Return a list of a command's arguments. `first_use` records which command first had each help text."""
+    items = []
+    for syntax, text in arguments(command, skipped):
+        first = first_use.setdefault(text, name)
+        if first != name and len(text) > REPEATED_CHARS_MAX:
+            items.append(f"- `{syntax}`: as in [`{first}`](#foodctl-{first.replace(' ', '-')})")
+        else:
+            items.append(f"- `{syntax}`: {markdown.from_help(text)}")
+    return "\n".join(items)
 
 
 def reference_page() -> str:
     top = parser()
-    blocks = [INTRODUCTION, "## Options of every command", argument_list(top, set())]
+    first_use: dict[str, str] = {}
+    blocks = [INTRODUCTION, "## Options of every command", argument_list("", top, set(), {})]
     blocks += ["## Exit codes", markdown.code_block(EXIT_CODES.partition("\n")[2], "text")]
     for name, command in commands(top):
         blocks += [f"{'###' if ' ' in name else '##'} foodctl {name}", markdown.from_help(command.description or "")]
-        if not subcommands(command):
-            blocks += [f"Usage: `foodctl {synopsis(name, command)}`", argument_list(command, option_names(top))]
-            blocks += ["Example:", markdown.code_block((command.epilog or "").removeprefix("Example: "), "sh")]
+        if subcommands(command):
+            continue
+        usage, example = synopsis(name, command), (command.epilog or "").removeprefix("Example: ")
+        if usage != name:
+            blocks.append(f"Usage: `foodctl {usage}`")
+        blocks.append(argument_list(name, command, option_names(top), first_use))
+        if example != f"foodctl {name}":
+            blocks.append(markdown.code_block(example, "sh"))
     return markdown.page("foodctl", "foodctl's --help texts", *blocks)

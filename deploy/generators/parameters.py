@@ -58,5 +58,9 @@ def reference_page() -> str:
         for p in RESOURCE_PARAMETERS
     ]
     overview = markdown.table(("parameter", "default", "reloadable", "purpose"), rows)
-    sections = (f"## `{p.name}`\n\n{markdown.from_handbook_root(markdown_description(p))}" for p in RESOURCE_PARAMETERS)
+    sections = (
+        f"## `{p.name}`\n\n{markdown.from_handbook_root(markdown_description(p))}"
+        for p in RESOURCE_PARAMETERS
+        if markdown_description(p) != f"{p.summary}."  # the table says that already
+    )
     return markdown.page("Resource parameters", "food/guardian/parameters.py", INTRODUCTION, overview, *sections)

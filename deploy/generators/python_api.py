@@ -21,7 +21,7 @@ This page describes the blocking client, `food.Client`. The asyncio client, `foo
 use them with `await`, `async with` and `async for`. [Use food from Python](../guides/python.md) is the introduction.
 
 Import the client, the conditions, the transaction operations and the exceptions from `food`. An argument of type
-`Text` is `bytes`, or a `str` that is encoded as UTF-8.
+`Text` is `bytes`, or a `str` that is encoded as UTF-8. All of food's exceptions derive from `FoodError`.
 """
 SECTIONS: dict[str, list[Any]] = {
     "The client": [client.Client],
@@ -103,7 +103,7 @@ def entry(item: Any) -> Iterator[str]:
     yield f"### `{item.__name__}`"
     if item in CALLED_BY_USERS:
         yield signature(item.__name__, item)
-    if isinstance(item, type) and issubclass(item, Exception):
+    if isinstance(item, type) and issubclass(item, Exception) and item.__base__ is not client.FoodError:
         yield f"Base class: `{item.__base__.__name__}`."
     yield description(item)
     if item is client.Client:

@@ -59,7 +59,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "food has failed on {{ $labels.instance }} within the last hour, and Pacemaker had to restart it."
-          remedy: "`journalctl -t food` there says why, and handbook/reference/messages.md what to do about it. Then run `pcs resource cleanup food`."
+          remedy: "`journalctl -t food` there says why, and what to do about it. Then run `pcs resource cleanup food`."
 
       - alert: FoodOnOneDisk
         expr: food_alone == 1

@@ -25,7 +25,6 @@ from food.install.command import parser as install_parser
 
 FRONT = ROOT / "README.md"
 HANDBOOK = ROOT / "deploy" / "handbook"
-MESSAGES = HANDBOOK / "reference" / "messages.md"
 TWO_NODE_RECOVERY = HANDBOOK / "guides" / "two-node-recovery.md"
 PARAMETERS = HANDBOOK / "reference" / "parameters.md"
 PAGES = sorted(
@@ -401,14 +400,9 @@ def test_quotes_are_taken_only_from_the_heads_of_list_items() -> None:
     assert quotes(text) == ["one", "two, too", "three", "four"]
 
 
-@pytest.mark.parametrize(
-    "page, minimum",
-    [(MESSAGES, 120), (TWO_NODE_RECOVERY, 8)],  # conditions.md is generated from the code
-    ids=["messages", "two-node-recovery"],
-)
-def test_quoted_messages_are_in_the_code(page: Path, minimum: int) -> None:
-    found = quotes(page.read_text())
-    assert len(found) >= minimum, "does each list item still begin with its quoted messages?"
+def test_quoted_messages_are_in_the_code() -> None:
+    found = quotes(TWO_NODE_RECOVERY.read_text())
+    assert len(found) >= 8, "does each list item still begin with its quoted messages?"
     assert [quote for quote in found if not is_in_the_code(quote)] == []
 
 

@@ -19,12 +19,11 @@ from support.foodctl import Foodctl
 from support.long import LONG
 from support.marks import only_long
 from support.misconfigurations import CASES, PASSWORD, VERSION, facts_of, recorded
-from support.paths import ROOT
 
 from food.conditions.catalog import Code, Condition
 from food.foodctl.doctor import command
 from food.foodctl.doctor.checks.run import run_checks as with_remark
-from food.foodctl.doctor.finding import Finding
+from food.foodctl.doctor.finding import MEANINGS, Finding
 from food.foodctl.facts import gather, scheduler
 from food.foodctl.facts.model import Certificates, Facts, FoodResource, Forecast
 from food.foodctl.pacemaker import cli
@@ -88,11 +87,10 @@ def test_findings(name: str) -> None:
     assert not [one for one in judge(dataclasses.replace(facts, has_pcs=False)) if "pcs " in one.line()]
 
 
-def test_the_page_has_an_entry_for_every_finding() -> None:
+def test_every_finding_has_a_meaning_for_the_handbook() -> None:
     source = "".join(path.read_text() for path in Path(command.__file__).parent.rglob("*.py"))
     made = set(re.findall(r'Finding\(\s*[^"]+?,\s*"([a-z-]+)"', source))
-    page = (ROOT / "deploy" / "handbook" / "reference" / "findings.md").read_text()
-    assert len(made) > 25 and made == set(re.findall(r"^- `([a-z-]+)`$", page, re.M))
+    assert len(made) > 25 and made == set(MEANINGS)
 
 
 def test_remedy_keeps_fabric_agent_and_adds_power_device() -> None:

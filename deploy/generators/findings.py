@@ -1,0 +1,66 @@
+"""Generate the reference page of the doctor's findings and its JSON output."""
+
+from __future__ import annotations
+
+from food.foodctl.doctor.finding import MEANINGS
+from generators import markdown
+
+INTRODUCTION = """\
+`foodctl doctor` prints each problem that it finds as a *finding*, with a level, a name and a remedy. A *danger* is an
+outage, or something that endangers data or failover, and makes the doctor exit with 1. A *warning* or a *note* does
+not change the exit code. The level often depends on the cluster, above all on whether food has exactly
+[two members](../concepts/two-nodes.md).
+"""
+JSON_OUTPUT = """\
+## JSON output
+
+`foodctl doctor --output json` prints one object, which is shortened and indented here:
+
+```
+{"safe": false,
+ "findings": [{"level": "danger", "name": "method-cycle", "text": "…", "remedy": "…", "command": "pcs …"}],
+ "pause": {
+   "estimates": [{"resource": "food", "node": "n2", "primary": true,
+                  "terms": [{"name": "token", "seconds": 0.45}, …],
+                  "plus_fence_device": true, "unknown": "", "seconds": 2.5}, …],
+   "advice": [{"setting": "transition-delay", "saves_seconds": 1.0, "text": "…", "command": "crm_attribute …"}],
+   "timeouts": [{"resource": "food", "failover_s": 11, "is_set": true, "timeout_s": 14.0, "ttl_s": 21.0,
+                 "patroni": {"ttl": 39, …}, "kubernetes": {"leader-elect-lease-duration": 36, …}}]}}
+```
+
+- `safe` is false if a finding is a danger.
+- Scripts should rely on a finding's `level` (`danger`, `warning` or `note`) and `name`, because `text` and `remedy` may
+  be reworded. `command` is empty if there is none.
+- `pause` is present with or without the option `--pause`. In each estimate, `seconds` is the sum of the terms, or 0 if
+  writes would not stop. If there is no estimate, `seconds` is null, and `unknown` gives the reason in words.
+- `timeouts` has the settings for applications, in seconds. If `is_set` is false, `failover_s` is unset or too short,
+  and the entry is for the recommended value.
+
+With the [exit codes](foodctl.md#exit-codes) 2 and 3, the object has the fields `error` and `code` instead.
+
+## Terms of the pause estimate
+
+`foodctl doctor --pause` estimates how long writes would stop after the loss of a node, as the sum of these terms. It
+omits those that are zero.
+
+| term | what the failover waits for |
+|---|---|
+| `token` | Corosync notices the loss, after 0.9 times its runtime token timeout. |
+| `consensus` | Corosync's runtime consensus timeout. |
+| `quorum_device` | Its vote, after 0.8 times `quorum.device.timeout`, minus the two terms above. |
+| `transition_delay` | Pacemaker's `transition-delay`. |
+| `controller_sleep` | 1 s for pending CIB updates, unless `transition-delay` is at least 30 ms. |
+| `controller` | 0.3 s for Pacemaker to plan the recovery and request the fencing. |
+| `priority_fencing_delay` | Pacemaker's `priority-fencing-delay`, if it applies to this node. |
+| `kdump` | The timeout of a fence_kdump device that is tried first. |
+| `device_delay` | Each device's `pcmk_delay_base` and `delay`, and half of the random part up to `pcmk_delay_max`. |
+| `sbd_msgwait` | The `msgwait` timeout in the header of sbd's shared disk. |
+| `watchdog_timeout` | Pacemaker's `stonith-watchdog-timeout`, if the node has no fence device. |
+| `food` | 0.15 s from the fencing report to the first acknowledged write. |
+"""
+
+
+def reference_page() -> str:
+    table = markdown.table(("name", "meaning"), ((f"`{name}`", meaning) for name, meaning in MEANINGS.items()))
+    source = "food/foodctl/doctor/finding.py and deploy/generators/findings.py"
+    return markdown.page("The doctor's findings", source, INTRODUCTION, table, JSON_OUTPUT)
