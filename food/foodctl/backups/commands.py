@@ -47,14 +47,16 @@ def _add_backup(commands: Commands) -> None:
         "--keep",
         type=_deferring_errors(integer(NUMBER_MAX, 1)),
         metavar="N",
-        help="add a verified backup to the directory, and delete this node's older backups beyond the newest N",
+        help="add a verified backup to the directory, and delete this node's older backups beyond the newest N. "
+        "Backups with more than twice the keys, with another --id, or from before `member bootstrap` or "
+        "`member survive` stay",
     )
     saving.add_argument(
         "--overdue-h",
         type=_deferring_errors(integer(HOURS_MAX, 1)),
         metavar="HOURS",
         help="make `foodctl check` warn if this backup fails, or if no later backup succeeds within HOURS; needs "
-        "--keep, and root on a node",
+        "--keep, and root on a node. Give it to only one schedule per node and resource, because they share one alarm",
     )
     saving.add_argument("--no-users", action="store_true", help="omit users and roles from the backup")
     saving.add_argument(
@@ -112,7 +114,8 @@ def _add_check_backup(commands: Commands) -> None:
     checking = commands.add(
         "check-backup",
         do_check_backup,
-        "Checks that a backup is complete and undamaged, or that food can import an etcd snapshot.",
+        "Checks that a backup is complete and undamaged, or that food can import an etcd snapshot. Exits with 6 if "
+        "it is damaged, and with 3 if this machine cannot check it.",
         example="food.backup",
     )
     checking.add_argument("file", help="the backup or etcd snapshot to check; - reads from standard input")
@@ -186,7 +189,9 @@ def _add_restore(commands: Commands) -> None:
         action="store_true",
         help="restore into a cluster that has keys, adding only the missing ones; not for etcd snapshots",
     )
-    _add_import_options(restoring, "skip the keys with this prefix")
+    _add_import_options(
+        restoring, "skip the file's keys with this prefix; --replace still deletes the cluster's keys that have it"
+    )
     restoring.add_argument(
         "--above",
         type=integer(ABOVE_MAX),
