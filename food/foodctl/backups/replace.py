@@ -140,9 +140,12 @@ def _prepare(options: argparse.Namespace, client: Client, seen: ReplacementStatu
     if saved_file:
         saved_file.require_usable(seen)
         warn(f"the cluster's {pluralize(seen.keys, 'key')} will be replaced with {new_keys}")
-        warn(f"the current keys are first saved in {saved_file.directory}; leases, their keys, users and roles stay")
+        warn(f"the current keys are first saved in {saved_file.directory}")
     else:
         warn(f"the cluster will get {new_keys}; its former keys stay saved in {os.fsdecode(seen.saved_at)}")
+    warn("the cluster's leases, their keys, users and roles stay, and those of the file are left out")
+    for prefix in options.without:
+        warn(f"--without does not spare the cluster's keys: those with the prefix '{prefix}' are DELETED, too")
     warn("requests fail meanwhile: pause Patroni, and stop Kubernetes' API servers first")
     if seen.prevents_downgrade:
         warn("this prevents a downgrade: food 0.4.0 and older cannot open the cluster's data afterwards")

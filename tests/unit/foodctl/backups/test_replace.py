@@ -267,12 +267,15 @@ def test_file_that_changes_after_its_check_is_not_served(world):
 def test_refusals_come_before_any_change(world, monkeypatch):
     def refused(*words, code=6):
         last = world.cluster.local.log.last
-        world.foodctl("restore", "--replace", *words, code=code)
+        result = world.foodctl("restore", "--replace", *words, code=code)
         assert world.cluster.local.log.last == last and not [*world.here.iterdir()]
+        return result
 
     (damaged := world.directory / "damaged").write_bytes(world.file.read_bytes().replace(b"new", b"NEW"))
     refused("--yes", damaged)
     refused(world.file)  # nobody can be asked
+    plan = refused(world.file, "--without", "/one/", "--without", "/other/").err
+    assert "/one/" in plan and "/other/" in plan, "the operator must learn that these keys are deleted"
     refused("--yes", "--missing", world.file, code=2)
     with monkeypatch.context() as patch:
         patch.setattr(replace_saved, "mount_of_directory", lambda _: Mount("/tmp", "0:1", "tmpfs"))
