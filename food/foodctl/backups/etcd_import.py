@@ -38,6 +38,10 @@ BLOCKERS_SHOWN = 20  # blockers that `restore` lists in its error
 
 UNFINISHED = "the import is unfinished: run the same command again, or foodctl restore --give-up"
 ABORTED_OTHER = "an earlier, unfinished restore was aborted, but the import has not begun: run the same command again"
+REPLACE_OMITS = (
+    "--replace accepts a cluster that has keys, but leaves out the snapshot's users, roles and keys with a lease, such"
+    " as Patroni's leader key"
+)
 OPEN = (
     "authentication is disabled, so the cluster is open: every client that connects can read and write every key."
     " foodctl auth enable restricts access"
@@ -123,7 +127,7 @@ def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
 def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
     if options.missing:
         raise ValueError(
-            f"{name} is a snapshot of etcd, whose keys cannot be added to others: leave out --missing, or use --replace"
+            f"{name} is a snapshot of etcd, whose keys cannot be added to others: leave out --missing. {REPLACE_OMITS}"
         )
     with open_contents(options, file, name) as (contents, created_at_s):
         require_importable(contents, name)
@@ -196,7 +200,7 @@ def _import(client: Client, contents: Contents, revision: int, with_users: bool)
                 raise Refused(IMPORTED_WITHOUT_USERS) from None
             return contents.keys
         if error.reason == Reason.NOT_EMPTY:
-            raise Refused(f"{error}. To replace the cluster's keys, use --replace") from None
+            raise Refused(f"{error}. To migrate from etcd, empty the cluster first. {REPLACE_OMITS}") from None
         raise Refused(f"{error}, or use --no-users") if error.reason == Reason.PLAINTEXT else error from None
     with _with_remedy(UNFINISHED):
         _send(client, contents)

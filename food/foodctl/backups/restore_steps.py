@@ -98,7 +98,8 @@ def restoring(client: Client, backup: VerifiedBackup, size: int, options: Option
         unfinished = ", from an unfinished restore of another file" if marks.leases else ""
         raise Refused(
             f"the cluster has {pluralize(keys, 'key', grouped=False)}{unfinished}: a backup can be restored only"
-            " into an empty one. To add only the missing keys, use --missing. To undo all later writes, use --replace"
+            " into an empty one. To add only the missing keys, use --missing. To undo all later writes, use --replace,"
+            " which does not restore users and roles"
         )
     steps = _plan_steps(client, backup.users, bool(keys), marks, options)
     needed = RESTORE_LEASES if steps.has_grant else [RESTORE_LEASE]

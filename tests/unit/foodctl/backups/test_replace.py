@@ -158,6 +158,8 @@ def test_backup_replaces_the_keys_and_can_be_restored_again_on_purpose(world):
 def test_snapshot_of_etcd_loses_its_leases_and_their_keys(world):
     rows = [[b"a", b"new", 3, 2, 2, 0], [b"its lock", b"", 4, 4, 1, 7], [b"other", b"", 5, 5, 1, 8]]
     path, before = Content("", rows, {7: 1_000, 8: 1_000}).save(world.directory / "db"), world.cluster.state.revision
+    for words, code in ((), 6), (("--missing",), 2):
+        assert etcd_import.REPLACE_OMITS in world.foodctl("restore", path, *words, code=code).err
     assert world.foodctl(*REPLACE, path, code=0).json()["left_out"] == 2
     state = world.cluster.state
     assert world.keys == {b"a": b"new"} | HELD and state.rows[b"a"].created > before
