@@ -36,20 +36,21 @@ def check_location(record_path: str, data_dir: str) -> None:
     record = read_json(record_path)
     former_dir, mount = str(record.get("data_dir", data_dir)), str(record.get("mount", "/"))
     former_mtime, current_mtime = _store_mtime(former_dir), _store_mtime(data_dir)  # 0 if there is no store
-    alternative = f"to start without that store, remove {record_path}"
+    # The agent drops this from a long exit reason. The warning comes first, so that no truncation leaves only the step.
+    alternative = f"Or, to start without that store, which can lose acknowledged writes, remove {record_path}"
     if not record and not current_mtime and os.path.lexists(record_path):
         raise InvalidParameter(
             f"data_dir={data_dir} has no store, and {record_path}, the store location record, is damaged: "
-            f"check data_dir and its mount. Or, {alternative}"
+            f"check data_dir and its mount. {alternative}"
         )
     # The record dates from when the store got its location. So a newer store was moved here, and an older one is stale.
     if mount not in _mounts() and current_mtime + MTIME_TOLERANCE_S < _mtime(record_path):
-        raise NotMounted(mount, f"the store is on {mount}, which is not mounted: mount it; {alternative}")
+        raise NotMounted(mount, f"the store is on {mount}, which is not mounted: mount it. {alternative}")
     if former_mtime > current_mtime + MTIME_TOLERANCE_S:
         contents = "an older store" if current_mtime else "no store"
         raise InvalidParameter(
             f"data_dir={data_dir} has {contents}, but the most recently used store is in {former_dir}: move the files "
-            f"from there to {data_dir}. Or, {alternative}"
+            f"from there to {data_dir}. {alternative}"
         )
 
 

@@ -75,13 +75,17 @@ def test_missing_libraries(monkeypatch):
     assert_shown(str(caught.value), "switch back; otherwise install what is missing")
 
 
-@pytest.mark.parametrize(("mount", "remedy"), [("/mnt" + "/late" * 20, "mount it"), ("/", "move the files")])
-def test_abandoning_the_store_is_never_the_only_remedy_shown(mount, remedy, tmp_path):
+@pytest.mark.parametrize(
+    ("mount", "remedy"), [("/mnt" + "/late" * 20, "mount it"), ("/d", "mount it"), ("/", "move the files")]
+)
+def test_abandoning_the_store_is_never_the_only_remedy_shown_and_has_a_warning(mount, remedy, tmp_path):
     (tmp_path / "food.db").touch()
     write_json(str(tmp_path / "record"), {"data_dir": str(tmp_path), "mount": mount})
     with pytest.raises(parameters.InvalidParameter) as caught:
         store_location.check_location(str(tmp_path / "record"), str(tmp_path / "another"))
     assert_shown(str(caught.value), remedy)
+    assert "lose" in str(caught.value).partition(f"remove {tmp_path}/record")[0]
+    assert "remove" not in fit_exit_reason(str(caught.value))
 
 
 def test_any_text_fits_and_keeps_its_remedy():
