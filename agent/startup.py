@@ -95,10 +95,19 @@ def launch_guardian(arguments: list[str]) -> None:
 
     problem = wait_until_ready(check_guardian, confirm_ready)
     if problem:
-        reason = (problem == NOT_UP and recorded_reason()) or problem
-        if reason == NOT_UP:
-            reason += ": if it has much data to load, raise the start timeout"
-        raise OcfError(OCF_ERR_GENERIC, START_TIMED_OUT + reason)
+        raise start_timeout_error(problem)
+
+
+def start_timeout_error(problem: str) -> OcfError:
+    """Return the error for a start that timed out while the guardian runs. `problem` is from `wait_until_ready`.
+
+    A running daemon's reply takes precedence over the recorded reason, which may date from before the last stop.
+    """
+    if problem == NOT_UP or not is_daemon_running():
+        problem = recorded_reason() or problem
+    if problem == NOT_UP:
+        problem += ": if it has much data to load, raise the start timeout"
+    return OcfError(OCF_ERR_GENERIC, START_TIMED_OUT + problem)
 
 
 def wait_until_ready(check_guardian: "Callable[[bool], bool]", query_daemon: "Callable[[float], None]") -> str:
@@ -157,9 +166,9 @@ def adopt_instance() -> None:
     problem = wait_until_ready(ExternalGuardian().check, request_adoption)
     if not problem:
         return
-    reason, unit = recorded_reason() or problem, systemd_unit()
     if is_guardian_running():
-        raise OcfError(OCF_ERR_GENERIC, f"{unit} did not come up in time: {reason}")
+        raise start_timeout_error(problem)
+    reason, unit = recorded_reason() or problem, systemd_unit()
     detail = f" (last reason: {reason})" if reason != NOT_UP else ""
     raise OcfError(
         OCF_ERR_GENERIC, f"external is true, and food is not running here: systemctl enable --now {unit}{detail}"

@@ -163,6 +163,21 @@ def test_a_start_that_times_out_reports_the_daemons_last_reply(run_dir, monkeypa
     )
 
 
+@pytest.mark.parametrize(
+    ("problem", "is_running", "cause"),
+    [("its reply", True, "its reply"), ("its reply", False, "recorded"), (startup.NOT_UP, True, "recorded")],
+)
+def test_an_adoption_that_times_out_reports_the_current_cause(run_dir, monkeypatch, problem, is_running, cause) -> None:
+    """A daemon that systemd runs outlives a stop, and so does the reason of a failure that it reported."""
+    (run_dir / "reason").write_text("recorded")
+    monkeypatch.setattr(startup, "wait_until_ready", lambda *_: problem)
+    monkeypatch.setattr(startup, "is_guardian_running", lambda: True)
+    monkeypatch.setattr(startup, "is_daemon_running", lambda: is_running)
+    with pytest.raises(ocf.OcfError) as caught:
+        startup.adopt_instance()
+    assert (caught.value.code, str(caught.value)) == (ocf.OCF_ERR_GENERIC, startup.START_TIMED_OUT + cause)
+
+
 def test_a_daemon_that_does_not_reply_is_not_taken_for_started(monkeypatch) -> None:
     monkeypatch.setattr(startup, "is_daemon_running", lambda: True)
     monkeypatch.setattr(startup, "confirm_ready", mock.Mock(side_effect=daemon_client.RequestTimeout(1, "")))
