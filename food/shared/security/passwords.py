@@ -106,11 +106,14 @@ def verify_login(password: bytes, stored: bytes, decoys: Set[bytes]) -> bool:
 
     `decoys` has the `decoy_for` of every user's hash. A failure computes one hash of each kind, so its duration does
     not reveal whether the user exists. A fixed delay would not do: concurrent logins would show the difference in work.
-    Raises OSError like `verify_password`.
+    Raises OSError like `verify_password`, after the same work.
     """
-    if verify_password(password, stored):
-        return True
-    for decoy in {b"", *decoys} - {decoy_for(stored)}:
-        with suppress(OSError):
-            verify_password(password, decoy)
-    return False
+    matches = False
+    try:
+        matches = verify_password(password, stored)
+    finally:
+        if not matches:
+            for decoy in {b"", *decoys} - {decoy_for(stored)}:
+                with suppress(OSError):
+                    verify_password(password, decoy)
+    return matches

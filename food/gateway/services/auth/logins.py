@@ -52,6 +52,7 @@ class Logins:
         self._decoys: set[bytes] = set()  # one for each kind of hash in the user table
         self._decoys_status: queries.UsersStatus | None = None  # the version of that table
         self._reading_decoys = asyncio.Lock()
+        self._bcrypt_error = ""  # why the last check of a bcrypt hash was impossible
 
     async def refresh(self) -> None:
         """Reload the secret that signs login tokens, and the setting whether authentication is enabled.
@@ -160,14 +161,18 @@ class Logins:
         if key not in self._checks:
             self._checks[key] = asyncio.create_task(self._verify(password, stored))
             self._checks[key].add_done_callback(partial(self._on_checked, key))
-        try:
-            return await asyncio.shield(self._checks[key])
-        except OSError as error:
-            raise EtcdError(UNAVAILABLE, f"food: {error}") from None
+        return await asyncio.shield(self._checks[key])
 
     async def _verify(self, password: bytes, stored: bytes) -> bool:
         await self._refresh_decoys()
-        return await self._run_in_hasher(passwords.verify_login, password, stored, self._decoys)
+        try:
+            matches = await self._run_in_hasher(passwords.verify_login, password, stored, self._decoys)
+        except OSError as error:  # only for the log: it would tell the client that the user exists
+            self._bcrypt_error = str(error)
+            return False
+        if passwords.is_bcrypt(stored):
+            self._bcrypt_error = ""
+        return matches
 
     async def _refresh_decoys(self) -> None:
         """Find out which kinds of password hashes the users have, if the user table has changed. Raises EtcdError."""
@@ -191,5 +196,8 @@ class Logins:
 
         An unknown user name is not logged: it may be a password typed into the wrong field.
         """
-        self._refusals.add("login", f"wrong password for user {name!a}" if user else "login as an unknown user")
+        if user and self._bcrypt_error and passwords.is_bcrypt(user[0]):
+            self._refusals.add("login", f"login as user {name!a}: {self._bcrypt_error}", "bcrypt")
+        else:
+            self._refusals.add("login", f"wrong password for user {name!a}" if user else "login as an unknown user")
         return EtcdError(*LOGIN_FAILED)

@@ -70,6 +70,23 @@ async def test_every_failed_login_computes_the_same_hashes(services, state):
 
 
 @served
+async def test_missing_bcrypt_is_logged_and_hidden_from_the_client(services, state):
+    await burst(services, state, [])
+    await state.write("auth", "add_user", ["imported", b"$2a$04$" + b"a" * 53])
+    with (
+        mock.patch.object(passwords, "LIBCRYPT", ()),
+        mock.patch.object(passwords, "_derive_hash", return_value=b"x") as derive,
+        mock.patch.object(logins, "PENALTY_S", 0),
+        mock.patch("food.gateway.reports.report") as log,
+    ):
+        for attempts, name in enumerate(("nobody", "imported"), 1):
+            with pytest.raises(EtcdError) as refused:
+                await services.logins.authenticate({"name": name, "password": "guess"})
+            assert refused.value.args == LOGIN_FAILED and derive.call_count == attempts
+    assert ["libxcrypt" in call.args[1] for call in log.call_args_list] == [False, True]
+
+
+@served
 async def test_a_password_that_changes_during_a_login_is_checked_again(services, state):
     await burst(services, state, [])
     check, changes = services.logins._matches, []
