@@ -14,7 +14,7 @@ from generators import markdown
 
 INTRODUCTION = """\
 Each node serves these Prometheus metrics at `/metrics`, on `metrics_port` and on `etcd_port`.
-[Monitor a cluster](../guides/monitoring.md#prometheus) shows how to enable and scrape them, and which to look at first.
+[Monitor a cluster](../guides/monitoring.md#prometheus) shows how to enable and scrape them.
 
 A gauge whose description begins with "Whether" is 1 or 0. A node omits a metric whose value it does not know: for
 example, only the primary reports `food_failover_ready`. [Status output](status.md#metric-labels) lists the labels'

@@ -252,7 +252,8 @@ PARAMETERS = (
         " authentication and serves no keys.",
         if_unset="off", gateway_option="--metrics-port"),
     Parameter("data_dir", path, "Data directory",
-        "The [data directory](guides/configure.md), on a local file system. ID stands for the resource's name.",
+        "The [data directory](guides/configure.md#move-the-data-directory), on a local file system. ID stands for the "
+        "resource's name.",
         if_unset="/var/lib/food/ID"),
     Parameter("key_file", path, "File with the cluster's secret",
         "The file with the [cluster's secret](guides/security.md#the-clusters-secret): at least 32 random bytes,"
