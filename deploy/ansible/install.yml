@@ -101,7 +101,7 @@
       ansible.builtin.assert:
         that: food_has_setup | bool or not food_applies | bool
         fail_msg: >-
-          The bundle has {{ food_before.stdout_lines[0] }}, and this playbook needs 0.4.1 or newer to create or change
+          The bundle has {{ food_before.stdout_lines[0] }}, and this playbook needs 0.5.0 or newer to create or change
           the clone. Use a newer bundle, or the playbook of the bundle's release.
         quiet: true
 

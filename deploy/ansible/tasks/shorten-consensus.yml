@@ -18,7 +18,7 @@
       ansible.builtin.shell: |
         version=$(food --version) || exit 1
         if [ "${version#food 0.[0-3].}" != "$version" ] || [ "${version%+*}" = "food 0.4.0" ]; then
-          echo "food_short_consensus needs food 0.4.1 or newer: upgrade first, or remove the variable" >&2
+          echo "food_short_consensus needs food 0.5.0 or newer: upgrade first, or remove the variable" >&2
           exit 1
         fi
         for lock in /run/food/*/daemon.lock; do

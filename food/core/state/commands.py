@@ -31,7 +31,7 @@ BATCHED_QUERIES_MAX = 4  # queries in one request, which all see the same state
 LOG_VERSION = 5
 # The primary raises the log to these versions only when a command needs them. Until then, nodes can be downgraded.
 ON_DEMAND_VERSION, REPLACE_VERSION = 4, 5
-ON_DEMAND_RELEASES = {ON_DEMAND_VERSION: "food 0.2.0", REPLACE_VERSION: "food 0.4.1"}  # the first that supports each
+ON_DEMAND_RELEASES = {ON_DEMAND_VERSION: "food 0.2.0", REPLACE_VERSION: "food 0.5.0"}  # the first that supports each
 CLUSTER_SESSIONS_VERSION = 3  # from this version on, session IDs also depend on the cluster ID
 IMPORT_OPS = ("import_begin", "import_rows", "import_end", "import_give_up")  # food/core/state/imports.py
 REPLACE_OPS = (  # food/core/state/replacement.py

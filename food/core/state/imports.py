@@ -70,7 +70,7 @@ REPLACEMENT_IN_PROGRESS = Result(
     "refused",
     {
         "text": "foodctl restore --replace is unfinished: wait for it. If it was interrupted, run it again, or run"
-        " foodctl restore --give-up (food 0.4.1 or newer), which goes back to the former keys",
+        " foodctl restore --give-up (food 0.5.0 or newer), which goes back to the former keys",
         "reason": Reason.IMPORTING,
     },
 )

@@ -117,7 +117,7 @@ def _status(client: Client) -> ReplacementStatus:
     try:
         reply = client._run(Request("r", "replacement", ()))
     except BadRequest:  # the query is unknown there
-        raise Refused("restore --replace needs food 0.4.1 or newer on every member: upgrade food there") from None
+        raise Refused("restore --replace needs food 0.5.0 or newer on every member: upgrade food there") from None
     fields = reply[: len(STATUS_TYPES)] if type(reply) is list else []  # a newer daemon may append more
     if [*map(type, fields)] != STATUS_TYPES:
         raise ProtocolError("invalid reply to the query for the state of foodctl restore --replace")

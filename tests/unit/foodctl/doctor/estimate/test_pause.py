@@ -383,7 +383,7 @@ def test_a_released_daemon_is_recognized_by_its_status() -> None:
         return from_wire(NodeStatus, {"node": node, "self": {"version": version}, "members": members})
 
     assert (predates_codes(status("n1")), predates_codes(status("n1", state_code="in_sync"))) == (True, False)
-    for version, is_old in (("0.4.0", True), ("0.4.0+20260101.120000", True), ("0.4.1", False)):
+    for version, is_old in (("0.4.0", True), ("0.4.0+20260101.120000", True), ("0.5.0", False)):
         assert gather._has_old_pause_threshold(status("n1", version, state_code="in_sync")) == is_old
 
 
