@@ -158,7 +158,8 @@ class Code(Enum):
     NOT_ADOPTED = Entry(Kind.ROLE, WARNING, "resource not started: food runs, but is not adopted by Pacemaker",
         doc="With `external=true`: let Pacemaker start the resource on this node.")
     FOREIGN_STORE = Entry(Kind.ROLE, WARNING, "this data directory is from a different cluster than {nodes}",
-        doc="Move its data directory away. The node then starts again as a learner.")
+        doc="Decide which cluster has the right data. On the other cluster's nodes, move the data directory away, which"
+            " loses the writes that only they hold. They then start again as learners.")
     MISPLACED_STORE = Entry(Kind.ROLE, WARNING, "this data directory belongs to {node}",
         "return it there, or move it away if {node} has a copy",
         doc="Disks or node names were swapped, or a data directory was copied. Return the store: it may be the only one"
