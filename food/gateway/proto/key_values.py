@@ -15,6 +15,7 @@ from food.shared.wire.queries import Row
 LOW_BITS = 14  # two bytes of a varint
 LOW = 2**LOW_BITS - 1
 FIELDS_KEPT = 4_000
+PARTS_MAX = 1_000  # then they are joined: until its join ends, each part takes 100 bytes besides its content
 
 
 def to_key_value(row: Row) -> dict[str, Any]:
@@ -50,6 +51,7 @@ class KeyValues(Sequence[dict[str, Any]]):
 
     def encoded(self, tag: bytes) -> list[bytes]:
         """Encode the rows as a repeated protobuf field with this tag, and return the parts to be joined."""
+        joined: list[bytes] = []
         parts: list[bytes] = []
         items, (keys, versions, values, leases, highs), lows = _items(tag), _FIELDS, _LOWS
         join = b"".join
@@ -64,7 +66,10 @@ class KeyValues(Sequence[dict[str, Any]]):
                 values[len(value)], value, leases[lease],
             ))  # fmt: skip
             parts += items[len(one)], one
-        return parts
+            if len(parts) >= PARTS_MAX:
+                joined.append(join(parts))
+                parts = []
+        return joined + parts
 
 
 class _Fields(dict[int, bytes]):

@@ -32,3 +32,11 @@ def test_rows_are_encoded_alike_when_the_cache_of_numbers_overflows(monkeypatch)
     rows = KeyValues([[b"k", b"v", 2, 2, 1, 10**15 + number] for number in range(5)])
     assert encode(RANGE, {"kvs": rows}) == encode(RANGE, {"kvs": [*rows]})
     assert len(key_values._FIELDS[3]) <= 2, "the cache of lease IDs"
+
+
+def test_rows_are_encoded_alike_when_they_are_joined_in_several_steps(monkeypatch):
+    monkeypatch.setattr(key_values, "PARTS_MAX", 4)
+    r = Random(SEED)
+    for count in range(8):
+        rows = KeyValues([some_row(r) for _ in range(count)])
+        assert encode(RANGE, {"kvs": rows}) == encode(RANGE, {"kvs": [*rows]})
