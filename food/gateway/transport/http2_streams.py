@@ -21,6 +21,7 @@ from food.gateway.transport.frames import (
     DATA,
     END_STREAM,
     FRAME_BYTES_MAX,
+    FRAME_HEADER,
     HEADERS,
     INITIAL_WINDOW,
     NO_ERROR,
@@ -94,7 +95,7 @@ class Streams:
         self.response_memory = {"RangeResponse": reads, "TxnResponse": writes, "DeleteRangeResponse": writes}
         self._transport = transport
         self._request_buffers = request_buffers
-        self._written: list[bytes] = []  # frames written in one loop iteration are sent together
+        self._written: list[bytes | memoryview] = []  # frames written in one loop iteration are sent together
         self._streamed = 0  # bytes of DATA among them
 
     @property
@@ -275,10 +276,12 @@ class Streams:
 
     def _write_frame(self, stream: Stream, kind: int, flags: int, payload: bytes | memoryview) -> None:
         if kind == DATA:
-            self.window -= len(payload)
-            stream.credit -= len(payload)
-            self._streamed += len(payload)
-            self.write(frame(DATA, flags, stream.id, payload))
+            size = len(payload)
+            self.window -= size
+            stream.credit -= size
+            self._streamed += size
+            self.write(FRAME_HEADER.pack(size >> 8, size & 0xFF, DATA, flags, stream.id))
+            self._written.append(payload)  # not joined to its header, because `flush` copies it anyway
         else:
             self.write_headers(stream.id, flags, payload)
         if flags & END_STREAM:
