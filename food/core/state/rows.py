@@ -106,8 +106,12 @@ class Row(bytes):
 def first_rows(values: Mapping[bytes, bytes], revision: int) -> tuple[dict[bytes, Row], int]:
     """Build the rows for new keys without a lease, created at `revision`. Return them and the XOR of their hashes."""
     meta, rows, digests = _META.pack(revision, revision, 1, 0), {}, []
+    # The hashes are those of `Row.of`. Their input begins alike for keys of one length, and copying a hasher is cheap.
+    begun = {length: blake2b(b"%d %b" % (length, meta), digest_size=HASH_BYTES) for length in {*map(len, values)}}
     for key, value in values.items():
-        digests.append(digest := blake2b(b"%d %b%b%b" % (len(key), meta, key, value), digest_size=HASH_BYTES).digest())
+        hasher = begun[len(key)].copy()
+        hasher.update(key + value)
+        digests.append(digest := hasher.digest())
         rows[key] = Row(digest + meta + value)
     return rows, reduce(xor, unpack(f">{len(digests)}Q", b"".join(digests)), 0)
 
