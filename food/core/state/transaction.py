@@ -227,7 +227,8 @@ def _check_compare(compare: Any) -> None:
 def _check_op(op: Any, items_max: int) -> int:
     """Validate one operation, and return how many are nested in it. A nested list may have `items_max` items."""
     match op:
-        case ["put", bytes(key), value, lease] if lease is None or is_int64(lease):
+        # The pattern `bytes(key)` would take 40 % of the time that a transaction of many puts needs for validation.
+        case ["put", key, value, lease] if type(key) is bytes and (lease is None or is_int64(lease)):
             check_key(key)
             if value is not None and type(value) is not bytes:
                 raise InvalidCommand(
