@@ -44,7 +44,7 @@ from food.daemon.net.wire import ACCEPTS_NEW_FIELDS, decode, encode
 from food.daemon.status import keys_text
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.store import Store, quarantine
-from food.daemon.ticks import LIMIT_MS_MIN, TickScheduler
+from food.daemon.ticks import LIMIT_MS_MIN, TICK_MS, TickScheduler
 from food.shared.logger import Logger
 from food.shared.plurals import pluralize
 from food.shared.security.encryption_keys import DaemonKeys
@@ -57,6 +57,7 @@ SPACE_CHECK_MS, SPACE_CHECK_BYTES = 200, MIB  # free space is measured after thi
 SPACE_CHECK_IDLE_MS = 1_000  # if nothing was written
 # Writing more between two space checks ends idle mode, so that ticks keep the quota current.
 IDLE_WRITE_BYTES_MAX = 64 * 1024
+AWAKE_AFTER_WRITES_MS = SPACE_CHECK_MS + 2 * TICK_MS  # past the next check, which extends it if the writes continue
 
 
 class Daemon:
@@ -426,8 +427,10 @@ class Daemon:
         no_space = disk if space.low else None
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
         self._health.inode_shortage = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
-        if new_bytes > IDLE_WRITE_BYTES_MAX or self._memory.pressure.quota is not None:
+        if self._memory.pressure.quota is not None:
             self._ticks.wake()  # leave idle mode, so that ticks keep the quota current
+        elif new_bytes > IDLE_WRITE_BYTES_MAX:
+            self._ticks.wake(AWAKE_AFTER_WRITES_MS)
 
     def _defragment_step(self, ticking: bool) -> None:
         self._ticks.wake()

@@ -33,7 +33,8 @@ class TickScheduler:
         self.watchdog_ms = LIMIT_MS_MIN
         self.idle = False  # as of the last tick
         self._replica = replica
-        self._started_ms = self._now_ms = self._woken_ms = self._checked_ms = self._tick_ms = now_ms
+        self._started_ms = self._now_ms = self._checked_ms = self._tick_ms = now_ms
+        self._awake_until_ms = now_ms + IDLE_AFTER_MS
         self._poll_ms = self._heartbeat_ms = now_ms  # when the next ones are due; in the past if this node sends none
 
     @property
@@ -57,9 +58,9 @@ class TickScheduler:
         self._checked_ms, primary = now_ms, self._replica.primary
         return not self._is_idle() or (primary is not None and primary.leases.needs_tick(now_ms))
 
-    def wake(self) -> None:
-        """Leave idle mode, because something happened that may need frequent ticks to progress."""
-        self._woken_ms = self._now_ms
+    def wake(self, duration_ms: int = IDLE_AFTER_MS) -> None:
+        """Leave idle mode for at least `duration_ms`, because something may need frequent ticks to progress."""
+        self._awake_until_ms = max(self._awake_until_ms, self._now_ms + duration_ms)
         self._tick_ms = min(self._tick_ms, self._now_ms + TICK_MS)
 
     def on_message(self, message: Message) -> None:
@@ -86,7 +87,7 @@ class TickScheduler:
         """Return whether the node may tick less often, because no election, catch-up or other change is in progress."""
         replica, now_ms = self._replica, self._now_ms
         limit_ms = min(self.watchdog_ms, replica.environment.isolation_ms)
-        if now_ms - self._woken_ms < IDLE_AFTER_MS or limit_ms < LIMIT_MS_MIN or replica.candidate:
+        if now_ms < self._awake_until_ms or limit_ms < LIMIT_MS_MIN or replica.candidate:
             return False
         if primary := replica.primary:
             out_of_sync = {*replica.local.voters}.difference(primary.in_sync(now_ms - RECENT_CONTACT_MS))

@@ -105,6 +105,22 @@ def test_non_routine_message_suspends_idle_mode():
         assert sleep_ms(ticks) == expected_ms
 
 
+def test_a_short_wake_ends_early_but_shortens_no_other():
+    sim = bootstrapped(1)
+    ticks, began_ms = ticked(sim, "n1"), sim.node("n1").now
+
+    def is_idle_after(passed_ms: int) -> bool:
+        ticks.begin_iteration(began_ms + passed_ms)
+        ticks.on_tick()
+        return ticks.idle
+
+    ticks.wake(100)
+    assert not is_idle_after(99) and is_idle_after(100)
+    ticks.wake()
+    ticks.wake(100)
+    assert not is_idle_after(100 + IDLE_AFTER_MS - 1) and is_idle_after(100 + IDLE_AFTER_MS)
+
+
 def test_heartbeats_and_polls_leave_on_time():
     sim = bootstrapped(1)
     ticks, now_ms = ticked(sim, "n1"), sim.node("n1").now
