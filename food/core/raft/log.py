@@ -108,7 +108,10 @@ class Log:
 
     def members_at(self, index: int) -> MemberList | None:
         """Return the membership in effect at log index `index`."""
-        return next((members for entry_index, members in reversed(self._lists) if entry_index <= index), None)
+        for entry_index, members in reversed(self._lists):  # not a generator: every tick calls this many times
+            if entry_index <= index:
+                return members
+        return None
 
     def index_of(self, members: MemberList) -> int:
         """Return the index of the entry that set `members`, or the base index if it was compacted.
