@@ -7,6 +7,8 @@ The donor and the log position identify a snapshot, and chunks of different snap
 
 from __future__ import annotations
 
+from itertools import zip_longest
+from operator import lt
 from typing import Any, NamedTuple
 
 import msgpack
@@ -156,11 +158,6 @@ class SnapshotReceiver:
         staged = StagedChunk(self.at, chunk.number, [], [])
         for item in unpack_all(chunk.data, ITEM_PARTS_MAX):
             if type(item) is list and tuple(map(type, item)) in ROW_TYPES:  # `match` takes three times as long
-                key, unsigned = item[0], item[2:5]  # all numbers but the lease
-                if key <= self._last_key or min(unsigned) < 0 or max(item[2:]) > NUMBER_MAX:
-                    raise ValueError("invalid snapshot item: a key is out of order, or has a number out of range")
-                self._last_key = key
-                self._builder.add(*item)
                 staged.rows.append(tuple(item))
                 continue
             match item:
@@ -171,7 +168,21 @@ class SnapshotReceiver:
                     raise ValueError(
                         "invalid snapshot item from a peer: it is malformed, or repeats a session or lease ID"
                     )
+        if staged.rows:
+            self._add_rows(staged.rows)
         return staged
+
+    def _add_rows(self, rows: list[tuple[Any, ...]]) -> None:
+        """Check the order of the rows' keys and the range of their numbers, and add the rows to the state."""
+        keys, _, *numbers = zip_longest(*rows, fillvalue=0)  # checking whole columns needs no loop in Python
+        unsigned = numbers[:3]  # all but the lease
+        is_ascending = all(map(lt, (self._last_key, *keys), keys))
+        if not is_ascending or min(map(min, unsigned)) < 0 or max(map(max, numbers)) > NUMBER_MAX:
+            raise ValueError("invalid snapshot item: a key is out of order, or has a number out of range")
+        self._last_key = keys[-1]
+        add = self._builder.add
+        for row in rows:
+            add(*row)
 
     def finish(self) -> State:
         """Check the item counts against the header after the final chunk, and return the restored state."""

@@ -156,6 +156,16 @@ def test_a_malformed_item_is_refused(item: object) -> None:
         assembly.add(Chunk(EPOCH, AT, 1, True, msgpack.packb(item)))
 
 
+@pytest.mark.parametrize(
+    "row", [[b"a", b"v", 1], [b"b", b"v", 1], [b"c", b"v", 1, -1, 1, 0], [b"c", b"v", 1, 1, -1, 0]]
+)
+def test_an_invalid_row_among_valid_ones_of_both_formats_is_refused(row: object) -> None:
+    assembly = SnapshotReceiver(AT, pieces(source_of(State()))[0].data)
+    data = b"".join(map(msgpack.packb, ([b"b", b"v", 1], row, [b"d", b"v", 1, 1, 1, -1])))
+    with pytest.raises(ValueError, match="out of order, or has a number out of range"):
+        assembly.add(Chunk(EPOCH, AT, 1, True, data))
+
+
 def test_chunks_of_another_snapshot_are_a_bug() -> None:
     assembly = SnapshotReceiver(AT, pieces(source_of(State()))[0].data)
     with pytest.raises(AssertionError, match="never mix"):
