@@ -111,10 +111,12 @@ def serve(pipe: GuardianPipe) -> str | None:
     daemon: Daemon | None = None
     try:
         hello = pipe.receive_hello()
+        gc.disable()  # it would scan the state repeatedly while that is loaded
         with start_marker(Path(hello["settings"]["run_dir"])) as last_start_failed:
             daemon = Daemon(pipe, hello, low_memory=last_start_failed)
         gc.freeze()
         gc.set_threshold(*GC_THRESHOLD)
+        gc.enable()
         hugepages.start()
         daemon.run()
         daemon.close()

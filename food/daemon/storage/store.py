@@ -148,6 +148,9 @@ class Store:
             sync_path(self.path.parent)
             self._db.record_file_identities()
             return recovered
+        except StoreBroken:  # raising it from itself would make a reference cycle, which keeps the callers' frames
+            self._db.close()
+            raise
         except Exception as error:
             self._db.close()
             raise classify(self.path, error) from error
