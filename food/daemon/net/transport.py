@@ -97,7 +97,7 @@ _SOCKET_OPTIONS = {
     zmq.CONNECT_TIMEOUT: 1000,
     zmq.HANDSHAKE_IVL: HANDSHAKE_MS,  # the kernel accepts connections for a stopped process, which never responds
     zmq.RECONNECT_IVL: 50,
-    zmq.RECONNECT_IVL_MAX: 500,
+    zmq.RECONNECT_IVL_MAX: 100,  # a restarted node hears no reply until its peers have connected to it again
 }
 
 ClientSocket: TypeAlias = "zmq.Socket[bytes] | sockets.socket"
