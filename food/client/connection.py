@@ -87,7 +87,7 @@ class Connection:
         self._unresolved = hostname_to_resolve(endpoint)  # cleared once ZeroMQ has resolved the name
         events = FAILED | RETRIED | ADDRESS_FOUND if self._unresolved else FAILED
         self.events = SocketMonitor(context, self.socket, events) if monitor else None
-        _set_options(self.socket, self.keys)
+        _set_options(self.socket, self.keys, is_local=address.startswith("ipc://"))
         self.socket.setsockopt(zmq.SNDHWM, queue_max)
         self.socket.setsockopt(zmq.AFFINITY, 1 << thread)
         self._connect()
@@ -153,7 +153,7 @@ class Connection:
         self.socket.close(0)
 
 
-def _set_options(socket: zmq.Socket[bytes], keys: ClientKeys | None) -> None:
+def _set_options(socket: zmq.Socket[bytes], keys: ClientKeys | None, *, is_local: bool) -> None:
     socket.setsockopt(zmq.LINGER, 0)
     # Sending fails at once while there is no connection. Otherwise ZeroMQ would keep requests for a dead node and
     # deliver them when it returns.
@@ -165,7 +165,7 @@ def _set_options(socket: zmq.Socket[bytes], keys: ClientKeys | None) -> None:
     # failover all clients connect at once, and if each gave up before being served, none would ever get in.
     socket.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
     socket.setsockopt(zmq.RECONNECT_IVL, 50)
-    socket.setsockopt(zmq.RECONNECT_IVL_MAX, 1000)
+    socket.setsockopt(zmq.RECONNECT_IVL_MAX, 100 if is_local else 1000)  # a local attempt needs no network
     enable_keepalive(socket, DEAD_MS)
     if keys:
         encrypt_connection(socket, keys)
