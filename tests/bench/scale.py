@@ -176,8 +176,7 @@ def fill_disks(cluster: Cluster, keys: int, value_bytes: int, nodes: Sequence[st
             while batch := list(islice(numbers, CHUNK_ROWS)):
                 chunk_number += 1
                 rows = [(key_of(number), value_of(number, value_bytes), number + 1) for number in batch]
-                for row in rows:
-                    builder.add(*row)
+                builder.add_rows(rows)
                 store.save(Save(staged=[StagedChunk(at, chunk_number, [], rows)], commit=commit))
                 store.checkpoint_if_due()
             store.save(

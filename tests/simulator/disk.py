@@ -134,8 +134,7 @@ class Disk:
     def state(self) -> State:
         """Build the state from the saved tables."""
         state, builder = State(), StateBuilder()
-        for key, row in self.rows.items():
-            builder.add(key, *row.stored)
+        builder.add_rows([(key, *row.stored) for key, row in self.rows.items()])
         builder.records = {number: self.records[number] for number in sorted(self.records)}
         state.restore(self.applied, self.metadata, builder)
         return state
@@ -159,6 +158,5 @@ def build_staged(chunks: list[StagedChunk]) -> StateBuilder:
     builder = StateBuilder()
     for chunk in chunks:
         builder.records.update(chunk.records)
-        for row in chunk.rows:
-            builder.add(*row)
+        builder.add_rows(chunk.rows)
     return builder

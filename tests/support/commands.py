@@ -43,8 +43,7 @@ class Machine:
 def copy_of(state: State) -> State:
     """Rebuild a state from its rows and records, as a restart does."""
     builder, copy = StateBuilder(), State()
-    for key, row in state.rows.items():
-        builder.add(key, *row.stored)
+    builder.add_rows([(key, *row.stored) for key, row in state.rows.items()])
     builder.records = state.pack_records()
     copy.restore(state.applied, state.metadata, builder)
     return copy

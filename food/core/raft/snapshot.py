@@ -180,9 +180,7 @@ class SnapshotReceiver:
         if not is_ascending or min(map(min, unsigned)) < 0 or max(map(max, numbers)) > NUMBER_MAX:
             raise ValueError("invalid snapshot item: a key is out of order, or has a number out of range")
         self._last_key = keys[-1]
-        add = self._builder.add
-        for row in rows:
-            add(*row)
+        self._builder.add_rows(rows)
 
     def finish(self) -> State:
         """Check the item counts against the header after the final chunk, and return the restored state."""

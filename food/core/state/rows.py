@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import reduce
 from hashlib import blake2b
-from itertools import accumulate, islice
-from operator import add, length_hint, xor
+from itertools import accumulate, compress, islice, starmap
+from operator import add, itemgetter, length_hint, xor
 from struct import Struct, unpack
 from typing import Any, NamedTuple, Protocol
 
@@ -161,16 +161,17 @@ class StateBuilder:
         self.added = self.bytes = self.leased_bytes = 0
         self.hash = 0
 
-    def add(self, key: bytes, value: bytes, *numbers: int) -> None:
-        """Add a row. `numbers` are its revision and, optionally, its creation revision, version and lease."""
-        row = self.rows[key] = Row.of(key, value, *numbers)
-        row_hash, _, _, _, lease = HEADER_OF_ROW(row)
-        if lease:
-            self.leased.setdefault(lease, set()).add(key)
-            self.leased_bytes += len(key) + len(value)
-        self.hash ^= row_hash
-        self.bytes += len(key) + len(value)
-        self.added += 1
+    def add_rows(self, stored: Sequence[Sequence[Any]]) -> None:
+        """Add rows, each given as the arguments of `Row.of`. For speed, only leased ones take a Python loop."""
+        keys, rows = [*map(itemgetter(0), stored)], [*starmap(Row.of, stored)]
+        headers = [*map(HEADER_OF_ROW, rows)]
+        self.rows.update(zip(keys, rows, strict=True))
+        for key, row in compress(zip(keys, rows, strict=True), map(itemgetter(-1), headers)):
+            self.leased.setdefault(row.lease, set()).add(key)
+            self.leased_bytes += len(key) + row.size
+        self.hash = reduce(xor, map(itemgetter(0), headers), self.hash)
+        self.bytes += sum(map(len, keys)) + sum(map(len, rows)) - ROW_HEADER_BYTES * len(rows)
+        self.added += len(rows)
 
 
 class StateMetadata(NamedTuple):

@@ -56,13 +56,10 @@ class Segments:
         for number, data, stored_sum in self._newest_segments():
             self._last_segment_number = max(self._last_segment_number, number)
             self.stored_bytes += len(data)
-            for key, value, *numbers in _unpack(number, data, stored_sum):
-                if key in builder.rows or key in deleted:
-                    continue
-                if value is None:
-                    deleted.add(key)
-                else:
-                    builder.add(key, value, *numbers)
+            rows = reversed(_unpack(number, data, stored_sum))  # so that a repeated key keeps its first row
+            newest = {row[KEY]: row for row in rows if row[KEY] not in builder.rows and row[KEY] not in deleted}
+            deleted.update([key for key, row in newest.items() if row[VALUE] is None])
+            builder.add_rows([row for row in newest.values() if row[VALUE] is not None])
             self._db.feed_watchdog()
         self._live_bytes = builder.bytes + ROW_BYTES * len(builder.rows)
         return builder

@@ -272,8 +272,7 @@ class Workload:
         """Return a state ahead of ours, and its position within or beyond our log. Later log entries are kept."""
         local, state = self._local, State()
         builder = StateBuilder()
-        for key, row in local.state.rows.items():
-            builder.add(key, *row.stored)
+        builder.add_rows([(key, *row.stored) for key, row in local.state.rows.items()])
         builder.records = local.state.pack_records()
         state.restore(local.state.applied, local.state.metadata, builder)
         if local.commit < local.log.last.index and self._rng.random() < 0.5:

@@ -104,8 +104,7 @@ def test_at_one_index_every_node_gives_the_same_chunks() -> None:
     """This holds even if a donor has restarted, and keeps its rows in another order."""
     state, again = filled(), State()
     draft = StateBuilder()
-    for key, row in reversed(state.rows.items()):
-        draft.add(key, row.value, row.revision)
+    draft.add_rows([(key, row.value, row.revision) for key, row in reversed(state.rows.items())])
     draft.records[1] = state.sessions[1].pack()
     again.restore(state.applied, state.metadata, draft)
     assert pieces(source_of(state)) == pieces(source_of(again))

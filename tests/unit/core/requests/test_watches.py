@@ -108,7 +108,7 @@ def test_a_snapshot_ends_the_watches_that_lack_what_it_skipped(watched: Watched)
     watched.ask("w", [b"a", b"b"], 1)
     watched.turn()
     state, draft = State(), StateBuilder()
-    draft.add(b"a", b"v", 5)
+    draft.add_rows([(b"a", b"v", 5)])
     state.restore(9, watched.local.state.metadata._replace(revision=5, hash=draft.hash), draft)
     watched.local.state = state
     assert watched.turn() == {"w": "compacted"}

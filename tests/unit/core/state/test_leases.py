@@ -76,7 +76,7 @@ def test_leases_are_part_of_what_is_saved_and_of_the_hash(machine: Machine) -> N
 
 def test_a_state_whose_leases_and_keys_do_not_fit_is_refused(machine: Machine) -> None:
     draft = StateBuilder()
-    draft.add(b"a", *machine.state.rows[b"a"].stored)
+    draft.add_rows([(b"a", *machine.state.rows[b"a"].stored)])
     with pytest.raises(ValueError, match=r"\[7\]"):
         State().restore(3, machine.state.metadata._replace(hash=draft.hash), draft)
     draft.records = {-7: b"\xa1x"}

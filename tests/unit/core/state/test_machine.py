@@ -263,8 +263,7 @@ def test_the_hash_depends_on_the_rows_only() -> None:
     one("put", b"c", b"3")
     one("del", b"c")
     draft = StateBuilder()
-    for row in ((b"b", b"2", 2), (b"a", b"1", 1)):
-        draft.add(*row)
+    draft.add_rows([(b"b", b"2", 2), (b"a", b"1", 1)])
     other.state.restore(4, StateMetadata(4, one.state.hash), draft)
     assert other.state.hash == one.state.hash
     assert list(other.state.keys) == [b"a", b"b"]
@@ -274,13 +273,13 @@ def test_the_hash_depends_on_the_rows_only() -> None:
 
 def test_builder_accepts_rows_in_any_order_and_each_key_once() -> None:
     draft = StateBuilder()
-    draft.add(b"b", b"2", 2)
-    draft.add(b"a", b"1", 1)
+    draft.add_rows([(b"b", b"2", 2)])
+    draft.add_rows([(b"a", b"1", 1)])
     state = State()
     state.restore(4, StateMetadata(4, draft.hash), draft)
     assert list(state.keys) == [b"a", b"b"] and state.bytes == 4
-    draft.add(b"a", b"1", 1)
-    draft.add(b"a", b"1", 1)
+    draft.add_rows([(b"a", b"1", 1)])
+    draft.add_rows([(b"a", b"1", 1)])
     with pytest.raises(ValueError, match="4 stored, 2 distinct"):
         State().restore(4, StateMetadata(4, draft.hash), draft)
 
