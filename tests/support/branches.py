@@ -88,7 +88,8 @@ def compile_with_probes(tree: Path, default_map: str) -> list[tuple[str, int]]:
         Probes(str(name), branches).visit(module)
         first = (ast.get_docstring(module) is not None) + ("\nfrom __future__" in text)
         module.body[first:first] = ast.parse(OPEN_MAP.format(default=default_map)).body
-        if not path.exists():
+        # The installer adds the commit to the version in food/__init__.py, which this bytecode would hide.
+        if not path.exists() or (path.suffix and path.read_text() != text):
             continue
         if path.suffix:
             cache, stat = Path(importlib.util.cache_from_source(str(path))), path.stat()
