@@ -106,7 +106,12 @@ def new_cluster(name: str, nodes: int, directory: Path, **options: Any) -> Itera
     with Lab(f"{name}-{os.getpid()}", nodes, install=True, install_cache=_install_cache(), **options) as lab:
         cluster = Cluster(lab)
         cluster.directory = directory
-        yield cluster
+        try:
+            yield cluster
+        except Exception as error:  # the logs are gone by the time that pytest reports the failure
+            with contextlib.suppress(LabError):
+                error.add_note("\n".join(cluster.diagnostics()))
+            raise
 
 
 class Cluster(Operator):
