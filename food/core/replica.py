@@ -624,9 +624,7 @@ class Replica:
     def _tick_primary(self, primary: Primary, now_ms: int) -> None:
         """Step down after a timed-out promotion or a finished demote; otherwise do the primary's periodic work."""
         if not primary.serving and now_ms >= self._promote_deadline_ms:
-            self._step_down(
-                "promotion timed out: no majority acknowledged the epoch's first entry; check the network and the disks"
-            )
+            self._step_down("promotion timed out: no majority acknowledged the epoch's first entry")
         elif self._drain_until_ms is not None and (not primary.pending or now_ms >= self._drain_until_ms):
             self._step_down(None)
         elif not primary.draining and not self.divergence.reason:
