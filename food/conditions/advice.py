@@ -63,3 +63,5 @@ FALSE_PROOF = (
 DECLARED_DEAD = (
     "{node} continued alone while food still ran here, so this daemon exits: check fencing; never suspend a node"
 )
+DONOR_SILENT = "; start food there, or check the network"
+EXPORT_ABORTED = "repeat it when there are fewer writes"

@@ -300,7 +300,7 @@ class ReplicaState:
             view = max((view for view in views if view.kept_bytes), key=lambda view: (view.is_export, view.kept_bytes))
             what = "an export" if view.is_export else "a snapshot for another node"
             why = "exports and snapshots together retain too many overwritten values"
-            remedy = "repeat it when there are fewer writes" if view.is_export else "it starts over by itself"
+            remedy = advice.EXPORT_ABORTED if view.is_export else "it starts over by itself"
             self.outbox.log("warning", f"aborted {what}: {why} ({view.kept_bytes >> 20} MiB for this one); {remedy}")
             view.abort()
 

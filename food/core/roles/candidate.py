@@ -272,7 +272,7 @@ class Candidate:
         if self.epoch is None:
             self._request_votes_if_ready(now_ms)  # proof of the peer's termination may have arrived
         if now_ms >= self.deadline_ms:
-            remedy = "; start food there, or check the network" if self._fetcher else ""
+            remedy = advice.DONOR_SILENT if self._fetcher else ""
             self.failure = f"promotion timed out: {self.describe_wait()}{remedy}"
         elif now_ms - self._majority_ms >= self._isolation_ms:
             # Pacemaker restarts daemons that died only after this promote has ended: do not wait for them.
