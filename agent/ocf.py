@@ -48,6 +48,11 @@ def is_probe() -> bool:
     return crm_meta("interval") in ("", "0")
 
 
+def is_promoted_monitor() -> bool:
+    """Return whether this is the recurring monitor for the Promoted role. A monitor without a role is for the other."""
+    return crm_meta("role").lower() in ("promoted", "master")
+
+
 def is_manual_run() -> bool:
     """Return whether an operator ran the action (`pcs resource debug-start`). Only the cluster sets `on_node`."""
     return not crm_meta("on_node")

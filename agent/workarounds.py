@@ -8,7 +8,7 @@ import os
 import time
 
 from agent.background import pacemaker_cli
-from agent.ocf import OCF_RUNNING_PROMOTED, OCF_SUCCESS, crm_meta, resource_name, timer
+from agent.ocf import OCF_RUNNING_PROMOTED, OCF_SUCCESS, crm_meta, is_promoted_monitor, resource_name, timer
 from agent.processes import is_daemon_killed
 from agent.run_directory import (
     has_run_file,
@@ -28,15 +28,17 @@ def masked_code_of_dead_primary() -> int | None:
     """Return a healthy OCF code for a dead primary's monitor during a failover, or None to report the failure.
 
     After a failed monitor, Pacemaker restarts the instance before it promotes another node. So while the file `moving`
-    exists, report "promoted" until the demote, and then "running" until another node's promote has begun. The guardian
-    removes the file when it begins to report the failure itself.
+    exists, report the role that the monitor expects: "promoted", and then "running" until another node's promote has
+    begun. The guardian removes the file when it begins to report the failure itself.
+
+    The second role can come without a demote, because Pacemaker records a reload as a start.
 
     Versions: all; the scheduler orders every promote after the clone's stops and starts.
     Test: test_a_throttled_pacemaker_promotes_before_it_restarts_the_dead_primary in test_deaths.py
     """
     if not (has_run_file("moving") and is_guardian_running()):
         return None
-    if not has_run_file("demoted"):
+    if is_promoted_monitor():
         return OCF_RUNNING_PROMOTED
     return OCF_SUCCESS if is_promote_pending() else None
 
@@ -49,7 +51,7 @@ def masked_code_of_killed_primary() -> int:
     Versions: all; the scheduler orders every promote after the clone's stops and starts.
     Test: test_the_role_moves_away_from_a_disk_that_hangs in test_hanging_disk.py
     """
-    return OCF_SUCCESS if has_run_file("demoted") else OCF_RUNNING_PROMOTED
+    return OCF_RUNNING_PROMOTED if is_promoted_monitor() else OCF_SUCCESS
 
 
 def is_recently_killed_primary() -> bool:
@@ -65,7 +67,7 @@ def is_recently_killed_primary() -> bool:
 
 
 def mark_demoted() -> None:
-    """Create the file `demoted`, which tells the supervisor and later monitors that the dead daemon was demoted."""
+    """Create the file `demoted`, which tells the guardian that the dead daemon was demoted."""
     try:
         write_run_file("demoted")
     except OSError:

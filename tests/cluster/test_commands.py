@@ -183,6 +183,24 @@ def test_wait_returns_after_a_dead_primary_was_put_into_standby(pair, gates):
     assert pair.operator("cibadmin", "--query", "--xpath", last), "the proof of the stop"
 
 
+def test_a_primary_that_dies_during_a_reload_is_replaced_before_it_is_restarted(pair, gates):
+    """Pacemaker records the reload as a start, so it runs the monitor for the Unpromoted role without a demote."""
+    primary, backup = roles(pair)
+    score = f"//node_state[@uname='{primary}']//nvpair[@name='master-{RESOURCE}']"
+    mark = pair.mark()
+    gates.close(primary, "reload-agent.out")
+    resource(pair, "-p", "quota_mib", "-v", "64")
+    gates.wait_reached(primary, "reload-agent.out")
+    pid = pair.kill(primary)
+    pair.wait(lambda: pair.lab.run(backup, ["cibadmin", "-Q", "--xpath", score], check=False).returncode, "no score")
+    gates.open_all()
+    pair.wait_restarted(primary, pid)
+    pair.settle()
+    assert [action.name for action in pair.actions(mark, "promote", "stop")] == ["promote", "stop"]
+    assert pair.primary() == backup
+    pair.assert_died(primary, "SIGKILL")  # and not that a monitor found it promoted
+
+
 def test_a_death_that_a_monitor_has_found_is_not_reported_again(pair, gates):
     """The stop begins late, as it does behind a service that depends on food."""
     primary, _ = roles(pair)

@@ -15,13 +15,14 @@ from cluster.operations import AGENT, RESOURCE, Cluster, assert_clean, new_clust
 from cluster.pairs import times_logged, wait_served
 from cluster.stalls import SPARED, daemon_signaller
 from lab import layout
+from support.agent_node import PROMOTED_MONITOR
 from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
 
 DATA = "/var/lib/food"
 LOOP_MAJOR = 7  # the kernel's number for loop devices
-MONITOR = {"OCF_RESOURCE_INSTANCE": RESOURCE, "OCF_ROOT": "/usr/lib/ocf", "OCF_RESKEY_CRM_meta_interval": "10000"}
+MONITOR = {"OCF_RESOURCE_INSTANCE": RESOURCE, "OCF_ROOT": "/usr/lib/ocf", **PROMOTED_MONITOR}
 OK, PROMOTED = 0, 8  # the agent's exit codes
 
 

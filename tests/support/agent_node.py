@@ -27,6 +27,7 @@ from food.guardian import locks
 PYTHON = [sys.executable, "-Es"]  # the agent's first line names the system's Python; tests run it with their own
 HOUR = {"OCF_RESKEY_CRM_meta_timeout": str(1000 * HOUR_S)}  # for an action that must not wait for its timeout
 RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}  # for a monitor that is not a probe
+PROMOTED_MONITOR = RECURRING | {"OCF_RESKEY_CRM_meta_role": "Promoted"}
 PROMPT_ATTRIBUTES = {"controllers.attributes.QUIET_S": 0.05}  # there is no Pacemaker that a write could delay
 
 

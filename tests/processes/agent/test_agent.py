@@ -24,7 +24,7 @@ from xml.etree import ElementTree
 
 import msgpack
 import pytest
-from support.agent_node import HOUR, PYTHON, RECURRING, AgentNode
+from support.agent_node import HOUR, PROMOTED_MONITOR, PYTHON, RECURRING, AgentNode
 from support.marks import only_long
 from support.paths import AGENT, ROOT, SUPPORT
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, HOUR_S, eventually, exited
@@ -122,8 +122,8 @@ def test_a_monitor_does_not_fail_a_dead_primary_whose_role_is_being_moved(node: 
     node.send_from_daemon(node.cli.make_n2_promotable())
     node.take_role("primary")
     node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
-    assert node("monitor", **RECURRING) == 8, "this monitor waits for the stopped daemon until the guardian kills it"
-    assert node("monitor", **RECURRING) == 8
+    assert node("monitor", **PROMOTED_MONITOR) == 8, "it waits for the stopped daemon until the guardian kills it"
+    assert node("monitor", **PROMOTED_MONITOR) == 8
     assert node("monitor") == 7, "a probe"
     assert node("demote") == 0
     assert node("monitor", **RECURRING) == 7, "no other node has a score, so there is no promote to wait for"
@@ -144,7 +144,7 @@ def test_a_monitor_fails_a_dead_primary_whose_role_did_not_move(node: AgentNode)
     node.take_role("primary")
     node.kill(locks.DAEMON_LOCK)
     eventually("it is reported", lambda: node.cli.calls("crm_resource --fail"))
-    assert node("monitor", **RECURRING) == 7 and "SIGKILL" in node.reason
+    assert node("monitor", **PROMOTED_MONITOR) == 7 and "SIGKILL" in node.reason
     assert node("monitor") == 7 and "SIGKILL" in node.reason
 
 

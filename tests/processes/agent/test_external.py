@@ -12,7 +12,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.agent_node import PYTHON, RECURRING, AgentNode, parameters
+from support.agent_node import PROMOTED_MONITOR, PYTHON, RECURRING, AgentNode, parameters
 from support.external_node import UNIT, ExternalNode
 from support.marks import only_long
 from support.paths import AGENT
@@ -122,7 +122,7 @@ def test_dead_primarys_role_moves_and_the_next_start_adopts_the_new_daemon(node:
     guardian, daemon = node.pids()
     node.kill(locks.DAEMON_LOCK)
     eventually("the score is gone", lambda: node.cli.score is None)
-    assert node("monitor", **RECURRING) == 8, "the role is being moved"
+    assert node("monitor", **PROMOTED_MONITOR) == 8, "the role is being moved"
     assert node("demote") == 0
     assert node("monitor", **RECURRING) == 7
     assert node("stop") == 0

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.agent_node import HOUR, RECURRING, AgentNode
+from support.agent_node import HOUR, PROMOTED_MONITOR, RECURRING, AgentNode
 from support.marks import only_long
 from support.paths import SUPPORT
 from support.waiting import HOUR_S, eventually, exited
@@ -51,7 +51,7 @@ def test_a_killed_guardians_primary_loses_its_score_at_once_and_its_role_moves_f
     guardian = up(node, "primary", 1000)
     os.kill(guardian, signal.SIGKILL)
     eventually("score gone", lambda: node.cli.score is None)
-    assert node("monitor", **RECURRING) == 8, "the role is being moved"
+    assert node("monitor", **PROMOTED_MONITOR) == 8, "the role is being moved"
     assert node("demote") == 0
     assert not node.cli.calls("--fail")
     node.count_waits()

@@ -190,10 +190,9 @@ def test_the_agent_does_not_wait_for_a_killed_daemon_that_cannot_exit(monkeypatc
         daemon_client.wait_for_reply("monitor", lambda _: False, 0.0, lambda: True)
 
 
-@pytest.mark.parametrize(("is_demoted", "code"), [(False, ocf.OCF_RUNNING_PROMOTED), (True, ocf.OCF_SUCCESS)])
-def test_a_killed_primary_that_cannot_exit_is_reported_in_its_role(run_dir, is_demoted, code) -> None:
-    if is_demoted:
-        (run_dir / "demoted").touch()
+@pytest.mark.parametrize(("role", "code"), [("Promoted", 8), ("Master", 8), ("Unpromoted", 0), ("Slave", 0), ("", 0)])
+def test_a_killed_primary_that_cannot_exit_is_reported_in_the_monitors_role(monkeypatch, role, code) -> None:
+    monkeypatch.setenv("OCF_RESKEY_CRM_meta_role", role)
     assert workarounds.masked_code_of_killed_primary() == code
 
 
