@@ -72,6 +72,7 @@ class Postgres:
         self.disk = f"{DISK}/postgresql-{time.time_ns()}"  # each test begins without a database
         addresses = ",".join(map(self.lab.address, cluster.hosts))
         self.processes: list[subprocess.Popen[Any]] = []
+        self.patronis: dict[str, subprocess.Popen[Any]] = {}
         self.env = {**SUPERUSER, "PGHOST": addresses, "PGTARGETSESSIONATTRS": "read-write"}
 
     def prepare(self) -> None:
@@ -136,7 +137,8 @@ class Postgres:
         waits = re.findall(r"^ *ExecStartPre=(.*)", PAGE.read_text(), re.M) if self.store == "food" else []
         argv = [*as_postgres, "sh", "-c", " && ".join([*waits, f"exec patroni {CONFIG}"])]
         with self.log(node).open("a") as log:
-            self.processes.append(self.lab.popen(node, argv, stdout=log, stderr=log))
+            self.patronis[node] = self.lab.popen(node, argv, stdout=log, stderr=log)
+        self.processes.append(self.patronis[node])
 
     def log(self, node: str) -> Path:
         return self.cluster.directory / f"patroni-{node}-{Path(self.disk).name}.log"
@@ -304,12 +306,10 @@ class Moving(PostgresWithEtcd):
             for path, owner in (("/var/lib/etcd", "etcd"), ("/var/backups", "root")):
                 own = f"{self.disk}-{host}-{owner}"
                 self.lab.run(host, ["sh", "-c", f"install -d -o {owner} {own} && mount --bind {own} {path}"])
-        self.patronis: dict[str, subprocess.Popen[Any]] = {}
         super().prepare()
 
     def start(self, node: str) -> None:
         Postgres.start(self, node)
-        self.patronis[node] = self.processes[-1]
 
     def clean_up(self) -> None:
         self.cluster.set_parameters(etcd_port="", etcd_local="")
@@ -525,6 +525,35 @@ def test_only_a_paused_patroni_outlasts_a_slow_restart_of_food(postgres: Postgre
     assert "demot" not in log.read_text().lower()
     restart_slowly()
     assert "demot" in log.read_text().lower()
+
+
+@only_long
+def test_postgresql_keeps_serving_when_food_goes_back_to_a_backup(postgres: Postgres) -> None:
+    """The page's steps, with a backup that has other settings, and the other node as the leader."""
+    cluster, standby, patronictl = postgres.cluster, postgres.wait_in_sync(), ("patronictl", "-c", CONFIG)
+    (leader,), backup = {*cluster.hosts} - {standby}, f"{postgres.disk}/food.backup"
+
+    def sync_record() -> list[str | None]:
+        record = json.loads(cluster.operator("foodctl", "get", "/service/main/sync"))
+        return [record["leader"], record["sync_standby"]]
+
+    cluster.operator("foodctl", "backup", backup)
+    cluster.operator(*patronictl, "switchover", "--candidate", leader, "--force")
+    cluster.wait(lambda: sync_record() == [leader, standby], "the switchover", FAILOVER_S)
+    cluster.operator(*patronictl, "edit-config", "--force", "--set", "mark=1")
+    postgres.sql("CREATE TABLE t AS SELECT 7")
+    started = postgres.sql("SELECT pg_postmaster_start_time()")
+
+    cluster.operator(*patronictl, "pause", "--wait")
+    postgres.patronis[standby].terminate()
+    postgres.patronis[standby].wait(FAILOVER_S)
+    cluster.operator("sh", "-c", f"cd {postgres.disk} && foodctl restore --replace --yes {backup}")
+    cluster.wait(lambda: sync_record() == [leader, None], "the corrected record", FAILOVER_S)
+    assert postgres.standbys() == {leader: "f", standby: "t"}
+    postgres.start(standby)
+
+    assert postgres.wait_in_sync() == leader and not {"pause", "mark"} & {*postgres.page(leader, "config")}
+    assert postgres.sql("SELECT pg_postmaster_start_time()") == started and postgres.sql("TABLE t") == "7\n"
 
 
 def test_postgresql_fails_over(settled_pair: Cluster) -> None:
