@@ -92,7 +92,7 @@ class Code(Enum):
         "writes wait: {cause}, and {node} may have accepted writes alone", "start {node}",
         doc=f"This node was paused or reported as fenced, and its peer has not answered since. {_TWO_NODES}")
     PEER_NOT_SEEN = Entry(Kind.ROLE, WARNING, "isolated: no answer from {node}, which may have accepted writes alone",
-        "start food on {node}, or check the network",
+        "start food on {node}, or check the network and the firewall",
         doc="food started here while its peer was silent. If you cannot start the peer, see"
             " [two nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).")
     PEER_MAY_BE_NEWER = Entry(Kind.ROLE, WARNING,
@@ -121,7 +121,8 @@ class Code(Enum):
 
     STARTING = Entry(Kind.ROLE, WARNING, "starting", doc="The daemon has just started.")
     DEMOTED = Entry(Kind.ROLE, WARNING, "just demoted", doc="The node is handing the primary role over. This is brief.")
-    ISOLATED = Entry(Kind.ROLE, WARNING, "isolated: no answer from {nodes}", "start food there, or check the network",
+    ISOLATED = Entry(Kind.ROLE, WARNING, "isolated: no answer from {nodes}",
+        "start food there, or check the network and the firewall",
         doc="The node reaches no majority of the members. food does not run on a node in `standby`.")
     STORE_MISSING = Entry(Kind.ROLE, WARNING,
         "isolated: the old data directory of {nodes} is missing, and may hold newer writes",

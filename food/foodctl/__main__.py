@@ -10,6 +10,18 @@ GC_THRESHOLD = 20_000  # a backup chunk has up to 10,000 rows, which need not be
 PACKAGES = {"zmq": ("python3-zmq", "pyzmq"), "msgpack": ("python3-msgpack", "msgpack")}
 
 
+def _explain(error: ImportError) -> str:
+    """Return why foodctl could not be imported, with the remedy."""
+    name = error.name or ""
+    if name.partition(".")[0] == "food":  # a package manager replaces the files one by one
+        return f"food's files are inconsistent: {error}. If food is being upgraded, try again; otherwise reinstall it"
+    if name in PACKAGES and isinstance(error, ModuleNotFoundError):
+        package, project = PACKAGES[name]
+        remedy = f"install the package {package} (apt-get, dnf), or run pip install {project}"
+        return f"{sys.executable} has no module {name}: {remedy}"
+    return f"{sys.executable} is incomplete: {error}: reinstall the package that provides it"
+
+
 def main() -> int:
     if sys.platform != "linux":
         print(f"foodctl needs Linux, and this is {sys.platform}: run it on a node, or in a container", file=sys.stderr)
@@ -21,18 +33,7 @@ def main() -> int:
         print("foodctl: out of memory: free some, and try again", file=sys.stderr)
         return EXIT_UNAVAILABLE
     except ImportError as error:
-        if error.name not in PACKAGES or not isinstance(error, ModuleNotFoundError):
-            print(
-                f"foodctl: {sys.executable} is incomplete: {error}: reinstall the package that provides it",
-                file=sys.stderr,
-            )
-            return EXIT_UNAVAILABLE
-        package, project = PACKAGES[error.name]
-        print(
-            f"foodctl: {sys.executable} has no module {error.name}: install the package {package} "
-            f"(apt-get, dnf), or run pip install {project}",
-            file=sys.stderr,
-        )
+        print(f"foodctl: {_explain(error)}", file=sys.stderr)
         return EXIT_UNAVAILABLE
     gc.freeze()  # otherwise garbage collection at exit takes as long as a short command
     try:

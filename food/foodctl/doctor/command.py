@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import sys
 
 from food.client.errors import Unavailable
 from food.client.text import printable
@@ -33,6 +34,8 @@ def do_doctor(options: argparse.Namespace) -> int:
     else:
         if findings:
             print_text(as_text(findings).removesuffix("\n"))
+        elif sys.stdout and sys.stdout.isatty():  # a script or cron may take any output for a finding
+            print_text("No problems found.")
         if options.pause:
             lines = estimate_pause(facts).lines()
             lines += [line for timeouts in application_timeouts(facts) for line in timeouts.lines()]

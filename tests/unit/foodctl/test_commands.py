@@ -184,14 +184,16 @@ def test_the_version_needs_no_command():
     assert Foodctl()("--version", code=0).out == f"foodctl {__version__}\n"
 
 
-@pytest.mark.parametrize(("module", "package"), [("zmq", "python3-zmq"), ("msgpack", "python3-msgpack")])
-def test_a_missing_package_is_named(module: str, package: str, monkeypatch, capsys) -> None:
+@pytest.mark.parametrize(
+    ("module", "remedy"), [("zmq", "python3-zmq"), ("msgpack", "python3-msgpack"), ("food.foodctl.users", "upgrade")]
+)
+def test_a_missing_module_gets_its_remedy(module: str, remedy: str, monkeypatch, capsys) -> None:
     for name in [name for name in sys.modules if name.split(".")[0] in ("food", module)]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, module, None)  # an import of it fails then
     start = runpy.run_module("food.foodctl", run_name="food.foodctl.__main__", alter_sys=False)["main"]
     assert start() == 3
-    assert package in capsys.readouterr().err
+    assert remedy in capsys.readouterr().err
 
 
 def test_list_shows_a_part_the_keys_alone_or_their_number(foodctl):

@@ -8,7 +8,9 @@ import os
 import re
 import ssl
 import subprocess
+import sys
 import time
+from argparse import Namespace
 from collections import defaultdict
 from pathlib import Path
 from xml.etree import ElementTree
@@ -371,6 +373,15 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     for name in ("attrd_updater", "pcs"):
         node.tool(name, "exit 1")
     return node
+
+
+def test_a_terminal_shows_that_nothing_was_found(node: Node, capsys, monkeypatch) -> None:
+    node.has(TWO)
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert (
+        command.do_doctor(Namespace(endpoints=None, key_file=None, id=None, timeout=1, output="text", pause=False)) == 0
+    )
+    assert capsys.readouterr().out
 
 
 def test_only_danger_exits_with_1(node: Node) -> None:
