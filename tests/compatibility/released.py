@@ -12,6 +12,7 @@ from zmq.utils import z85
 SAMPLES = Path(__file__).parent / "samples"
 FIRST, SECOND, THIRD = SAMPLES / "979db28", SAMPLES / "6071b96", SAMPLES / "5bac40c"  # the releases
 FOURTH, FIFTH = SAMPLES / "adb15033", SAMPLES / "72604ee4"  # 0.3.0 and 0.4.0
+SIXTH = SAMPLES / "90f67a72"  # 0.5.0
 ANSWER_MS = int(HANG_TIMEOUT_S * 1000)
 
 

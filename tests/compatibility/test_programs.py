@@ -13,13 +13,16 @@ import os
 import re
 import subprocess
 import sys
+import tempfile
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from xml.etree import ElementTree
 
+import msgpack
 import pytest
 import zmq
-from compatibility.released import FIRST, SECOND, SampleNode, Wire, has
+from compatibility.released import FIRST, SECOND, SIXTH, SampleNode, Wire, has
+from compatibility.writer import stable_names
 from support.paths import ROOT
 from support.real_node import ADDRESS
 from support.waiting import eventually
@@ -563,3 +566,180 @@ def test_condition_codes_and_metrics_of_0_4_0(node, ctl):
     histograms = re.findall(r"^# TYPE (\S+) histogram", metrics(), re.M)
     assert {"food_commit_duration_seconds", "food_disk_sync_duration_seconds"} <= {*histograms}
     assert "--pause" in ctl("doctor", "--help", text=True)
+
+
+# --- Programs for 0.5.0 ---
+
+PORT_0_5_0 = 21_366
+INTERFACE_0_5_0 = json.loads((SIXTH / "interface.json").read_text())
+
+
+@pytest.fixture(scope="module")
+def started_with_failover_s(tmp_path_factory):
+    """A second node, because a replacement changes the log's version and the revision for good."""
+    with closing(SampleNode(tmp_path_factory.mktemp("node"), PORT_0_5_0)) as node:
+        node.up(OCF_RESKEY_failover_s="24")
+        yield node
+
+
+@pytest.fixture
+def node_0_5_0(started_with_failover_s, monkeypatch):
+    """An empty primary with failover_s=24, which clients find by themselves."""
+    monkeypatch.delenv("FOOD_KEY_FILE", raising=False)
+    monkeypatch.setenv("FOOD_ENDPOINTS", started_with_failover_s.socket)
+    with started_with_failover_s.client(60) as client:
+        eventually("the log's version rises", client.revision)
+        for item in client.range(b""):
+            client.delete(item.key)
+    return started_with_failover_s
+
+
+@pytest.fixture
+def durable_directory(monkeypatch):
+    """Change to a directory that outlasts a reboot: `restore --replace` saves no keys in /tmp."""
+    with tempfile.TemporaryDirectory(prefix="food-", dir="/var/tmp") as name, monkeypatch.context() as patch:
+        patch.chdir(name)
+        yield Path.cwd()
+
+
+async def defaults_program(connect):
+    async with connect() as food:
+        assert food.timeout_s == 10  # no node has reported failover_s yet
+        async with food.lease() as lease, food.lease(ttl_s=20) as short:
+            await food.put("here", "up", lease=lease)
+            assert [food.timeout_s, lease.ttl_s, short.ttl_s] == [27, 41, 20]
+            assert sorted([(await food.lease_info(one)).ttl_s for one in await food.leases()]) == [20, 41]
+        food.timeout_s = 60
+        assert [await food.get("here"), food.timeout_s] == [None, 60]
+        food.timeout_s = None
+        assert food.timeout_s == 27
+    async with connect(timeout_s=50) as food, food.lease(ttl_s=None) as lease:
+        assert [food.timeout_s, lease.ttl_s] == [50, 41]
+
+
+def test_defaults_of_0_5_0_follow_failover_s(node_0_5_0, ctl):
+    asyncio.run(defaults_program(aio.Client))
+    names = {}
+    exec(re.sub(r"\b(async|await) ", "", inspect.getsource(defaults_program)), names)
+    names["defaults_program"](food.Client)
+    show_ttl = "import food\nwith food.Client() as c: print([c.lease_info(one).ttl_s for one in c.leases()])"
+    assert json.loads(ctl("lock", "nightly", sys.executable, "-c", show_ttl, text=True)) == [41]
+    with Wire(node_0_5_0.socket) as wire:
+        has(wire.ok("i", None), failover_s=24)
+
+
+def test_defaults_of_0_5_0_without_failover_s(node):
+    with food.Client() as client, client.lease() as lease, Wire(node.socket) as wire:
+        assert [client.timeout_s, lease.ttl_s, "failover_s" in wire.ok("i", None)] == [10, 10, False]
+
+
+def test_restore_replace_of_0_5_0(node_0_5_0, ctl, durable_directory):
+    with food.Client(timeout_s=60) as client, client.lease(ttl_s=600) as lease:
+
+        def contents():
+            return {item.key.decode(): item.text for item in client.range("")}
+
+        for key in ("cache/1", "here", "lamp"):
+            client.put(key, "old")
+        ctl("backup", "food.backup")
+        ctl("backup", "--format", "etcd", "etcd.db")
+        client.put("here", "leased", lease=lease)
+        client.put("lamp", "new")
+        client.put("later", "new")
+        before, snapshot = contents(), client.snapshot("")
+        ctl("restore", "--replace", "food.backup", code=6)  # nobody has agreed
+        assert contents() == before
+
+        result = ctl("restore", "--replace", "--yes", "--without", "cache/", "food.backup")
+        has(result, changed=True, written=1, present=1, left_out=1, revision=client.revision(), saved=str)
+        assert [contents(), lease.held, result["revision"] >= 10**12] == [{"here": "leased", "lamp": "old"}, True, True]
+        with raises(Compacted):
+            next(client.watch("", after=snapshot.revision, cluster=snapshot.cluster))
+        with raises(Compacted):
+            next(client.items("", at=snapshot.revision))
+
+        saved = Path(result["saved"].partition(":")[2])
+        assert [*durable_directory.glob(f"before-restore-*-{snapshot.revision}.backup")] == [saved]
+        has(ctl("restore", "--replace", "--yes", saved), changed=True, written=3, present=0, left_out=0)
+        assert contents() == before
+
+        above = 2 * client.revision()
+        assert ctl("restore", "--replace", "--yes", "--above", above, "etcd.db")["revision"] > above
+        assert contents() == {"cache/1": "old", "here": "leased", "lamp": "old"}
+
+
+def test_the_wire_protocol_of_0_5_0(node_0_5_0, ctl):
+    with Wire(node_0_5_0.endpoint, node_0_5_0.keys[SECOND]) as wire:
+
+        def command(*op):
+            return wire.ok("w", [0, 0, 0, *op])
+
+        def refusal(kind, body):
+            code, answer = wire.ask(kind, body)
+            assert code == "refused", (body, code, answer)
+            return answer["reason"]
+
+        def replacement():
+            return wire.ok("r", ["replacement"])[:10]
+
+        def begin():
+            """Announce one key of 7 bytes. The primary is busy while it raises the log's version."""
+            request = [0, 0, 0, "replace_begin", *replacement()[:2], "new", 1, 7, revision + 1000]
+            code, attempt = eventually("it begins", lambda: (reply := wire.ask("w", request))[0] != "busy" and reply)
+            assert code == 0, attempt
+            return attempt
+
+        revision = command("put", b"lamp", b"on")
+        first = begin()
+        assert replacement() == [first, True, "new", "", b"", False, revision, 1, 6, False]
+        assert refusal("w", [0, 0, 0, "put", b"lamp", b"x"]) == "importing"
+        assert wire.ok("r", ["get", b"lamp"]) == [b"on", revision]
+        has(ctl("status"), importing=True, healthy=False)
+        assert command("replace_give_up", first) == revision
+
+        attempt = begin()
+        assert refusal("w", [0, 0, 0, "replace_give_up", first]) == "other_import"
+        assert command("replace_saved", attempt, revision, 1, 6, "former", b"n1:/root/former") == 1
+        assert refusal("r", ["get", b"lamp"]) == "importing"
+        assert command("replace_clear", attempt) == 0
+        assert command("replace_rows", attempt, 0, msgpack.packb([[b"lamp", b"off"]])) == 0
+        ended = command("replace_end", attempt)
+        assert [ended >= revision + 1000, wire.ok("r", ["get", b"lamp"])[0]] == [True, b"off"]
+        assert replacement() == [attempt, False, "new", "former", b"n1:/root/former", True, ended, 1, 7, False]
+        assert [command("replace_reported", attempt), replacement()[5]] == [ended, False]
+        has(ctl("status"), importing=False)
+
+
+@pytest.mark.parametrize("client", [food.Client, aio.Client], ids=["threads", "asyncio"])
+def test_methods_of_0_5_0_keep_their_arguments_and_defaults(client):
+    assert {*INTERFACE_0_5_0["names"]} <= {*food.__all__}
+    for name, released in INTERFACE_0_5_0["methods"].items():
+        parameters = inspect.signature(getattr(client, name)).parameters.values()
+        today = [[one.name, one.kind.name, repr(one.default)] for one in parameters]
+        by_position = [one for one in released if one[1] != "KEYWORD_ONLY"]
+        assert today[: len(by_position)] == by_position, name
+        defaults = {argument: default for argument, _, default in today}
+        for argument, _, default in released:
+            assert defaults.pop(argument, None) == default, (name, argument)
+        assert repr(inspect.Parameter.empty) not in defaults.values(), f"{name} needs a new argument"
+
+
+def test_commands_flags_and_parameters_of_0_5_0_are_still_there(node, ctl):
+    for command, flags in INTERFACE_0_5_0["foodctl"].items():
+        shown = ctl(*command.split()[1:], "--help", text=True)
+        assert {*flags} <= {*re.findall(r"--?[a-z0-9-]+", shown)}, command
+    assert {*INTERFACE_0_5_0["food"]} <= {*re.findall(r"--[a-z-]+", usage())}
+    assert node("meta-data") == 0
+    meta = ElementTree.fromstring(node.output)
+    found = {
+        one.get("name"): [one[-1].get("type"), one[-1].get("default", ""), one.get("reloadable") == "1"]
+        for one in meta.iter("parameter")
+    }
+    has(found, **INTERFACE_0_5_0["parameters"])
+    assert {*INTERFACE_0_5_0["actions"]} <= {action.get("name") for action in meta.iter("action")}
+
+
+def test_codes_findings_alerts_and_metrics_of_0_5_0_keep_their_names():
+    today = stable_names()
+    for kind, released in json.loads((SIXTH / "names.json").read_text()).items():
+        assert sorted({*released} - {*today[kind]}) == [], f"lost {kind}"

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import msgpack
 import pytest
-from compatibility.released import FIFTH, FIRST, FOURTH, SAMPLES, SECOND, THIRD, SampleNode, Wire, has, private
+from compatibility.released import FIFTH, FIRST, FOURTH, SAMPLES, SECOND, SIXTH, THIRD, SampleNode, Wire, has, private
 from support.daemons import Cluster
 from support.waiting import eventually
 
 from food import Client, Refused
 from food.core.state.commands import LOG_VERSION
-from food.daemon.storage.store import FORMATS_READ, Store
+from food.daemon.storage.store import FORMATS_READ, Store, latest_quarantined
 from food.foodctl.backups import alarm
 from food.foodctl.backups import directory as backup_directory
 from food.foodctl.backups.file import KINDS
@@ -165,6 +165,23 @@ def test_released_location_record_prevents_a_new_store_elsewhere(tmp_path, monke
     store_location.check_location(note, "/var/lib/food/food")
     with pytest.raises(InvalidParameter, match="the most recently used store is in /var/lib/food/food"):
         store_location.check_location(note, str(tmp_path))
+
+
+def test_last_good_values_of_0_5_0_replace_invalid_ones(node):
+    shutil.copyfile(SIXTH / "food.parameters", f"{node.data_dir}.parameters")
+    node.up(OCF_RESKEY_failover_s="soon", OCF_RESKEY_quota_mib="plenty")
+    with Wire(node.socket) as wire:
+        has(has(wire.ok("i", None), failover_s=24)["quota"], bytes=64 * 2**20)
+
+
+@pytest.mark.quick
+def test_released_quarantined_store_is_found_unless_it_was_empty(tmp_path):
+    """A node that finds one does not bootstrap a new cluster by itself."""
+    with_log, empty = sorted((SIXTH / "quarantined").iterdir())
+    for frozen, expected in ((empty, None), (with_log, tmp_path / with_log.name)):
+        (tmp_path / frozen.name).mkdir()
+        thaw(frozen, tmp_path / frozen.name)
+        assert latest_quarantined(tmp_path) == expected
 
 
 # --- Backups and restores ---

@@ -480,6 +480,61 @@ def backup_mounts(sample):
             directory.ExpectedMounts("food").record(Path(point, "food"))
 
 
+# --- From 0.5.0 on ---
+
+
+def last_good_values(sample):
+    """Write the last good values of the parameters that the second release lacked."""
+    from support.real_node import RealNode
+
+    with tempfile.TemporaryDirectory(prefix="food-") as name, closing(RealNode(Path(name))) as node:
+        node.up(OCF_RESKEY_failover_s="24", OCF_RESKEY_quota_mib="64", OCF_RESKEY_history_mib="8")
+        while not Path(name, "data.parameters").exists():
+            time.sleep(0.1)
+        shutil.copy(Path(name, "data.parameters"), sample / "food.parameters")
+
+
+def quarantined_stores(sample):
+    """Write the directories of two quarantined stores: one that held a log, and a later one that was empty."""
+    from food.daemon.storage.store import Store, quarantine
+
+    with new_primary() as (node, _, _):
+        node.kill(signal.SIGTERM)
+        quarantine(node.data_dir, "a sample with a log", "20260101-000000")
+        Store(node.data_dir, "n1").close()
+        quarantine(node.data_dir, "an empty sample", "20260102-000000", empty=True)
+        for path in node.data_dir.glob("set-aside-*/*"):
+            frozen = sample / "quarantined" / path.parent.name / f"{path.name}.xz"
+            frozen.parent.mkdir(parents=True, exist_ok=True)
+            frozen.write_bytes(lzma.compress(path.read_bytes()))
+
+
+def stable_names():
+    """Return the names that scripts and monitoring match, by kind. test_programs.py calls this with today's food."""
+    from generators.metrics import families
+    from support.paths import ROOT
+
+    from food.conditions.catalog import Code
+    from food.conditions.refusals import Reason
+    from food.foodctl.doctor.finding import MEANINGS
+
+    metrics = families()
+    found = {
+        "conditions": [str(code) for code in Code],
+        "reasons": [reason.value for reason in Reason],
+        "findings": MEANINGS,
+        "alerts": re.findall(r"- alert: (\S+)", (ROOT / "deploy/monitoring/alerts.yml").read_text()),
+        "metrics": [f"{metric.name} {metric.type}" for metric in metrics],
+        "labels": [f"{metric.name} {label}" for metric in metrics for label in metric.samples[0].labels],
+    }
+    return {kind: sorted(listed) for kind, listed in found.items()}
+
+
+def names(sample):
+    lines = (f"{json.dumps(kind)}: {json.dumps(listed)}" for kind, listed in stable_names().items())
+    (sample / "names.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
+
+
 if __name__ == "__main__":
     for step in sys.argv[2:]:
         globals()[step](Path(sys.argv[1]))
