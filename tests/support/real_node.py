@@ -10,9 +10,10 @@ from pathlib import Path
 from typing import Any
 
 from support.agent_node import AgentNode, launcher
-from support.waiting import HANG_TIMEOUT_S
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
+from food.client.status import Status
 from food.conditions.catalog import Code
 
 ADDRESS = "127.0.3.1"
@@ -42,17 +43,20 @@ class RealNode(AgentNode):
         assert self("start", **environment) == 0, self.errors
         assert self("promote", **environment) == 0, self.errors
 
+    def _answered_status(self) -> Status:
+        """Ask until the daemon answers, because one query waits only a second."""
+        with self.client() as client:
+            return eventually("a status", lambda: any((status := client.status()).answers.values()) and status)
+
     def report(self) -> dict[str, Any]:
         """Return the daemon's status, as a client receives it."""
-        with self.client() as client:
-            (status,) = client.status().answers.values()
+        (status,) = self._answered_status().answers.values()
         assert status
         return status
 
     def conditions(self, code: Code) -> list[str]:
         """Return the texts of the node's current warnings with this code."""
-        with self.client() as client:
-            return [one.text for one in client.status().conditions.get("n1", ()) if one.code is code]
+        return [one.text for one in self._answered_status().conditions.get("n1", ()) if one.code is code]
 
     def gateway(self) -> int:
         """Return the PID of the etcd gateway."""
