@@ -53,6 +53,7 @@ QUERY_PAUSE_S = size(1.0, 0.5, 0.05)
 POWER_LOSSES = int(os.environ.get("FOOD_PATRONI_ROUNDS") or size(1, 1, 10))
 FENCE_DEVICE_S, FENCING_DELAY_S = 5, 7
 RENEWED = "the leader with the lock"  # Patroni logs this after each renewal of the leader's lease
+FOLLOWING = "INFO: no action"  # and this after each loop of a standby that is not paused
 UNDO = "auth disable", "user grant-role shared root", "user delete patroni", "role delete patroni", "del / --prefix"
 # Inserts every other number from $1 on, and prints each committed one with its time. It continues after an error.
 WRITER = f"""for ((i = $1; ; i += 2)); do
@@ -155,6 +156,8 @@ class Postgres:
             process.terminate()
         for process in self.processes:
             process.wait(FAILOVER_S)
+        for node in self.cluster.on():  # a paused Patroni leaves PostgreSQL running, on the next test's port
+            self.lab.run(node, ["pkill", "-QUIT", "--oldest", "--exact", "postgres"], check=False)
 
     def members(self) -> dict[str, dict[str, Any]]:
         for node in self.cluster.on():
@@ -532,6 +535,7 @@ def test_postgresql_keeps_serving_when_food_goes_back_to_a_backup(postgres: Post
     """The page's steps, with a backup that has other settings, and the other node as the leader."""
     cluster, standby, patronictl = postgres.cluster, postgres.wait_in_sync(), ("patronictl", "-c", CONFIG)
     (leader,), backup = {*cluster.hosts} - {standby}, f"{postgres.disk}/food.backup"
+    log = postgres.log(leader)
 
     def sync_record() -> list[str | None]:
         record = json.loads(cluster.operator("foodctl", "get", "/service/main/sync"))
@@ -548,9 +552,13 @@ def test_postgresql_keeps_serving_when_food_goes_back_to_a_backup(postgres: Post
     postgres.patronis[standby].terminate()
     postgres.patronis[standby].wait(FAILOVER_S)
     cluster.operator("sh", "-c", f"cd {postgres.disk} && foodctl restore --replace --yes {backup}")
-    cluster.wait(lambda: sync_record() == [leader, None], "the corrected record", FAILOVER_S)
-    assert postgres.standbys() == {leader: "f", standby: "t"}
+    rounds = log.read_text().count(RENEWED)
+    cluster.wait(lambda: log.read_text().count(RENEWED) > rounds + 2, "two whole loops", FAILOVER_S)
+    assert sync_record()[0] == leader and postgres.standbys() == {leader: "f", standby: "t"}
     postgres.start(standby)
+    # The standby's member key outlives its Patroni, so only the log shows that the new one has taken over.
+    rounds = postgres.log(standby).read_text().count(FOLLOWING)
+    cluster.wait(lambda: postgres.log(standby).read_text().count(FOLLOWING) > rounds, "a standby's loop", FAILOVER_S)
 
     assert postgres.wait_in_sync() == leader and not {"pause", "mark"} & {*postgres.page(leader, "config")}
     assert postgres.sql("SELECT pg_postmaster_start_time()") == started and postgres.sql("TABLE t") == "7\n"
