@@ -32,7 +32,9 @@ import sortedcontainers  # noqa: F401  # as msgpack
 ROOT = Path(__file__).resolve().parents[2]
 MODULES = ("quorum", "log", "candidate")
 SCRIPTS = ("test_broken_rules.py", "test_pair_start.py", "test_corrupted_states.py")  # in tests/simulator
-LIMIT_S = 60.0  # CPU time; a mutant that exceeds it counts as detected, because it does not terminate
+# CPU time. A mutant that exceeds it counts as detected, because it does not terminate. So it must be far above the 40 s
+# or so that a survivor takes.
+LIMIT_S = 180.0
 MEMORY_BYTES_MAX = 2 * 1024**3
 SURVIVED, BY_OWN, BY_OTHERS, BY_SIMULATOR, BROKEN = range(10, 15)
 BY = {BY_OWN: "own tests", BY_OTHERS: "other tests", BY_SIMULATOR: "simulator", -signal.SIGPROF: "timeout"}

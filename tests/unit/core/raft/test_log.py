@@ -235,3 +235,7 @@ def test_a_malformed_membership_of_two_members_is_refused(
 ) -> None:
     with pytest.raises(ValueError, match="malformed membership entry"):
         unpack_members(msgpack.packb([number, "cluster", [["n1", "a"]], away, replaces]))
+
+
+def test_a_log_begins_with_the_membership_of_its_compacted_part() -> None:
+    assert Log(Position(ONE, 1), FIRST).members == FIRST

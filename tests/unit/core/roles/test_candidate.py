@@ -12,6 +12,7 @@ from support.blank import blank_state
 from unit.core.clusters import bootstrapped, paired
 from unit.core.messages import poll_reply
 
+from food.conditions import advice
 from food.conditions.catalog import Code
 from food.core.catch_up.fetcher import FETCH_RETRY_MS
 from food.core.raft.log import pack_members
@@ -574,6 +575,10 @@ class Driven:
     def sealed(self, member: Member, last: Position, now_ms: int = START_MS) -> None:
         self.candidate.on_sealed(member, Sealed(OWN, last, 1, ()), now_ms)
 
+    def logged(self, phrase: str) -> int:
+        """Return how many log lines since the last call have this phrase."""
+        return sum(phrase in text for _, text in self.local.take_ready(START_MS).log_lines)
+
     def piece(self, donor: Member, prev: Position, *entries: Entry, now_ms: int = START_MS) -> None:
         self.candidate.on_fetch_reply(donor, FetchReply(OWN, prev, entries, 1), now_ms)
 
@@ -757,3 +762,29 @@ def test_a_candidate_that_won_or_failed_fetches_nothing_more() -> None:
     own.sealed(D, Position(E1, 1), now_ms=later_ms)
     assert says(own.candidate.failure, NOT_LISTED)
     assert own.fetched() == []
+
+
+def test_a_peers_answer_is_logged_and_so_is_its_first_vote() -> None:
+    own = Driven()
+    own.answer(B)
+    assert own.logged("n2 answered") == 1
+    own.sealing()
+    for lines in (1, 0):
+        own.sealed(B, Position(E1, 1))
+        assert own.logged("n2 promised") == lines
+
+
+def test_an_unchanged_wait_is_logged_once() -> None:
+    own = Driven()
+    for rounds, lines in ((1, 1), (2, 0)):
+        own.candidate.tick(START_MS + rounds * RESEND_MS)
+        assert own.logged("waiting: ") == lines
+
+
+def test_a_timeout_advises_on_the_donor_only_during_a_fetch() -> None:
+    polling, fetching = Driven(), Driven().sealing()
+    for member in (B, C):
+        fetching.sealed(member, Position(E4, 9))
+    for own in (polling, fetching):
+        own.candidate.tick(START_MS + DEADLINE_MS)
+        assert own.candidate.failure and (advice.DONOR_SILENT in own.candidate.failure) == (own is fetching)
