@@ -185,6 +185,13 @@ def test_wait_returns_after_a_dead_primary_was_put_into_standby(pair, gates):
 
 def test_a_primary_that_dies_during_a_reload_is_replaced_before_it_is_restarted(pair, gates):
     """Pacemaker records the reload as a start, so it runs the monitor for the Unpromoted role without a demote."""
+    # After an earlier test's cleanup, Pacemaker would restart an instance instead of reloading it.
+    resource(pair, "--meta", "-p", "target-role", "-v", "Stopped")
+    for node in pair.hosts:
+        wait_stopped(pair, node)
+    resource(pair, "--meta", "-d", "target-role")
+    pair.settle()
+    wait_check(pair, "n1", OK)
     primary, backup = roles(pair)
     score = f"//node_state[@uname='{primary}']//nvpair[@name='master-{RESOURCE}']"
     mark = pair.mark()
