@@ -44,6 +44,7 @@ SUPERUSER = {"PGPASSWORD": "SECRET", "PGUSER": "postgres", "PGCONNECT_TIMEOUT": 
 SUPERUSER["PATH"] = ":".join([*map(str, Path("/usr/lib/postgresql").glob("*/bin")), "/usr/bin", "/bin"])
 FAILOVER_S = 180.0
 BOOTSTRAP_S = 240.0  # initdb and the first copy are slow on a busy machine
+STOP_S = 30.0  # TimeoutSec in Patroni's unit
 ROUNDS_MIN = 5
 DEFAULT_TIMEOUTS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}  # Patroni's
 # Nearly all of a failover's time is Patroni's rounds and its lease. Patroni 4 accepts no shorter lease.
@@ -60,6 +61,21 @@ WRITER = f"""for ((i = $1; ; i += 2)); do
     psql -qc "INSERT INTO t VALUES ($i)" && echo $i $EPOCHREALTIME
     sleep {QUERY_PAUSE_S}
 done"""
+
+
+def stop_like_systemd(*processes: subprocess.Popen[Any]) -> None:
+    """Terminate the processes, but not their children, and kill those that do not exit.
+
+    Patroni 3.0 can hang at its exit, after it has stopped PostgreSQL: its logger's thread does not wake up.
+    """
+    for process in processes:
+        process.terminate()
+    for process in processes:
+        try:
+            process.wait(STOP_S)
+        except subprocess.TimeoutExpired:
+            process.kill()
+            process.wait()
 
 
 class Postgres:
@@ -152,10 +168,7 @@ class Postgres:
 
     def stop(self) -> None:
         """Stop every Patroni, and with it PostgreSQL."""
-        for process in self.processes:
-            process.terminate()
-        for process in self.processes:
-            process.wait(FAILOVER_S)
+        stop_like_systemd(*self.processes)
         for node in self.cluster.on():  # a paused Patroni leaves PostgreSQL running, on the next test's port
             self.lab.run(node, ["pkill", "-QUIT", "--oldest", "--exact", "postgres"], check=False)
 
@@ -360,8 +373,7 @@ class Moving(PostgresWithEtcd):
             self.etcd[host] = self.start_etcd(host)
             return
         process = {"disable --now etcd": self.etcd, "restart patroni": self.patronis}[words][host]
-        process.terminate()  # KillMode=process
-        process.wait(FAILOVER_S)
+        stop_like_systemd(process)
         if words == "restart patroni":
             self.start(host)
 
@@ -549,8 +561,7 @@ def test_postgresql_keeps_serving_when_food_goes_back_to_a_backup(postgres: Post
     started = postgres.sql("SELECT pg_postmaster_start_time()")
 
     cluster.operator(*patronictl, "pause", "--wait")
-    postgres.patronis[standby].terminate()
-    postgres.patronis[standby].wait(FAILOVER_S)
+    stop_like_systemd(postgres.patronis[standby])
     cluster.operator("sh", "-c", f"cd {postgres.disk} && foodctl restore --replace --yes {backup}")
     rounds = log.read_text().count(RENEWED)
     cluster.wait(lambda: log.read_text().count(RENEWED) > rounds + 2, "two whole loops", FAILOVER_S)
