@@ -56,6 +56,8 @@ from food.guardian.parameters import usage
 PORT, ETCD_PORT, NOBODY = 21_360, 21_365, "127.0.0.1:21369"
 FOODCTL = (sys.executable, "-m", "food.foodctl")
 INTERFACE = json.loads((SECOND / "interface.json").read_text())
+INTERFACE_0_5_0 = json.loads((SIXTH / "interface.json").read_text())
+EACH_INTERFACE = pytest.mark.parametrize("interface", [INTERFACE, INTERFACE_0_5_0], ids=["earlier", "0.5.0"])
 
 
 @pytest.fixture(scope="module")
@@ -445,22 +447,24 @@ def test_foodctl_of_the_second_release(node, ctl, tmp_path):
         has(ctl("history", *more)[-1], epoch=int, node="n1", former=str, why=str, at_ms=int, unserved_ms=int)
 
 
-def test_every_command_and_flag_is_still_there(ctl):
-    for command, flags in INTERFACE["foodctl"].items():
+@EACH_INTERFACE
+def test_every_command_and_flag_is_still_there(ctl, interface):
+    for command, flags in interface["foodctl"].items():
         shown = ctl(*command.split()[1:], "--help", text=True)
-        assert {*flags} <= {*re.findall(r"--?[a-z-]+", shown)}, command
-    assert {*INTERFACE["food"]} <= {*re.findall(r"--[a-z-]+", usage())}
+        assert {*flags} <= {*re.findall(r"--?[a-z0-9-]+", shown)}, command
+    assert {*interface["food"]} <= {*re.findall(r"--[a-z-]+", usage())}
 
 
-def test_the_agent_keeps_its_parameters_actions_and_exit_codes(node):
+@EACH_INTERFACE
+def test_the_agent_keeps_its_parameters_actions_and_exit_codes(node, interface):
     assert node("meta-data") == 0
     meta = ElementTree.fromstring(node.output)
     found = {
         one.get("name"): [one[-1].get("type"), one[-1].get("default", ""), one.get("reloadable") == "1"]
         for one in meta.iter("parameter")
     }
-    has(found, **INTERFACE["parameters"])
-    assert {*INTERFACE["actions"]} <= {action.get("name") for action in meta.iter("action")}
+    has(found, **interface["parameters"])
+    assert {*interface["actions"]} <= {action.get("name") for action in meta.iter("action")}
     assert [node("monitor"), node("frobnicate"), node("monitor", OCF_RESOURCE_INSTANCE="other")] == [8, 3, 7]
     assert node("validate-all", OCF_RESKEY_config=str(SECOND / "food.toml")) == 0
     assert node("validate-all", OCF_RESKEY_log_level="loud") == 2
@@ -571,7 +575,6 @@ def test_condition_codes_and_metrics_of_0_4_0(node, ctl):
 # --- Programs for 0.5.0 ---
 
 PORT_0_5_0 = 21_366
-INTERFACE_0_5_0 = json.loads((SIXTH / "interface.json").read_text())
 
 
 @pytest.fixture(scope="module")
@@ -722,21 +725,6 @@ def test_methods_of_0_5_0_keep_their_arguments_and_defaults(client):
         for argument, _, default in released:
             assert defaults.pop(argument, None) == default, (name, argument)
         assert repr(inspect.Parameter.empty) not in defaults.values(), f"{name} needs a new argument"
-
-
-def test_commands_flags_and_parameters_of_0_5_0_are_still_there(node, ctl):
-    for command, flags in INTERFACE_0_5_0["foodctl"].items():
-        shown = ctl(*command.split()[1:], "--help", text=True)
-        assert {*flags} <= {*re.findall(r"--?[a-z0-9-]+", shown)}, command
-    assert {*INTERFACE_0_5_0["food"]} <= {*re.findall(r"--[a-z-]+", usage())}
-    assert node("meta-data") == 0
-    meta = ElementTree.fromstring(node.output)
-    found = {
-        one.get("name"): [one[-1].get("type"), one[-1].get("default", ""), one.get("reloadable") == "1"]
-        for one in meta.iter("parameter")
-    }
-    has(found, **INTERFACE_0_5_0["parameters"])
-    assert {*INTERFACE_0_5_0["actions"]} <= {action.get("name") for action in meta.iter("action")}
 
 
 def test_codes_findings_alerts_and_metrics_of_0_5_0_keep_their_names():
