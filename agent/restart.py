@@ -190,8 +190,7 @@ def cancel_restart() -> None:
     Like any killed start, it leaves no process that a stop would miss.
     """
     deadline = time.monotonic() + min(CANCEL_TIMEOUT_S, timer.remaining_s() * MARGIN_FRACTION)
-    while lock_holder(RESTART_LOCK) is not None:
-        pid = lock_holder(RESTART_LOCK)
+    for pid in iter(lambda: lock_holder(RESTART_LOCK), None):
         signal_holder(RESTART_LOCK, pid, SIGKILL)
         if time.monotonic() >= deadline:
             if pid:  # a hung disk keeps it from exiting, but it never runs again
