@@ -89,6 +89,7 @@ def test_a_git_url_then_an_upgrade_in_place_and_the_removal(readable_path):
         refused = lab.run(node, ["food", "install", "--remove"], check=False)
         assert refused.returncode == 1 and "still runs" in refused.stderr
         lab.run(node, ["pcs", "resource", "restart", CLONE, node], timeout_s=INSTALL_S)
+        lab.run(node, ["crm_resource", "--wait"], timeout_s=INSTALL_S)  # pcs returns as soon as the start is pending
         assert cluster.status(node)["self"]["version"] == "99.0"
         assert cluster.operator("foodctl", "--timeout", "120", "get", "lamp", node=node) == "off"
 
