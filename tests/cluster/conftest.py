@@ -17,6 +17,7 @@ from cluster.operations import RESOURCE, Cluster, new_cluster
 from lab import Lab, LabError
 
 MEASUREMENTS: list[str] = []
+SLOWEST_FILE = Path(__file__).with_name("test_upgrade.py")  # it runs first, or the other lanes would wait for it
 
 
 @pytest.fixture(scope="session")
@@ -90,6 +91,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
 
 @pytest.hookimpl(tryfirst=True)  # before -m looks at the markers
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    items.sort(key=lambda item: item.path != SLOWEST_FILE)
     for item in items:
         if item.get_closest_marker("cluster"):
             for fixture, marker in (("cluster", "three_nodes"), ("two_nodes", "two_nodes")):
