@@ -189,8 +189,6 @@ def test_failing_pacemaker_cli_is_retried_while_food_keeps_working(node: RealNod
         with node.client() as client:
             assert client.put(b"k", b"v")
         eventually("the failure is logged", lambda: TOOLS[file] in node.log)
-        if file == "fail.crm_master":  # a new score resets the count of failures, so the last one must fail, too
-            eventually("a retry with the primary's score", lambda: len(node.cli.calls("crm_master", "1000")) > 1)
     eventually("it works again", lambda: "works again after" in node.log)
     eventually("the score", lambda: node.cli.score == "1000")
     assert node("stop") == OK

@@ -85,35 +85,44 @@ class Backoff:
         self._operation = operation
         self._outbox = outbox
         self.retry_at = 0.0
-        self.failures = 0
-        self.keeps_failing = False  # the failures have lasted long enough to be reported
-        self._is_slow = False  # the tool timed out, so the next retries may take half a minute
-        self._first_failure_at = 0.0
+        self.failures = 0  # since the last success
+        self.keeps_failing = False  # the current series of retries has failed for long enough to give an error reply
+        self._retries = 0  # in the current series
+        self._is_persistent = False  # a series kept failing, or the tool timed out and a retry may take half a minute
+        self._series_started_at = 0.0
         self._error = ""
 
     @property
     def persistent_error(self) -> str:
         """A message with the operation and its last error, if it keeps failing or timed out; otherwise empty."""
-        return f"{self._operation} fails: {self._error}" if self.keeps_failing or self._is_slow else ""
+        return f"{self._operation} fails: {self._error}" if self._is_persistent else ""
 
     def on_failure(self, now: float, error: str, *, is_slow: bool = False) -> None:
-        self._error, self._is_slow = error, is_slow
-        self.retry_at = now + min(RETRY_FIRST_S * 2 ** min(self.failures, 10), RETRY_S_MAX)
-        self.failures += 1
-        if self.failures == 1:
-            self._first_failure_at = now
+        self._error = error
+        self.retry_at = now + min(RETRY_FIRST_S * 2 ** min(self._retries, 10), RETRY_S_MAX)
+        if not self.failures:
             self._outbox.log("warning", f"{self._operation} failed: {error}; retrying")
-        failing_s = now - self._first_failure_at
-        self.keeps_failing = self.failures >= PERSISTENT_FAILURES or failing_s >= PERSISTENT_FAILURE_S
+        if not self._retries:
+            self._series_started_at = now
+        self.failures += 1
+        self._retries += 1
+        failing_s = now - self._series_started_at
+        self.keeps_failing = self._retries >= PERSISTENT_FAILURES or failing_s >= PERSISTENT_FAILURE_S
+        self._is_persistent |= self.keeps_failing or is_slow
 
     def on_success(self) -> None:
         if self.failures:
             self._outbox.log("notice", f"{self._operation} works again after {self.failures} failed attempts")
         self.reset()
 
+    def start_series(self) -> None:
+        """Start a new series of retries without delay. The operation counts as failing until an attempt succeeds."""
+        self.retry_at, self._retries, self.keeps_failing = 0.0, 0, False
+
     def reset(self) -> None:
-        """Clear the failure count and the delay, so that the next attempt can run immediately."""
-        self.retry_at, self.failures, self.keeps_failing, self._is_slow = 0.0, 0, False, False
+        """Forget the failures and the delay, so that the next attempt can run immediately."""
+        self.start_series()
+        self.failures, self._is_persistent = 0, False
 
 
 class Controller:

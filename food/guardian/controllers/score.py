@@ -135,11 +135,12 @@ class ScoreController(Controller):
         """
         self.desired = self.observed = UNKNOWN
         self._unmarked_score = None
+        self._backoff.reset()
 
     def _set_desired(self, score: int | None, why: str) -> None:
         self._clear_if_replaceable, self._unmarked_score = False, None
         self.desired, self._why = score, why
-        self._backoff.reset()
+        self._backoff.start_series()
         self._mismatches = 0  # the CIB may still show the previous score, which does not mean a loss
 
     def _is_converged(self) -> bool:

@@ -8,6 +8,8 @@ from __future__ import annotations
 import itertools
 from typing import Any
 
+import pytest
+
 from food.guardian.adaptive_timeout import BASE_TIMEOUT_S
 from food.guardian.controllers.base import Job
 from food.guardian.controllers.failure_report import HISTORY_RETRY_S, REPEAT_FIRST_S, ROLE_MOVE_LIMIT_S
@@ -140,6 +142,24 @@ def test_a_failing_cli_tool_is_tried_again_later_and_logged_once() -> None:
     assert logged(reconciler, "failed") == 1
     assert run(reconciler, now + 20) == ["set_score 100"]
     assert logged(reconciler, "works again")
+
+
+@pytest.mark.parametrize("score", [100, 1000, None])
+def test_a_failing_cli_tool_is_reported_until_it_succeeds_whatever_the_daemon_requests(score) -> None:
+    """The daemon repeats its request after each error."""
+    reconciler = new()
+    reconciler.request_score(1, 100, "in sync", False, 1.0)
+    for now in (1.0, 2.0, 3.0):
+        run(reconciler, now, fails="set_score")
+    assert answers(reconciler) == [(1, "tool: broken")]
+    kind = "delete_score" if score is None else "set_score"
+    reconciler.request_score(2, score, "again", False, 3.1)
+    assert reconciler.score.persistent_error
+    assert run(reconciler, 3.1, fails=kind)[0].startswith(kind), "a request does not wait for the next retry"
+    assert reconciler.score.persistent_error and logged(reconciler, "failed") == 1
+    reconciler.request_score(3, score, "again", False, 3.2)
+    run(reconciler, 3.2)
+    assert not reconciler.score.persistent_error and logged(reconciler, "works again") == 1
 
 
 def test_a_lost_score_is_deleted_and_set() -> None:
