@@ -103,6 +103,19 @@ def is_offline(cluster, node):
     return tree is not None and tree.find(f"nodes/node[@name='{node}'][@online='false'][@unclean='false']") is not None
 
 
+def set_expected_after_join(cluster, node, peer, state):
+    """Wait until the node has joined again, and write the state that Pacemaker expects of it.
+
+    If a falsely fenced node returns and becomes the DC, the former DC's "down" can reach the CIB after the join.
+    The node then stays pending until the membership changes.
+    """
+    query = ["cibadmin", "--query", "--xpath", f"//node_state[@uname='{node}'][@join='member'][@crmd='online']"]
+    cluster.wait(lambda: not cluster.lab.run(peer, query, check=False).returncode and cluster.idle(), f"{node}'s join")
+    node_id = cluster.sh(node, "crm_node --cluster-id").strip()
+    change = f'<node_state id="{node_id}" expected="{state}"/>'
+    cluster.lab.run(node, ["cibadmin", "--modify", "--scope=status", "--xml-text", change])
+
+
 def gone_alone(cluster):
     return sum(times_logged(cluster, node, ALONE) for node in cluster.hosts)
 
@@ -235,6 +248,7 @@ def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
         with unable_to_fence(cluster, victim):
             resume(cluster, victim)
             wait_says(cluster, survivor, Code.FALSE_FENCING_REPORT, node=victim)
+            set_expected_after_join(cluster, victim, survivor, "member")
             cluster.wait_restarted(victim, frozen)
             assert times_logged(cluster, victim, evicted) > evictions
         cluster.wait_failover_ready()
@@ -265,6 +279,7 @@ def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
                 cluster.sh(survivor, "rm /run/fence-answer")
                 wait_served(cluster, load)
                 cluster.lab.start(victim)
+            set_expected_after_join(cluster, victim, survivor, "member")
             cluster.wait_failover_ready()
         partition_again(cluster, load, survivor)
     assert_clean(load)
@@ -362,13 +377,17 @@ def test_both_stop_after_a_fence_agent_has_lied_to_both(pair):
         wait_says(cluster, node, "split brain")
     for node in lab.nodes:
         assert cluster.foodctl("--timeout=2", "put", "k", "v", node=node).code
-    cluster.operator("pcs", "node", "standby", "n1", "--wait")
+    set_expected_after_join(cluster, "n2", "n1", "down")  # the worst case, in which standby stops nothing on n2
+    assert lab.crm_mon("n2").find("nodes/node[@name='n2']").get("pending") == "true"
+    lab.shut_down("n1")
     cluster.wait(lambda: not cluster.foodctl("backup", "--stale", "/run/saved", node="n2").code, "n2's keys")
     saved = cluster.sh("n2", "cat /run/saved")
     assert "of-n2" in saved and "of-n1" not in saved
-    cluster.operator("pcs", "node", "standby", "n2", "--wait")
+    cluster.operator("pcs", "node", "standby", "n2", "--wait", node="n2")
+    assert not cluster.runs("n2")
     cluster.sh("n2", f"mv {DATA} /var/lib/food/given-up")
-    cluster.operator("pcs", "node", "unstandby", "--all")
+    lab.start("n1")
+    cluster.operator("pcs", "node", "unstandby", "n2", node="n2")
     cluster.settle()
     assert cluster.sh("n2", "foodctl get of-n1") == "yes"
 
