@@ -22,6 +22,7 @@ from lab.clone import RESOURCE, Operator
 from support import history
 from support.foodctl import Result
 from support.load_process import LoadProcess as Load
+from support.waiting import eventually
 
 from food.conditions.catalog import Code
 
@@ -294,6 +295,10 @@ class Cluster(Operator):
         """Return the status that the node's daemon reports, or {} if it does not respond."""
         return next((answer for answer in self._answers(node) if answer["node"] == node), {})
 
+    def wait_status(self, node: str) -> dict[str, Any]:
+        """Wait until the node's daemon responds, and return its status. foodctl itself waits only a second."""
+        return eventually(f"the status of {node}", lambda: self.status(node))
+
     def statuses(self) -> list[dict[str, Any]]:
         """Return the `status` of each host. One run of foodctl is enough if the first host reaches the others."""
         answers = {answer["node"]: answer for answer in self._answers(self.hosts[0])}
@@ -341,7 +346,7 @@ class Cluster(Operator):
         return text
 
     def epoch(self, node: str) -> int:
-        return int(self.status(node)["epoch"][0])
+        return int(self.wait_status(node)["epoch"][0])
 
     def reasons(self) -> list[str]:
         """Print and return the failures that crm_mon shows. Assert that each has an exit reason."""

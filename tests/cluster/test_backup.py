@@ -51,7 +51,7 @@ def test_all_disks_are_lost_and_a_backup_is_restored(settled: Cluster) -> None:
     settled.operator("foodctl", "put", "lamp", "on", node=node)
     with settled.load():
         settled.log(settled.operator("foodctl", "backup", FILE, node=node).strip())
-    revision = settled.status(node)["revision"]
+    revision = settled.wait_status(node)["revision"]
     keys = settled.foodctl("--output=json", "check-backup", FILE, node=node, code=0).json()["keys"]
     settled.operator("pcs", "resource", "disable", f"{RESOURCE}-clone", "--wait=60")
     for name in lab.nodes:
@@ -64,7 +64,7 @@ def test_all_disks_are_lost_and_a_backup_is_restored(settled: Cluster) -> None:
     assert settled.operator("foodctl", "list", "--count", node=node) == "0\n"
     assert settled.foodctl("--output=json", "restore", FILE, node=node, code=0).json()["written"] == keys
     assert settled.operator("foodctl", "get", "lamp", node=node) == "on"
-    assert settled.status(node)["revision"] > revision
+    assert settled.wait_status(node)["revision"] > revision
     settled.assert_converged()
 
 

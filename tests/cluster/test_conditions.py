@@ -159,7 +159,7 @@ def test_stalled_primary_is_spared_in_maintenance_mode(loaded):
 def run_is_full(cluster, node):
     """Keep /run full with a writer that takes every free block, like a runaway log."""
     cluster.lab.run(node, ["mount", "-o", "remount,size=8m", "/run"])
-    script = "while :; do cat /dev/zero >>/run/filler 2>/dev/null; sleep 0.05; done"
+    script = "while :; do head -c 8M /dev/zero >>/run/filler 2>/dev/null; sleep 0.05; done"  # head may outlive sh
     with cluster.lab.popen(node, ["sh", "-c", script]) as filler:
         try:
             free = ["stat", "--file-system", "--format=%f", "/run"]
@@ -208,7 +208,7 @@ def test_the_agent_tells_the_debug_commands_of_pcs_from_pacemakers_actions(loade
     cluster, load, primary, _ = loaded
     before = daemons(cluster), cluster.epoch(primary), times_logged(cluster, primary, "demote requested")
     assert "already runs" in cluster.operator("pcs", "resource", "debug-start", RESOURCE, "--force", node=primary)
-    assert cluster.status(primary)["role"] == "primary"
+    assert cluster.wait_status(primary)["role"] == "primary"
     assert (daemons(cluster), cluster.epoch(primary), times_logged(cluster, primary, "demote requested")) == before
 
     cluster.operator("pcs", "resource", "debug-demote", RESOURCE, "--force", node=primary)

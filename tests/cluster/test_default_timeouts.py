@@ -38,7 +38,7 @@ def test_a_lock_an_election_a_watch_and_a_write_outlast_power_losses(
     lab, here = pair.lab, readable_path
     endpoints = ",".join(f"{lab.address(node)}:{pair.client_port}" for node in pair.hosts)
     env = pair.client_env(here) | {"FOOD_ENDPOINTS": endpoints}
-    figures("failover_s", pair.status("n1")["failover_s"], "s")
+    figures("failover_s", pair.wait_status("n1")["failover_s"], "s")
     wrap_fence_agent(pair, pair.backups()[0], takes_s=FENCE_DEVICE_S)
     with ExitStack() as stack:
         output = stack.enter_context((here / "output").open("a"))

@@ -304,6 +304,8 @@ def change_secret_on_all_nodes(cluster: Cluster) -> None:
     for node in cluster.hosts:
         cluster.operator("sh", "-c", f"echo >>{AUTHKEY}", node=node)
     wait_condition(cluster, "n1", Code.SECRET_CHANGED)
+    for node in cluster.hosts:  # each guardian checks the file on its own schedule, and the doctor reads the CIB
+        cluster.wait_state(node, Code.SECRET_CHANGED, from_node="n2")
 
 
 @only_long

@@ -136,7 +136,7 @@ def test_etcdctl_watches_and_writes_while_the_primarys_node_dies(served: Cluster
             assert "user nobody" in done.stdout + done.stderr
     log = served.directory / "watch"
     with log.open("w") as file:
-        since = served.status(first)["revision"] + 1  # the put may be faster than the watch
+        since = served.wait_status(first)["revision"] + 1  # the put may be faster than the watch
         argv = ["etcdctl", "watch", "lamp", f"--rev={since}"]
         watch = served.lab.popen(first, argv, env=ETCD, stdout=file, stderr=file)
         assert etcdctl(served, second, "put", "lamp", "on") == "OK\n"

@@ -54,8 +54,11 @@ def large_packets_lost(cluster, source):
         lab.run(node, ["nft", table])
     try:
         # This put's condition fails only once it is in the log, so it takes no revision that would confuse the load.
-        cluster.sh(source, f"foodctl --timeout 1 put --if-revision 1 large {'x' * 6000}", check=False)
-        yield
+        with lab.popen(source, ["foodctl", "--timeout=600", "put", "--if-revision=1", "large", "x" * 6000]) as put:
+            try:
+                yield
+            finally:
+                put.kill()
     finally:
         for node in lab.nodes:
             lab.run(node, ["nft", "delete table inet mtu"])

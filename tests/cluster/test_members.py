@@ -32,7 +32,7 @@ def listed(cluster: Cluster, node: str) -> Any:
 
 def test_the_primary_loses_its_power_and_its_disk_and_is_replaced(settled: Cluster) -> None:
     lab, lost, others = settled.lab, settled.primary(), settled.backups()
-    old = settled.status(lost)["self"]["store"]
+    old = settled.wait_status(lost)["self"]["store"]
     with settled.load() as load:
         lab.kill(lost)
         primary = settled.wait_primary_not(lost)
@@ -65,7 +65,7 @@ def test_one_of_two_voters_continues_alone_beside_a_learner_and_adds_it(settled:
             settled.wait_alone(primary)
         finally:
             settled.foodctl("member", "add", learner, node=primary, code=0)
-        assert {one["node"] for one in settled.status(primary)["members"] if one["voting"]} == {primary, learner}
+        assert {one["node"] for one in settled.wait_status(primary)["members"] if one["voting"]} == {primary, learner}
         wait_served(settled, load)
         settled.boot(backup)
         settled.settle()
@@ -82,7 +82,7 @@ def test_a_majority_is_lost_for_good(tmp_path: Path) -> None:
         cluster.settle()
         *lost, left = cluster.hosts
         cluster.lab.kill(*lost)
-        cluster.wait(lambda: cluster.foodctl("status").code == UNAVAILABLE, "food's end")
+        cluster.wait(lambda: not cluster.runs(left) and cluster.foodctl("status").code == UNAVAILABLE, "food's end")
         cluster.operator("pcs", "quorum", "expected-votes", "1", node=left)
         cluster.wait_state(left, Code.ISOLATED)
         cluster.operator("foodctl", "backup", "--stale", "/run/food.backup", node=left)

@@ -34,7 +34,7 @@ def daemons(cluster: Cluster) -> list[int]:
 
 
 def is_released(cluster: Cluster, node: str) -> bool:
-    return cluster.status(node)["self"]["why_code"] == str(Code.NOT_ADOPTED)
+    return cluster.wait_status(node)["self"]["why_code"] == str(Code.NOT_ADOPTED)
 
 
 def test_daemons_of_a_disabled_clone_keep_running_and_are_adopted_again(systemd: Units, settled: Cluster) -> None:
@@ -61,9 +61,9 @@ def test_released_backup_keeps_replicating(systemd: Units, settled: Cluster) -> 
     backup, before = settled.backups()[0], daemons(settled)
     with settled.load(writers=2, readers=1) as load:
         settled.standby(backup)
-        settled.wait(lambda: settled.score(backup) is None, f"the release on {backup}")
-        began = settled.status(backup)["commit"]
-        settled.wait(lambda: settled.status(backup)["commit"] > began, "entries that are committed there")
+        settled.wait(lambda: settled.score(backup) is None and is_released(settled, backup), f"the release on {backup}")
+        began = settled.wait_status(backup)["commit"]
+        settled.wait(lambda: settled.wait_status(backup)["commit"] > began, "entries that are committed there")
         primary = settled.primary()
         assert settled.states()[primary].endswith("3 of 3 in sync")
         assert is_released(settled, backup)

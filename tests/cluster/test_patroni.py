@@ -100,6 +100,8 @@ class Postgres:
         # `foodctl setup` would also change the fencing delays, which other tests of this cluster rely on.
         # test_setup.py checks that it sets these two parameters.
         self.cluster.operator("pcs", "resource", "update", "food", port, "etcd_local=group")
+        runs_with, hosts = self.cluster.runs_with, self.cluster.hosts
+        self.cluster.wait(lambda: all(runs_with(node, "etcd_local") == "group" for node in hosts), "the restarts")
         self.cluster.settle()
         (commands,) = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.S)
         self.cluster.operator("sh", "-ec", f"mkdir -p /etc/patroni; echo SECRET >/etc/patroni/password\n{commands}")
@@ -128,7 +130,7 @@ class Postgres:
         daemons = [*map(cluster.daemon, cluster.hosts)]
         self.lab.run(cluster.primary(), ["foodctl", "put", "ballast", "-"], input="x" * 1_100_000)
         cluster.set_parameters(quota_mib=1)
-        cluster.wait(lambda: all(status["quota"]["full"] for status in cluster.statuses()), "a full store")
+        cluster.wait(lambda: all(one and one["quota"]["full"] for one in cluster.statuses()), "a full store")
         cluster.settle()
         assert [*map(cluster.daemon, cluster.hosts)] == daemons
         self.assert_full()

@@ -83,14 +83,14 @@ def test_a_git_url_then_an_upgrade_in_place_and_the_removal(readable_path):
         assert cluster.operator("food", "--version", node=node) == f"food {__version__}\n"
         said = lab.run(node, ["food", "install"], timeout_s=INSTALL_S).stdout  # by root's PATH, so the installed copy
         assert "99.0" in said
-        assert cluster.status(node)["self"]["version"] == __version__
+        assert cluster.wait_status(node)["self"]["version"] == __version__
 
         wheel.run(venv / "bin/pip", "uninstall", "--yes", "food")  # the node must not need pip's food
         refused = lab.run(node, ["food", "install", "--remove"], check=False)
         assert refused.returncode == 1 and "still runs" in refused.stderr
         lab.run(node, ["pcs", "resource", "restart", CLONE, node], timeout_s=INSTALL_S)
         lab.run(node, ["crm_resource", "--wait"], timeout_s=INSTALL_S)  # pcs returns as soon as the start is pending
-        assert cluster.status(node)["self"]["version"] == "99.0"
+        assert cluster.wait_status(node)["self"]["version"] == "99.0"
         assert cluster.operator("foodctl", "--timeout", "120", "get", "lamp", node=node) == "off"
 
         lab.run(node, ["pcs", "resource", "disable", CLONE, "--wait=120"], timeout_s=INSTALL_S)

@@ -57,6 +57,8 @@ def test_the_cluster_is_rebuilt_without_a_prefix(settled: Cluster) -> None:
             if "member bootstrap" in command:
                 for node in nodes:
                     cluster.wait_state(node, Code.ALL_STORES_LOST)
+            if "foodctl restore" in command:
+                cluster.wait_primary_not()
             for node in nodes if everywhere else [chosen]:
                 said = cluster.lab.run(node, ["sh", "-c", command], timeout_s=300).stdout
                 if found := re.search(r"EPOCH (\d+), POSITION (\d+)", said):

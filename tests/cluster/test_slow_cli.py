@@ -58,7 +58,7 @@ def test_food_starts_fails_over_and_leads_alone_again(slower_s, tmp_path):
 
         cluster.operator("pcs", "resource", "disable", CLONE)
         wait(lambda: not exists(left, f"/run/food/{RESOURCE}/attributes"), "the stop")
-        assert cluster.score(left) is None and not cluster.states().get(left)
+        wait(lambda: cluster.score(left) is None and not cluster.states().get(left), "the deletions in the CIB")
         cluster.operator("pcs", "resource", "enable", CLONE)
         write(left)
         assert [cluster.foodctl("get", f"key{number}").out for number in range(len(written))] == written

@@ -523,7 +523,7 @@ def test_a_stale_node_waits_until_the_other_disk_is_declared_lost(settled_pair: 
     stale, lost = victim_and_survivor(cluster, "backup")
     cluster.foodctl("put", "before", "1", code=0)
     cluster.foodctl("put", "next", "1", code=0)  # tells the backup that the first write is committed
-    revision = cluster.status(stale)["revision"]
+    revision = cluster.wait_status(stale)["revision"]
     cluster.lab.kill(stale)
     cluster.wait_alone(lost)
     cluster.foodctl("put", "alone", "1", code=0)
@@ -543,6 +543,6 @@ def test_a_stale_node_waits_until_the_other_disk_is_declared_lost(settled_pair: 
     assert times_logged(cluster, stale, LEADS) > led
     assert cluster.foodctl("get", "before").out == "1"
     assert cluster.foodctl("get", "alone").code
-    assert cluster.status(stale)["revision"] >= revision + LOST_REVISIONS
+    assert cluster.wait_status(stale)["revision"] >= revision + LOST_REVISIONS
     Faults(cluster).recover()
     cluster.assert_converged()

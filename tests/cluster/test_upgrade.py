@@ -89,7 +89,7 @@ class EtcdClients:
         with contextlib.ExitStack() as stack:
             for node in watched_at:
                 self.watches[node] = log = self.cluster.directory / f"watch-{node}"
-                argv = ["etcdctl", "watch", "count", f"--rev={self.cluster.status(node)['revision'] + 1}"]
+                argv = ["etcdctl", "watch", "count", f"--rev={self.cluster.wait_status(node)['revision'] + 1}"]
                 file = stack.enter_context(log.open("w"))
                 watch = self.cluster.lab.popen(node, argv, env=ETCDCTL_ENVIRONMENT, stdout=file, stderr=file)
                 stack.callback(watch.wait)

@@ -52,6 +52,7 @@ def test_what_is_wrong_on_all_nodes_survives_their_power_loss(settled: Cluster) 
         settled.lab.start(*nodes)
         settled.lab.wait_online()
         settled.wait(all_say_it, "every node to run again, and to say the same")
+        settled.wait_primary_not()
         assert settled.operator("foodctl", "get", "before").strip() == "the power loss"
         settled.operator("foodctl", "put", "after", "it")
         assert not settled.failures()

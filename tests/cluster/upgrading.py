@@ -61,4 +61,4 @@ def daemons(cluster: Cluster) -> dict[str, int]:
 
 
 def versions(cluster: Cluster) -> dict[str, str]:
-    return {node: cluster.status(node)["self"]["version"] for node in cluster.lab.nodes}
+    return {node: cluster.wait_status(node)["self"]["version"] for node in cluster.lab.nodes}
