@@ -33,9 +33,7 @@ def add_setup(commands: Commands) -> None:
     )
     setup.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     setup.add_argument("--dry-run", action="store_true", help="only show the plan")
-    setup.add_argument(
-        "--allow-restart", action="store_true", help="with --yes: permit a change that restarts food on all nodes"
-    )
+    setup.add_argument("--allow-restart", action="store_true", help="with --yes: permit a change that restarts food")
     setup.add_argument(
         "--fence-s",
         type=duration(FENCE_S_MAX),

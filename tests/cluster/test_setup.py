@@ -1,6 +1,7 @@
 """`foodctl setup` on real Pacemaker: on new clusters, killed, under a failover, and on existing clones."""
 
 import contextlib
+import re
 import subprocess
 
 import pytest
@@ -139,6 +140,35 @@ def test_a_killed_setup_is_finished_by_the_next_one(tmp_path):
         assert_clean(load)
         assert cluster.primary() == survivor and configuration(cluster)[2] == empty[2]
         assert all(cluster.sh(node, "find /run -maxdepth 1 -name 'foodctl-*'") == "" for node in cluster.hosts)
+
+
+@only_long
+def test_the_plan_shows_the_restarts_that_a_refresh_has_made_necessary(tmp_path):
+    """The oracle is the scheduler. Whether its restart happens depends on a race with an abort of the transition."""
+
+    def refresh(*words):
+        cluster.operator("crm_resource", "--refresh", "--resource", RESOURCE, *words)
+        cluster.operator("crm_resource", "--wait")
+
+    def plan(expected):
+        (change,) = setup(cluster, "quota_mib=64", "--dry-run")["changes"]
+        simulate = f"crm_resource -r {RESOURCE} -p quota_mib -v 64; crm_simulate --xml-file $CIB_file --run"
+        actions = cluster.sh("n1", f"cibadmin --query >/run/copy; export CIB_file=/run/copy; {simulate}")
+        assert change["restarts"] == sorted(re.findall(r"Restart .* (n\d) ", actions)) == expected
+        return change
+
+    with new_cluster("setup-refresh", 2, tmp_path) as cluster:
+        setup(cluster)
+        refresh("--node", *cluster.backups())
+        plan(cluster.backups())
+        refresh()
+        remedy = plan(cluster.hosts)["avoid_restart"]
+        assert remedy in setup(cluster, "quota_mib=64", code=REFUSED)["error"]
+        cluster.lab.run("n1", ["sh", "-c", f"{remedy} --yes"], timeout_s=COMMAND_S)
+        plan([])
+        before = recipes.undisturbed(cluster)
+        setup(cluster, "quota_mib=64")
+        assert recipes.undisturbed(cluster) == before
 
 
 @only_release

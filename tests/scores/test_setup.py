@@ -176,7 +176,7 @@ def test_a_restart_needs_its_own_permission(cluster):
     cluster.load(recorded("the recipe for three nodes"))
     cluster.setup("--yes", "etcd_port=2379", code=REFUSED)
     result = cluster.setup("--yes", "--allow-restart", "etcd_port=2379", "etcd_local=", "failover_s=7").json()
-    assert [change["restarts"] for change in result["changes"]] == [True, False]
+    assert [change["restarts"] for change in result["changes"]] == [["n1", "n2", "n3"], []]
     assert cluster.resource().parameters == {"etcd_port": "2379", "failover_s": "7"}
 
 
@@ -216,6 +216,25 @@ def test_a_parameter_restarts_if_the_agent_that_started_food_could_not_reload_it
     root.find("status/node_state").append(ElementTree.fromstring(f"{history}</lrm_resource></lrm_resources></lrm>"))
     cluster.path.write_bytes(ElementTree.tostring(root))
     assert cluster.setup("--dry-run", "history_mib=64").json()["changes"][0]["restarts"]
+
+
+@pytest.mark.parametrize("words", [["log_level=debug"], pytest.param([], marks=only_long)], ids=["given", "failover_s"])
+def test_a_reloadable_parameter_restarts_an_instance_that_a_probe_has_found(cluster, words):
+    root = recorded("the recipe for three nodes")
+    cluster.load(root)
+    probe = {"operation": "monitor", "interval": "0", "call-id": "7", "rc-code": "0"}
+    reloadable = {"op-restart-digest": "1"}
+    histories = [probe, probe | reloadable | {"operation": "promote", "call-id": "9"}], [probe | reloadable, probe], []
+    for state, history in zip(root.iterfind("status/node_state"), histories, strict=True):
+        resources = ElementTree.SubElement(ElementTree.SubElement(state, "lrm"), "lrm_resources")
+        ElementTree.SubElement(resources, "lrm_resource", id="food").extend(
+            ElementTree.Element("lrm_rsc_op", operation) for operation in history
+        )
+    cluster.path.write_bytes(ElementTree.tostring(root))
+    changes = cluster.setup("--dry-run", *words).json()["changes"]
+    change = changes[0 if words else -1]
+    assert change["restarts"] == ["n2"]
+    assert change["avoid_restart"] in cluster.setup("--yes", *words, code=REFUSED).json()["error"]
 
 
 @only_long

@@ -82,6 +82,20 @@ def restarting_parameters(cib: Cib, resource: Resource) -> set[str]:
     return {name for op in operations for name in op.get("op-force-restart", "").split()}
 
 
+def can_reload(cib: Cib, resource: Resource, node: str) -> bool:
+    """Return whether Pacemaker can reload the node's instance. Otherwise any change of a parameter can restart it.
+
+    A probe that finds the instance running, as after a cleanup, is also recorded as its last failure. That record lacks
+    the restart digest, which a reload needs, and counts until the next start, promote or demote. The transition that
+    restarts the instance also deletes the record, so it is sometimes aborted in favor of a reload.
+    """
+    if instance(cib, resource, node) is Instance.STOPPED:
+        return True
+    operations = [op for op in _operations(cib, resource, node) if op.get("interval") == "0"]
+    latest = (op for op in operations if op.get("call-id") == operations[-1].get("call-id"))
+    return not any(op.get("operation") == "monitor" and op.get("op-restart-digest") is None for op in latest)
+
+
 def _node_state(cib: Cib, node: str) -> Element:
     states = (state for state in cib.root.iterfind("status/node_state") if state.get("uname") == node)
     return next(states, Element("node_state"))

@@ -99,9 +99,11 @@ def _plan_and_commit(options: argparse.Namespace, directory: str) -> Plan:
 
 
 def _ask(options: argparse.Namespace, plan: Plan) -> None:
-    restart = "restarts food on all nodes at once, and with it the resources that depend on food"
+    where = plan.describe_nodes(plan.restarts) + " at once" * (len(plan.restarts) > 1)
+    restart = f"restarts food on {where}, which can also restart the resources that depend on food"
     if plan.restarts and options.yes and not options.allow_restart:
-        raise Refused(f"nothing was changed: the plan {restart}. Add --allow-restart to permit that")
+        advice = "".join(f". {line}" for line in report.restart_advice(plan))
+        raise Refused(f"nothing was changed: the plan {restart}. Add --allow-restart to permit that{advice}")
     confirm(options, f"The plan {restart}. Apply it?" if plan.restarts else "Apply the plan?")
 
 

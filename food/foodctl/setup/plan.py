@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import shlex
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -14,7 +15,7 @@ from food.foodctl.doctor.estimate.pause_model import TRANSITION_DELAY, UPDATES_P
 from food.foodctl.facts import locations
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker import instances
-from food.foodctl.pacemaker.cib import seconds
+from food.foodctl.pacemaker.cib import Resource, seconds
 from food.foodctl.pacemaker.commands import Commands
 from food.foodctl.setup.request import Request, differences
 
@@ -29,7 +30,8 @@ class Change(NamedTuple):
     text: str
     command: str  # for a shell; empty if no command can make the change
     whole_cluster: bool = False  # it also affects resources other than food
-    restarts: bool = False  # Pacemaker will restart food on all nodes at once
+    restarts: tuple[str, ...] = ()  # the nodes on which Pacemaker will restart food, all at once
+    avoid_restart: str = ""  # a command after which a reload would be enough
 
 
 class Plan(NamedTuple):
@@ -38,8 +40,11 @@ class Plan(NamedTuple):
     notes: list[str]  # what the operator should know about the settings that result
 
     @property
-    def restarts(self) -> bool:
-        return any(change.restarts for change in self.changes)
+    def restarts(self) -> list[str]:
+        return sorted({node for change in self.changes for node in change.restarts})
+
+    def describe_nodes(self, nodes: Collection[str]) -> str:
+        return "all nodes" if {*nodes} == {*self.facts.nodes} else ", ".join(nodes)
 
 
 def clone(facts: Facts, request: Request) -> Iterator[Change]:
@@ -49,10 +54,18 @@ def clone(facts: Facts, request: Request) -> Iterator[Change]:
     if resource is None:
         yield Change(f"Create the clone {request.name}-clone", facts.commands.create_food(request.name, parameters))
     elif parameters:
-        fixed = instances.restarting_parameters(facts.cib, resource)
-        restarts = any(name in fixed or not request.declared[name].reloadable for name in parameters)
         text = f"Change {', '.join(parameters)} of {resource.id}"
-        yield Change(text, facts.commands.parameters(resource, **parameters), restarts=restarts)
+        yield _parameter_change(facts, request, resource, text, parameters)
+
+
+def _parameter_change(facts: Facts, request: Request, resource: Resource, text: str, values: dict[str, str]) -> Change:
+    """Return the change that sets these parameters, with the nodes on which it restarts food."""
+    command, fixed = facts.commands.parameters(resource, **values), instances.restarting_parameters(facts.cib, resource)
+    if any(name in fixed or not request.declared[name].reloadable for name in values):
+        return Change(text, command, restarts=tuple(facts.nodes))
+    nodes = tuple(node for node in facts.nodes if not instances.can_reload(facts.cib, resource, node))
+    remedy = shlex.join(["foodctl", "--id", resource.id, "restart", *nodes]) if nodes else ""
+    return Change(text, command, restarts=nodes, avoid_restart=remedy)
 
 
 def completions(facts: Facts, request: Request) -> Iterator[Change]:
@@ -76,9 +89,10 @@ def failover_s(facts: Facts, request: Request) -> Iterator[Change]:
     with suppress(NoEstimate):  # `failover_notes` says why
         current, needed = failover_time.failover_s_in_effect(food), _recommended_s(facts, request)
         if current < needed or (current > needed and request.shorten_delay):
-            command = facts.commands.parameters(food.resource, failover_s=str(needed))
-            if command:  # otherwise the doctor's finding remains
-                yield Change(f"Tell clients that a failover can take {needed} s", command)
+            text = f"Tell clients that a failover can take {needed} s"
+            change = _parameter_change(facts, request, food.resource, text, {"failover_s": str(needed)})
+            if change.command:  # otherwise the doctor's finding remains
+                yield change
 
 
 def failover_notes(facts: Facts, request: Request) -> Iterator[str]:

@@ -45,7 +45,7 @@ def check_plan(plan: Plan, *, creates: bool) -> None:
         command = next(change.command for change in plan.changes if change.restarts)
         raise Refused(
             f"nothing was changed: {causes.joined(failures)}. If the old parameters are the cause, first change "
-            f"them yourself, which restarts food on all nodes: {command}"
+            f"them yourself, which restarts food on {plan.describe_nodes(plan.restarts)}: {command}"
         )
     if dangers := [finding for finding in run_checks(facts, include_host=True) if finding.level == DANGER]:
         raise Unsafe(dangers)

@@ -18,9 +18,20 @@ def plan_lines(plan: Plan) -> list[str]:
     name, nodes = plan.facts.foods[0].resource.id, ", ".join(plan.facts.nodes)
     lines = [f"Plan for {name} on {nodes}:" if plan.changes else f"{name} on {nodes} needs no change."]
     for number, change in enumerate(plan.changes, 1):
-        marks = " [whole cluster]" * change.whole_cluster + " [restarts food on all nodes]" * change.restarts
+        restart = f" [restarts food on {plan.describe_nodes(change.restarts)}]" if change.restarts else ""
+        marks = " [whole cluster]" * change.whole_cluster + restart
         lines += [f"{number:3}. {change.text}.{marks}", f"     {change.command}"]
-    return lines + plan.notes
+    return [*lines, *plan.notes, *restart_advice(plan)]
+
+
+def restart_advice(plan: Plan) -> Iterator[str]:
+    """Yield how to do without the plan's restart, if only Pacemaker's operation history causes it."""
+    restarting = [change for change in plan.changes if change.restarts]
+    if restarting and all(change.avoid_restart for change in restarting):
+        yield (
+            "After a cleanup or a refresh, Pacemaker may restart food instead of reloading it. To keep food serving, "
+            f"first run: {restarting[0].avoid_restart}"
+        )
 
 
 def remaining_steps(facts: Facts) -> Iterator[tuple[str, str]]:
