@@ -398,6 +398,8 @@ class Guardian:
         while not self.cli_runner.is_full() and (job := self.reconciler.next_job(now)):
             if job.kind == "get_history":  # the failure report may never succeed, so let monitors report too
                 self.files.remove("moving")
+            # Once Pacemaker sees an attribute, the crash reporter must know the exit attribute that replaces it.
+            self.crash_reporter.send_state(self.serialize_state())
             self.cli_runner.start(job, now)
 
     def flush_outbox(self) -> None:

@@ -20,18 +20,28 @@ from food.guardian import locks
 GUARDIAN_KILLED = "guardian was killed"
 CAP_SYS_RESOURCE = 24
 WILL = {"food-store": "a1, start 3, ended"}
+WAITS = (
+    "controllers.failure_report.ROLE_MOVE_LIMIT_S",
+    "controllers.failure_report.CANDIDATE_DELAY_S",
+    "cleanup.ORPHANS_LIMIT_S",
+)
+# Stalls the guardian, but not its crash reporter, as soon as it has started the tool that sets an attribute.
+STALL_AFTER_ATTRIBUTE = """
+import time
+from food.guardian.guardian import Guardian
+def run_tools(self, now, run=Guardian.run_tools):
+    run(self, now)
+    if self.crash_reporter.pid and self.reconciler.attributes.exit_attributes:
+        time.sleep(1)
+Guardian.run_tools = run_tools
+"""
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[AgentNode]:
     """Provide a node with very long timeouts, so that no failure is reported merely because a wait expired."""
     found = AgentNode(tmp_path)
-    waits = (
-        "controllers.failure_report.ROLE_MOVE_LIMIT_S",
-        "controllers.failure_report.CANDIDATE_DELAY_S",
-        "cleanup.ORPHANS_LIMIT_S",
-    )
-    found.set_constants(dict.fromkeys(waits, HOUR_S))
+    found.set_constants(dict.fromkeys(WAITS, HOUR_S))
     yield found
     found.close()
 
@@ -107,6 +117,7 @@ def test_termination_proof_is_written_only_after_the_daemon_exits(node: AgentNod
 
     Here the daemon's exit is delayed, because one of its children still holds its lock.
     """
+    node.set_constants(dict.fromkeys(WAITS, HOUR_S), STALL_AFTER_ATTRIBUTE)
     program, gone = tmp_path / "slow-to-end", tmp_path / "gone"
     lines = [f"while [ ! -e {gone} ]; do sleep 0.05; done &", f'exec {sys.executable} {SUPPORT}/fake_daemon.py "$@"']
     program.write_text("\n".join(["#!/bin/sh", *lines]))
