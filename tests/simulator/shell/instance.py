@@ -71,7 +71,7 @@ class Instance(Guardian):
         self.gateway = self.bootstrap_record = self.last_good = self.start_check = self.pauses = NOTHING
         self.reloader = self.logger = NOTHING
         self.arguments = self.parameters = None
-        self.gateway_command = self.maintain_crash_reporter = self.adoption = NOTHING
+        self.gateway_command = self.crash_reporter = self.maintain_crash_reporter = self.adoption = NOTHING
         self.conditions = list
         self.daemon = Daemon(self)
         self.daemon_link = self.new_daemon_link()
