@@ -30,7 +30,7 @@ class Change(NamedTuple):
     text: str
     command: str  # for a shell; empty if no command can make the change
     whole_cluster: bool = False  # it also affects resources other than food
-    restarts: tuple[str, ...] = ()  # the nodes on which Pacemaker will restart food, all at once
+    restarts: tuple[str, ...] = ()  # the nodes on which Pacemaker plans to restart food, all at once
     avoid_restart: str = ""  # a command after which a reload would be enough
 
 
