@@ -6,16 +6,16 @@ import contextlib
 import json
 import os
 import re
-import shutil
 import socket
 import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
 from lab import packages
+from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
-GRPC_JS = "@grpc/grpc-js@1.14"
+NODE_MODULES = ROOT / ".venv" / "node_modules"  # tests/run --release installs grpc-js there
 WAIT_S = int(HANG_TIMEOUT_S)
 
 
@@ -58,14 +58,6 @@ def server(argv, directory, *endpoints):
     finally:
         process.kill()
         process.wait()
-
-
-def install_grpc_js(directory):
-    if not (directory / "node_modules/@grpc/grpc-js").exists():
-        if not shutil.which("npm"):
-            packages.ensure(["npm"])
-        run("npm", "install", "--ignore-scripts", "--no-audit", "--prefix", directory, GRPC_JS)
-    return directory / "node_modules"
 
 
 # --- Proxies ---
@@ -238,6 +230,6 @@ def grpcio(route, calls):
     return json.loads(run(packages.PYTHON, "-c", GRPCIO, route.http2, *route.files(), input=calls).stdout)
 
 
-def grpc_js(modules, route, calls):
+def grpc_js(route, calls):
     argv = "node", "-e", GRPC_JS_CLIENT, route.http2, *route.files()
-    return json.loads(run(*argv, input=calls, env=os.environ | {"NODE_PATH": str(modules)}).stdout)
+    return json.loads(run(*argv, input=calls, env=os.environ | {"NODE_PATH": str(NODE_MODULES)}).stdout)

@@ -234,10 +234,8 @@ GRPC_DIFFERENCES = {
 
 
 @pytest.mark.parametrize(("library", "route"), on_routes("grpcio", "grpc-js"))
-def test_grpc_libraries_get_the_same_outcomes_as_from_etcd(food, etcd, library, route, pytestconfig):
-    client = stacks.grpcio
-    if library == "grpc-js":
-        client = partial(stacks.grpc_js, stacks.install_grpc_js(pytestconfig.cache.mkdir("programs")))
+def test_grpc_libraries_get_the_same_outcomes_as_from_etcd(food, etcd, library, route):
+    client = stacks.grpc_js if library == "grpc-js" else stacks.grpcio
 
     def outcomes_of(side, number):
         calls, found = grpc_calls(number), {}

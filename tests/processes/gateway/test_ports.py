@@ -5,7 +5,6 @@ from __future__ import annotations
 import http.server
 import os
 import re
-import shutil
 import signal
 import socket
 import subprocess
@@ -176,8 +175,7 @@ class Site(http.server.BaseHTTPRequestHandler):
         self.wfile.write(PAGE.encode())
 
 
-@only_release
-@pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium")
+@only_release  # tests/run installs chromium only then
 def test_a_web_page_cannot_use_food_dev(tmp_path):
     def browse(url):
         argv = ["chromium", "--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"]
