@@ -22,7 +22,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import closing, redirect_stderr
+from contextlib import closing, redirect_stderr, redirect_stdout
 from functools import cache
 from io import StringIO
 from pathlib import Path
@@ -892,12 +892,12 @@ def foodctl(data: bytes) -> bool:
         argv = shlex.split(text(data))
     except ValueError:
         return False
-    output = StringIO()
+    output, errors = StringIO(), StringIO()
     try:
-        with redirect_stderr(output):
-            options = _foodctl_parser().parse_args([argument for argument in argv if argument not in ("-h", "--help")])
-    except SystemExit as error:
-        assert error.code == 2 and output.getvalue()
+        with redirect_stdout(output), redirect_stderr(errors):
+            options = _foodctl_parser().parse_args(argv)
+    except SystemExit as error:  # --help and --version, which can be abbreviated, exit with 0
+        assert (error.code, bool(output.getvalue()), bool(errors.getvalue())) in ((0, True, False), (2, False, True))
         return False
     assert callable(options.run)
     return True
