@@ -52,7 +52,7 @@ FORMAT = 3
 FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS, FORMAT_REPLACEMENT = 4, 5, 6, 7
 FORMATS_READ = (1, 2, FORMAT, FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS, FORMAT_REPLACEMENT)
 ROW_ENTRIES_MAX = 1_000  # log entries in one row
-ROW_BYTES_MAX = 4 * 1024 * 1024
+ROW_BYTES_MAX = 1024 * 1024  # writing a row makes three copies of it in memory
 SAVE_BYTES_MIN = 8 * 1024  # even the smallest save adds a page or two to the write-ahead log
 # Writes stop when only the reserve is left: deletes, elections, writes in flight and the next flush still need space.
 RESERVE_BYTES = 256 * 1024 * 1024

@@ -11,7 +11,7 @@ from resource import RLIMIT_NOFILE, getrlimit, setrlimit
 import pytest
 from bench import grpc_client as grpc
 from bench.systems import BenchError
-from support.daemons import client, serving, wait_for_same_state
+from support.daemons import Cluster, client, serving, wait_for_same_state
 from support.gateways import gateways as gateways_of
 from support.long import SEED, size
 from support.marks import only_long, only_release
@@ -129,6 +129,20 @@ def test_large_values_are_overwritten_where_small_ones_have_been():
         for group in range(1, 8):
             food.delete_all(f"small/{group}/")
         overwrite(food, "large", add_until_full(food, "large", VALUE[:100_000], 1), VALUE[:100_000], 600)
+
+
+def test_a_backup_with_fragmented_memory_survives_large_writes_to_a_larger_primary():
+    with Cluster(2, PORT, limited(256)) as pair, client(pair) as food:
+        pair["n1"].kill()
+        pair["n1"].program = limited(4096)
+        pair["n1"].start()
+        pair.promote("n1")
+        add_until_full(food, "small", VALUE[:1_500], 128)
+        for group in range(2, 8):
+            food.delete_all(f"small/{group}/")
+        own_clients_write(pair, 200)
+        assert [node.exiting for node in pair if not node.alive] == []
+        wait_for_same_state(pair)
 
 
 @only_release  # it combines the loads of the tests above
