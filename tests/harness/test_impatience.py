@@ -19,6 +19,20 @@ def test_rounds_are_deterministic_and_cover_every_kind() -> None:
     assert {one.fault and one.fault.part for one in rounds} == {None, "daemon", "guardian"}
 
 
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        ("shut down {B}; pcs node standby {B}; pcs node unstandby {B}; pcs node standby {P}", True),
+        ("pcs resource ban food-clone {P}; pcs node standby {B} --wait=180", True),
+        ("pcs resource ban food-clone {P} --promoted; pcs node standby {B}", False),
+        ("pcs node standby {B}; pcs node unstandby {B}; pcs node standby {P}; pcs node unstandby {P} {B}", False),
+        ("shut down {B}; boot {B}; pcs node standby {P}", False),
+    ],
+)
+def test_a_failed_promote_is_expected_only_if_two_nodes_are_stopped_at_once(commands: str, expected: bool) -> None:
+    assert plan.Round([plan.Step(0, command) for command in commands.split("; ")], None, "").stops_two_nodes == expected
+
+
 @pytest.mark.parametrize("nodes", [2, 3])
 def test_outages_cover_every_kind_and_fate(nodes: int) -> None:
     outages = [outage_plan.plan_outage(7, number, nodes) for number in filter(outage_plan.is_outage, range(800))]

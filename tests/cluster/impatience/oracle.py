@@ -98,13 +98,13 @@ class Oracle:
         After a refresh, Pacemaker may forget the restart for a new parameter: Stateful then keeps the old value, and
         food's primary fails a monitor to get the new one.
 
-        If the operator stops a second node of three before the killed one has recovered, no majority is left.
+        If the operator stops a second node of three before a killed or stopped one is back, no majority is left.
         Pacemaker has already chosen the last node by then, and that promote must fail.
         """
         excused = {victim, *(self.timeline.found(RESTART_FORGOTTEN) if played.has("refresh") else ())}
         counted = self.timeline.found(FAIL_COUNT_SET)
         for node, silent in self.timeline.found(NO_MAJORITY):
-            if len(self.lab.nodes) > 2 and victim in silent.split(", "):
+            if len(self.lab.nodes) > 2 and (victim in silent.split(", ") or played.stops_two_nodes):
                 counted.discard(f"promote_0[{node}]")
         if failed := sorted(one for one in counted if one.partition("[")[2].rstrip("]") not in excused):
             raise Violated("failed", f"{failed}; {self.cluster.failures()}")

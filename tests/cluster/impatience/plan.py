@@ -7,6 +7,7 @@ that is primary when the round begins, and {B} a backup.
 from __future__ import annotations
 
 import random
+import re
 from typing import NamedTuple
 
 # Steps that are not shell commands:
@@ -76,6 +77,20 @@ class Round(NamedTuple):
 
     def has(self, text: str) -> bool:
         return any(text in step.command for step in self.steps)
+
+    @property
+    def stops_two_nodes(self) -> bool:
+        """Whether a command stops food on one node before the command that stopped it on another is undone."""
+        stopped: set[tuple[str, str]] = set()  # the text of the command that undoes it, and the node
+        for _, command, _ in self.steps:
+            named = re.findall(r"\{.\}", command) or ["{P}", "{B}"]
+            stopped = {(undo, node) for undo, node in stopped if not (undo in command and node in named)}
+            if found := re.search(r"(down|node standby|ban|restart)( food-clone)? (\{.\})( --wait.*)?$", command):
+                undo = {"down": BOOT, "node standby": "unstandby", "ban": NO_CONSTRAINTS, "restart": AFTER_RESTART}
+                stopped.add((undo[found[1]], found[3]))
+            if len({node for _, node in stopped}) > 1:
+                return True
+        return False
 
 
 def plan(seed: int, number: int) -> Round:
