@@ -442,9 +442,7 @@ class Daemon:
 
     def _update_memory_limits(self, now_ms: int) -> None:
         """Measure the free memory, and pass the resulting limits to the parts that enforce or report them."""
-        headroom_bytes = self._memory.measure(self.replica.local, now_ms)
-        self._client_requests.memory.headroom_bytes = headroom_bytes
-        self._transport.set_headroom(headroom_bytes)
+        self._client_requests.memory.headroom_bytes = self._memory.measure(self.replica.local, now_ms)
         self._health.low_memory = self._memory.is_low
         self.replica.environment = self.replica.environment._replace(low_memory_quota=self._memory.pressure.quota)
         self._update_memory_budget()

@@ -36,7 +36,6 @@ from zmq.utils import garbage
 
 from food.core.memory_budget import LARGE, MemoryBudget
 from food.daemon.memory.reply_backlog import HARD_LIMIT, MESSAGE_BYTES, TRACKING_BYTES, ClientBacklog, ReplyBacklog
-from food.daemon.memory.request_memory import COPIES_PER_WRITE
 from food.daemon.net import gateway_socket
 from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator, Listener, encrypt_listener
 from food.daemon.net.monitor_socket import MonitorSocket
@@ -49,7 +48,7 @@ from food.shared.wire.codec import FRAME_BYTES_MAX
 
 # Limits on what one loop iteration receives from a socket. An iteration must end well before the watchdog timeout.
 BATCH_MAX = 1_000
-BATCH_BYTES_MIN, BATCH_BYTES_MAX = 256 * 1024, 4 * 1024 * 1024  # a batch ends with the message that reaches its limit
+BATCH_BYTES_MAX = 4 * 1024 * 1024
 PEER_QUEUE_MAX = 1_000
 CLIENT_QUEUE_MAX = 50_000  # replies; reply_backlog.py also limits them in bytes
 # ZeroMQ cannot limit queued requests and published entries in bytes. So a connection queues as many maximum-size
@@ -126,7 +125,6 @@ class Transport:
         # Run before pyzmq's own exit handler, which frees tracked messages even if ZeroMQ is still sending them.
         atexit.register(self._context.destroy, 0)
         self.reply_backlog = ReplyBacklog(budget.replies)
-        self._batch_bytes = BATCH_BYTES_MAX
         self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, budget.memory // QUEUE_MEMORY_DIVISOR // FRAME_BYTES_MAX))
         self._connections_max = memory.connections_max(budget.memory)
         self._broadcast_count = 0  # messages sent on the PUB socket
@@ -206,13 +204,6 @@ class Transport:
         """Apply a new budget to replies and connections. The sockets' queue lengths stay until the next start."""
         self.reply_backlog.bytes_max = budget.replies
         self._connections_max = memory.connections_max(budget.memory)
-
-    def set_headroom(self, headroom_bytes: int) -> None:
-        """Limit a batch of received messages to what the process can handle if it may grow by `headroom_bytes`.
-
-        The primary admits writes according to its own free memory, which can be far more than a backup has.
-        """
-        self._batch_bytes = min(BATCH_BYTES_MAX, max(BATCH_BYTES_MIN, headroom_bytes // COPIES_PER_WRITE))
 
     def _admits(self, address: str, connections: int) -> bool:
         """Return whether to accept a new client connection from `address`, given the number that are open.
@@ -475,7 +466,7 @@ class Transport:
         If `backlog` is given, each client's connection is recorded in it. A socket that was found empty will signal its
         next message, so `wait` need not check it.
         """
-        if (yield from receive(socket, backlog, self._batch_bytes)):
+        if (yield from receive(socket, backlog)):
             self._maybe_readable.discard(socket)
 
     def _poll(self, wait_s: float) -> list[tuple[int, int]]:
@@ -617,9 +608,7 @@ def _send(socket: zmq.Socket[bytes], frames: list[bytes | zmq.Frame]) -> bool:
     return True
 
 
-def receive(
-    socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None, bytes_max: int = BATCH_BYTES_MAX
-) -> Generator[list[bytes], None, bool]:
+def receive(socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> Generator[list[bytes], None, bool]:
     """Yield up to one batch of the messages waiting on a socket, and return whether the socket is now empty.
 
     A message whose route is too long is dropped and yielded as [b""]; ZeroMQ has all its parts in memory before it
@@ -657,7 +646,7 @@ def receive(
             if reader:
                 reader.origin = _NO_ORIGIN  # otherwise every client's last request would stay in memory
         size += len(frames[-1])
-        if size >= bytes_max:
+        if size >= BATCH_BYTES_MAX:
             break
     return False
 

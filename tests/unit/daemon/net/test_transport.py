@@ -330,17 +330,15 @@ def test_an_iteration_receives_a_bounded_batch(sockets: tuple[Transport, Transpo
             found: list[int] = []
             while sum(found) < count:
                 assert arrives(one, one.clients)
-                found.append(len(list(one.receive(one.clients))))
+                found.append(len(list(receive(one.clients))))
             return found
 
         _arrive(one)  # more than one batch
         assert max(batches(BATCH_MAX + 50)) <= BATCH_MAX
-        for headroom_mib, batch_mib in ((1024, BATCH_BYTES_MAX >> 20), (16, 2), (-1, 1)):
-            one.set_headroom(headroom_mib << 20)
-            for _ in range(8):
-                asking.send(bytes(1 << 20))
-            _arrive(one)
-            assert max(batches(8)) <= batch_mib
+        for _ in range(8):
+            asking.send(bytes(1024 * 1024))
+        _arrive(one)
+        assert max(batches(8)) <= BATCH_BYTES_MAX // (1024 * 1024)
 
 
 def take(node: Transport, socket: zmq.Socket[bytes], count: int) -> list[list[bytes]]:
