@@ -64,6 +64,13 @@ def test_a_node_sees_only_itself(lab: Lab) -> None:
         assert lab.run("n1", ["ls", path], check=False).returncode != 0
 
 
+def test_no_host_can_reset_the_machine_through_sysrq(lab: Lab) -> None:
+    """Only inspect the file: if the mask were missing, a write could reset this machine."""
+    expected = "character special file 1:3\n" if os.path.exists("/proc/sysrq-trigger") else ""
+    for host in (*lab.nodes, layout.CLIENT):
+        assert lab.run(host, ["stat", "--format=%F %t:%T", "/proc/sysrq-trigger"], check=False).stdout == expected
+
+
 def test_the_disk_outlives_the_power_and_run_does_not(lab: Lab) -> None:
     lab.run("n3", ["touch", "/var/lib/food/kept", "/run/lost"])
     lab.kill("n3")

@@ -208,6 +208,16 @@ def test_the_installer_runs_on_layers_and_without_the_machines_run(tmp_path: Pat
     assert text.endswith("exec '/x y/install'")
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_the_sysrq_trigger_is_masked_if_the_kernel_has_one(tmp_path: Path) -> None:
+    """An ordinary file stands in for the trigger, which not every kernel has."""
+    (trigger := tmp_path / "sysrq-trigger").touch()
+    script = "import os, sys, init; [*map(init.mask_sysrq, sys.argv[1:])]; print(os.stat(sys.argv[1]).st_rdev)"
+    argv = ["unshare", "--mount", sys.executable, "-Bc", script, trigger, tmp_path / "missing"]
+    assert int(subprocess.check_output(argv, cwd=layout.PACKAGE)) == os.stat(os.devnull).st_rdev
+    assert trigger.is_file()
+
+
 def test_missing_tools_are_named_with_their_packages(monkeypatch: Any) -> None:
     monkeypatch.setattr(packages, "SEARCH_PATH", "/nonexistent")
     with pytest.raises(LabError, match=r"nft.*apt-get install .*nftables"):

@@ -23,6 +23,7 @@ COROSYNC_READY_S = 30.0
 SHUTDOWN_S = 60.0
 POLL_S = 0.02
 DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
+SYSRQ_TRIGGER = "/proc/sysrq-trigger"
 ENVIRONMENT = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "LANG": "C.UTF-8",
@@ -48,6 +49,15 @@ def make_directory(path: str, mode: int, owner: str | None = None, group: str | 
         shutil.chown(path, owner, group)
 
 
+def mask_sysrq(path: str = SYSRQ_TRIGGER) -> None:
+    """Mount /dev/null over the kernel's SysRq trigger, which only a kernel with CONFIG_MAGIC_SYSRQ has.
+
+    Pacemaker and sbd write to it when they panic. That would reset the machine whose kernel all nodes share.
+    """
+    if os.path.exists(path):
+        mount("--bind", os.devnull, path)
+
+
 def private_dev() -> None:
     """Mount a /dev without the machine's log socket and disks.
 
@@ -69,6 +79,7 @@ def private_dev() -> None:
 
 def prepare(spec: dict[str, Any]) -> None:
     """Mount the node's private directories. /run is empty at every boot, as on a real machine."""
+    mask_sysrq()
     for overlay in spec["overlays"]:
         options = f"lowerdir={':'.join(overlay['lower'])},upperdir={overlay['upper']},workdir={overlay['work']}"
         mount("-t", "overlay", "-o", options, "overlay", overlay["target"])
