@@ -151,7 +151,7 @@ def _parse_condition(text: str) -> Condition:
         case [key, "value" as target, "=" | "!=" | "<" | ">" as relation, operand]:
             return Condition(argument_bytes(key), cast(Any, target), cast(Any, relation), argument_bytes(operand))
         case [key, target, "=" | "!=" | "<" | ">" as relation, operand] if (
-            target in TARGETS and operand.removeprefix("-" * (target == "lease")).isdecimal()
+            target in TARGETS and (operand.removeprefix("-") if target == "lease" else operand).isdecimal()
         ):
             return Condition(argument_bytes(key), cast(Any, target), cast(Any, relation), int(operand))
     raise ValueError(f"--if {text!r}: {CONDITION}")

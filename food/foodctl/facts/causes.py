@@ -117,7 +117,7 @@ def no_quorum(facts: Facts) -> Condition | None:
     offline = [node for node in facts.nodes if not instances.is_online(facts.cib, node)]
     if len(offline) == 1 and facts.corosync.get("quorum.two_node") == "1" and not facts.has_quorum_device:
         return Code.NO_QUORUM_OF_TWO(node=offline[0], command=facts.commands.unblock_quorum(offline[0]))
-    absent = offline + ["the quorum device"] * (facts.has_quorum_device and facts.device_votes is False)
+    absent = [*offline, "the quorum device"] if facts.has_quorum_device and facts.device_votes is False else offline
     cause = Code.NO_QUORUM(nodes=", ".join(absent) or "the other nodes")
     if facts.has_quorum_device or not 1 < len(offline) < len(facts.nodes):
         return cause

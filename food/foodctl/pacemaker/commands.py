@@ -135,7 +135,7 @@ class Commands(NamedTuple):
     def meta(self, owner: str, name: str, value: str) -> str:
         """Return the command that sets a meta attribute on the resource, group or clone `owner`."""
         is_inner = any(owner in resource.family[:-1] for resource in self.cib.resources)
-        exactly = ["--force"] * bool(value and is_inner)  # or crm_resource would set it on the clone
+        exactly = ["--force"] if value and is_inner else []  # or crm_resource would set it on the clone
         plain = crm_resource(owner, "--meta", *_change(name, value), *exactly)
         return self._edit(owner, "meta_attributes", [name], ("resource", "meta", owner, f"{name}={value}"), plain)
 

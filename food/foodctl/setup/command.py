@@ -99,7 +99,7 @@ def _plan_and_commit(options: argparse.Namespace, directory: str) -> Plan:
 
 
 def _ask(options: argparse.Namespace, plan: Plan) -> None:
-    where = plan.describe_nodes(plan.restarts) + " at once" * (len(plan.restarts) > 1)
+    where = plan.describe_nodes(plan.restarts) + (" at once" if len(plan.restarts) > 1 else "")
     restart = f"restarts food on {where}, which can also restart the resources that depend on food"
     if plan.restarts and options.yes and not options.allow_restart:
         advice = "".join(f". {line}" for line in report.restart_advice(plan))
@@ -116,14 +116,15 @@ def _wait_and_report(options: argparse.Namespace, plan: Plan, directory: str, fi
     findings, steps = run_checks(facts, include_host=True), list(report.remaining_steps(facts))
     is_safe = all(finding.level != DANGER for finding in findings)
     primary = health.status.primary if health.status else None
-    state = f"{health.text}." + " Failover: ready." * bool(primary and primary.failover_ready)
+    state = f"{health.text}. Failover: ready." if primary and primary.failover_ready else f"{health.text}."
     left = [*(finding.line() for finding in findings), *(text for _, text in steps)]
     fields = fields | {
         "safe": is_safe,
         "findings": [finding._asdict() for finding in findings],
         "steps": [{"name": name, "text": text} for name, text in steps],
     }
-    print_result(options, [state, *["Left for you:"] * bool(left), *(f"  - {line}" for line in left)], fields)
+    lines = [state, "Left for you:", *(f"  - {line}" for line in left)] if left else [state]
+    print_result(options, lines, fields)
     return 0 if is_safe else ENDANGERED
 
 

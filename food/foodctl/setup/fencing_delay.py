@@ -70,7 +70,7 @@ def notes(facts: Facts, request: Request) -> Iterator[str]:
     if not (ranges := _ranges(facts)):
         return
     if request.fence_s is None and not _has_only_sbd(facts):
-        power_off = f"turn a node off within {POWER_OFF_S} s, and to " * can_race(facts)
+        power_off = f"turn a node off within {POWER_OFF_S} s, and to " if can_race(facts) else ""
         yield (
             f"The fence device is assumed to {power_off}report success within {FENCE_DEVICE_S} s. If yours is slower, "
             "add --fence-s SECONDS."

@@ -74,7 +74,9 @@ class Readiness:
         health = probe(self._connect, everybody=True)
         food = gather.from_status(self._food.resource, health.status)
         reasons = (causes.of_silent_members if health.serves else causes.of_outage)(gather.read_cluster(), food)
-        busy = ["Pacemaker still has actions to run for it, which crm_mon -A1 shows"] * self._is_pacemaker_busy()
+        busy = (
+            ["Pacemaker still has actions to run for it, which crm_mon -A1 shows"] if self._is_pacemaker_busy() else []
+        )
         return "; ".join([health.text, *map(str, reasons), *busy])
 
     def _connect(self) -> Client:

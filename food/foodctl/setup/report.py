@@ -19,7 +19,7 @@ def plan_lines(plan: Plan) -> list[str]:
     lines = [f"Plan for {name} on {nodes}:" if plan.changes else f"{name} on {nodes} needs no change."]
     for number, change in enumerate(plan.changes, 1):
         restart = f" [restarts food on {plan.describe_nodes(change.restarts)}]" if change.restarts else ""
-        marks = " [whole cluster]" * change.whole_cluster + restart
+        marks = f" [whole cluster]{restart}" if change.whole_cluster else restart
         lines += [f"{number:3}. {change.text}.{marks}", f"     {change.command}"]
     return [*lines, *plan.notes, *restart_advice(plan)]
 

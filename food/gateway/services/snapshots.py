@@ -125,4 +125,5 @@ def _command() -> list[str]:
     """Return the subprocess's command line, with the same food package and interpreter options as this process."""
     root = str(Path(__file__).absolute().parents[3])
     code = f"import sys; sys.path.insert(0, {root!r}); from food.gateway.snapshot_process import main; main()"
-    return [sys.executable, *["-E"] * sys.flags.ignore_environment, *["-s"] * sys.flags.no_user_site, "-P", "-c", code]
+    flags = {"-E": sys.flags.ignore_environment, "-s": sys.flags.no_user_site}
+    return [sys.executable, *(flag for flag, is_set in flags.items() if is_set), "-P", "-c", code]

@@ -98,7 +98,8 @@ class ClusterOptions:
         # Deleting only the value in effect would uncover the next one.
         for actual_name, nvset in without_rule[:1] if value else reversed(without_rule):
             is_ambiguous = sum(other == actual_name for other, _ in definitions) > 1
-            commands.append(f"crm_attribute --name {actual_name} {f'--set-name {nvset.id} ' * is_ambiguous}{change}")
+            set_name = f"--set-name {nvset.id} " if is_ambiguous else ""
+            commands.append(f"crm_attribute --name {actual_name} {set_name}{change}")
         return " && ".join(commands) or f"crm_attribute --name {name} {change}"
 
     def _definitions(self, name: str) -> list[tuple[str, NvSet]]:
