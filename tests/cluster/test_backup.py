@@ -195,7 +195,8 @@ def test_keys_are_replaced_under_load_through_kills_and_failovers(settled: Clust
         settled.log(settled.foodctl("status", code=0).out)
         settled.operator("foodctl", "switchover", node=node)
         killed_before("reported", *replace)
-        foodctl_on(other, *replace)
+        settled.foodctl("put", "later", "write", code=0)
+        settled.log(settled.foodctl(*replace, node=other, code=6).err)
         report = json.loads(clients.communicate("")[0])
         saved = [settled.sh(node, f"cat {saved_files}")]
         replace_clients.check(report, [["live", 50], ["backup", 50]], saved)

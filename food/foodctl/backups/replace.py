@@ -7,6 +7,7 @@ Invariants:
 - Nothing changes before the whole file is verified and the operator has agreed.
 - A run that fails before it could delete a key unblocks writes, if it can reach the cluster.
 - A run that finds its file already restored, and nobody told, only tells. It must not discard the writes since.
+- Success means that the cluster has the file's keys.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ from food.client.retry import Request
 from food.conditions.refusals import Reason
 from food.foodctl.backups import etcd_import, restore_plan
 from food.foodctl.backups.replace_saved import SavedFile, open_saved
-from food.foodctl.backups.replace_source import Source, Tally, open_backup, open_snapshot
-from food.foodctl.interface import confirm, make_client, print_result
+from food.foodctl.backups.replace_source import Source, Tally, is_loaded, open_backup, open_snapshot
+from food.foodctl.interface import REFUSED, confirm, make_client, print_result, report_error
 from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
 from food.shared.plurals import pluralize
@@ -50,11 +51,7 @@ def replace(options: argparse.Namespace, file: IO[bytes], name: str, is_etcd: bo
     with opening as source, make_client(options) as client:
         seen = _status(client)
         if seen.unreported and seen.name == source.totals.name:
-            text = (
-                "an interrupted run had already restored this file, so nothing was changed now, and later writes"
-                " remain. To discard those too, run the command once more"
-            )
-            return _report(options, client, seen, text, {"changed": False})
+            return _report_earlier_run(options, client, seen, source)
         with _noting_unfinished(seen):
             saved_file = _prepare(options, client, seen, source)
         ended, present = _run(client, seen, source, options.above, saved_file)
@@ -241,6 +238,20 @@ def _send(client: Client, attempt: int, source: Source) -> int:
     return present
 
 
+def _report_earlier_run(options: argparse.Namespace, client: Client, ended: ReplacementStatus, source: Source) -> int:
+    """Report that an interrupted run has restored this file, and fail if the keys have changed since (R8)."""
+    text = "an interrupted run had already restored this file"
+    if is_loaded(client, source):
+        return _report(options, client, ended, f"{text}, so nothing was changed now", {"changed": False})
+    text = (
+        f"nothing was changed: {text}, but the cluster's keys have been written since. To discard those writes and"
+        " restore the file again, run the command once more"
+    )
+    report_error(options, text, REFUSED, changed=False, saved=os.fsdecode(ended.saved_at))
+    _record_report(client, ended)
+    return REFUSED
+
+
 def _report(
     options: argparse.Namespace, client: Client, ended: ReplacementStatus, text: str, fields: dict[str, Any]
 ) -> int:
@@ -248,9 +259,13 @@ def _report(
     saved = os.fsdecode(ended.saved_at)
     lines = [text, f"the former keys are saved in {saved}"] if saved else [text]
     print_result(options, lines, fields | {"saved": saved or None})
+    _record_report(client, ended)
+    return 0
+
+
+def _record_report(client: Client, ended: ReplacementStatus) -> None:
     try:
         _step(client, "reported", ended.attempt)
     except FoodError as error:
         if error.reason != Reason.OTHER_IMPORT:
             warn(f"the next run with this file may take itself for a repetition, and change nothing: {error}")
-    return 0

@@ -9,12 +9,13 @@ from hashlib import sha256
 from itertools import chain
 from typing import IO, Any, NamedTuple
 
+from food.client.client import Client
 from food.client.errors import Refused
 from food.etcd_snapshot.reader import InvalidSnapshot
 from food.foodctl.backups import etcd_import
 from food.foodctl.backups.file import Pair
 from food.foodctl.backups.restore_plan import BackupOrigin
-from food.foodctl.backups.save import verified_backup
+from food.foodctl.backups.save import open_export, verified_backup
 
 
 class Totals(NamedTuple):
@@ -52,6 +53,19 @@ class Source(NamedTuple):
     origin: BackupOrigin
     is_protected: bool  # authentication was enabled when it was saved
     pairs: Callable[[], Iterable[Pair]]  # reads the file again
+
+
+def is_loaded(client: Client, source: Source) -> bool:
+    """Return whether the cluster has exactly the source's keys and values, apart from the keys that have a lease."""
+    with open_export(client) as (export, _):
+        digests = {key: sha256(value).digest() for rows in export.pieces for key, value, *_ in rows}
+    for key, value in source.pairs():
+        digest = digests.pop(key, None)
+        if digest is None and client.get(key) is not None:
+            continue  # an export leaves out the keys that have a lease
+        if digest != sha256(value).digest():
+            return False
+    return not digests
 
 
 @contextmanager

@@ -195,11 +195,37 @@ def test_interrupted_at_any_request_it_is_finished_or_given_up_from_another_dire
             assert code == 0 if was_running else code == 6 or not has_ended
             assert world.keys == (NEW if has_ended else OLD) | HELD | later
         else:
-            done = world.foodctl(*REPLACE, world.file, code=0).json()
+            done = world.foodctl(*REPLACE, world.file, code=6 if has_ended else 0).json()
             assert world.keys == NEW | HELD | (later if has_ended else {}) and done["changed"] != has_ended
             assert saved_keys(done["saved"]) == OLD | ({} if has_ended else later)
         assert all(saved_keys(path) == OLD for path in first)
     assert point > 20
+
+
+LATER_WRITES = {  # with whether the cluster still has the file's keys afterwards
+    "none": ([], True),
+    "a new key": ([("put", b"later", b"")], False),
+    "a changed value": ([("put", b"a", b"NEW")], False),
+    "a deleted key": ([("txn", [], [["del", b"c", b"c\0"]], [])], False),
+    "a renamed key": ([("txn", [], [["del", b"c", b"c\0"], ["put", b"d", b"new", 0]], [])], False),
+    "another lock": ([("txn", [], [["put", b"other lock", b"", 7]], [])], True),
+    "the end of the lease that held a key of the file": ([("revoke", 7)], False),
+}
+
+
+@pytest.mark.parametrize(
+    "later", [name if name == "none" else pytest.param(name, marks=only_long) for name in LATER_WRITES]
+)
+def test_repeating_an_unreported_restore_succeeds_only_if_the_cluster_has_the_files_keys(world, later):
+    commands, is_intact = LATER_WRITES[later]
+    world.kill_before("reported", *REPLACE, world.file)
+    for command in commands:
+        world.write(*command)
+    before = world.keys
+    assert not world.foodctl(*REPLACE, world.file, code=0 if is_intact else 6).json()["changed"]
+    assert world.keys == before
+    assert world.foodctl(*REPLACE, world.file, code=0).json()["changed"]
+    assert world.keys == NEW | {key: before[key] for key in (b"lock", b"other lock") if key in before}
 
 
 @only_long
