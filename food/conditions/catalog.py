@@ -162,12 +162,14 @@ class Code(Enum):
         doc="Decide which cluster has the right data. On the other cluster's nodes, move the data directory away, which"
             " loses the writes that only they hold. They then start again as learners.")
     MISPLACED_STORE = Entry(Kind.ROLE, WARNING, "this data directory belongs to {node}",
-        "return it there, or move it away if {node} has a copy",
+        "return it there, without overwriting the one there; if {node} has a copy, move this one away, which loses the"
+        " writes that only it holds",
         doc="Disks or node names were swapped, or a data directory was copied. Return the store: it may be the only one"
             " with the newest writes. Move it away only if `foodctl member list` does not name it (its id is in"
             " `food-store`), or if the other node has the same store.")
     DIVERGED = Entry(Kind.ROLE, WARNING, "the data differs from {primary}'s {difference}: not voting",
-        "move the data directory away, then foodctl member replace {node}", doc=_DIVERGED)
+        "move the data directory away, which loses writes if its data was right, then foodctl member replace {node}",
+        doc=_DIVERGED)
     PEERS_DIVERGED = Entry(Kind.DIFFERS, WARNING, "the data on {nodes} has diverged", doc=_DIVERGED)
 
     # --- A node that could be promoted, but is not ---
@@ -207,6 +209,11 @@ class Code(Enum):
         " Only if it is lost for good, begin empty:"
         " `foodctl member bootstrap {nodes}`. To restore a backup: begin empty, then `foodctl restore FILE`",
         doc="See [when all stores are gone](guides/recovery.md#when-all-stores-are-gone).")
+    ORPHANED_STORE = Entry(Kind.ROLE, WARNING,
+        "no node has data, but {node} has the store of a renamed or deleted resource: not bootstrapping",
+        "{steps}. To begin empty instead, without those writes: `foodctl member bootstrap {nodes}`",
+        doc="The default data directory is named after the resource. Neither choice changes the old directory."
+            " New clones wait like this until you remove the old resource's `.place` and `.founded` in /etc/food.")
 
     # --- Members ---
 

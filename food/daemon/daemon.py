@@ -88,7 +88,7 @@ class Daemon:
                 " if this start fails too, see handbook/guides/recovery.md"
             )
         self._store = self._open_store(low_memory)
-        self._former_store = FormerStore(self._settings, bool(hello.get("had_store")))  # evidence of earlier data
+        self._former_store = FormerStore(self._settings, bool(hello.get("had_store")), hello.get("orphaned_stores", {}))
         address = self._settings.get("address") or self._addresses[self._node]
         run_dir = Path(self._settings["run_dir"])
         port = self._settings["port"]
@@ -108,7 +108,7 @@ class Daemon:
         local = ReplicaState(recovered, secrets.token_hex(8) + ACCEPTS_NEW_FIELDS, environment, self._store.budget)
         self._members = local.log.members  # the membership that `_addresses` was last updated for
         self.replica = Replica(local, now_ms)
-        self._health = NodeHealth(self.replica, recovery)
+        self._health = NodeHealth(self.replica, recovery, self._former_store.orphan_commands)
         self._ticks = TickScheduler(self.replica, now_ms)
         self._heartbeat_router = HeartbeatRouter(local)
         local.feed_watchdog = self._feed_watchdog  # set after the log replay, which is part of startup

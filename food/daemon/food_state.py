@@ -27,9 +27,10 @@ class NodeHealth:
     Whichever part of the daemon observes a problem sets the attribute for it.
     """
 
-    def __init__(self, replica: Replica, recovery_commands: str = ""):
+    def __init__(self, replica: Replica, recovery_commands: str = "", orphan_commands: str = ""):
         self.replica = replica
         self.recovery_commands = recovery_commands  # they bring back a store that this node had
+        self.orphan_commands = orphan_commands  # they take over the store of a resource that no longer exists
         self.misconfigured: Condition | None = None  # what the agent says is wrong with the resource
         self.agent_fault: Condition | None = None  # set if the agent cannot use its Python libraries
         self.link_problems: list[Condition] = []  # links that were added, and that the daemon cannot listen on
@@ -46,7 +47,7 @@ class NodeHealth:
 
     @property
     def score_reason(self) -> Condition:
-        return explain(self.replica.desired_score.reason, self.recovery_commands)
+        return explain(self.replica.desired_score.reason, self.recovery_commands, self.orphan_commands)
 
     def conditions(self, now_ms: int) -> list[Condition]:
         """Return the node's role and all of its health conditions, in the order of food-state."""

@@ -1,7 +1,8 @@
 """Tracks whether this node ever had the store of a bootstrapped cluster, and builds the commands to restore it.
 
 The guardian persists this across restarts (food/guardian/startup/bootstrap_record.py). A quarantined store is also
-evidence, even without a guardian. The core then never bootstraps automatically (food/core/failover/promotion_score.py).
+evidence, even without a guardian, and so is the store of a resource that was renamed or deleted. The core then never
+bootstraps automatically (food/core/failover/promotion_score.py).
 """
 
 from __future__ import annotations
@@ -15,17 +16,24 @@ from food.conditions.catalog import Code
 from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.storage.store import latest_quarantined
+from food.shared.unit_options import PATH as OPTIONS_PATH
+
+AWAITING_OPERATOR = (Code.ALL_STORES_LOST, Code.ORPHANED_STORE)
 
 
 class FormerStore:
-    def __init__(self, settings: Mapping[str, Any], recorded: bool):
+    def __init__(self, settings: Mapping[str, Any], recorded: bool, orphaned_stores: Mapping[str, str]):
         """Find out whether this node ever held a cluster's data, and if so build the commands to restore it.
 
         The evidence is a quarantined store in the data directory, or `recorded`, which says that the guardian (the
-        daemon's supervisor) has recorded one. Call this once the current store is open.
+        daemon's supervisor) has recorded one. `orphaned_stores` has the data directory, or "", of each resource that
+        no longer exists. Call this once the current store is open.
         """
         quarantined = latest_quarantined(Path(settings["data_dir"]))
-        self.recovery_commands = recovery_commands(settings, quarantined) if recorded or quarantined else ""
+        self._had_own_store = recorded or bool(quarantined)
+        had_any_store = self._had_own_store or orphaned_stores
+        self.recovery_commands = recovery_commands(settings, quarantined) if had_any_store else ""
+        self.orphan_commands = "" if self._had_own_store else orphan_commands(settings, orphaned_stores)
         self._recorded = recorded
         self._logged = False
 
@@ -34,10 +42,10 @@ class FormerStore:
 
         Also log the recovery commands, once, if every node has lost its data.
         """
-        if not self._recorded and (self.recovery_commands or health.replica.local.log.members):
+        if not self._recorded and (self._had_own_store or health.replica.local.log.members):
             self._recorded = True
             pipe.send(had_store=True)
-        if self.recovery_commands and not self._logged and health.score_reason.code is Code.ALL_STORES_LOST:
+        if self.recovery_commands and not self._logged and health.score_reason.code in AWAITING_OPERATOR:
             self._logged = True
             log(health.score_reason.text)
 
@@ -59,3 +67,16 @@ def recovery_commands(settings: Mapping[str, Any], quarantined: Path | None) -> 
         stop = f"`pcs resource disable {name} && crm_resource --wait`, check crm_mon -r1 for Stopped"
         steps = f"{stop}, on each node `{move}`, `pcs resource enable {name}`"
     return steps + (f" (read {quarantined}/why first)" if quarantined else "")
+
+
+def orphan_commands(settings: Mapping[str, Any], orphaned_stores: Mapping[str, str]) -> str:
+    """Return the steps that make this resource use the store of one that no longer exists, or "" if none is left."""
+    name, steps = shlex.quote(settings["id"]), []
+    for former, directory in orphaned_stores.items():
+        if directory and settings.get("external"):
+            option = f"add --data-dir={directory} to {OPTIONS_PATH.format(name)}"
+            steps.append(f"to use the data of {former}: on all nodes {option}, then `systemctl restart food@{name}`")
+        elif directory:
+            setting = shlex.quote(f"data_dir={directory}")
+            steps.append(f"to use the data of {former}: `pcs resource update {name} {setting}`")
+    return "; ".join(steps)

@@ -19,15 +19,19 @@ PEER_SILENT = {
 }
 
 
-def explain(reason: Condition | Blocked, recovery_commands: str) -> Condition:
-    """Return the condition for a `DesiredScore.reason`; `recovery_commands` bring back a store that this node lost."""
+def explain(reason: Condition | Blocked, recovery_commands: str, orphan_commands: str = "") -> Condition:
+    """Return the condition for a `DesiredScore.reason`.
+
+    `recovery_commands` bring back a store that this node lost. `orphan_commands` take over the store of a resource that
+    no longer exists.
+    """
     if isinstance(reason, Condition):
         return reason
     obstacle, inputs = reason
     if obstacle is Obstacle.NOT_ADOPTED:  # no Pacemaker resource manages the daemon; add its state as a backup
-        return Code.NOT_ADOPTED().followed_by(explain(backup_score(inputs).reason, recovery_commands))
+        return Code.NOT_ADOPTED().followed_by(explain(backup_score(inputs).reason, recovery_commands, orphan_commands))
     if obstacle is Obstacle.CANNOT_BOOTSTRAP:
-        return _explain_bootstrap(inputs, recovery_commands)
+        return _explain_bootstrap(inputs, recovery_commands, orphan_commands)
     assert inputs.members is not None
     if obstacle is Obstacle.PRIMARY_ISOLATED:
         return _explain_isolated_primary(inputs, inputs.members).stopping_writes()
@@ -36,7 +40,7 @@ def explain(reason: Condition | Blocked, recovery_commands: str) -> Condition:
     return _explain_non_voter(inputs, inputs.members)  # Obstacle.NOT_VOTER
 
 
-def _explain_bootstrap(inputs: ScoreInputs, recovery_commands: str) -> Condition:
+def _explain_bootstrap(inputs: ScoreInputs, recovery_commands: str, orphan_commands: str) -> Condition:
     """Return why this empty node cannot bootstrap a cluster.
 
     A node that has lost its data is told to bootstrap only once every node has reported that it is empty, because a
@@ -50,6 +54,8 @@ def _explain_bootstrap(inputs: ScoreInputs, recovery_commands: str) -> Condition
     missing = ", ".join(sorted({*nodes} - inputs.responsive_nodes))
     if inputs.refuses_bootstrap and missing:
         return Code.EMPTY_AWAITING_PEERS(missing=missing)
+    if inputs.refuses_bootstrap and orphan_commands:
+        return Code.ORPHANED_STORE(node=inputs.member.node, steps=orphan_commands, nodes=" ".join(nodes))
     if inputs.refuses_bootstrap:
         return Code.ALL_STORES_LOST(node=inputs.member.node, recovery=recovery_commands, nodes=" ".join(nodes))
     if emptied := next((peer for peer in peers if peer.reply.nodes == HAD_STORE), None):

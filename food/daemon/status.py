@@ -195,6 +195,7 @@ def _own_status(health: NodeHealth, endpoint: str, now_ms: int) -> tuple[MemberS
         role=replica.role,
         epoch=local.promise.number,
         last=local.log.last.index,
+        last_epoch=local.log.last.epoch.number,
         lag=backup.lag_entries if backup else 0,
         score=replica.desired_score.score,
         since_s=(now_ms - replica.role_since_ms) // 1000,
@@ -225,7 +226,13 @@ def _peer_status(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatu
         state = Code.PEER_UNREACHABLE(seconds=age_ms // 1000).followed_by(
             replica.pair.termination_cause(peer), separator=", "
         )
-    row = MemberStatus(answers=responsive, epoch=reply.promise.number, last=reply.last.index, lag=lag)
+    row = MemberStatus(
+        answers=responsive,
+        epoch=reply.promise.number,
+        last=reply.last.index,
+        last_epoch=reply.last.epoch.number,
+        lag=lag,
+    )
     if reply_is_recent:  # otherwise its process may have exited, and its role, score and conditions are out of date
         row = replace(
             row,

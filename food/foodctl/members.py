@@ -16,6 +16,7 @@ from food.client.errors import Behind, ListChanged, OutcomeUnknown, Refused, Sil
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
 from food.conditions.catalog import Code
+from food.foodctl.best_log import describe_best_log
 from food.foodctl.interface import after_change
 from food.shared.net.addresses import is_numeric_address
 
@@ -309,7 +310,8 @@ def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> Membe
     names = ", ".join(holders)
     if len(holders) > 1:
         raise Refused(
-            f"several nodes have data: {names}; stop food on all but the one that is to become the only member"
+            f"several nodes have data: {names}; stop food on all but the one that is to become the only member,"
+            f" which loses any writes that it lacks. {describe_best_log(status)}"
         )
     if not with_data:
         hint = f"run this on {names}, which has data" if names else DOCTOR_HINT

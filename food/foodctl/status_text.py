@@ -13,6 +13,7 @@ from food import __version__
 from food.client.status import MemberStatus, NodeStatus, Promotion, Status, Usage
 from food.client.text import printable
 from food.conditions.entry import Kind
+from food.foodctl.best_log import describe_best_log
 from food.foodctl.members import MembershipView, describe_fault_tolerance
 from food.foodctl.progress import MIB
 from food.shared.wire.roles import Role
@@ -38,6 +39,8 @@ def describe(status: Status) -> str:
     if members := members_of(status):
         header = ["NODE", "ROLE", "EPOCH", "POSITION", "LAG", "SCORE", "SINCE", "STATE"]
         parts.append(table(header, [_member_row(member) for member in members]))
+    if not (status.primary and status.primary.reaches_majority) and (best_log := describe_best_log(status)):
+        parts.append(f"{best_log}.")
     if unfinished := unfinished_import(status.best_informed):
         parts.append(f"Import: {unfinished}.")
     parts.append("\n".join(f"{text}." for text in other_conditions(status)))

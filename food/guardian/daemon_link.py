@@ -185,6 +185,7 @@ class DaemonLink:
             "complaint_codes": [str(condition.code) for condition in conditions],
             "failures": self._files.failures,
             "had_store": self._bootstrap_record.had_store,
+            "orphaned_stores": self._bootstrap_record.orphaned_stores,
         }
         self._daemon.send({"hello": hello})
 

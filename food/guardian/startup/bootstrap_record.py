@@ -11,6 +11,7 @@ import os
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
 from food.guardian.startup.last_good import WRITTEN, read_json, write_json
+from food.guardian.startup.orphaned_stores import find_orphaned_stores
 from food.guardian.startup.store_location import STORE_FILES
 
 WRITE_RETRY_S = 10.0
@@ -30,6 +31,7 @@ class BootstrapRecord:
         self._writer = ChildTask()
         self._written, self._write_at = False, 0.0
         self.had_store = False  # whether this node had such a store; never reset
+        self.orphaned_stores: dict[str, str] = {}  # unless it had one: those of resources that no longer exist
         self.condition: Condition | None = None  # for the food-state node attribute
 
     def load(self, data_dir: str) -> None:
@@ -44,6 +46,8 @@ class BootstrapRecord:
         # Legacy versions recorded only the location. If the store exists, the daemon finds out what it holds.
         lost = not records and os.path.lexists(self._location_path) and not _has_store(data_dir)
         self.had_store = lost or any(founded.values())
+        if not self.had_store:
+            self.orphaned_stores = find_orphaned_stores(self._location_path, data_dir)
         if not self._written and (self.had_store or (self._location_path and not records)):
             self._on_write_result(self._write())
 

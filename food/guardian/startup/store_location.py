@@ -6,12 +6,14 @@ on the store's disk, and refuses to start with another store.
 """
 
 import os
+from collections.abc import Callable
 
 from food.guardian.parameters import InvalidParameter, resolve_parameters
 from food.guardian.startup.last_good import WRITTEN, read_json, write_json
 from food.shared.host.mountinfo import read_mounts
 
 STORE_FILES = ("food.db", "food.db-wal")
+EMPTY = "empty"  # in place of the ID of a store that has no log
 MTIME_TOLERANCE_S = 2.0  # tolerance for a copied store's mtime: some programs and file systems round times
 
 
@@ -31,8 +33,16 @@ def location_file(resource: str, run_dir: str) -> str:
     return f"/etc/food/{resource}.place" if run_dir == resolve_parameters({"id": resource}, {})["run_dir"] else ""
 
 
-def check_location(record_path: str, data_dir: str) -> None:
-    """Raise InvalidParameter if the record file `record_path` shows that the store used last is not in `data_dir`."""
+def has_store(data_dir: str) -> bool:
+    return os.path.exists(os.path.join(data_dir, STORE_FILES[0]))
+
+
+def check_location(record_path: str, data_dir: str, identify: Callable[[str], str] = lambda _: "") -> None:
+    """Raise InvalidParameter if the record file `record_path` shows that the store used last is not in `data_dir`.
+
+    `identify` returns the ID of the store in a directory, EMPTY, or "" if it cannot tell. No remedy may move files into
+    a directory that has a store: only the operator knows which of two stores has the writes that matter.
+    """
     record = read_json(record_path)
     former_dir, mount = str(record.get("data_dir", data_dir)), str(record.get("mount", "/"))
     former_mtime, current_mtime = _store_mtime(former_dir), _store_mtime(data_dir)  # 0 if there is no store
@@ -46,12 +56,23 @@ def check_location(record_path: str, data_dir: str) -> None:
     # The record dates from when the store got its location. So a newer store was moved here, and an older one is stale.
     if mount not in _mounts() and current_mtime + MTIME_TOLERANCE_S < _mtime(record_path):
         raise NotMounted(mount, f"the store is on {mount}, which is not mounted: mount it. {alternative}")
-    if former_mtime > current_mtime + MTIME_TOLERANCE_S:
-        contents = "an older store" if current_mtime else "no store"
-        raise InvalidParameter(
-            f"data_dir={data_dir} has {contents}, but the most recently used store is in {former_dir}: move the files "
-            f"from there to {data_dir}. {alternative}"
-        )
+    if former_dir == data_dir or not former_mtime or (former := identify(former_dir)) == EMPTY:
+        return
+    go_back = f"set data_dir={former_dir}, which lacks any writes that only {data_dir} has"
+    if not current_mtime:
+        contents, remedy = "no store", f"stop food, and move the files from there to {data_dir}"
+    elif (current := identify(data_dir)) == EMPTY:
+        contents, remedy = "an empty store", f"set data_dir={former_dir}"
+    elif former and current and former != current:
+        contents, remedy = "another store", go_back
+    elif former_mtime > current_mtime + MTIME_TOLERANCE_S:
+        contents, remedy = "an older store", go_back
+    else:
+        return  # the store was copied
+    raise InvalidParameter(
+        f"data_dir={data_dir} has {contents}, but the most recently used store is in {former_dir}: {remedy}. "
+        f"{alternative}"
+    )
 
 
 def record_location(record_path: str, data_dir: str) -> str:

@@ -27,7 +27,7 @@ from food.guardian.startup.preflight import (
     read_config_file,
     read_secret,
 )
-from food.guardian.startup.store_location import STORE_FILES, check_location, location_file
+from food.guardian.startup.store_location import check_location, has_store, location_file
 from food.shared.unit_options import PATH as OPTIONS_PATH
 from food.shared.unit_options import read_options
 
@@ -47,7 +47,8 @@ def check_start_and_find_owner(resolved: Mapping[str, Value]) -> Owner:
     owner = find_owner(str(resolved["user"]))
     check_program(resolved["daemon"])
     _check_ports(resolved, owner)
-    check_location(location_file(resource, str(resolved["run_dir"])), data_dir)
+    record_path = location_file(resource, str(resolved["run_dir"]))
+    check_location(record_path, data_dir, lambda directory: _identify_store(directory, owner))
     check_directory(data_dir, owner)
     return owner
 
@@ -79,8 +80,20 @@ def _read_config_and_resolve(given: Mapping[str, object]) -> dict[str, Value]:
     return resolve_parameters(given, read_config_file(str(given.get("config") or "")))
 
 
-def has_store(data_dir: str) -> bool:
-    return os.path.exists(os.path.join(data_dir, STORE_FILES[0]))
+def _identify_store(directory: str, owner: Owner) -> str:
+    """Return a store's ID, "empty", or "" if it cannot be read. The daemon's code opens it, as the daemon's user."""
+    status, identity = _run_as(owner, [*package_command("food.daemon.storage"), directory])
+    return "" if status else identity
+
+
+def _run_as(owner: Owner, argv: list[str]) -> tuple[int, str]:
+    """Run a program as the user `owner`, and return its exit status and its standard error."""
+    reading, writing = os.pipe()
+    pid = start_child(argv, owner, writing, lambda: None)
+    os.close(writing)
+    with open(reading, "rb") as errors:
+        message = errors.read(ERRORS_BYTES_MAX).decode(errors="replace").strip()
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), message
 
 
 def read_unit_options(resource: str) -> str:
@@ -137,12 +150,8 @@ def gateway_options(resolved: Mapping[str, Value]) -> list[str]:
 def _check_gateway(resolved: Mapping[str, Value], owner: Owner) -> None:
     """Run the gateway with --check as the daemon's user, to verify that it can load its modules and certificates."""
     argv = [*package_command("food.gateway"), "--check", "--daemons", "", *gateway_options(resolved)]
-    reading, writing = os.pipe()
-    pid = start_child(argv, owner, writing, lambda: None)
-    os.close(writing)
-    with open(reading, "rb") as errors:
-        message = errors.read(ERRORS_BYTES_MAX).decode(errors="replace").strip()
-    if status := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]):
+    status, message = _run_as(owner, argv)
+    if status:
         raise StartRefused(
             EXIT_ARGUMENTS if status == EXIT_ARGUMENTS else EXIT_INSTALLED,
             message or "the etcd gateway's self-check failed",

@@ -65,6 +65,7 @@ class Hello(TypedDict):
     complaint_codes: NotRequired[list[str]]
     failures: NotRequired[int]
     had_store: NotRequired[bool]
+    orphaned_stores: NotRequired[dict[str, str]]  # the data directory, or "", of each resource that no longer exists
 
 
 class PeerCheck(TypedDict):

@@ -173,6 +173,7 @@ class MemberStatus:
     trouble_codes: tuple[Code, ...] = wire("trouble_codes", _codes)
     state_code: Code = wire("state_code", Code.parse)
     differs: HashMismatch | None = wire("differs", optional_record(HashMismatch))
+    last_epoch: int | None = wire("last_epoch", optional_int)  # of its last log entry; `epoch` is the promised one
 
     @property
     def in_sync(self) -> bool:

@@ -1,0 +1,32 @@
+"""Find the node that an operator should keep when a majority of the members is lost for good."""
+
+from __future__ import annotations
+
+from food.client.status import Status
+from food.client.text import printable
+from food.conditions.catalog import Code
+
+# Such a node's log is of another history, or its store cannot become the only member, or its state is suspect.
+INCOMPARABLE = (Code.SPLIT_BRAIN, Code.FOREIGN_STORE, Code.MISPLACED_STORE, Code.DIVERGED)
+
+
+def describe_best_log(status: Status) -> str:
+    """Name the answering node that has every acknowledged write of the others, or return "" if none has data.
+
+    Logs are compared by rule P2: first by the epoch of the last entry, then by its index. The epoch that a node has
+    promised says nothing about its log.
+    """
+    nodes = status.nodes.values()
+    # The last row of a node counts. That is its own, unless it runs an older version, and a peer supplies the epoch.
+    reports = [(row, row.store == node.store) for node in nodes for row in node.stores if row.answers and row.last]
+    reports.sort(key=lambda report: (report[0].last_epoch is not None, report[1]))
+    logs = {row.node: (row.last_epoch, row.last) for row, _ in reports}
+    if len(logs) < 2:
+        return "".join(f"Best log: {printable(name)} is the only answering node with data" for name in logs)
+    conflict = any(one.code in INCOMPARABLE for found in status.conditions.values() for one in found)
+    if conflict or len({node.cluster for node in nodes if node.cluster}) > 1:
+        return "Best log: unknown, because the stores conflict; each may have writes that the others lack"
+    if old := sorted(name for name, (epoch, _) in logs.items() if epoch is None):
+        return f"Best log: unknown until you upgrade food on {printable(', '.join(old))}"
+    best = max(sorted(logs), key=logs.__getitem__)
+    return f"Best log: {printable(best)} has every acknowledged write that any answering node has"
