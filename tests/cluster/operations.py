@@ -132,6 +132,15 @@ class Cluster(Operator):
         """Run a shell script on a node, and return its output. `options` are those of Lab.run."""
         return self.lab.run(node, ["sh", "-ec", script], **options).stdout
 
+    def delete(self) -> None:
+        """Delete the clone with its records, which would keep the next new clone from bootstrapping."""
+        self.operator("pcs", "resource", "delete", self.resource, "--force")
+        self.remove_records(self.resource)
+
+    def remove_records(self, resource: str) -> None:
+        for node in self.on():
+            self.lab.run(node, ["rm", "-f", f"/etc/food/{resource}.place", f"/etc/food/{resource}.founded"])
+
     def set_property(self, name: str, value: str | None, node: str | None = None) -> None:
         """Set a cluster property, or delete it if `value` is None. This costs a tenth of `pcs property set`."""
         change = "--delete" if value is None else f"--update={value}"
@@ -244,6 +253,7 @@ class Cluster(Operator):
         finally:
             for node in self.lab.nodes:
                 self.lab.run(node, [AGENT, "stop"], env=env)
+            self.remove_records(name)
 
     def one_action_at_a_time(self) -> contextlib.AbstractContextManager[None]:
         """Limit Pacemaker to one action at a time, as in a cluster of two or three while any node is busy."""

@@ -32,7 +32,7 @@ def second(settled: Cluster) -> Iterator[Cluster]:
     other.directory = settled.directory
     other.create(f"port={ODD_PORT}", options=["notify=true"])
     yield other
-    other.operator("pcs", "resource", "delete", ODD_NAME)
+    other.delete()
 
 
 @only_long

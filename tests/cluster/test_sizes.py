@@ -82,7 +82,7 @@ def test_five_nodes(tmp_path: Path) -> None:
     with new_cluster("sizes", 5, tmp_path) as every:
         few = fewer_than_nodes(every)
         a_spare_takes_part(few)
-        few.operator("pcs", "resource", "delete", FEW)
+        few.delete()
         every.create()
         most_may_die(every)
 

@@ -73,4 +73,4 @@ def test_command_in_food_state_fixes_a_clone_that_is_not_promotable(settled: Clu
         plain.operator(*plain.states()[plain.hosts[0]].rpartition(": ")[2].split())
         plain.settle()
     finally:
-        plain.operator("pcs", "resource", "delete", PLAIN, "--force")
+        plain.delete()
