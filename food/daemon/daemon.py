@@ -334,6 +334,9 @@ class Daemon:
                 self._health.cib_update_error = Code.PACEMAKER_TOOL_FAILS(detail=detail) if detail else None
             if "expiries" in packet:
                 self._client_requests.certificate_expiries = packet["expiries"]
+            if "gateway_starting" in packet:
+                self._health.is_gateway_starting = packet["gateway_starting"]
+                self._guardian.update_conditions(now_ms)  # no status may show the start as over, but lack its faults
             if "failures" in packet:
                 self._client_requests.failure_count = packet["failures"]
             if "paused_s" in packet:  # this machine stood still for that long

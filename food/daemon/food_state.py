@@ -39,6 +39,7 @@ class NodeHealth:
         self.low_memory = False  # memory is low, or was recently
         self.cib_update_error: Condition | None = None  # why Pacemaker lacks this node's score or attributes
         self.guardian_conditions: list[Condition] = []  # about parameters, files, backups and the gateway
+        self.is_gateway_starting = False
         self.promotion_blocker: Condition | None = None  # why Pacemaker would not promote this backup
         self.unpromoted: Condition | None = None  # set if Pacemaker promotes no node although this one is ready
         self.fencing_command = ""  # turns fencing on, if it is disabled; "" if the guardian does not say

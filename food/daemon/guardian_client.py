@@ -110,7 +110,7 @@ class GuardianClient:
             self.reported_role = self._replica.role
             self._pipe.send(role=self.reported_role)
         self._poll_cluster_status(now_ms)
-        self._update_conditions(now_ms)
+        self.update_conditions(now_ms)
         if self.is_adopted:
             self._request_score(self._replica.desired_score)
             self._request_attributes(now_ms, action_pending)
@@ -181,7 +181,7 @@ class GuardianClient:
         self._score_request_number = self._pipe.request(score=score.score, why=why, if_replaceable=score.if_replaceable)
         self._log("info", f"promotion score {'none' if score.score is None else score.score}: {why}")
 
-    def _update_conditions(self, now_ms: int) -> None:
+    def update_conditions(self, now_ms: int) -> None:
         """Collect this node's role and health conditions, select those for the peers, and log changes.
 
         This is the only source of the text of the node attribute food-state.

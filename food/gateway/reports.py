@@ -8,6 +8,7 @@ import time
 WARNING_PREFIX = "trouble: "  # shown in the food-state node attribute for as long as it is repeated
 NOTICE_PREFIX = "note: "  # written to the log
 EXPIRES_PREFIX = "expires: "  # certificate expiry times as Unix timestamps, for `foodctl check`
+LISTENING = "listening"  # the notice that follows the first attempt to open each port, and its warnings
 REASONS = ("user", "origin", "host", "revoked", "login", "handshake", "connections")
 LOG_EVERY_S = 60.0  # log rate limit per reason and cause, because anyone can trigger refusals
 

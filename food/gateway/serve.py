@@ -13,7 +13,7 @@ from food.gateway.api import Services
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.listen.listeners import Listeners
-from food.gateway.reports import NOTICE_PREFIX, report
+from food.gateway.reports import LISTENING, NOTICE_PREFIX, report
 
 HEARTBEAT_INTERVAL_S = 1.0
 STDERR = 2
@@ -53,6 +53,8 @@ async def serve(args: argparse.Namespace) -> None:
         tasks.create_task(services.watches.run())
         tasks.create_task(listeners.renew_certificates(services))
         await listeners.open(services)
+        if args.beats:
+            report(NOTICE_PREFIX, LISTENING)
         if args.port and args.local == "open":
             who = "anyone who can connect" if args.plaintext else "every local user"
             report(

@@ -59,6 +59,7 @@ class DaemonLink:
         self.keys: Keys = None  # the encryption keys
         self._conditions: list[Condition] = []  # health problems
         self._cert_expiries: object = None
+        self._is_gateway_starting = False
         self._cib_update_error = ""  # why this node's score or attributes cannot be written
 
     # Packets from the daemon
@@ -196,8 +197,8 @@ class DaemonLink:
             self.addresses = addresses
             self._daemon.send({"nodes": addresses})
 
-    def send_health_changes(self, conditions: list[Condition], expiries: object) -> None:
-        """Send the daemon any changed health conditions, certificate expiries and CIB error, to show to operators."""
+    def send_health_changes(self, conditions: list[Condition], expiries: object, is_gateway_starting: bool) -> None:
+        """Send the daemon any changed health conditions, state of the gateway and CIB error, to show to operators."""
         if not self.addresses:
             return
         if conditions != self._conditions:
@@ -208,6 +209,9 @@ class DaemonLink:
         if expiries != self._cert_expiries:
             self._cert_expiries = expiries
             self._daemon.send({"expiries": expiries})
+        if is_gateway_starting != self._is_gateway_starting:
+            self._is_gateway_starting = is_gateway_starting
+            self._daemon.send({"gateway_starting": is_gateway_starting})
         if (text := self._reconciler.cib_update_error()[:TEXT_CHARS_MAX]) != self._cib_update_error:
             self._cib_update_error = text
             self._daemon.send({"unreported": text})

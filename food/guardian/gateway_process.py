@@ -20,6 +20,7 @@ RECOVERED_AFTER_S = 10.0  # a restarted gateway counts as recovered after runnin
 WARNING_PREFIX = "trouble: "  # marks a non-fatal error, which the gateway repeats every 30 s
 NOTICE_PREFIX = "note: "  # marks a line that is only logged, and never used as an exit reason
 EXPIRES_PREFIX = "expires: "  # followed by the certificates' expiry times as JSON
+LISTENING_LINE = "note: listening"  # follows the first attempt to open each port, and its warnings
 WARNING_TTL_S = 70.0  # a warning that is not repeated for this long is cleared
 ERRORS_BYTES_MAX = 64 * 1024
 OOM_EARLY = 1000  # if memory runs out, the kernel kills the gateway before a daemon of any size
@@ -29,6 +30,7 @@ class GatewayProcess:
     def __init__(self, owner: Owner, outbox: Outbox, log: Callable[[str, str], None]) -> None:
         self.pid = 0  # 0 while it does not run
         self.condition: Condition | None = None  # why the gateway is down or degraded
+        self.is_starting = False  # it should run, but has not opened its ports yet
         self.cert_expiries: object = None
         self._warning_until = 0.0
         self._owner = owner
@@ -51,6 +53,7 @@ class GatewayProcess:
                 self._last_error = "it stalled"
             if is_stalled or argv != self._argv:
                 os.kill(self.pid, signal.SIGKILL)  # it is started again after `on_exit`
+                self.is_starting = True
             elif self._backoff.failures and now - self._started_at > RECOVERED_AFTER_S:
                 self._backoff.on_success()  # it has recovered from an earlier exit
             elif not self._backoff.failures and now > self._warning_until:
@@ -58,7 +61,7 @@ class GatewayProcess:
         elif argv and (argv != self._argv or now >= self._backoff.retry_at):
             self._start(argv, now)
         elif not argv:
-            self.condition = None
+            self.condition, self.is_starting = None, False
 
     def on_guardian_pause(self, late_s: float) -> None:
         """Extend the gateway's heartbeat deadline by the time for which the guardian itself was paused."""
@@ -66,6 +69,7 @@ class GatewayProcess:
 
     def _start(self, argv: Sequence[str], now: float) -> None:
         self._argv, self._started_at, self._heartbeat_deadline, self._last_error = argv, now, now + START_S_MAX, ""
+        self.is_starting, self._warning_until = True, 0.0  # the new process repeats a warning that still applies
         self._stderr, stderr_write_end = os.pipe()
         os.set_blocking(self._stderr, False)
         try:
@@ -104,6 +108,9 @@ class GatewayProcess:
                 if line.startswith(EXPIRES_PREFIX):
                     with contextlib.suppress(ValueError):
                         self.cert_expiries = json.loads(line.removeprefix(EXPIRES_PREFIX))
+                    continue
+                if line == LISTENING_LINE:
+                    self.is_starting = False
                     continue
                 if line.startswith(NOTICE_PREFIX):
                     self._log("warning", f"etcd gateway: {line.removeprefix(NOTICE_PREFIX)}")

@@ -367,7 +367,8 @@ class Guardian:
         self.bootstrap_record.persist_if_due(now)
         if self.reconciler.attributes.must_retry_persist(now):
             self.daemon_link.persist_attribute_names(now)
-        self.daemon_link.send_health_changes(self.conditions(), self.gateway.cert_expiries)
+        is_gateway_starting = self.gateway.is_starting or self.reloader.is_pending
+        self.daemon_link.send_health_changes(self.conditions(), self.gateway.cert_expiries, is_gateway_starting)
         if self.reconciler.phase == "up" and not self.reloader.is_pending:
             self.last_good.persist(self.parameters, now)  # as the fallback for invalid values at a later start
             self.start_check.begin_if_due(self.arguments, self.parameters, self.daemon_link.keys, now)

@@ -118,5 +118,6 @@ class ToDaemon(TypedDict, total=False):
     complaints: list[str]  # the texts of the guardian's conditions, for the food-state node attribute
     complaint_codes: list[str]  # their codes, which a released guardian does not send
     unreported: str  # the error of a failed CIB update, which the food-state node attribute therefore cannot show
+    gateway_starting: bool  # follows the complaints of the gateway's start
     expiries: Any  # of the gateway's certificates
     failures: int

@@ -230,6 +230,9 @@ class NodeStatus:
     failover_codes: Mapping[str, Code] = wire("failover_codes", _codes_by_node, IfEmpty.NULL)
     failover_s: int | None = wire("failover_s", optional_int, IfEmpty.OMIT)  # the parameter, for the clients' defaults
 
+    # The etcd gateway has not opened its ports yet, or a pending reload may restart it. Its faults are unknown.
+    gateway_starting: bool = wire("gateway_starting", flag)
+
     # Capacity
     size_bytes: int | None = wire("size", optional_int)
     quota_bytes: int | None = wire("quota.bytes", optional_int)

@@ -13,6 +13,7 @@ import pytest
 from support.waiting import eventually
 
 from food.conditions.catalog import Code
+from food.gateway.reports import LISTENING, NOTICE_PREFIX
 from food.guardian import gateway_process
 from food.guardian.controllers.base import Outbox
 from food.guardian.gateway_process import WARNING_TTL_S, GatewayProcess
@@ -53,6 +54,29 @@ def test_gateway_warning_is_shown_while_it_is_repeated() -> None:
     finally:
         os.kill(gateway.pid, signal.SIGKILL)
         os.waitpid(gateway.pid, 0)
+
+
+def test_a_gateway_is_starting_until_it_listens_and_does_not_inherit_a_warning() -> None:
+    def command(*lines: str) -> list[str]:
+        return ["/bin/sh", "-c", 'printf "%s\\n" "$@" >&2; exec sleep 3600', "-", *lines]
+
+    listening = NOTICE_PREFIX + LISTENING
+    broken, repaired = command("trouble: no key", listening), command(listening)
+    gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None)
+    for argv, condition, following in (
+        (broken, Code.GATEWAY_DEGRADED(detail="no key"), repaired),
+        (repaired, None, []),
+    ):
+        gateway.reconcile(argv, 1.0)
+        try:
+            assert gateway.is_starting
+            eventually("it listens", lambda argv=argv: gateway.reconcile(argv, 2.0) or not gateway.is_starting)
+            assert gateway.condition == condition
+        finally:
+            gateway.reconcile(following, 2.0)
+            gateway.on_exit(os.waitpid(gateway.pid, 0)[1], following, 2.0)
+    gateway.reconcile([], 3.0)
+    assert not gateway.is_starting
 
 
 def test_a_restarted_gateway_is_reported_as_down_until_it_runs_steadily(monkeypatch: pytest.MonkeyPatch) -> None:
