@@ -187,7 +187,7 @@ class Code(Enum):
     BOOTSTRAP_READY = Entry(Kind.ROLE, WARNING, "ready for the cluster's first start",
         doc="All nodes answer and are empty. This may still show for a moment after the first promotion.")
     BOOTSTRAP_NEEDS_ALL = Entry(Kind.ROLE, WARNING, "first start needs every node: waiting for {missing}",
-        "to start with fewer: foodctl member bootstrap",
+        "start food there, or check the firewall; to start with fewer: foodctl member bootstrap",
         doc="There is no data yet. See [first start](guides/members.md#first-start).")
     BOOTSTRAP_NEEDS_NAMED = Entry(Kind.ROLE, WARNING, "first start needs {nodes}: waiting for {missing}",
         doc="Start food on the nodes that `foodctl member bootstrap` named.")
@@ -429,6 +429,9 @@ class Code(Enum):
     PRIMARY_UNREACHABLE = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker shows the primary on {node}, which does not answer",
         "check the network and the firewall, and see the system log there",
         doc="The daemon hangs, or its ports are blocked. It may still serve clients that reach it.")
+    PORTS_UNREACHABLE = Entry(Kind.CLUSTER, WARNING, "Pacemaker runs food on {nodes}, but its {ports} do not answer",
+        "open them between all nodes in the firewall, check the network, and see the system log there",
+        doc="The daemon may also have just failed.")
 
     # fmt: on
 

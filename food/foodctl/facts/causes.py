@@ -62,8 +62,9 @@ def of_outage(facts: Facts, food: FoodResource) -> list[Condition]:
     if keys_differ(facts, resource):
         causes.append(Code.KEYS_DIFFER())
     elif not food.unreachable:
-        silent = (node for node in promoted_nodes(facts, resource) if node not in food.versions)
+        silent = [node for node in promoted_nodes(facts, resource) if node not in food.versions]
         causes += (Code.PRIMARY_UNREACHABLE(node=node) for node in silent)
+        causes += of_running_nodes(facts, food, (node for node in food.unheard if node not in silent))
     causes += unfenced(facts)
     return causes + _last_running_store(facts, food, causes)
 
@@ -90,7 +91,22 @@ def of_silent_members(facts: Facts, food: FoodResource) -> list[Condition]:
     """Return the reasons, as Pacemaker shows them, why some members are down while the primary still serves."""
     if quorum_lost := no_quorum(facts):
         return [quorum_lost]
-    return [cause for node in food.silent for cause in of_node(facts, food.resource, node)]
+    causes = [cause for node in food.silent for cause in of_node(facts, food.resource, node)]
+    return causes + of_running_nodes(facts, food, food.silent)
+
+
+def of_running_nodes(facts: Facts, food: FoodResource, silent: Iterable[str]) -> list[Condition]:
+    """Return a condition for those of the `silent` nodes on which Pacemaker runs food, or [] if there are none."""
+    is_foreign = any(condition.code is Code.FOREIGN_STORE for _, condition in food.conditions)
+    if is_foreign or keys_differ(facts, food.resource):  # then the daemons ignore each other
+        return []
+    nodes = [node for node in silent if instances.instance(facts.cib, food.resource, node) is not Instance.STOPPED]
+    return [ports_unreachable(food, nodes)] if nodes else []
+
+
+def ports_unreachable(food: FoodResource, nodes: Iterable[str]) -> Condition:
+    ports = f"TCP ports {food.client_port - 2} to {food.client_port}" if food.client_port else "TCP ports"
+    return Code.PORTS_UNREACHABLE(nodes=", ".join(nodes), ports=ports)
 
 
 def against_any_move(facts: Facts, resource: Resource, primary: str) -> list[Condition]:

@@ -181,6 +181,7 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
         return FoodResource(resource, {}, unreachable=True)
     members = [one for one in status.best_informed.stores if one.voting or one.away] if status.best_informed else []
     answering = {member.node for node in status.nodes.values() for member in node.stores if member.answers}
+    ports = ((member.endpoint or "").rpartition(":")[2] for node in status.nodes.values() for member in node.stores)
     return FoodResource(
         resource,
         versions={daemon.node: daemon.version or "an older one" for daemon in status.nodes.values() if daemon.node},
@@ -188,12 +189,19 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
         primary=(status.primary.node or "") if status.primary else "",
         conditions=[(node, condition) for node, conditions in status.conditions.items() for condition in conditions],
         silent=sorted({member.node for member in members} - answering),
+        unheard=sorted({name for node in status.nodes.values() for name in _unheard_by(node)}),
+        client_port=next((int(port) for port in ports if port.isdecimal()), 0),
         unreachable=bool(status.failed) and not status.nodes,
         had_data=any(node.member_list or node.had_store for node in status.nodes.values()),
         with_data=nodes_with_data(status),
         outdated=sorted(one.node for one in status.nodes.values() if one.node and _has_old_pause_threshold(one)),
         failover_s=max((daemon.failover_s or 0 for daemon in status.nodes.values()), default=0),
     )
+
+
+def _unheard_by(status: NodeStatus) -> set[str]:
+    """Return the nodes that do not answer this daemon. A node whose disk was replaced has a silent row, too."""
+    return {row.node for row in status.stores} - {row.node for row in status.stores if row.answers}
 
 
 def _has_old_pause_threshold(status: NodeStatus) -> bool:

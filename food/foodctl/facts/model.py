@@ -37,6 +37,8 @@ class FoodResource(NamedTuple):
     # Node and name of the fail counts that attrd has and the CIB lacks. None if it could not be queried.
     hidden_failures: Sequence[tuple[str, str]] | None = ()
     silent: Sequence[str] = ()  # the members that do not answer
+    unheard: Sequence[str] = ()  # the nodes that at least one answering daemon gets no answer from
+    client_port: int = 0  # the last of food's three TCP ports; 0 if no daemon reports it
     outage_reason: str = ""  # why it does not serve; empty if it does
     unreachable: bool = False  # this node lacks the address or the key to query the daemons
     had_data: bool = False  # some node is known to hold its data, or to have held it

@@ -160,6 +160,17 @@ def test_a_silent_member_is_explained_by_a_lost_quorum_but_not_if_it_has_left_co
     assert causes.of_silent_members(facts, facts.foods[0]) == []
 
 
+@pytest.mark.parametrize("state", NODES)
+def test_the_ports_of_a_silent_node_are_blamed_only_if_pacemaker_runs_food_there(state: str) -> None:
+    rows = [{"node": "n1", "store": "a", "answers": True, "endpoint": "[fd00::1]:7002"}, {"node": "n2", "store": ""}]
+    facts = cluster("unpromoted", state)
+    food = gather.from_status(facts.foods[0].resource, Status(None, {"n1": {"node": "n1", "members": rows}}))
+    blocked = Code.PORTS_UNREACHABLE(nodes="n2", ports="TCP ports 7000 to 7002")
+    assert (blocked in causes.of_outage(facts, food)) == (state == "unpromoted")  # a primary has a code of its own
+    food = food._replace(silent=["n2"])
+    assert (blocked in causes.of_silent_members(facts, food)) == (state in ("promoted", "unpromoted"))
+
+
 def test_the_quorum_is_unblocked_only_after_the_other_node_is_known_to_be_off() -> None:
     text = run_checks(cluster("stopped", "unseen", quorum=False))[0].text
     assert text.index("start") < text.index("n2 is off") < text.index("pcs quorum unblock")
