@@ -17,6 +17,7 @@ from food.client.errors import OutcomeUnknown, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
+from food.foodctl.facts.culprits import blame, find_culprits
 from food.foodctl.facts.gather import read_cib, read_cluster
 from food.foodctl.facts.locations import IN_SYNC, PRIMARY, locations, removal_command
 from food.foodctl.facts.model import Facts, food_resources
@@ -89,16 +90,16 @@ def choose_target(facts: Facts, resource: Resource, primary: NodeStatus, named: 
         raise Refused(f"{named} is not a member: {choice}" if named else choice)
     reasons = []
     for member in sorted(chosen, key=lambda member: (member.lag or 0, member.node)):
-        if not (why := _readiness_blocker(member) or _promotion_blocker(facts, resource, primary, member.node)):
+        if not (why := _readiness_blocker(facts, member) or _promotion_blocker(facts, resource, primary, member.node)):
             return member.node
         reasons.append(joined(causes.of_node(facts, resource, member.node)) or why)
     raise Refused(joined(causes.against_any_move(facts, resource, primary.node or "")) or "; ".join(reasons))
 
 
-def _readiness_blocker(member: MemberStatus) -> str:
+def _readiness_blocker(facts: Facts, member: MemberStatus) -> str:
     """Return why a member is not ready to become primary, or "" if it is."""
     if not member.answers:
-        return f"{member.node} does not answer, although Pacemaker runs food there: check the network, and its log"
+        return str(causes.ports_unreachable(facts.foods[0], [member.node]))
     if not (member.voting and member.in_sync):
         return f"{member.node} is not in sync ({member.state}): wait until foodctl status shows it in sync"
     if member.score is None:
@@ -109,18 +110,22 @@ def _readiness_blocker(member: MemberStatus) -> str:
 def _promotion_blocker(facts: Facts, resource: Resource, primary: NodeStatus, node: str) -> str:
     """Simulate a switchover to `node`, and return why Pacemaker would not promote it or keep it promoted, or ""."""
     with tempfile.TemporaryDirectory(prefix="foodctl-switchover-") as directory:
-        scheduler = Scheduler(facts, directory)
-        constraint = preference(resource, Purpose.SWITCHOVER, node, SWITCHOVER_S)
-        moves, stays = scheduler.move(resource, constraint, primary.node or "", node)
+
+        def simulate(facts: Facts) -> tuple[bool, bool]:
+            constraint = preference(resource, Purpose.SWITCHOVER, node, SWITCHOVER_S)
+            return Scheduler(facts, directory).move(resource, constraint, primary.node or "", node)
+
+        moves, stays = simulate(facts)
         if moves and stays:
             return ""
+        culprits = find_culprits(facts, lambda changed: all(simulate(changed)))
         facts = replace(facts, locations=Scheduler(facts, directory).locations())
     text = (
         f"Pacemaker would take the role from {node} again at once" if moves else f"Pacemaker would not promote {node}"
     )
-    # Constraints that count against this node, or for another one.
-    scores = (location for location in locations(facts, resource, *facts.nodes) if location.score)
-    if against := {one.id: one for one in sorted(scores) if (one.score < 0) == (one.node == node)}:
-        remove = join_commands(*(removal_command(facts, resource, location) for location in against.values()))
-        return f"{text} because of the constraint {', '.join(against)}; unless you need it, {remove or 'change it'}"
-    return f"{text}: foodctl doctor examines the constraints, the clone's limits and the node's health"
+    own = {location.id: location for location in sorted(locations(facts, resource, *facts.nodes))}
+    if culprits and all(setting.id in own for setting in culprits):
+        remove = join_commands(*(removal_command(facts, resource, own[setting.id]) for setting in culprits))
+        names = ", ".join(setting.id for setting in culprits)
+        return f"{text} because of the constraint {names}; unless you need it, {remove or 'change it'}"
+    return text + blame(culprits)

@@ -13,7 +13,7 @@ from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.facts.scheduler import set_attribute
 from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, is_in_effect
-from food.foodctl.restart.plan import make_plan
+from food.foodctl.restart.plan import Plan, make_plan
 from food.foodctl.restart.view import View
 from food.shared.wire.schema import to_wire
 
@@ -26,14 +26,18 @@ NEVER_LEADS = '<rsc_location id="n2-never-leads" rsc="food-clone" role="Promoted
 PREFERRED = '<rsc_location id="preferred" rsc="food-clone" role="Promoted" node="n1" score="5000"/>'
 
 
-def cluster(tmp_path, nodes, *constraints):
+def meta(name, value):
+    return f'<meta_attributes id="{name}-set"><nvpair id="{name}" name="{name}" value="{value}"/></meta_attributes>'
+
+
+def cluster(tmp_path, nodes, *constraints, other=OTHER):
     scheduler = Scheduler(nodes, tmp_path)
     for node in scheduler.nodes:
         scheduler.set_score(node, 1000 if node == "n1" else 100)
         set_attribute(scheduler.root, node, "food-store", f"{node}, start 1")
         set_attribute(scheduler.root, node, "food-state", "in sync")
     if any("other" in one for one in constraints):
-        scheduler.root.find(".//resources").append(ET.fromstring(OTHER))
+        scheduler.root.find(".//resources").append(ET.fromstring(other))
     scheduler.root.find(".//constraints").extend(map(ET.fromstring, constraints))
     scheduler.plan()
     return scheduler
@@ -81,10 +85,68 @@ def test_the_plan_names_the_resources_that_move_or_restart(tmp_path, constraints
     assert make_plan(view_of(cluster(tmp_path, 2, *constraints)), nodes).dependents == dependents
 
 
+@pytest.mark.parametrize(
+    ("options", "order", "outages", "has_remedy"),
+    [
+        ("", AFTER_FOOD, ["other"], True),
+        pytest.param(meta("interleave", "false"), AFTER_FOOD, ["other"], True, marks=only_long),
+        pytest.param(meta("interleave", "true"), AFTER_FOOD, [], False, marks=only_long),
+        pytest.param("", AFTER_FOOD.replace("/>", ' kind="Optional"/>'), [], False, marks=only_long),
+    ],
+    ids=["defaults", "not interleaved", "interleaved", "optional"],
+)
+def test_the_plan_names_a_clone_that_stops_on_all_nodes_at_once(tmp_path, options, order, outages, has_remedy):
+    clone = f'<clone id="other-clone">{options}{OTHER}</clone>'
+    view = view_of(cluster(tmp_path, 2, order.replace('"other"', '"other-clone"'), other=clone))
+    plan = make_plan(view, ["n2"])
+    assert plan.outages == outages
+    assert plan.outage_remedy == ("pcs resource meta other-clone interleave=true" if has_remedy else "")
+
+
+def add(path, xml):
+    return lambda scheduler: scheduler.root.find(path).append(ET.fromstring(xml))
+
+
+def unhealthy(scheduler):
+    set_attribute(scheduler.root, "n2", "#health-disk", "red")
+    add(".//cluster_property_set", '<nvpair id="h" name="node-health-strategy" value="migrate-on-red"/>')(scheduler)
+
+
+OFF_N2 = ON_N2.replace("on-n2", "off-n2").replace("INFINITY", "-INFINITY")
+ON_N1 = ON_N2.replace("n2", "n1")
+FOLLOWS_OTHER = '<rsc_colocation id="lead" rsc="food-clone" rsc-role="Promoted" with-rsc="other" score="INFINITY"/>'
+BEFORE_FOOD = '<rsc_order id="before" first="other" then="food-clone"/>'
+HARMLESS = NEVER_LEADS.replace("n2-never-leads", "harmless").replace("-INFINITY", "-5")
+OTHER_PATH = ".//primitive[@id='other']"
+OBSTACLES = {  # the constraints, a later change, and what the refusal must name
+    "a ban": ([NEVER_LEADS], None, "constraint n2-never-leads;"),
+    "a follower that is banned": ([WITH_PRIMARY, OFF_N2], None, "constraint off-n2 on other"),
+    "a follower that is tied": ([WITH_PRIMARY, ON_N1], None, "constraint on-n1 on other"),
+    "an unmanaged follower": ([WITH_PRIMARY], add(OTHER_PATH, meta("is-managed", "false")), "=false of other"),
+    "a leader": ([FOLLOWS_OTHER, OFF_N2], None, "constraint off-n2 on other"),
+    "a prerequisite that moves": ([BEFORE_FOOD, WITH_FOOD], None, "constraint (before|with) on other"),
+    "a disabled prerequisite": ([BEFORE_FOOD], add(OTHER_PATH, meta("target-role", "Stopped")), "=Stopped of other"),
+    "an unhealthy node": ([], unhealthy, "#health-disk=red of n2"),
+}
+
+
+@pytest.mark.parametrize(
+    "obstacle", [name if name == "a ban" else pytest.param(name, marks=only_long) for name in OBSTACLES]
+)
+def test_a_refusal_names_its_cause_and_no_harmless_constraint(tmp_path, obstacle):
+    constraints, change, cause = OBSTACLES[obstacle]
+    scheduler = cluster(tmp_path, 2, HARMLESS, *constraints)
+    if change:
+        change(scheduler)
+    with pytest.raises(Refused, match=cause) as refusal:
+        make_plan(view_of(scheduler), ["n1", "n2"])
+    assert "harmless" not in str(refusal.value)
+
+
 @only_long
 def test_a_third_machine_restarts_but_is_not_promoted(tmp_path):
     view = view_of(cluster(tmp_path, 3, NEVER_LEADS))
-    assert make_plan(view, view.nodes) == (["n2", "n3", "n1"], "n3", [])
+    assert make_plan(view, view.nodes) == Plan(["n2", "n3", "n1"], "n3", [], [])
 
 
 @only_long

@@ -6,5 +6,6 @@ Invariants:
 - A step begins only if every member is in sync, a failover would work, and Pacemaker is idle.
 - The primary is never stopped, unless it is the only member.
 - A ban applies to one daemon process only, so Pacemaker starts food again without foodctl.
+- No step begins, and the command does not succeed, while a node has a new condition or another resource has stopped.
 - Success means that each node runs another process than when the command began. Nothing is remembered between runs.
 """

@@ -12,12 +12,14 @@ from xml.etree import ElementTree
 
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
+from food.conditions.catalog import Code
+from food.foodctl.baseline import Baseline
 from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import read_cib
 from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.interface import RESTART_S, SWITCHOVER_S, confirm, make_client, print_result
 from food.foodctl.messages import warn
-from food.foodctl.pacemaker import cli, instances
+from food.foodctl.pacemaker import agent, cli, instances
 from food.foodctl.pacemaker.cib import Cib, Resource
 from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.pacemaker.temporary_constraints import (
@@ -55,12 +57,15 @@ def do_restart(options: argparse.Namespace) -> int:
         if others := sorted(named - {*view.nodes}):
             raise Refused(f"{resource.id} does not run on {', '.join(others)}, but on {', '.join(view.nodes)}")
         view.check_would_start(named or view.nodes)
+        _validate_here(view, named or view.nodes)
         plan = make_plan(view, named or view.nodes)
         for line in describe(view, plan):
             warn(line)
         confirm(options, f"Restart {resource.id}?")
-        view = restart.run({node: view.process(node) for node in plan.nodes})
+        view = restart.run({node: view.process(node) for node in plan.nodes}, Baseline(view.facts.cib, view.food))
     fields = {"restarted": restart.restarted, "primary": view.food.primary, "dependents": plan.dependents}
+    if plan.outages:
+        fields["outages"] = plan.outages
     text = f"restarted {resource.id} on {', '.join(restart.restarted)}; {view.food.primary} is the primary"
     print_result(options, text, fields)
     return 0
@@ -72,6 +77,23 @@ def _node_name(facts: Facts, name: str) -> str:
         if node.lower() == name.lower():
             return node
     raise ValueError(f"{name} is not a node of this cluster: choose among {', '.join(facts.nodes)}")
+
+
+def _validate_here(view: View, nodes: Collection[str]) -> None:
+    """Raise Refused if this node is to restart, and the installed agent rejects its parameters or files.
+
+    The nodes' own checks run only periodically, so they miss a file that has just been replaced.
+    """
+    here, resource = view.facts.local, view.resource
+    # The agent rejects every invalid value, even one that a start would replace with the last good one.
+    has_fallback = any(node == here and one.code is Code.SETTING_REPLACED for node, one in view.food.conditions)
+    rules = view.facts.cib.root.iterfind(f"configuration/resources//*[@id='{resource.id}']/instance_attributes/rule")
+    if here not in nodes or has_fallback or any(True for _ in rules):  # only Pacemaker can evaluate a rule
+        return
+    try:
+        agent.validate(resource)
+    except ValueError as error:
+        raise Refused(f"nothing was restarted, because food would not work on {here} afterwards: {error}") from None
 
 
 def _is_idle(cib: Cib) -> bool:
@@ -91,14 +113,15 @@ class RollingRestart:
         self._view: View | None = None
         self._nodes: set[str] = set()  # where food ran whenever the cluster was ready, and so must run again
         self._old_processes: dict[str, str] = {}  # by node: the processes to replace
+        self._baseline: Baseline | None = None
         self.restarted: list[str] = []
 
-    def run(self, old_processes: dict[str, str]) -> View:
-        """Replace the given process on each node, and return the final state.
+    def run(self, old_processes: dict[str, str], baseline: Baseline) -> View:
+        """Replace the given process on each node, and return the final state. No step follows a regression.
 
         An error after the first step is raised as OutcomeUnknown, because the others promise that nothing was changed.
         """
-        self._old_processes = old_processes
+        self._old_processes, self._baseline = old_processes, baseline
         steps: Counter[str] = Counter()
         try:
             while pending := self._pending(view := self.wait_until_ready()):
@@ -161,7 +184,8 @@ class RollingRestart:
         nodes = sorted({*self._nodes, *view.nodes})
         self._check_lasting_obstacles(nodes or self._facts.nodes)
         why = command_in_progress(cib, self._resource) or view.why_not_ready(nodes)
-        return why or view.why_not_back(self._old_processes)
+        why = why or view.why_not_back(self._old_processes)
+        return why or ("; ".join(self._baseline.regressions(cib, view.food)) if self._baseline else "")
 
     def _read_cib(self) -> Cib:
         """Update the facts and the resource's settings from the CIB, and return it."""

@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
+import copy
 import tempfile
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from typing import NamedTuple
+from xml.etree.ElementTree import SubElement
 
 from food.client.errors import Refused
+from food.conditions.catalog import Code
 from food.foodctl.facts import fence_devices
+from food.foodctl.facts.culprits import blame, find_culprits
 from food.foodctl.facts.gather import parameters_of
+from food.foodctl.facts.model import Facts
 from food.foodctl.facts.scheduler import Action, Scheduler
 from food.foodctl.interface import RESTART_S
+from food.foodctl.pacemaker import instances
+from food.foodctl.pacemaker.cib import Cib, Resource
+from food.foodctl.pacemaker.commands import join_commands
+from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, preference
 from food.foodctl.promoted_role import choose_target
 from food.foodctl.restart.view import View
@@ -24,6 +34,18 @@ class Plan(NamedTuple):
     nodes: list[str]  # in the order of their restarts
     successor: str  # the node that gets the Promoted role; "" if the role stays
     dependents: list[str]  # the other resources that Pacemaker moves or restarts
+    outages: Sequence[str] = ()  # the cloned ones among them that it stops on all their nodes at once
+    outage_remedy: str = ""  # a command that avoids those outages; "" if none is known
+
+
+class Step(NamedTuple):
+    """Pacemaker's actions for the restart of one node, or for the switchover if `node` is ""."""
+
+    node: str
+    actions: list[Action]
+
+    def nodes_of(self, resource: Resource, operation: str) -> set[str]:
+        return {one.node for one in self.actions if (one.resource, one.operation) == (resource.id, operation)}
 
 
 def in_order(view: View, nodes: Collection[str]) -> list[str]:
@@ -42,44 +64,83 @@ def choose_successor(view: View) -> str:
 
 def make_plan(view: View, nodes: Collection[str]) -> Plan:
     """Plan the restart of these nodes of a cluster that is ready. Raise Refused if a step would fail or do harm."""
-    resource, order = view.resource, in_order(view, nodes)
+    facts, order = view.facts_with_food, in_order(view, nodes)
     successor = choose_successor(view) if view.needs_switchover(order[-1]) else ""
-    actions: list[Action] = []
+
+    def simulate(facts: Facts) -> list[Step]:
+        return _simulate(view, facts, order, successor)
+
+    steps = simulate(facts)
+    _check_stays_on_its_nodes(view, steps)
+    if fault := _first_fault(view, steps):
+        raise Refused(fault + blame(find_culprits(facts, lambda changed: not _first_fault(view, simulate(changed)))))
+    # The move of a fence device disturbs nothing.
+    ignored = {view.resource.id, *(device.id for device in fence_devices.devices(facts.cib))}
+    disturbed = {action.resource for step in steps for action in step.actions if action.operation in DISTURBING}
+    dependents = sorted(disturbed - ignored)
+    clones = [resource for resource in facts.cib.resources if resource.clone and resource.id in dependents]
+    outages = [resource for resource in clones if _stops_everywhere(facts, resource, steps)]
+    remedy = ""
+    if outages:
+        names = sorted({resource.clone for resource in outages})
+        steps = simulate(_interleaved(facts, names))
+        if not any(_stops_everywhere(facts, resource, steps) for resource in outages):
+            remedy = join_commands(*(facts.commands.meta(name, "interleave", "true") for name in names))
+    return Plan(order, successor, dependents, [resource.id for resource in outages], remedy)
+
+
+def _simulate(view: View, facts: Facts, order: list[str], successor: str) -> list[Step]:
+    """Simulate the restarts, and the switchover before the primary's, in the cluster that `facts` describes."""
+    resource, steps = view.resource, []
     with tempfile.TemporaryDirectory(prefix="foodctl-restart-") as directory:
-        scheduler = Scheduler(view.facts_with_food, directory)
+        scheduler = Scheduler(facts, directory)
         for node in order:
             if view.needs_switchover(node):
                 constraint = preference(resource, Purpose.RESTART, successor, RESTART_S)
-                actions += scheduler.actions_of_move(resource, constraint, node, successor)
+                steps.append(Step("", scheduler.actions_of_move(resource, constraint, node, successor)))
             constraint = ban(resource, node, view.ban_attributes(node), RESTART_S)
-            step = scheduler.actions_of_restart(resource, constraint, node)
-            _check_restarts_only(view, node, step)
-            actions += step
-    # The move of a fence device disturbs nothing.
-    ignored = {resource.id, *(device.id for device in fence_devices.devices(view.facts.cib))}
-    return Plan(order, successor, sorted({one.resource for one in actions if one.operation in DISTURBING} - ignored))
+            steps.append(Step(node, scheduler.actions_of_restart(resource, constraint, node)))
+    return steps
 
 
-def _check_restarts_only(view: View, node: str, actions: list[Action]) -> None:
-    """Raise Refused unless the actions stop and start food on this node, and on no other."""
-    own = {(action.operation, action.node) for action in actions if action.resource == view.resource.id}
+def _check_stays_on_its_nodes(view: View, steps: list[Step]) -> None:
+    """Raise Refused if a restart would start food on a node where it does not run now."""
     top = view.resource.top
-    if others := sorted({where for operation, where in own if operation == "start"} - {*view.nodes}):
-        raise Refused(
-            f"Pacemaker would move food from {node} to {others[0]}, which lacks its data: first ban {top} from the"
-            f" nodes that must not run it, as with crm_resource --resource {top} --ban --node {others[0]}"
-        )
-    if others := sorted({where for operation, where in own if operation == "stop"} - {node}):
-        raise Refused(
-            f"Pacemaker would also stop food on {', '.join(others)} when it restarts on {node}: check the constraints"
-            f" and the meta attributes of {top}"
-        )
-    for operation in ("stop", "start"):
-        if (operation, node) not in own:
+    for step in steps:
+        if step.node and (others := sorted(step.nodes_of(view.resource, "start") - {*view.nodes})):
             raise Refused(
-                f"Pacemaker would not {operation} food on {node}: check whether a resource that is ordered before or"
-                f" after {top} is unmanaged or has failed"
+                f"Pacemaker would move food from {step.node} to {others[0]}, which lacks its data: first ban {top} from"
+                f" the nodes that must not run it, as with crm_resource --resource {top} --ban --node {others[0]}"
             )
+
+
+def _first_fault(view: View, steps: list[Step]) -> str:
+    """Return what would go wrong, or "" if each restart stops and starts food on its node, and stops it on no other."""
+    for step in (step for step in steps if step.node):
+        if others := sorted(step.nodes_of(view.resource, "stop") - {step.node}):
+            return f"when food restarts on {step.node}, Pacemaker would also stop it on {', '.join(others)}"
+        for operation in ("stop", "start"):
+            if step.node not in step.nodes_of(view.resource, operation):
+                return f"Pacemaker would not {operation} food on {step.node}"
+    return ""
+
+
+def _stops_everywhere(facts: Facts, resource: Resource, steps: list[Step]) -> bool:
+    """Return whether a single step stops all of a clone's instances, of which it has several."""
+    running = {node for node in facts.nodes if instances.instance(facts.cib, resource, node) is not Instance.STOPPED}
+    return len(running) > 1 and any(running <= step.nodes_of(resource, "stop") for step in steps)
+
+
+def _interleaved(facts: Facts, clones: Collection[str]) -> Facts:
+    """Return the facts with interleave=true on these clones."""
+    root = copy.deepcopy(facts.cib.root)
+    for clone in root.iterfind("configuration/resources/*"):
+        if (name := clone.get("id")) in clones:
+            for pairs in clone.iterfind("meta_attributes"):
+                pairs[:] = [pair for pair in pairs if pair.get("name") != "interleave"]
+            pairs = SubElement(clone, "meta_attributes", id=f"restart-{name}-meta")
+            SubElement(pairs, "nvpair", id=f"restart-{name}-interleave", name="interleave", value="true")
+    return replace(facts, cib=Cib(root))
 
 
 def describe(view: View, plan: Plan) -> Iterator[str]:
@@ -94,6 +155,14 @@ def describe(view: View, plan: Plan) -> Iterator[str]:
         yield "while one member restarts, the other is ALONE: new writes are on its disk only, and it must not fail"
     if plan.dependents:
         yield f"Pacemaker will also move or restart {', '.join(plan.dependents)}"
+    if plan.outages:
+        remedy = (
+            f". To keep it running on the other nodes, first run: {plan.outage_remedy}" if plan.outage_remedy else ""
+        )
+        yield f"OUTAGE: Pacemaker will stop {', '.join(plan.outages)} on all nodes at once{remedy}"
+    for node, condition in view.food.conditions:
+        if node in plan.nodes and condition.code is Code.CONFIGURATION_CHANGED:
+            yield f"{node}: {condition}"
     if "etcd_port" in parameters_of(view.resource):
         yield (
             "a node's etcd port is closed while it restarts. Patroni needs no preparation if that takes well under its"

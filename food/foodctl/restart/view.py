@@ -9,6 +9,7 @@ from functools import cached_property
 from food.client.errors import Refused
 from food.client.status import NodeStatus, Status
 from food.conditions.catalog import Code, Condition
+from food.foodctl.baseline import GATEWAY_FAULTS
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import from_status
@@ -20,6 +21,7 @@ from food.foodctl.status_text import describe_failover_blockers
 
 # With one of these conditions food keeps running on a node, but would not return from a restart.
 FATAL_AT_START = (Code.AGENT_BROKEN, Code.SECRET_CHANGED, Code.START_WOULD_FAIL)
+AFTER_REPAIR = "Repair that first, and wait until foodctl check no longer reports it"
 
 
 def lasting_obstacles(facts: Facts, resource: Resource, nodes: Collection[str]) -> list[Condition]:
@@ -78,16 +80,27 @@ class View:
         return {f"{self.resource.id}-{name}": self._attribute(node, name) for name in names}
 
     def check_would_start(self, nodes: Collection[str]) -> None:
-        """Raise Refused if one of these nodes knows that food would not come back on it."""
+        """Raise Refused if the nodes' conditions show that restarting these nodes would leave clients unserved."""
         fatal = [(node, one) for node, one in self.food.conditions if node in nodes and one.code in FATAL_AT_START]
         if fatal:
             raise Refused("; ".join(f"food would not come back on {node}: {condition}" for node, condition in fatal))
+        faults = {node: condition for node, condition in self.food.conditions if condition.code in GATEWAY_FAULTS}
+        for node, condition in faults.items():
+            # A gateway that has loaded its certificates keeps them if the files become unusable. A new one cannot.
+            has_certificates = node in self.daemons and self.daemons[node].expiries
+            if node in nodes and condition.code is Code.GATEWAY_DEGRADED and has_certificates:
+                raise Refused(f"after a restart, {node} might serve no TLS clients: {condition}. {AFTER_REPAIR}")
+            if node not in nodes and not {*nodes} <= faults.keys():
+                raise Refused(f"etcd's clients could not move to {node} meanwhile: {condition}. {AFTER_REPAIR}")
 
     def why_not_back(self, old_processes: Mapping[str, str]) -> str:
-        """Return the fault of a restarted node that would spread to the next one without blocking a failover, or ""."""
-        restarted = (node for node, old in old_processes.items() if self.process(node) != old)
-        faults = ((node, condition) for node in restarted for condition in self.status.conditions.get(node, ()))
-        return next((f"{node}: {condition}" for node, condition in faults if condition.code is Code.GATEWAY_DOWN), "")
+        """Return why a restarted node does not serve etcd's clients, even if it did not before the restart, or ""."""
+        for node in (node for node, old in old_processes.items() if self.process(node) != old):
+            if faults := [one for one in self.status.conditions.get(node, ()) if one.code in GATEWAY_FAULTS]:
+                return f"{node}: {joined(faults)}"
+            if self.daemons[node].gateway_starting:
+                return f"the etcd gateway on {node} does not listen yet"
+        return ""
 
     def why_not_ready(self, nodes: Collection[str]) -> str:
         """Return why no step may begin now, or "" if one may. food must run on `nodes`."""
@@ -114,7 +127,7 @@ class View:
         if not self._is_started(node):
             return str(Code.INSTANCE_STOPPED(node=node))
         if node not in self.daemons:
-            return f"food on {node} does not answer: check the network, and its log"
+            return str(causes.ports_unreachable(self.food, [node]))
         if self._attribute(node, "store") != self.process(node) or not self._attribute(node, "state"):
             return f"Pacemaker lacks the node attributes of food on {node}"
         # For a moment, the primary's word may still be about the node's previous process.

@@ -28,7 +28,8 @@ POINT_S = 1.0
 CLONE = """<clone id="food-clone">
   <meta_attributes id="meta"><nvpair id="promotable" name="promotable" value="true"/></meta_attributes>
   <primitive id="food" class="ocf" provider="food" type="food"/>
-</clone>"""
+</clone>
+<primitive id="app" class="ocf" provider="pacemaker" type="Stateful"/>"""
 
 
 class Killed(BaseException):
@@ -45,6 +46,9 @@ class Node:
     can_start: bool = True
     has_failed: bool = False
     condition: object = None
+    after_restart: object = None  # the condition of the next process, which shows once its gateway has started
+    gateway_points: int = 0  # how long the next process's gateway takes to start
+    serves_tls: bool = False
 
     @property
     def in_sync(self):
@@ -57,6 +61,8 @@ class Model:
         self.primary, self.epoch, self.clone, self.options = "n1", 1, CLONE, {}
         self.constraints, self.stops, self.action_points = {}, [], ACTION_POINTS
         self.point, self.faults, self.holder_dies = 0, {}, False
+        self.invalid = ""  # the error of the agent's validate-all on n1, where foodctl runs
+        self.application = lambda: "start"  # the last operation of another resource, which runs on n1
         self._action, self._action_ends, self._disturbed = None, 0, False
         for module in (command, promoted_role, temporary_constraints):
             monkeypatch.setattr(module, "time", self)
@@ -87,6 +93,9 @@ class Model:
         self.point += 1
         for node in self.nodes.values():
             node.behind = max(0, node.behind - 1)
+            if node.starts > 1:
+                node.gateway_points = max(0, node.gateway_points - 1)
+                node.condition = (not node.gateway_points and node.after_restart) or node.condition
         if self._action and self.point >= self._action_ends:
             self._finish(*self._action)
         if not self._action:
@@ -178,12 +187,16 @@ class Model:
         if tool == "crmadmin":
             self._disturbed = self._disturbed and bool(self._action)
             return f'<result><crmd state="{"S_TRANSITION_ENGINE" if self._action else "S_IDLE"}"/></result>'
+        if arguments[-1] == "validate-all":
+            if self.invalid:
+                raise cli.CliFailed(self.invalid, 2)
+            return ""
         assert (tool, arguments[0]) == ("cibadmin", "--delete")
         return self.constraints.pop(ElementTree.fromstring(arguments[-1]).get("id"), "")
 
     def _read_cluster(self):
         names = {f"nodelist.node.{place}.name": name for place, name in enumerate(self.nodes)}
-        return Facts(self._read_cib(), names, (), self.time(), "1.0")
+        return Facts(self._read_cib(), names | {"nodelist.local_node_pos": "0"}, (), self.time(), "1.0")
 
     def _read_cib(self):
         self.advance()
@@ -200,8 +213,10 @@ class Model:
             state = SubElement(status, "node_state", uname=name, in_ccm=is_on, crmd=is_on, expected="down")
             _add_pairs(_nested(state, "transient_attributes", "instance_attributes"), self._attributes(name))
             last = "promote" if name == self.primary else "start" if node.runs else "stop"
-            history = SubElement(_nested(state, "lrm", "lrm_resources"), "lrm_resource", id="food")
-            SubElement(history, "lrm_rsc_op", {"operation": last, "rc-code": "0", "call-id": "1"})
+            histories = _nested(state, "lrm", "lrm_resources")
+            for resource, operation in (("food", last), ("app", self.application() if name == "n1" else "stop")):
+                history = SubElement(histories, "lrm_resource", id=resource)
+                SubElement(history, "lrm_rsc_op", {"operation": operation, "rc-code": "0", "call-id": "1"})
         return Cib(root)
 
     def status(self, everybody):
@@ -217,6 +232,8 @@ class Model:
             own = {
                 "store": f"{name}-store",
                 "starts": node.starts,
+                "gateway_starting": node.starts > 1 and node.gateway_points > 0,
+                "expiries": {"etcd_cert": (2**33, 2**33)} if node.serves_tls else {},
                 "failover": failover if name == self.primary else {},
             }
             answers[name] = to_wire(NodeStatus(node=name, members=rows, version="1.0", **own)) if node.runs else None

@@ -1,0 +1,18 @@
+"""Run the installed resource agent, without Pacemaker."""
+
+from __future__ import annotations
+
+from food.foodctl.pacemaker import cli
+from food.foodctl.pacemaker.cib import Resource
+
+AGENT = "/usr/lib/ocf/resource.d/food/food"
+
+
+def validate(resource: Resource) -> None:
+    """Raise ValueError with the agent's reason unless the resource's parameters and files are valid on this node."""
+    variables = [f"OCF_RESKEY_{name}={value}" for name, value in resource.parameters.items()]
+    variables += [f"OCF_RESOURCE_INSTANCE={resource.id}", "OCF_EXIT_REASON_PREFIX=food: "]
+    try:
+        cli.run("env", *variables, AGENT, "validate-all")
+    except cli.CliFailed as error:
+        raise ValueError(str(error).removeprefix("env: food: ")) from None
