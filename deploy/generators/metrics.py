@@ -37,6 +37,7 @@ STATUS = NodeStatus(
     memory_limit_bytes=1,
     denied=0,
     failures=0,
+    fenced_leases_ended=0,
     saves=(1, 1.0),
     writes=(1, 1.0),
     reads=(1, 1.0),

@@ -24,3 +24,5 @@ class Environment(NamedTuple):
     sweep_due: bool = False  # the store holds many outdated rows, which the next flush removes
     had_store: bool = False  # this node once held a cluster's data, so it bootstraps only on request
     low_memory_quota: int | None = None  # the quota while this process is low on memory
+    fenced_prefixes: tuple[bytes, ...] = ()  # the parameter fenced_leases
+    boot: bytes = b""  # this node's boot token, while that parameter is set: food/shared/files/boot_token.py

@@ -109,6 +109,7 @@ class Replica:
         self.primary: Primary | None = None
         self.promoted = False  # Pacemaker's view: it requested a promote, and no demote since
         self.failure: str | None = None  # why the last promote failed, or why the leadership was lost
+        self.fenced_lease_count = 0  # leases that this process has ended because their holder's node was fenced
         # Set by the daemon, to fill in a poll reply's conditions and failover blocker.
         self.add_health: Callable[[PollReply], PollReply] = lambda reply: reply
         self.role_since_ms = self._started_ms = now_ms
@@ -236,7 +237,9 @@ class Replica:
 
     # --- Clients and operators ---
 
-    def propose(self, request: object, command: bytes, caller: bytes = ROOT) -> None:
+    def propose(self, request: object, command: bytes, caller: bytes = ROOT, boot: bytes = b"") -> None:
+        if boot:
+            self.pair.on_boot_seen(boot)
         if not self.primary:
             return self._refuse_request(request)
         if self.donor.must_delay_write(command):
@@ -244,13 +247,17 @@ class Replica:
                 request, Result("busy", {"text": "large writes are throttled while a node is catching up: try again"})
             )
         try:
-            return self.primary.propose(request, command, caller)
+            return self.primary.propose(request, command, caller, boot)
         except NeedsVersion as needed:
             return self.local.outbox.reply(request, self.primary.demand_log_version(needed, self.peers.log_versions))
 
-    def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
+    def read(
+        self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT, boot: bytes = b""
+    ) -> None:
+        if boot:
+            self.pair.on_boot_seen(boot)
         if self.primary:
-            self.primary.read(request, op, args, now_ms, caller)
+            self.primary.read(request, op, args, now_ms, caller, boot)
         else:
             self._refuse_request(request)
 
@@ -415,6 +422,7 @@ class Replica:
             low_memory_quota=self.environment.low_memory_quota,  # a smaller quota, while memory is short
             refused_bytes=self.quota.refused_bytes,  # the last write refused for the quota, so backups show "full" too
             independent=local.is_quorum(reached_stores - {sender.store}),  # could we replace a stalled primary?
+            boot=self.environment.boot,
         )
         local.outbox.send(sender.node, self.add_health(reply))
         local.outbox.send(sender.node, self.divergence.digest())
@@ -630,8 +638,8 @@ class Replica:
         elif not primary.draining and not self.divergence.reason:
             two_members.update_membership(primary, self.local, self.peers, self.pair, now_ms)
             if primary.serving:
-                primary.negotiate_log_version(self.peers.log_versions)
-                primary.revoke_expired_leases(now_ms)
+                primary.negotiate_log_version(self.peers.log_versions, primary.fenced_leases.demanded_log_version)
+                self.fenced_lease_count += primary.revoke_expired_leases(now_ms, self.pair.fenced_boot)
 
     def _log_role_change(self, now_ms: int) -> bool:
         """Log a role change, and return whether there was one."""

@@ -45,6 +45,7 @@ from food.daemon.status import keys_text
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.store import Store, quarantine
 from food.daemon.ticks import LIMIT_MS_MIN, TICK_MS, TickScheduler
+from food.shared.files.boot_token import ensure_boot_token, remove_boot_token
 from food.shared.logger import Logger
 from food.shared.plurals import pluralize
 from food.shared.security.encryption_keys import DaemonKeys
@@ -366,9 +367,26 @@ class Daemon:
         self._memory.warn_if_quota_exceeds_memory()
         self._agent_requests.use_degraded = bool(self._settings.get("degraded"))
         self._client_requests.failover_s = self._settings.get("failover_s")
+        self._apply_fenced_leases()
         addresses = (self._settings.get("client_addresses") or "").split(",")
         for error in self._transport.set_client_addresses([address for address in addresses if address]):
             self._logger.error(error)  # not fatal: the remaining addresses work
+
+    def _apply_fenced_leases(self) -> None:
+        """Pass the parameter fenced_leases to the core, and keep a boot token for local clients while it is set."""
+        listed, run_dir, boot = self._settings.get("fenced_leases") or "", self._settings["run_dir"], b""
+        prefixes = tuple(prefix.encode() for prefix in listed.split(",") if prefix)
+        if not prefixes:
+            remove_boot_token(run_dir)
+        else:
+            try:
+                boot = ensure_boot_token(run_dir)
+            except OSError as error:
+                self._logger.error(
+                    f"cannot create the boot token in {run_dir}: {error}; fenced_leases does not apply to this node's"
+                    " clients until you correct that and restart food"
+                )
+        self.replica.environment = self.replica.environment._replace(fenced_prefixes=prefixes, boot=boot)
 
     def _apply_and_log_encryption_state(self) -> None:
         keys = self._transport.keys

@@ -73,6 +73,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         revision=state.revision,
         key_count=len(state.rows),
         sessions=len(state.sessions),
+        fenced_leases_ended=replica.fenced_lease_count if environment.fenced_prefixes else None,
         state_hash=f"{state.hash:016x}",
         users_on=state.access.table.enabled,
         importing=_import_progress(state),

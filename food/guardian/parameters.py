@@ -21,6 +21,7 @@ LONGEST_SOCKET_NAME = "/control.sock"  # in run_dir
 ID_LIMIT_BYTES = 64
 ADDRESSES_MAX = 16
 HOSTS_MAX, HOST_CHARS_MAX = 64, 254
+PREFIXES_MAX, PREFIX_BYTES_MAX = 16, 256
 IN_HOST_NAMES = str.maketrans("", "", ".-_")  # besides letters and digits
 MIB_MAX = 16 * 1024 * 1024
 HISTORY_MIB_MIN = 8  # even a watch that keeps up is served from the history
@@ -193,6 +194,22 @@ def host_names(name: str, raw: object) -> Value:
     return ",".join(dict.fromkeys(hosts))
 
 
+def key_prefixes(name: str, raw: object) -> Value:
+    """Check and normalize a comma-separated list of key prefixes."""
+    prefixes = [part.strip() for part in raw.split(",")] if isinstance(raw, str) else [""]
+    example = f"such as {name}=/service/"
+    are_valid = all(part.isprintable() and 0 < len(part.encode()) <= PREFIX_BYTES_MAX for part in prefixes)
+    if not are_valid or len(prefixes) > PREFIXES_MAX:
+        limits = f"1 to {PREFIXES_MAX} key prefixes of 1 to {PREFIX_BYTES_MAX} bytes each, separated by commas"
+        raise InvalidParameter(f"{name} is {raw!r}: must be {limits}, {example}")
+    if prefixes[0].lower() in YES + NO:
+        raise InvalidParameter(f"{name} is {raw!r}: must list key prefixes, {example}; to turn it off, write {name}=")
+    if any("*" in part or " " in part for part in prefixes):
+        rule = "must list key prefixes without wildcards or spaces, separated by commas"
+        raise InvalidParameter(f"{name} is {raw!r}: {rule}, {example}")
+    return ",".join(dict.fromkeys(prefixes))
+
+
 # Do not reorder existing entries. The agent builds the guardian's command line in this order, and restarts a running
 # instance whose command line differs.
 PARAMETERS = (
@@ -278,6 +295,13 @@ PARAMETERS = (
         " TTL](concepts/failover.md#clients-during-a-failover) from it, and use 10 seconds without it. It does not"
         " change how long a failover takes. `foodctl setup` sets it, and `foodctl doctor` checks it.",
         if_unset="none", reloadable=True),
+    Parameter("fenced_leases", key_prefixes, "Key prefixes whose leases end when their holder's node is fenced",
+        f"Up to {PREFIXES_MAX} key prefixes, separated by commas. On two nodes, a lease whose keys all lie under them"
+        " [ends as soon as its holder's node is fenced](guides/locks.md#release-the-locks-of-a-fenced-node). By setting"
+        " it, you declare that clients on loopback or a Unix socket are no proxies for other machines. If a fence"
+        " device reports success while the node runs, a lock then has two holders for up to its TTL. Setting it"
+        " prevents a downgrade below 0.6.0.",
+        if_unset="off", reloadable=True),
     Parameter("quota_mib", Integer(1, MIB_MAX, "MiB"), "Size quota of the store",
         "Writes that would grow the store beyond this [quota](concepts/memory.md#the-quota) are rejected. Lower it if"
         " other"

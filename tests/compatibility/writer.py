@@ -86,7 +86,7 @@ def freeze(sample, directories, expected):
     (sample / "expected.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
-def store(sample, size=1, history=False, users=False, replaced=False):
+def store(sample, size=1, history=False, users=False, replaced=False, owners=False):
     try:
         from support.daemons import Cluster
     except ImportError:
@@ -97,14 +97,22 @@ def store(sample, size=1, history=False, users=False, replaced=False):
         LOG_VERSION = 5 if replaced else 1  # noqa: N806  # the first release has no such constant; later ones moved it
 
     log_version = LOG_VERSION if users or replaced else min(LOG_VERSION, 3)  # it rises further only on demand
+    log_version = 6 if owners else log_version
     with Cluster(size, PORT) as cluster, zmq.Context() as context, context.socket(zmq.REQ) as socket:
         cluster.promote("n1", 60)
         socket.connect(f"ipc://{cluster['n1'].run_dir}/client.sock")
 
         def ask(kind, body):
-            socket.send(msgpack.packb([1, kind, msgpack.packb(body) if kind == "w" else body]))
+            request = [kind, msgpack.packb(body) if kind == "w" else body]
+            is_local = owners and kind in "wr"
+            socket.send(msgpack.packb([1, "l", [b"a boot's token..", *request]] if is_local else [1, *request]))
             assert socket.poll(60_000), body
             return msgpack.unpackb(socket.recv())[1:]
+
+        def renew_leases():
+            for lease in ask("r", ["leases"])[1] if owners else ():
+                while ask("r", ["renew", lease])[0] == "busy":  # the renewal is being recorded
+                    time.sleep(0.1)
 
         def add_user(name):
             changes = [("add_role", [name]), ("grant", [name, b"in", b"io", 2]), ("add_user", [name, b"a hash"])]
@@ -114,6 +122,7 @@ def store(sample, size=1, history=False, users=False, replaced=False):
                 assert code == 0, change
 
         def pause():
+            renew_leases()
             if users:
                 add_user("root")
                 assert ask("w", [0, 0, 0, "auth", "enable", []])[0] == 0
@@ -126,6 +135,9 @@ def store(sample, size=1, history=False, users=False, replaced=False):
 
         while LOG_VERSION > 1 and ask("w", [0, 0, 0, "txn", [], [], []])[0]:  # until the log's version has risen
             time.sleep(0.1)
+        if owners:
+            cluster["n1"].send(settings=cluster["n1"].settings | {"fenced_leases": "in"})
+            time.sleep(PAIRING_S)  # the log's version rises
         if replaced:
             with tempfile.TemporaryDirectory(prefix="food-") as name:
                 endpoint, prelude = cluster["n1"].run_dir / "client.sock", SAVE_ON_N1.format(name)
@@ -133,6 +145,7 @@ def store(sample, size=1, history=False, users=False, replaced=False):
                 for argv in (["backup", "file"], ["restore", "--replace", "--yes", "file"]):
                     run_foodctl("--endpoints", endpoint, *argv, prelude=prelude)
         expected = fill(lambda command: ask("w", command), pause, leases=LOG_VERSION > 1, compact=not history)
+        renew_leases()
         status = ask("i", None)[1]
         expected |= {"store": status["self"]["store"], "revision": status["revision"], "log_version": log_version}
         expected["state_hash"] = status["self"].get("state_hash")
@@ -185,6 +198,10 @@ def store_with_history(sample):
 
 def store_with_users(sample):
     store(sample, users=True)
+
+
+def store_with_lease_owners(sample):
+    store(sample, 2, owners=True)
 
 
 def store_with_replacement(sample):

@@ -619,7 +619,7 @@ def bootstrap_nodes_not_compared(original: Any, self: Candidate) -> None:
 
 @defect(Primary, "read")
 def read_joins_a_round_in_flight(
-    original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, caller: bytes
+    original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, caller: bytes, *_: Any
 ) -> None:
     if self._reads_sent:
         self._reads_sent[-1][1].append(PendingRead(request, op, args, now_ms, caller))
@@ -808,15 +808,15 @@ def renewed_after_expiry(original: Any, self: LeaseClock, number: int, requested
 
 
 @defect(LeaseClock, "tick")
-def no_full_time_from_a_new_primary(original: Any, self: LeaseClock, now_ms: int, granting: Any) -> Any:
+def no_full_time_from_a_new_primary(original: Any, self: LeaseClock, now_ms: int, *args: Any) -> Any:
     if self._next_check_ms is None:
         self._countdowns = {number: Countdown(lease, now_ms) for number, lease in self._leases.items()}
-    return original(self, now_ms, granting)
+    return original(self, now_ms, *args)
 
 
 @defect(Primary, "read")
 def renewed_without_a_round(
-    original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, caller: bytes
+    original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, caller: bytes, *_: Any
 ) -> None:
     if op == "renew" and self.serving:
         self.leases.on_renewal(args[0], now_ms)
@@ -826,7 +826,7 @@ def renewed_without_a_round(
 
 
 @defect(LeaseClock, "tick")
-def leases_never_expire(original: Any, self: LeaseClock, now_ms: int, granting: Any) -> list[int]:
+def leases_never_expire(original: Any, self: LeaseClock, now_ms: int, *_: Any) -> list[int]:
     return []
 
 

@@ -12,7 +12,7 @@ def unwrapped(entry: bytes) -> tuple[str | None, bytes]:
     """Split an entry into its user and its command. The user is None if absent, or if it is root on a node."""
     if entry[0] != 0xC1:
         return None, entry
-    sender, user, _ = msgpack.unpackb(entry[2 : 2 + entry[1]])
+    sender, user, *_ = msgpack.unpackb(entry[2 : 2 + entry[1]])
     return "alice" if len(sender) == 32 else user, entry[2 + entry[1] :]
 
 

@@ -78,6 +78,7 @@ class Simulation:
         self.counts: Counter[str] = Counter()
         self.profile = steer or profile(self.rng)
         self.chaos, self.repaired = True, False
+        self.chaos_ms = CHAOS_MS
         self.away: list[Node] = []  # nodes that stay broken when the faults stop
         self.down: dict[str, None] = {}  # nodes that stay down for a while
         self.names = [f"n{number}" for number in range(1, self.rng.choice(self.profile.sizes) + 1)]
@@ -91,8 +92,8 @@ class Simulation:
         if self.histories.small:
             self._limits = self._limits | histories.SMALL
         self.sessions = sessions(self._limits)
-        self.invariants = Invariants(self)
-        self.cluster = Cluster(self, seed)
+        self.invariants = self._new_invariants()
+        self.cluster = self._new_cluster()
         self.nodes = [Node(self, name) for name in self.names]
         self._by_name = {node.name: node for node in self.nodes}
         self.newest_log = ON_DEMAND_VERSION - (not has_users(seed))  # a newer one would change the recorded runs
@@ -106,6 +107,12 @@ class Simulation:
         self.budget = Budget(self)
         self.served_ticks = 0
         self._framed = self.rng.random() < FRAMED
+
+    def _new_invariants(self) -> Invariants:
+        return Invariants(self)
+
+    def _new_cluster(self) -> Cluster:
+        return Cluster(self, self.seed)
 
     def _new_clients(self) -> Clients:
         return Clients(self, self.rng.choice((2, 3, 4)))
@@ -216,7 +223,7 @@ class Simulation:
 
     def _run(self) -> None:
         self._begin()
-        self._until(CHAOS_MS, lambda: False)
+        self._until(self.chaos_ms, lambda: False)
         self._stop_faults()
         self._serve()
         self._restore_nodes()

@@ -66,6 +66,7 @@ class Node:
         self.exiting: str | None = None
         self.store_attribute = ""  # the node attribute food-store
         self.settings: dict[str, Any] = {}
+        self.more_settings: dict[str, Any] = {}  # for the next start
         self.on_packet: Callable[[dict[str, Any]], None] | None = None
         self._pipe: socket.socket | None = None
         self._thread: threading.Thread | None = None
@@ -89,6 +90,7 @@ class Node:
             "data_dir": str(self.data_dir),
             "isolation_ms": 1500,
             "log_level": self.cluster.log_level,
+            **self.more_settings,
         }
         hello: dict[str, Any] = {
             "settings": self.settings,

@@ -159,6 +159,7 @@ class PollReply(NamedTuple):
     # Codes from food/conditions/catalog.py. They trail, because released daemons accept no other shape of the above.
     failover_blocker_code: str = ""
     condition_codes: tuple[str, ...] = ()
+    boot: bytes = b""  # the boot token of the sender's node, if the parameter fenced_leases is set there
 
 
 class Digest(NamedTuple):

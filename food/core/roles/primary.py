@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgpack
@@ -24,19 +25,22 @@ from food.core.requests import restore_guard
 from food.core.requests.admission import Admission
 from food.core.requests.quota import Quota
 from food.core.state import access, imports, replacement
-from food.core.state.callers import ROOT
+from food.core.state.callers import ROOT, with_boot
 from food.core.state.commands import (
     IMPORT_OPS,
+    LEASE_OWNERS_VERSION,
     ON_DEMAND_RELEASES,
     ON_DEMAND_VERSION,
     REPLACE_OPS,
     InvalidCommand,
     NeedsVersion,
     decode_committed,
+    renewed_command,
     revoke_command,
 )
 from food.core.state.leases import LeaseClock
 from food.core.state.machine import Result
+from food.core.two_nodes.fenced_leases import FencedBoot, FencedLeases
 from food.shared.wire.restore_leases import RESTORE_GRANT_LEASE
 from food.shared.wire.unpack import new
 
@@ -50,6 +54,7 @@ OPS_THAT_MUST_FIT = (*BEGIN_IMPORT_OPS, replacement.SAVED)  # commands that are 
 # Refusals that depend on the stored state, which a caller without permission must not learn.
 REVEALING_REASONS = (Reason.KEPT_SIZE, Reason.IMPORTING, Reason.OTHER_IMPORT, Reason.NOT_EMPTY)
 PLAINTEXT_REFUSAL = Result("refused", {"text": advice.USERS_NEED_KEYS, "reason": Reason.PLAINTEXT})
+RENEWAL_NOT_RECORDED = Result("busy", {"text": "the lease's owner is being recorded: try again"})
 
 
 class PendingRead(NamedTuple):
@@ -58,6 +63,7 @@ class PendingRead(NamedTuple):
     args: list[Any]
     since_ms: int
     caller: bytes
+    boot: bytes = b""
 
 
 class Primary:
@@ -83,6 +89,7 @@ class Primary:
         self.pending: dict[int, object] = {}  # the request that waits for an entry to be committed, by its index
         self._admission = Admission(local, quota or Quota(local))
         self.leases = LeaseClock(local.state.leases)
+        self.fenced_leases = FencedLeases(local)
         self._pending_grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
         self._import_begin_index = 0  # index of the newest command that may begin an import
         self.log_version = local.state.log_version  # once everything in the log is applied
@@ -106,7 +113,7 @@ class Primary:
 
     # --- Clients ---
 
-    def propose(self, request: object, command: bytes, caller: bytes = ROOT) -> None:
+    def propose(self, request: object, command: bytes, caller: bytes = ROOT, boot: bytes = b"") -> None:
         """Validate and append a client's command; the reply follows once it is committed and applied.
 
         The command is refused at once if it is invalid or exceeds the quota, or if this primary is overloaded or not
@@ -114,6 +121,7 @@ class Primary:
 
         From log version 4 on, each client command in the log records its caller, so that permissions can be checked.
         Users can be created only after that version is applied here, so no command lacks a caller once they exist.
+        `boot` is the boot token of the client's machine, if that is a node.
         """
         if not self.serving or self.draining:
             return self._refuse(request, "not_primary", "the primary is changing: try again")
@@ -143,9 +151,13 @@ class Primary:
             return self._append_substitute(request, command, caller, substitute)
         if refusal := self._admission.check_write(command, op, args):
             return self._refuse_if_authorized(request, command, caller, refusal)
+        if boot:
+            caller = with_boot(caller, self.fenced_leases.accepted_boot(boot))
         index = self._append(COMMAND, caller + command if local.state.log_version >= ON_DEMAND_VERSION else command)
         self.pending[index] = request
-        if op == "grant":
+        if op == "txn" and self.log_version >= LEASE_OWNERS_VERSION:
+            self.fenced_leases.on_transaction(index, args)
+        elif op == "grant":
             self._pending_grants[args[0]] = index
         elif op in BEGIN_IMPORT_OPS:
             self._import_begin_index = index
@@ -198,11 +210,13 @@ class Primary:
         session, seq, done, _, _ = decode_committed(command)
         self.pending[self._append(COMMAND, caller + msgpack.packb([session, seq, done, *substitute]))] = request
 
-    def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
+    def read(
+        self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT, boot: bytes = b""
+    ) -> None:
         """Queue a linearizable read until a majority confirms the next heartbeat round (Raft's ReadIndex).
 
         Refuse it at once if this primary is not serving yet or too many reads are waiting. A lease renewal also takes
-        this path, and resets the lease's TTL immediately.
+        this path, and resets the lease's TTL immediately. It enters the log only if it changes the lease's owner.
         """
         if not self.serving:
             return self._refuse(request, "not_primary", "the primary is changing: try again")
@@ -214,8 +228,11 @@ class Primary:
                 if refusal := self._local.check_read_access(caller, op, args):
                     return self._local.outbox.reply(request, refusal)
                 self.leases.on_renewal(lease_id, now_ms)
+                boot = self.fenced_leases.accepted_boot(boot)
+                if not self.draining and self.fenced_leases.reserve_renewal_entry(lease_id, boot):
+                    self._append(COMMAND, renewed_command(lease_id, boot))
         self._waiting_read_count += 1
-        self._reads_next.append(PendingRead(request, op, args, now_ms, caller))
+        self._reads_next.append(PendingRead(request, op, args, now_ms, caller, boot))
         return None
 
     def change_members(self, members: MemberList, request: object = None) -> str | None:
@@ -253,7 +270,7 @@ class Primary:
 
         Do nothing while a dropped member is expected to rejoin, because it might not support the new version. Each
         version in ON_DEMAND_RELEASES prevents a downgrade. It is therefore enabled only if it is `demanded`, which
-        means that a client's command needs it (protocol.md, U4).
+        means that a client's command or a parameter needs it (protocol.md, U4).
         """
         local, members = self._local, self._local.log.members
         if self.log_version >= local.environment.log_version or members is None or members.away:
@@ -285,17 +302,25 @@ class Primary:
         self._append(Kind.VERSION, pack_version(version))
         self.log_version = version
 
-    def revoke_expired_leases(self, now_ms: int) -> None:
+    def revoke_expired_leases(self, now_ms: int, fenced: FencedBoot | None = None) -> int:
+        """Append a revoke for each lease that has expired or ends with `fenced`, and return how many end early."""
+        self.fenced_leases.forget_applied()
         if self._local.state.importing:
             self.leases.restart()  # holders may be unable to renew, so the TTLs start at the first tick after it (I3)
-            return
+            return 0
         if self._import_begin_index > self._local.commit:
-            return  # the import would refuse the revoke
+            return 0  # the import would refuse the revoke
         self._pending_grants = {
             lease_id: index for lease_id, index in self._pending_grants.items() if index > self._local.commit
         }
-        for lease_id in self.leases.tick(now_ms, self._pending_grants):
+        ends_early = partial(self.fenced_leases.may_end, fenced) if fenced else None
+        early_count = 0
+        for lease_id in self.leases.tick(now_ms, self._pending_grants, ends_early):
             self._append(Kind.COMMAND, revoke_command(lease_id))
+            if fenced and self.leases.has_time_left(lease_id, now_ms):
+                self.fenced_leases.log_early_end(fenced, lease_id)
+                early_count += 1
+        return early_count
 
     def step_down(self) -> None:
         """Fail all pending requests because the leadership is over; pending writes get "outcome unknown"."""
@@ -412,6 +437,8 @@ class Primary:
             return refusal
         match read.op, read.args:
             case "renew", [int(lease_id)]:
+                if self.fenced_leases.unrecorded_owner(lease_id, read.boot) is not None:  # protocol.md, K6
+                    return RENEWAL_NOT_RECORDED
                 return Result(0, self.leases.renewed(lease_id, read.since_ms, now_ms))
             case "lease", [int(lease_id)]:
                 lease = self.leases.describe(lease_id, read.since_ms, now_ms)

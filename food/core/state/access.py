@@ -65,6 +65,7 @@ class Rights(NamedTuple):
     unrestricted: bool = False  # the caller has the root role, or authentication is disabled
     ranges: tuple[Ranges, ...] = ()  # indexed by READ and WRITE
     refusal: Result | None = None  # set if the caller is not a valid user
+    boot: bytes = b""  # the boot token of the caller's machine: food/core/state/lease_owners.py
 
 
 def _denied(reason: Reason, text: str) -> Result:
@@ -102,7 +103,8 @@ class AccessControl:
         if rights is None:
             if len(self._rights) >= CACHED_MAX:
                 self._rights.clear()
-            rights = self._rights[caller] = self._compute_rights(*callers.parse_caller(caller))
+            rights = self._compute_rights(*callers.parse_caller(caller))
+            rights = self._rights[caller] = rights._replace(boot=callers.parse_boot(caller))
         return rights
 
     def _compute_rights(self, sender: bytes, name: str | None, generation: int) -> Rights:

@@ -26,8 +26,12 @@ class Caller(bytes):
         certificate identified the user.
         """
         assert sender == NODE or user is None
-        packed = msgpack.packb([sender, user, generation])
-        return cls(bytes((CALLER_MARKER, len(packed))) + packed)
+        return cls(_pack([sender, user, generation]))
+
+
+def _pack(fields: list[object]) -> bytes:
+    packed: bytes = msgpack.packb(fields)
+    return bytes((CALLER_MARKER, len(packed))) + packed
 
 
 ROOT = Caller.of(NODE)
@@ -36,10 +40,21 @@ ANONYMOUS = Caller.of(STRANGER)
 UNKNOWN = Caller.of(b"")  # not authenticated, because no users existed when the request arrived
 
 
+def with_boot(caller: bytes, boot: bytes) -> bytes:
+    """Add the boot token of the client's machine, if there is one, to a caller identity. That needs log version 6."""
+    return _pack([*parse_caller(caller), boot]) if boot else caller
+
+
 def parse_caller(caller: bytes) -> tuple[bytes, str | None, int]:
     """Decode a request's caller identity into (authenticated sender, user name, password version at login)."""
-    sender, user, generation = msgpack.unpackb(caller[2:])
+    sender, user, generation, *_ = msgpack.unpackb(caller[2:])
     return sender, user, generation
+
+
+def parse_boot(caller: bytes) -> bytes:
+    """Return the boot token in a caller identity, or b"" if it has none."""
+    _sender, _user, _generation, *boot = msgpack.unpackb(caller[2:])
+    return b"".join(boot)
 
 
 def split_caller(entry: bytes) -> tuple[bytes, bytes]:

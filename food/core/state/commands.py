@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from food.conditions.refusals import Reason
-from food.core.state.callers import split_caller
+from food.core.state.callers import ROOT, split_caller, with_boot
 from food.shared.wire.unpack import unpack_one
 
 KEY_BYTES_MAX = 1024
@@ -28,10 +28,16 @@ BATCHED_QUERIES_MAX = 4  # queries in one request, which all see the same state
 
 # The newest log version that this release can apply. Any change to a command's effect needs a new version, even a
 # new value of a limit that `State.apply` checks. Otherwise nodes of different releases would diverge.
-LOG_VERSION = 5
-# The primary raises the log to these versions only when a command needs them. Until then, nodes can be downgraded.
-ON_DEMAND_VERSION, REPLACE_VERSION = 4, 5
-ON_DEMAND_RELEASES = {ON_DEMAND_VERSION: "food 0.2.0", REPLACE_VERSION: "food 0.5.0"}  # the first that supports each
+LOG_VERSION = 6
+# The primary raises the log to these versions only when they are needed. Until then, nodes can be downgraded.
+ON_DEMAND_VERSION, REPLACE_VERSION, LEASE_OWNERS_VERSION = 4, 5, 6
+# The first release that supports each of them.
+ON_DEMAND_RELEASES = {
+    ON_DEMAND_VERSION: "food 0.2.0",
+    REPLACE_VERSION: "food 0.5.0",
+    LEASE_OWNERS_VERSION: "food 0.6.0",
+}
+RENEWED = "renewed"  # a renewal that changes a lease's owner. It is not in OPS, because only the primary creates it
 CLUSTER_SESSIONS_VERSION = 3  # from this version on, session IDs also depend on the cluster ID
 IMPORT_OPS = ("import_begin", "import_rows", "import_end", "import_give_up")  # food/core/state/imports.py
 REPLACE_OPS = (  # food/core/state/replacement.py
@@ -200,3 +206,9 @@ def revoke_command(lease: int) -> bytes:
     """Return the command that the primary appends to revoke an expired lease."""
     command: bytes = msgpack.packb([0, 0, 0, "revoke", lease])
     return command
+
+
+def renewed_command(lease: int, boot: bytes) -> bytes:
+    """Return the command that the primary appends to record that a client of `boot` has renewed a lease."""
+    command: bytes = msgpack.packb([0, 0, 0, RENEWED, lease])
+    return with_boot(ROOT, boot) + command

@@ -32,6 +32,7 @@ from food.core.state.commands import (
     IMPORT_OPS,
     ON_DEMAND_VERSION,
     RAISED_REVISION_MAX,
+    RENEWED,
     REPLACE_OPS,
     TTL_MS_MAX,
     TTL_MS_MIN,
@@ -266,11 +267,11 @@ def unpack_list(op: str, packed: bytes) -> list[Any]:
 def allows(running: Import, op: str) -> bool:
     """Return whether operation `op` may run during the import `running`.
 
-    Only session commands and its own may, and changes of users if the import brings none. Otherwise the import's end
-    would overwrite those changes.
+    Only session commands, renewals and its own may, and changes of users if the import brings none. Otherwise the
+    import's end would overwrite those changes.
     """
     own = REPLACE_OPS if running.is_replacing else IMPORT_OPS
-    return op in ("open", "close", *own) or (op == "auth" and not running.users)
+    return op in ("open", "close", RENEWED, *own) or (op == "auth" and not running.users)
 
 
 def serves(running: Import, op: object) -> bool:

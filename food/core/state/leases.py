@@ -11,10 +11,11 @@ differ.
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from operator import attrgetter
+from typing import Any, NamedTuple
 
 import msgpack
 
@@ -32,14 +33,26 @@ LEASES_PER_MS = 100  # each check scans all leases, so it runs less often above 
 EXPIRED_KEYS_MAX, LEASE_COST_KEYS = 10_000, 10
 
 
+class Owner(NamedTuple):
+    """The boot of a machine whose clients alone have used a lease (lease_owners.py)."""
+
+    boot: bytes = b""
+    has_renewed: bool = False
+
+
+NO_OWNER = Owner()
+
+
 @dataclass(slots=True)
 class Lease:
     ttl_ms: int
     keys: set[bytes] = field(default_factory=set)
+    owner: Owner = NO_OWNER
 
     def hash(self, lease_id: int) -> int:
         """Return the contribution of this lease, whose ID is `lease_id`, to the state hash."""
-        digest = blake2b(b"lease %d %d" % (lease_id, self.ttl_ms), digest_size=HASH_BYTES).digest()
+        owner = b" %d %b" % (self.owner.has_renewed, self.owner.boot) if self.owner.boot else b""
+        digest = blake2b(b"lease %d %d%b" % (lease_id, self.ttl_ms, owner), digest_size=HASH_BYTES).digest()
         return int.from_bytes(digest, "big")
 
 
@@ -56,28 +69,41 @@ def record_of(lease_id: int) -> int:
 
 
 def pack_record(leases: Mapping[int, Lease], record: int) -> bytes | None:
-    """Encode storage record -n, which holds the TTLs of the leases with IDs n and -n; None if neither exists.
+    """Encode storage record -n, which holds the leases with IDs n and -n; None if neither exists.
 
-    The format is n's TTL alone, or [n's TTL or nil, -n's TTL]. Keys are not stored here: each row names its lease.
+    The format is lease n alone, or [lease n or nil, lease -n]. A lease is its TTL, or [TTL, boot token, has renewed] if
+    it has an owner. Keys are not stored here: each row names its lease.
     """
-    positive, negative = leases.get(-record), leases.get(record)
-    ttl_ms = positive and positive.ttl_ms
-    packed: bytes = msgpack.packb([ttl_ms, negative.ttl_ms] if negative else ttl_ms)
-    return packed if positive or negative else None
+    positive, negative = (lease and _stored_form(lease) for lease in (leases.get(-record), leases.get(record)))
+    packed: bytes = msgpack.packb(positive if negative is None else [positive, negative])
+    return None if positive is None and negative is None else packed
 
 
-def unpack_record(record: int, data: bytes) -> dict[int, int]:
-    """Decode a lease record into TTLs by lease ID. Raise ValueError if it is malformed."""
-    match unpack_one(data, 2):
-        case [None, negative_ttl]:
-            ttls = {record: negative_ttl}
-        case [positive_ttl, negative_ttl]:
-            ttls = {-record: positive_ttl, record: negative_ttl}
-        case positive_ttl:
-            ttls = {-record: positive_ttl}
-    if not all(is_int64(lease_id) and is_uint63(ttl_ms) for lease_id, ttl_ms in ttls.items()):
-        raise ValueError("a stored lease record is damaged: its ID or TTL is invalid")
-    return ttls
+def _stored_form(lease: Lease) -> object:
+    return [lease.ttl_ms, *lease.owner] if lease.owner.boot else lease.ttl_ms
+
+
+def unpack_record(record: int, data: bytes) -> dict[int, Lease]:
+    """Decode a lease record into leases without keys, by ID. Raise ValueError if it is malformed."""
+    match unpack_one(data, 3):
+        case [None, negative]:
+            stored = {record: negative}
+        case [positive, negative]:
+            stored = {-record: positive, record: negative}
+        case positive:
+            stored = {-record: positive}
+    return {lease_id: _parse_lease(lease_id, fields) for lease_id, fields in stored.items()}
+
+
+def _parse_lease(lease_id: int, fields: Any) -> Lease:
+    match fields:
+        case [ttl_ms, bytes(boot), bool(has_renewed)] if boot:
+            lease = Lease(ttl_ms, owner=Owner(boot, has_renewed))
+        case ttl_ms:
+            lease = Lease(ttl_ms)
+    if not (is_int64(lease_id) and is_uint63(lease.ttl_ms)):
+        raise ValueError("a stored lease record is damaged: its ID, TTL or owner is invalid")
+    return lease
 
 
 @dataclass(slots=True)
@@ -104,11 +130,14 @@ class LeaseClock:
         countdown = self._countdowns.get(lease_id)
         return countdown if countdown and countdown.lease is lease else Countdown(lease, now_ms + lease.ttl_ms)
 
-    def tick(self, now_ms: int, granting: Container[int] = ()) -> list[int]:
+    def tick(
+        self, now_ms: int, granting: Container[int] = (), ends_early: Callable[[int, Lease], bool] | None = None
+    ) -> list[int]:
         """Return the IDs of newly expired leases. The caller must append their revokes to the log.
 
         `granting` has the IDs of grants that are in the log but not yet applied. Those leases must wait: a client's
-        own revoke may precede the grant, and ours would then revoke the new lease.
+        own revoke may precede the grant, and ours would then revoke the new lease. A lease for which `ends_early`
+        returns true counts as expired.
         """
         if self._next_check_ms is not None and now_ms < self._next_check_ms:
             return []
@@ -118,13 +147,16 @@ class LeaseClock:
         expired, expired_keys = list[int](), 0
         for lease_id, lease in self._leases.items():
             countdown = self._countdowns[lease_id] = self._countdown(lease_id, lease, now_ms)
-            is_due = countdown.expires_ms <= now_ms and not countdown.revoked
-            if is_due and lease_id not in granting and expired_keys < EXPIRED_KEYS_MAX:
+            is_due = countdown.expires_ms <= now_ms or (ends_early and ends_early(lease_id, lease))
+            if is_due and not countdown.revoked and lease_id not in granting and expired_keys < EXPIRED_KEYS_MAX:
                 countdown.revoked = True
                 expired.append(lease_id)
                 expired_keys += LEASE_COST_KEYS + len(lease.keys)
         self._first_expiry_ms = min(map(EXPIRY_OF, self._countdowns.values()), default=None)
         return expired
+
+    def has_time_left(self, lease_id: int, now_ms: int) -> bool:
+        return self._countdowns[lease_id].expires_ms > now_ms
 
     def restart(self) -> None:
         """Give every lease its full TTL again, counted from the next check. No revoke of ours may be in flight."""

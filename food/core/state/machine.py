@@ -10,7 +10,7 @@ The texts in the results of `apply` are replicated, because sessions store them.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import reduce
 from hashlib import blake2b
 from itertools import islice
@@ -22,7 +22,7 @@ from sortedcontainers import SortedList
 
 from food.conditions import advice
 from food.conditions.refusals import Reason
-from food.core.state import access, historical_reads, imports, key_hash, replacement, transaction, users
+from food.core.state import access, historical_reads, imports, key_hash, lease_owners, replacement, transaction, users
 from food.core.state.access import AccessControl, Rights
 from food.core.state.callers import CALLER_MARKER, NODE
 from food.core.state.commands import (
@@ -31,10 +31,12 @@ from food.core.state.commands import (
     GETS_VALUE_BYTES_MAX,
     IMPORT_OPS,
     KEY_BYTES_MAX,
+    LEASE_OWNERS_VERSION,
     MIN_LOG_VERSION,
     ON_DEMAND_VERSION,
     PARTS_MAX,
     RAISED_REVISION_MAX,
+    RENEWED,
     REPLACE_OPS,
     SCAN_MAX,
     TTL_MS_MAX,
@@ -48,7 +50,7 @@ from food.core.state.commands import (
 )
 from food.core.state.commands import Result as Result
 from food.core.state.imports import NO_IMPORT, Import
-from food.core.state.leases import LEASES_MAX, Lease, pack_record, record_of, unpack_record
+from food.core.state.leases import LEASES_MAX, Lease, Owner, pack_record, record_of, unpack_record
 from food.core.state.recent_changes import RecentChanges
 from food.core.state.rows import (
     HASH_OF_ROW,
@@ -288,7 +290,7 @@ class State:
         return rights.unrestricted or rights.sender == NODE
 
     def _execute_as(self, rights: Rights, index: int, op: str, args: list[Any]) -> Result:
-        """Execute a command if the caller's `rights` allow it, and record the sender as a new session's owner."""
+        """Execute a command if the caller's `rights` allow it, and record who owns a new session or a lease."""
         if op == "put" and rights.ranges and rights.ranges[users.WRITE].cover(args[0], args[0] + b"\0"):
             if self.importing:
                 return self.imported.refusal
@@ -304,6 +306,8 @@ class State:
         result = self._execute(index, op, args)
         if op == "open":
             self.sessions[result.value].owner = rights.sender
+        elif self.log_version >= LEASE_OWNERS_VERSION and result.status == 0:
+            lease_owners.on_executed(self, op, args, rights.boot)
         return result
 
     def check_access(self, caller: bytes, needs: Iterable[access.Requirement]) -> Result | None:
@@ -384,6 +388,8 @@ class State:
             return Result(0, imports.run(self, index, op, args))
         if op in REPLACE_OPS:
             return Result(0, replacement.run(self, index, op, args))
+        if op == RENEWED:
+            return Result(0, None)  # `_execute_as` records the owner
         assert op == "close", op
         self._drop_session(args[0])
         return Result(0, None)
@@ -542,6 +548,14 @@ class State:
             raise InvalidCommand("no_lease", f"lease {lease_id} does not exist, or has ended")
         if len(lease.keys) + puts > transaction.LEASE_KEYS_MAX:
             raise InvalidCommand("too_large", f"a lease holds at most {transaction.LEASE_KEYS_MAX} keys")
+
+    def set_lease_owner(self, lease_id: int, owner: Owner) -> None:
+        lease = self.leases[lease_id]
+        if owner != lease.owner:
+            self.hash ^= lease.hash(lease_id)
+            lease.owner = owner
+            self.hash ^= lease.hash(lease_id)
+            self._changed_records.add(record_of(lease_id))
 
     def _grant(self, lease_id: int, ttl_ms: int) -> Result:
         if lease_id in self.leases:
@@ -717,10 +731,10 @@ class State:
         """
         records = sorted(builder.records.items())
         leases = {
-            lease_id: Lease(ttl_ms, builder.leased.pop(lease_id, set()))
+            lease_id: replace(lease, keys=builder.leased.pop(lease_id, set()))
             for number, data in records
             if number < 0  # leases have negative record numbers
-            for lease_id, ttl_ms in unpack_record(number, data).items()
+            for lease_id, lease in unpack_record(number, data).items()
         }
         imported = Import.unpack(builder.records[IMPORT]) if IMPORT in builder.records else NO_IMPORT
         packed_users = builder.records.get(USERS)  # USERS and IMPORT are fixed record numbers

@@ -30,6 +30,7 @@ from food.conditions.catalog import Code, Condition
 from food.core.raft.messages import START, Goodbye, Member, MemberList, Poll, PollReply, Verdict, start_number
 from food.core.raft.peers import Peer, Peers
 from food.core.raft.replica_state import ReplicaState
+from food.core.two_nodes.fenced_leases import FencedBoot
 from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId, Termination, TerminationProofs
 
 SILENT_MS = 600  # the peer counts as silent after this long, which is two polls without a reply
@@ -81,6 +82,7 @@ class Pair:
         self._unpaired_round = 0  # only a reply to a later poll round restores the pairing
         self._proofs = TerminationProofs()
         self._evicted: dict[str, ProcessId] = {}  # by node: the last process that this one continued without
+        self.fenced_boot: FencedBoot | None = None  # the boot of the last evicted process, if its node was fenced
         self.false_proof: FalseProof | None = None  # the latest termination report that turned out to be wrong
         self._last_checks: dict[str, PeerCheck] = {}  # by node: what Pacemaker last reported; a failure clears all
         self._absent_at_ms: dict[str, int] = {}  # by node: the start of the last check that found no daemon there
@@ -215,10 +217,15 @@ class Pair:
             self._record_false_proof(sender.node, process, cause, now_ms)
 
     def _record_false_proof(self, node: str, process: ProcessId, cause: str, now_ms: int) -> None:
-        last = self.false_proof
+        last, self.fenced_boot = self.false_proof, None
         if last is None or (last.node, last.process, last.cause) != (node, process, cause):
             self.false_proof = FalseProof(node, process, cause, now_ms)
             self._local.outbox.log("error", advice.FALSE_PROOF.format(node=node, cause=cause))
+
+    def on_boot_seen(self, boot: bytes) -> None:
+        """Discard the proof that `boot` was fenced, because a message from it has arrived (protocol.md, K9)."""
+        if self.fenced_boot and self.fenced_boot.boot == boot:
+            self.fenced_boot = None
 
     def on_poll(self, sender: Member, now_ms: int) -> None:
         """Record that a daemon runs on the sender's node, and discard evidence that none does (protocol.md, T5)."""
@@ -417,8 +424,11 @@ class Pair:
         Call this before continuing alone. If that process turns out to be alive, it is told to exit. Without proof of
         its termination, this does nothing.
         """
-        if (peer := self.paired_peer()) and self.termination_cause(peer):
-            self._evicted[peer.member.node] = _process(peer)
+        if (peer := self.paired_peer()) and (cause := self.termination_cause(peer)):
+            node, boot = peer.member.node, peer.reply.boot
+            if cause == "fenced" and boot and self._evicted.get(node) != _process(peer):  # protocol.md, K7
+                self.fenced_boot = FencedBoot(node, boot)
+            self._evicted[node] = _process(peer)
 
     def exempt_peer_from_quorum(self, now_ms: int) -> bool:
         """Let a pending membership change commit without a terminated peer; return whether this call newly allowed it.
@@ -462,6 +472,7 @@ class Pair:
         The reply disproves earlier reports of the sender's termination. If the sender has data, it also cancels a
         pending `foodctl member survive`.
         """
+        self.on_boot_seen(reply.boot)
         if reply.incarnation == self._local.incarnation:
             self._refute(sender, reply, now_ms)
             self._on_verdict(sender, reply)

@@ -6,6 +6,8 @@ when it can, in any order, and passes the request back with each reply.
 A batch is [id, "b", [request…]]. Its parts are handled as separate requests, but consecutive small replies share one
 message, [id, 0, [reply…]].
 
+A client on a node can wrap a write or a read as [id, "l", [boot token, kind, body]], for the parameter fenced_leases.
+
 A client whose reply backlog is too large (reply_backlog.py) gets "busy", which guarantees that nothing was executed. A
 read's reply can therefore be replaced by "busy" at the last moment, whereas a write must reserve capacity for its reply
 before it is accepted.
@@ -37,6 +39,7 @@ from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.transport import ClientSocket, Transport
 from food.daemon.status import node_status
 from food.daemon.storage.store import Store
+from food.shared.files.boot_token import TOKEN_BYTES
 from food.shared.security.curve import client_keys
 from food.shared.wire.codec import BATCH_BYTES, BATCH_PARTS_MAX, InvalidFrame, pack, pack_batch, unpack_request
 from food.shared.wire.credentials import MAGIC
@@ -49,7 +52,8 @@ WRONG_FORM = (
     "malformed request: a request's kind and body are w and bytes, r or s and [op, args…],"
     " e and [from, to] or [cluster, from, to, after],"
     " m and [op, list, node, store, force], [found, nodes] or [survive], i and a number or nil, k and nil,"
-    f" or b and up to {BATCH_PARTS_MAX} requests of the kinds w, r and s"
+    " l and [boot token, w or r, body],"
+    f" or b and up to {BATCH_PARTS_MAX} requests of the kinds w, r, s and l"
 )
 SMALL_BYTES = 1_024  # replies up to this size are never refused, and requests need no reservation
 # A client that is looking for the primary polls every 100 ms. A node that becomes primary notifies it at once.
@@ -71,6 +75,7 @@ class ClientRequest(NamedTuple):
     caller: bytes = callers.UNKNOWN
     reserved: int = 0  # bytes of the reply backlog, held until the reply is sent
     batch: ClientRequest | None = None  # the batch that this request belongs to
+    boot: bytes = b""  # the boot token of the client's node
 
 
 Handlers = Mapping[str, Callable[[ClientRequest, Any, int], None]]
@@ -141,15 +146,15 @@ class ClientRequests:
             return 1
         request_id, kind, body = decoded
         received_s, size = self._received_s, sum(map(len, frames))
-        # `new` builds the tuple faster than its constructor. The last two fields are `reserved` and `batch`.
-        request = new(ClientRequest, (socket, route, request_id, kind, received_s, reader, caller, 0, None))
+        # `new` builds the tuple faster than its constructor. The last fields are `reserved`, `batch` and `boot`.
+        request = new(ClientRequest, (socket, route, request_id, kind, received_s, reader, caller, 0, None, b""))
         is_batch = kind == "b" and type(body) is list and 0 < len(body) <= BATCH_PARTS_MAX
         if not (is_batch and all(map(_is_request, body))):
             self._dispatch(request, self._handlers, body, size, now_ms)  # this also refuses a malformed batch
             return 1
         size //= len(body)
         for part_id, part_kind, part_body in body:
-            part = new(ClientRequest, (socket, route, part_id, part_kind, received_s, reader, caller, 0, request))
+            part = new(ClientRequest, (socket, route, part_id, part_kind, received_s, reader, caller, 0, request, b""))
             self._dispatch(part, self._part_handlers, part_body, size, now_ms)
         return len(body)
 
@@ -162,6 +167,9 @@ class ClientRequests:
         """
         kind = request.kind
         try:
+            if kind == "l":
+                boot, kind, body = _parse_local(body)
+                request = request._replace(kind=kind, boot=boot)
             handler = handlers.get(kind) if type(kind) is str else None
             if handler is None:
                 raise InvalidFrame(WRONG_FORM)
@@ -191,11 +199,11 @@ class ClientRequests:
             raise InvalidFrame(WRONG_FORM)
         if self.memory.reservations:
             self.memory.on_command(request.reader, len(body))
-        self._replica.propose(request, body, request.caller)
+        self._replica.propose(request, body, request.caller, request.boot)
 
     def _read(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         op, *args = _nonempty_list(body)
-        self._replica.read(request, op, args, now_ms, request.caller)
+        self._replica.read(request, op, args, now_ms, request.caller, request.boot)
 
     def _read_stale(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         op, *args = _nonempty_list(body)
@@ -368,6 +376,14 @@ class ClientRequests:
 
 def _is_request(value: Any) -> bool:
     return type(value) is list and len(value) == 3 and isinstance(value[0], int)
+
+
+def _parse_local(body: Any) -> tuple[bytes, str, Any]:
+    """Parse the body of a request of kind l into (boot token, kind, body)."""
+    match body:
+        case [bytes(boot), "w" | "r" as kind, inner] if len(boot) == TOKEN_BYTES:
+            return boot, kind, inner
+    raise InvalidFrame(WRONG_FORM)
 
 
 def _nonempty_list(body: Any) -> list[Any]:

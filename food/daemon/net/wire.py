@@ -242,7 +242,7 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
             _int,
             _text,
             _incarnation,
-            later=(_int, _bool, _text, _int, _optional_int, _int, _bool, _conditions, _text, _texts),
+            later=(_int, _bool, _text, _int, _optional_int, _int, _bool, _conditions, _text, _texts, _bytes),
         ),
     ),
     (3, Seal, _decoder(Seal, _epoch)),

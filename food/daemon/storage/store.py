@@ -28,7 +28,7 @@ from food.core.raft.ready import Save
 from food.core.raft.replica_state import Recovered
 from food.core.raft.snapshot import SnapshotHeader
 from food.core.state import growth
-from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION, REPLACE_VERSION
+from food.core.state.commands import LEASE_OWNERS_VERSION, LOG_VERSION, ON_DEMAND_VERSION, REPLACE_VERSION
 from food.core.state.machine import IMPORT, Changes, State
 from food.core.state.rows import StateBuilder, StateMetadata
 from food.daemon.latency import Latency
@@ -48,9 +48,10 @@ FORMAT = 3
 # quarantine it as damaged. Other stores keep format 3, so that they can be downgraded. Format 5 has log version 2 or
 # newer (food/core/state/commands.py); a daemon that does not know the log version changes nothing. Format 6 has log
 # version 4 or newer; older versions would find the state's hash wrong before seeing the version. Format 7 has log
-# version 5 or newer; older versions would take the record of a replacement for damage.
-FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS, FORMAT_REPLACEMENT = 4, 5, 6, 7
-FORMATS_READ = (1, 2, FORMAT, FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS, FORMAT_REPLACEMENT)
+# version 5 or newer; older versions would take the record of a replacement for damage. Format 8 has log version 6 or
+# newer; older versions would take a lease's owner for damage.
+FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS, FORMAT_REPLACEMENT, FORMAT_LEASE_OWNERS = 4, 5, 6, 7, 8
+FORMATS_READ = (1, 2, FORMAT, FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS, FORMAT_REPLACEMENT, FORMAT_LEASE_OWNERS)
 ROW_ENTRIES_MAX = 1_000  # log entries in one row
 ROW_BYTES_MAX = 1024 * 1024  # writing a row makes three copies of it in memory
 SAVE_BYTES_MIN = 8 * 1024  # even the smallest save adds a page or two to the write-ahead log
@@ -275,7 +276,9 @@ class Store:
                 self._raise_format_for_members(unpack_members(entry.data))
 
     def _raise_format_for_version(self, version: int) -> None:
-        if version >= REPLACE_VERSION:
+        if version >= LEASE_OWNERS_VERSION:
+            self._raise_format(FORMAT_LEASE_OWNERS)
+        elif version >= REPLACE_VERSION:
             self._raise_format(FORMAT_REPLACEMENT)
         else:
             self._raise_format(FORMAT_USERS if version >= ON_DEMAND_VERSION else FORMAT_LOG_VERSION)

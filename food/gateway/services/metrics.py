@@ -154,6 +154,9 @@ def counters(status: NodeStatus) -> Iterator[Metric]:
     if status.failures is not None:
         text = "Total failures of the food resource on this node since the machine booted."
         yield CounterMetricFamily("food_failures", text, status.failures)
+    if status.fenced_leases_ended is not None:
+        text = "Total leases that this node ended because their holder's node was fenced. Needs `fenced_leases`."
+        yield CounterMetricFamily("food_fenced_leases_ended", text, status.fenced_leases_ended)
 
 
 def latency_histograms(status: NodeStatus) -> Iterator[Metric]:

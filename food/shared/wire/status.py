@@ -259,6 +259,8 @@ class NodeStatus:
     save_buckets: tuple[tuple[float, int], ...] = wire("save_buckets", _buckets)
     write_buckets: tuple[tuple[float, int], ...] = wire("write_buckets", _buckets)
     failures: int | None = wire("failures", optional_int)  # of food on this node since the machine booted
+    # Leases that this daemon has ended because their holder's node was fenced; None without the parameter.
+    fenced_leases_ended: int | None = wire("fenced_leases_ended", optional_int)
 
     @property
     def epoch(self) -> int | None:

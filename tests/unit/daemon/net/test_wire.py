@@ -215,12 +215,12 @@ def _decode_or_refuse(sent: bytes) -> None:
 
 def test_poll_reply_has_newer_fields_only_for_peers_that_support_them():
     """The first release drops a message with more fields than it knows."""
-    for name, sent in (("2-abc", 14), ("2-abc+", 24)):
+    for name, sent in (("2-abc", 14), ("2-abc+", 25)):
         answer = PollReply(name, 1, NO_EPOCH, START, 0, 1, (), "backup", None, True, 0, 1, "1-x+", None, 2, True, "why")
         answer = answer._replace(
             quota=9, low_memory_quota=0, refused_bytes=3, independent=True, conditions=(("inodes", "few"),)
         )
-        answer = answer._replace(failover_blocker_code="blocked_silent", condition_codes=("few_inodes",))
+        answer = answer._replace(failover_blocker_code="blocked_silent", condition_codes=("few_inodes",), boot=b"b")
         frame = encode("", Member("n1", "a"), answer)
         assert len(msgpack.unpackb(frame)) == 5 + sent
         assert decode(frame).message == PollReply(*answer[:sent])

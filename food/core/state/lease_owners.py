@@ -1,0 +1,61 @@
+"""Track which boot of a machine owns a lease, so that the lease can end when that machine is fenced.
+
+A command from a client on a node carries that node's boot token (food/shared/files/boot_token.py). Any other command
+has the token b"". This module applies rules K5 and K6 of protocol.md, and food/core/two_nodes/fenced_leases.py uses the
+result.
+
+Invariant: while a lease has an owner, every applied command that granted it, renewed it or named it in a put came from
+that boot. A lease gets an owner only when it is granted, so one that loses its owner never has one again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
+from typing import Any, Protocol
+
+from food.core.state.commands import RENEWED
+from food.core.state.leases import NO_OWNER, Lease, Owner
+from food.core.state.rows import Row
+
+
+class State(Protocol):
+    """The parts of the state machine that this module uses."""
+
+    rows: dict[bytes, Row]
+    leases: dict[int, Lease]
+
+    def set_lease_owner(self, lease_id: int, owner: Owner) -> None: ...
+
+
+def after_renewal(owner: Owner, boot: bytes) -> Owner:
+    """Return a lease's owner after a client of `boot` has renewed it."""
+    return Owner(boot, has_renewed=True) if boot and boot == owner.boot else NO_OWNER
+
+
+def named_leases(rows: Mapping[bytes, Row], branches: Sequence[Any]) -> Iterator[int]:
+    """Yield the lease of each put in a transaction's branches, including the branches that do not run.
+
+    A client can conclude that it holds a lock from a branch that only reads the key, as etcd's mutex does.
+    """
+    for name, *args in chain(*branches):
+        if name == "txn":
+            yield from named_leases(rows, args[1:])
+        elif name == "put":
+            key, _, lease_id = args
+            if lease_id is None and (row := rows.get(key)):  # the key keeps its lease
+                lease_id = row.lease
+            if lease_id:
+                yield lease_id
+
+
+def on_executed(state: State, op: str, args: Sequence[Any], boot: bytes) -> None:
+    """Update the owners of the leases that a successful command from `boot` has granted, renewed or named."""
+    if op == "grant":
+        state.set_lease_owner(args[0], Owner(boot))
+    elif op == RENEWED and (lease := state.leases.get(args[0])):
+        state.set_lease_owner(args[0], after_renewal(lease.owner, boot))
+    elif op == "txn":
+        for lease_id in named_leases(state.rows, args[1:]):
+            if (lease := state.leases.get(lease_id)) and lease.owner.boot != boot:
+                state.set_lease_owner(lease_id, NO_OWNER)

@@ -1,0 +1,90 @@
+"""The primary's rules for ending a lease when its holder's node is fenced (protocol.md, K5 to K9).
+
+Invariant: a lease ends early only if every client that was told that it holds the lease ran on a machine that has
+since been fenced. When in doubt, the lease expires as usual.
+
+food/core/state/lease_owners.py records which boot of a machine owns a lease, and pair.py proves that it was fenced.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from food.core.raft.replica_state import ReplicaState
+from food.core.state import lease_owners
+from food.core.state.commands import LEASE_OWNERS_VERSION
+from food.core.state.leases import Lease, Owner
+
+KEY_BYTES_SHOWN_MAX = 120
+
+
+class FencedBoot(NamedTuple):
+    """A boot of a node that fencing has provably ended."""
+
+    node: str
+    boot: bytes
+
+
+class FencedLeases:
+    """A tracker of the unapplied log entries that can change a lease's owner, valid for one epoch."""
+
+    def __init__(self, local: ReplicaState):
+        self._local = local
+        self._pending_uses: dict[int, int] = {}  # by lease: index of the newest entry that may change its owner
+        self._pending_renewals: dict[tuple[int, Owner], int] = {}  # by lease and resulting owner: the entry's index
+
+    @property
+    def demanded_log_version(self) -> int:
+        """The log version that the parameter fenced_leases needs, or 0 if the parameter is unset or has no effect."""
+        is_in_effect = self._local.environment.fenced_prefixes and len(self._local.voters) == 2
+        return LEASE_OWNERS_VERSION if is_in_effect else 0
+
+    def accepted_boot(self, boot: bytes) -> bytes:
+        """Return a request's boot token if it counts, or else b"".
+
+        Only the parameter declares that local clients are no proxies, and an older log version cannot hold the token.
+        """
+        local = self._local
+        return boot if local.environment.fenced_prefixes and local.state.log_version >= LEASE_OWNERS_VERSION else b""
+
+    def on_transaction(self, index: int, args: Sequence[Any]) -> None:
+        """Record the leases that the transaction in log entry `index` names."""
+        for lease_id in lease_owners.named_leases(self._local.state.rows, args[1:]):
+            self._pending_uses[lease_id] = index
+
+    def unrecorded_owner(self, lease_id: int, boot: bytes) -> Owner | None:
+        """Return the owner that a renewal from `boot` gives a lease, or None if the state has that owner already."""
+        lease = self._local.state.leases.get(lease_id)
+        if lease is None or not lease.owner.boot:
+            return None
+        owner = lease_owners.after_renewal(lease.owner, boot)
+        return None if owner == lease.owner else owner
+
+    def reserve_renewal_entry(self, lease_id: int, boot: bytes) -> bool:
+        """Return whether the caller must append a renewal as the next log entry, and if so, record that entry."""
+        owner = self.unrecorded_owner(lease_id, boot)
+        if owner is None or self._pending_renewals.get((lease_id, owner), 0) > self._local.commit:
+            return False
+        self._pending_uses[lease_id] = self._pending_renewals[lease_id, owner] = self._local.log.last.index + 1
+        return True
+
+    def forget_applied(self) -> None:
+        commit = self._local.commit
+        self._pending_uses = {lease_id: index for lease_id, index in self._pending_uses.items() if index > commit}
+        self._pending_renewals = {key: index for key, index in self._pending_renewals.items() if index > commit}
+
+    def may_end(self, fenced: FencedBoot, lease_id: int, lease: Lease) -> bool:
+        """Return whether a lease may end now, because only clients of the boot `fenced` can hold it (K8)."""
+        if lease.owner != Owner(fenced.boot, has_renewed=True) or not lease.keys:
+            return False
+        if self._pending_uses.get(lease_id, 0) > self._local.commit:
+            return False  # that entry may tell another client that it holds the lease
+        prefixes = self._local.environment.fenced_prefixes
+        return all(key.startswith(prefixes) for key in lease.keys)
+
+    def log_early_end(self, fenced: FencedBoot, lease_id: int) -> None:
+        keys = self._local.state.leases[lease_id].keys
+        shown = repr(min(keys)[:KEY_BYTES_SHOWN_MAX])[1:] + (f" and {len(keys) - 1} more" if len(keys) > 1 else "")
+        cause = f"its holder ran on {fenced.node}, which was fenced"
+        self._local.outbox.log("notice", f"lease ended early: {lease_id} (hex {lease_id:x}), with key {shown}: {cause}")
