@@ -94,10 +94,10 @@ def store(sample, size=1, history=False, users=False, replaced=False, owners=Fal
     try:
         from food.core.commands import LOG_VERSION
     except ImportError:
-        LOG_VERSION = 5 if replaced else 1  # noqa: N806  # the first release has no such constant; later ones moved it
+        # The first release has no such constant, and later ones moved it.
+        LOG_VERSION = 6 if owners else 5 if replaced else 1  # noqa: N806
 
-    log_version = LOG_VERSION if users or replaced else min(LOG_VERSION, 3)  # it rises further only on demand
-    log_version = 6 if owners else log_version
+    log_version = LOG_VERSION if users or replaced or owners else min(LOG_VERSION, 3)  # the later ones are on demand
     with Cluster(size, PORT) as cluster, zmq.Context() as context, context.socket(zmq.REQ) as socket:
         cluster.promote("n1", 60)
         socket.connect(f"ipc://{cluster['n1'].run_dir}/client.sock")
