@@ -31,6 +31,9 @@ class ClusterStatusPoller:
         # Why Pacemaker would not promote this node if the primary were lost.
         self.promotion_blocker: Condition | None = None
         self.unpromoted: Condition | None = None  # why Pacemaker promotes nobody although this node is ready
+        # The lost nodes that Pacemaker has neither fenced nor is trying to fence. `foodctl drill` relies on this.
+        self.unfenced: tuple[str, ...] = ()
+        self._last_unfenced: dict[str, str] = {}  # as the last poll has found them
         self._health = health
         self._polled_ms = now_ms
         self._no_primary_since_ms: int | None = None  # since when this node has been ready while there is no primary
@@ -53,6 +56,7 @@ class ClusterStatusPoller:
             self._no_primary_since_ms = self._polled_ms = now_ms
         if not is_eligible:  # restarting the interval at every tick keeps it from polling
             self.promotion_blocker, self._blocked_since_ms, self._polled_ms = None, None, now_ms
+            self.unfenced, self._last_unfenced = (), {}
         urgent = any(
             since is not None and now_ms - since < FAST_POLLING_MS
             for since in (self._no_primary_since_ms, self._blocked_since_ms)
@@ -71,6 +75,10 @@ class ClusterStatusPoller:
         node = self._health.replica.local.member.node
         self._polled_ms = now_ms
         self.promotion_blocker = _promotion_blocker(status, node) if status else None
+        # Require two equal results: no fencing is pending between two attempts, either.
+        unfenced = status.get("unfenced", {}) if status else {}
+        self.unfenced = tuple(sorted(node for node, _ in unfenced.items() & self._last_unfenced.items()))
+        self._last_unfenced = unfenced
         if status:  # a failed poll must not restart fast polling, which may be what overloads the machine
             if not self.promotion_blocker or (status["managed"] and is_deliberate_ban(status["ban"])):
                 self._blocked_since_ms = None  # a deliberate ban (its ID ends in -never-leads) is meant to stay

@@ -42,6 +42,7 @@ class NodeHealth:
         self.is_gateway_starting = False
         self.promotion_blocker: Condition | None = None  # why Pacemaker would not promote this backup
         self.unpromoted: Condition | None = None  # set if Pacemaker promotes no node although this one is ready
+        self.unfenced: tuple[str, ...] = ()  # the lost nodes that Pacemaker neither has fenced nor is fencing
         self.fencing_command = ""  # turns fencing on, if it is disabled; "" if the guardian does not say
         self.problems: tuple[Condition, ...] = ()  # the conditions in food-state that are not OK
         replica.add_health = self._add_to_poll_reply

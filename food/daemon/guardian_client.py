@@ -144,7 +144,7 @@ class GuardianClient:
         if poller.start_poll_if_due(now_ms) and self.is_adopted:
             self._pipe.request(survey=True)  # run crm_mon; unrelated to the polls between daemons
         self.health.promotion_blocker = poller.promotion_blocker or self._pending_restart_blocker()
-        self.health.unpromoted = poller.unpromoted
+        self.health.unpromoted, self.health.unfenced = poller.unpromoted, poller.unfenced
 
     def _pending_restart_blocker(self) -> Condition | None:
         """Return why this node could not take over if Pacemaker is about to restart it, otherwise None.

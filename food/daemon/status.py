@@ -91,6 +91,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         failover={node: blocker.text if blocker else "" for node, blocker in blockers.items()},
         failover_codes={node: blocker.code for node, blocker in blockers.items() if blocker},
         gateway_starting=health.is_gateway_starting,
+        unfenced=health.unfenced or None,
         size_bytes=growth.size(state),
         quota_bytes=limit.bytes,
         quota_reason=limit.reason,

@@ -15,7 +15,7 @@ from food.guardian.adaptive_timeout import BASE_TIMEOUT_S, AdaptiveTimeout
 from food.guardian.controllers import corosync
 from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import RETRY_S_MAX, Job, JobResult, Outbox
-from food.guardian.controllers.cluster_status import ClusterStatusController, get_crm_mon
+from food.guardian.controllers.cluster_status import ClusterStatusController, get_crm_mon, get_fence_events
 from food.guardian.controllers.corosync import NodeListController
 from food.guardian.controllers.default_score import DefaultScoreController
 from food.guardian.controllers.failure_report import FailureReportController
@@ -51,6 +51,7 @@ CONCURRENT_KINDS = (
     "resolve",
     "get_node_names",
     "get_crm_mon",
+    "get_fence_events",
     "get_default_score",
     "set_default_score",
     "get_bans",
@@ -146,6 +147,7 @@ class Reconciler:
             "fail": JobKind(SETS, pacemaker.fail, parse_change, report.on_reported),
             "get_history": JobKind(QUERIES, pacemaker.get_history, parse_history, report.on_history_read),
             "get_crm_mon": JobKind(QUERIES, get_crm_mon, parse_xml, self.cluster_status.on_result),
+            "get_fence_events": JobKind(QUERIES, get_fence_events, parse_xml, self.cluster_status.on_fence_events),
             # Whether a peer could replace an isolated primary:
             "get_other_score": JobKind(QUERIES, pacemaker.get_score, parse_score, score.on_peer_score),
             "get_other_ban": JobKind(QUERIES, get_crm_mon, parse_xml, score.on_peer_ban),

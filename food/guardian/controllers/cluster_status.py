@@ -1,7 +1,7 @@
 """Poll crm_mon to learn whether Pacemaker would promote this node, and whether it is about to promote any node.
 
-The daemon uses the result only for status messages (food/daemon/cluster_status.py). score.py and stall.py reuse
-`summarize_status` to find out whether a peer could be promoted.
+The daemon uses the result only for its status (food/daemon/cluster_status.py). If a node is unclean, the poll also
+reads the fencing history. score.py and stall.py reuse `summarize_status` to find out whether a peer could be promoted.
 
 This module does no I/O; base.py explains how controllers are driven.
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.node_state import get_fencing
 from food.guardian.pacemaker import Argv, Element, Fields, Instance
 from food.shared.cluster.cluster_options import INFINITY, PROMOTED
 
@@ -24,11 +25,16 @@ def get_crm_mon(instance: Instance) -> Argv:
     return ["crm_mon", "--output-as=xml", "--exclude=all", "--include=dc,nodes,resources,bans"]
 
 
+def get_fence_events(instance: Instance) -> Argv:
+    return get_fencing(instance, "")
+
+
 class ClusterStatusController(Controller):
     def __init__(self, outbox: Outbox, instance: Instance) -> None:
         super().__init__(outbox)
         self._instance = instance
         self._is_requested = False
+        self._unfinished: tuple[ClusterStatus, list[str]] | None = None  # with its unclean nodes
         self._backoff = Backoff("asking Pacemaker whether it would promote this node", outbox)
 
     def request(self, request_id: int) -> None:
@@ -37,20 +43,45 @@ class ClusterStatusController(Controller):
         self._outbox.reply(request_id)
 
     def reset(self) -> None:
-        self._is_requested = False
+        self._is_requested, self._unfinished = False, None
 
     def jobs(self, now: float) -> Iterator[Job]:
-        if self._is_requested:
+        if self._unfinished:
+            yield Job("get_fence_events")
+        elif self._is_requested:
             yield Job("get_crm_mon")
 
     def on_result(self, job: Job, result: JobResult, now: float) -> None:
         self._is_requested = False
         if isinstance(result.value, list):
             self._backoff.on_success()
-            self._outbox.cluster_statuses.append(summarize_status(result.value, self._instance))
+            status = summarize_status(result.value, self._instance)
+            nodes = (fields for tag, fields, _ in result.value if tag == "node")
+            if unclean := [fields.get("name", "") for fields in nodes if fields.get("unclean") == "true"]:
+                self._unfinished = status, unclean
+            else:
+                self._outbox.cluster_statuses.append(status)
         else:
             self._backoff.on_failure(now, result.error)
             self._outbox.cluster_statuses.append(None)
+
+    def on_fence_events(self, job: Job, result: JobResult, now: float) -> None:
+        if self._unfinished:
+            (status, unclean), self._unfinished = self._unfinished, None
+            if isinstance(result.value, list):
+                status["unfenced"] = _without_pending_fencing(unclean, result.value)
+            self._outbox.cluster_statuses.append(status)
+
+
+def _without_pending_fencing(nodes: list[str], history: list[Element]) -> dict[str, str]:
+    """Return those of the nodes whose fencing is not pending, each with a text that changes with every attempt."""
+    found = {}
+    for node in nodes:
+        events = [fields for tag, fields, _ in history if tag == "fence_event"]
+        events = [event for event in events if event.get("target", "").lower() == node.lower()]
+        if all(event.get("status") in ("success", "failed") for event in events):
+            found[node] = f"{len(events)} {max((event.get('completed', '') for event in events), default='')}"
+    return found
 
 
 def summarize_status(elements: list[Element], instance: Instance) -> ClusterStatus:

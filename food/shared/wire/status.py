@@ -71,6 +71,10 @@ def _codes(value: Any) -> tuple[Code, ...]:
     return tuple(map(Code.parse, sequence(value)))
 
 
+def _optional_texts(value: Any) -> tuple[str, ...] | None:
+    return tuple(item for item in sequence(value) if isinstance(item, str)) or None
+
+
 def _texts_by_node(value: Any) -> Mapping[str, str]:
     return {node: item for node, item in mapping(value).items() if isinstance(node, str) and isinstance(item, str)}
 
@@ -232,6 +236,8 @@ class NodeStatus:
 
     # The etcd gateway has not opened its ports yet, or a pending reload may restart it. Its faults are unknown.
     gateway_starting: bool = wire("gateway_starting", flag)
+    # The lost nodes whose fencing is neither pending nor reported, because Pacemaker has given up. Only backups know.
+    unfenced: tuple[str, ...] | None = wire("unfenced", _optional_texts, IfEmpty.OMIT)
 
     # Capacity
     size_bytes: int | None = wire("size", optional_int)

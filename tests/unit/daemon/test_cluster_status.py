@@ -159,3 +159,13 @@ def test_slow_poll_is_followed_by_a_full_interval() -> None:
     watched.sim.run(IDLE_INTERVAL_MS - 1_000)
     watched.surveys.on_result(IDLE, watched.node.now)
     assert watched.run(IDLE_INTERVAL_MS - 1_000, IDLE) == 0
+
+
+def test_a_node_counts_as_unfenced_only_while_two_polls_in_a_row_find_the_same_attempts() -> None:
+    watched = without_primary()
+    polls = [{"n1": "1"}, {"n1": "2"}, {"n1": "2"}, None, {"n1": "2"}, {"n1": "2"}, {}]
+    found = []
+    for unfenced in polls:
+        watched.surveys.on_result(None if unfenced is None else IDLE | {"unfenced": unfenced}, watched.node.now)
+        found.append(watched.surveys.unfenced)
+    assert found == [(), (), ("n1",), (), (), ("n1",), ()]

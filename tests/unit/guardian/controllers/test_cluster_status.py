@@ -40,7 +40,6 @@ def surveyed(output: str, node: str = "n2") -> ClusterStatus:
     [
         ("banned", IDLE),
         ("promoted", IDLE | {"promoted": True}),
-        ("unclean", IDLE | {"promoted": True, "busy": True}),
         ("maintenance", IDLE | {"promoted": True, "managed": False}),
     ],
 )
@@ -67,6 +66,27 @@ def test_recorded_output_is_parsed(name: str, survey: ClusterStatus) -> None:
 def test_each_xml_attribute_affects_the_status(old: str, new: str, change: dict[str, object]) -> None:
     assert old in printed("banned")
     assert surveyed(printed("banned").replace(old, new)) == IDLE | change
+
+
+def with_unclean_node(*events: tuple[str, str], status: int = 0) -> ClusterStatus:
+    """Return the result of a poll that finds n1 unclean, and these (target, status) pairs in the fencing history."""
+    reconciler, job = asking()
+    reconciler.on_job_done(job, 0, printed("unclean"), "", 0.1)
+    job = reconciler.next_job(0.1)
+    assert reconciler.command(job)[0] == "stonith_admin"
+    history = "".join(f'<fence_event target="{target}" status="{outcome}"/>' for target, outcome in events)
+    reconciler.on_job_done(job, status, f"<fence_history>{history}</fence_history>", "", 0.2)
+    (found,) = reconciler.outbox.cluster_statuses
+    assert reconciler.next_job(0.3) is None
+    return found
+
+
+def test_an_unclean_node_is_unfenced_only_if_the_history_shows_no_pending_fencing() -> None:
+    assert with_unclean_node(status=102) == IDLE | {"promoted": True, "busy": True}
+    assert with_unclean_node(("n1", "failed"), ("N1", "pending"))["unfenced"] == {}
+    once, twice = (with_unclean_node(("n3", "pending"), *[("n1", "failed")] * count)["unfenced"] for count in (1, 2))
+    assert once.keys() == twice.keys() == {"n1"}
+    assert once != twice
 
 
 def test_another_promoted_resource_is_not_food() -> None:
