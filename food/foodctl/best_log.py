@@ -23,10 +23,21 @@ def describe_best_log(status: Status) -> str:
     logs = {row.node: (row.last_epoch, row.last) for row, _ in reports}
     if len(logs) < 2:
         return "".join(f"Best log: {printable(name)} is the only answering node with data" for name in logs)
-    conflict = any(one.code in INCOMPARABLE for found in status.conditions.values() for one in found)
-    if conflict or len({node.cluster for node in nodes if node.cluster}) > 1:
+    if _have_conflict(status):
         return "Best log: unknown, because the stores conflict; each may have writes that the others lack"
     if old := sorted(name for name, (epoch, _) in logs.items() if epoch is None):
         return f"Best log: unknown until you upgrade food on {printable(', '.join(old))}"
     best = max(sorted(logs), key=logs.__getitem__)
     return f"Best log: {printable(best)} has every acknowledged write that any answering node has"
+
+
+def _have_conflict(status: Status) -> bool:
+    """Return whether the stores have different histories, so that the better log may lack acknowledged writes."""
+    nodes = status.nodes.values()
+    # In a split brain, each node has dropped the other. They report that condition only after they are demoted.
+    dropped = {(node.node, row.node) for node in nodes for row in node.stores if row.away}
+    return (
+        any((peer, node) in dropped for node, peer in dropped)
+        or len({node.cluster for node in nodes if node.cluster}) > 1
+        or any(one.code in INCOMPARABLE for found in status.conditions.values() for one in found)
+    )

@@ -1,0 +1,224 @@
+"""Follows the handbook's procedures that choose or move a store, word for word, on real daemons.
+
+The invariant: no step destroys a store, and the cluster lacks only the writes that the procedure warns of. This file
+plays Pacemaker. tests/cluster/test_salvage.py and test_lost_stores.py follow the procedures for all stores at once.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import signal
+import subprocess
+import threading
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from support.advice import WARNS, keys_on_disk
+from support.daemons import Cluster, Node, client, on_disk, report, wait_for_failover_readiness, why
+from support.marks import only_long
+from support.paths import ROOT
+from support.stores import put_entries
+from support.tampering import tamper
+from support.waiting import eventually
+
+from food.conditions.catalog import Code
+from food.core.raft.ready import Save
+from food.daemon.storage.store import Store
+
+pytestmark = only_long
+
+PORT = 20_830
+PARTITIONED = [str(Path(__file__).with_name("partitioned_daemon.py"))]
+COMMAND = re.compile(r"^ +((?:pcs|foodctl|mv) .*)$", re.M)
+
+
+def section(page: str, heading: str) -> list[str]:
+    """Return a section's introduction, followed by its numbered steps."""
+    text = (ROOT / "deploy/handbook/guides" / page).read_text().partition(f"\n## {heading}\n")[2]
+    assert WARNS.search(text) or "disappear" in text
+    return re.split(r"\n\d\. ", text.partition("\n## ")[0])
+
+
+def type_step(node: Node, step: str) -> None:
+    """Run the commands in a step's code blocks on a node."""
+    commands = COMMAND.findall(step)
+    assert commands, step
+    for command in commands:
+        type_command(node, command)
+
+
+def type_command(node: Node, command: str) -> str:
+    command = command.replace("/var/lib/food/food", str(node.data_dir)).replace("/root/", f"{node.data_dir.parent}/")
+    match command.split():
+        case ["pcs", "node", "standby", name, "--wait"] | ["pcs", "cluster", "stop", name]:
+            node.cluster[name].kill(signal.SIGTERM)
+        case ["pcs", "node", "unstandby", name] | ["pcs", "cluster", "start", name]:
+            node.cluster[name].data_dir.mkdir(exist_ok=True)
+            node.cluster[name].start()
+        case ["foodctl", *words]:
+            with promoting(node.cluster) if "survive" in words else contextlib.nullcontext():
+                return node.local_foodctl.run(*words, code=None if words == ["status"] else 0).out
+        case ["mv", *words]:
+            subprocess.run(["mv", *words], check=True)
+        case _:
+            pytest.fail(f"this test cannot follow: {command}")
+    return ""
+
+
+@contextlib.contextmanager
+def promoting(cluster: Cluster) -> Iterator[None]:
+    """Promote any node that gets a score while there is no primary, as Pacemaker does."""
+    done = threading.Event()
+
+    def promote() -> None:
+        while not done.wait(0.2):
+            running = [node for node in cluster if node.alive]
+            ready = [node for node in running if node.score is not None]
+            if ready and all(report(node, is_local=True).get("role") != "primary" for node in running):
+                ready[0].request("promote", timeout_ms=5_000)
+
+    thread = threading.Thread(target=promote)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+
+
+def write(node: Node, name: str) -> set[bytes]:
+    with client(node.cluster, node.name) as food:
+        food.put(key := f"write-{name}-1".encode(), "acknowledged")
+    return {key}
+
+
+def served_after_rejoin(cluster: Cluster, *nodes: Node) -> set[bytes]:
+    """Wait until these nodes are the members and in sync, and return the keys that they serve."""
+
+    def in_sync() -> bool:
+        rows = [row for row in report(nodes[0], is_local=True).get("members", ()) if row["voting"]]
+        return sorted(row["state_code"] for row in rows) == ["in_sync"] * (len(nodes) - 1) + ["primary"]
+
+    with promoting(cluster):
+        eventually("all are members again", in_sync)
+    with client(cluster, nodes[0].name) as food:
+        return {item.key for item in food.items("write-")}
+
+
+def cut(node: Node, is_cut: bool = True) -> None:
+    (node.data_dir / "cut").touch() if is_cut else (node.data_dir / "cut").unlink()
+
+
+@pytest.mark.parametrize(
+    ("behind", "history"),
+    [("n2", "lags behind the primary"), ("n1", "has a longer log"), ("n1", "has a longer log, and has promised")],
+)
+def test_survivor_of_a_lost_majority_has_every_write_that_remains(behind: str, history: str) -> None:
+    with Cluster(4, PORT, PARTITIONED) as cluster:
+        n1, n2, n3, n4 = cluster
+        cluster.promote("n1")
+        acknowledged = write(n1, "first")
+        cut(cluster[behind])
+        if "longer log" in history:
+            n1.kill()
+            with closing(Store(n1.data_dir, "n1")) as store:  # entries that it appended, and that reached nobody
+                last = store.recovered.log.last
+                store.save(Save(entries=put_entries(last.index + 1, 20, last.epoch)))
+            cluster.promote("n3")
+        acknowledged |= write(n3, "second")
+        n3.kill()
+        n4.kill()
+        cut(cluster[behind], False)
+        if "promised" in history:  # it has voted for n3, and was cut off before it received n3's log
+            with closing(Store(n1.data_dir, "n1")) as store, closing(Store(n3.data_dir, "n3")) as winner:
+                store.save(Save(promise=winner.recovered.promise))
+        if behind == "n1":
+            n1.start()
+            eventually("n1's log is the longer one", lambda: report(n1).get("last", 0) > report(n2)["last"])
+        else:  # so that it cannot catch up before the choice
+            cut(n2)
+
+        _, _, _, _, choose, stop_others, survive, bring_back = section(
+            "recovery.md", "A majority of the disks is lost for good"
+        )
+        status, label = re.findall(r"`(.*?)`", choose)[:2]
+        chosen = cluster[
+            eventually("a name", lambda: re.search(rf"{label} (n\d) has", cluster.foodctl(*status.split()[1:]).out))[1]
+        ]
+        (other,) = {n1, n2} - {chosen}
+        if "promised" in history:
+            assert f"{label} n2 has" in type_command(n1, "foodctl status")
+            assert f"{label} n2 has" in n2.local_foodctl("member", "survive", "--yes", code=6).err
+        type_command(chosen, re.findall(r"`(.*?)`", stop_others)[0].replace("NODE", other.name))
+        eventually("it is alone", lambda: sum(row["answers"] for row in report(chosen)["members"]) == 1)
+        type_step(chosen, survive)
+        for command in COMMAND.findall(bring_back):
+            type_command(other, command.replace("NODE", other.name))
+        assert served_after_rejoin(cluster, chosen, other) == acknowledged
+        assert keys_on_disk(other.data_dir.with_name("data.old"))
+
+
+def test_one_of_two_continues_without_only_its_peers_own_writes() -> None:
+    with Cluster(2, PORT) as cluster:
+        n1, n2 = cluster
+        cluster.promote("n2")
+        wait_for_failover_readiness(cluster)
+        shared = write(n2, "shared")
+        n1.kill(signal.SIGTERM)
+        alone = write(n2, "alone")
+        n2.kill()
+        n1.start()
+        eventually("n1 waits", lambda: why(n1).code is Code.PEER_NOT_SEEN)
+        *_, survive, peer_returns = section("two-node-recovery.md", "If the other node cannot be started")
+        type_step(n1, survive)
+        n2.start()
+        eventually("n2 reports it", lambda: why(n2).code is Code.FOREIGN_STORE)
+        type_step(n2, peer_returns)
+        assert served_after_rejoin(cluster, n1, n2) == shared
+        assert keys_on_disk(n2.data_dir.with_name("data.old")) == shared | alone
+
+
+def test_both_sides_of_a_split_brain_are_recovered() -> None:
+    with Cluster(2, PORT, PARTITIONED) as cluster:
+        n1, n2 = cluster
+        cluster.promote("n1")
+        wait_for_failover_readiness(cluster)
+        acknowledged = write(n1, "shared")
+        for node in cluster:
+            cut(node)
+            node.newer_peer_check_fields = node.newer_peer_check_fields | {"ended": True}  # a false proof
+        eventually("n2 is promoted", lambda: n2.request("promote", timeout_ms=5_000)["rc"] == 0)
+        acknowledged |= write(n1, "left") | write(n2, "right")
+        for node in cluster:
+            del node.newer_peer_check_fields["ended"]
+            cut(node, False)
+        eventually("both stop", lambda: all(report(node).get("role") == "backup" for node in cluster))
+        assert "Best log: unknown" in cluster.foodctl("status").out
+        for node in cluster:
+            node.request("demote")
+        eventually("both say why", lambda: all(why(node).code is Code.SPLIT_BRAIN for node in cluster))
+        _, stop, save, move, start, recover = section("two-node-recovery.md", "After a split brain")
+        for node, step in ((n1, stop), (n2, save), (n2, move), (n1, start)):
+            type_step(node, step)
+        assert served_after_rejoin(cluster, n1, n2) == acknowledged - {b"write-right-1"}
+        type_command(n2, re.findall(r"`(foodctl .*?)`", recover)[0])
+        assert served_after_rejoin(cluster, n1, n2) == acknowledged
+
+
+def test_store_that_differs_is_replaced_and_kept() -> None:
+    with Cluster(2, PORT) as cluster:
+        n1, n2 = cluster
+        cluster.promote("n1")
+        (key,) = acknowledged = write(n1, "shared")
+        on_disk(n2.data_dir, lambda found: key in found.state.rows)
+        n2.kill()
+        tamper(n2.data_dir / "food.db", key, b"another value")
+        n2.start()
+        eventually("it notices", lambda: why(n2).code is Code.DIVERGED)
+        assert WARNS.search(why(n2).text)
+        type_step(n2, section("recovery.md", "States that differ")[2])
+        assert served_after_rejoin(cluster, n1, n2) == acknowledged
+        assert keys_on_disk(n2.data_dir.with_name("data.old")) == acknowledged
