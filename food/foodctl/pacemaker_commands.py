@@ -33,13 +33,15 @@ def add_setup(commands: Commands) -> None:
     )
     setup.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     setup.add_argument("--dry-run", action="store_true", help="only show the plan")
-    setup.add_argument("--allow-restart", action="store_true", help="with --yes: permit a change that restarts food")
+    setup.add_argument(
+        "--allow-restart", action="store_true", help="with --yes: permit a change that restarts food or other resources"
+    )
     setup.add_argument(
         "--fence-s",
         type=duration(FENCE_S_MAX),
         metavar="SECONDS",
         help="how long the fence device takes to turn a node off, which determines failover_s and the fencing delay "
-        "of two nodes (default: 3, and 5 until it reports success; with sbd, its msgwait)",
+        "of two nodes (default: 3; with sbd, its msgwait). Its report may take 2 s longer",
     )
     setup.add_argument(
         "--shorten-delay",

@@ -1,7 +1,6 @@
 """`foodctl setup` on a CIB file: what it plans, what it refuses, and that it commits all or nothing."""
 
 import os
-import random
 import subprocess
 from xml.etree import ElementTree
 
@@ -9,7 +8,6 @@ import pytest
 from lab import initial_files, layout
 from support.file_cluster import FileCluster
 from support.foodctl import Foodctl
-from support.long import SEED, size
 from support.marks import only_long, only_release
 from support.misconfigurations import CASES, facts_of, recorded
 
@@ -19,7 +17,6 @@ from food.foodctl.doctor.finding import DANGER
 from food.foodctl.facts import fence_delays
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, UNAVAILABLE, USAGE
 from food.foodctl.pacemaker import cli
-from food.foodctl.pacemaker.cib import seconds
 from food.foodctl.setup import command, draft
 
 DEVICE = initial_files.FENCE_DEVICE
@@ -248,8 +245,8 @@ def test_a_second_clone_needs_its_own_name_and_ports(simulated):
     simulated.setup("--yes", "--id=kv", code=USAGE)
     simulated.setup("--yes", "--id=kv", "port=10002", code=USAGE)
     second = simulated.setup("--yes", "--id=kv", "port=10005").json()
-    assert not any(change["whole_cluster"] for change in second["changes"])
     assert len(second["notes"]) == len(first["notes"]) + 1  # their priorities can tie
+    assert delays(simulated) == ("8s", "n1:4s")
     simulated.setup("--yes", code=USAGE)
     assert simulated.setup("--yes", "--id=kv-clone").json()["changes"] == []
 
@@ -281,32 +278,6 @@ def test_a_delay_like_crmshs_is_lowered_only_on_request(cluster):
     assert delays(cluster) == ("60", None) and any("--shorten-delay" in note for note in kept["notes"])
     assert kept["failover_s"] > 89 > 30 > cluster.setup("--yes", "--shorten-delay").json()["failover_s"]
     assert delays(cluster) == ("5s", "n1:1s") and "pcmk_delay_max" not in cluster.resource(DEVICE).parameters
-
-
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 20, 300)))
-def test_one_node_is_off_before_it_would_fence_the_other(cluster, seed):
-    rng = random.Random(seed)
-    choices = {"pcmk_delay_base": ["1s", "4", "n2:1s", "n1:0s;n2:12s"], "pcmk_delay_max": ["1", "15"], "delay": ["2"]}
-    device = {name: rng.choice(values) for name, values in choices.items() if rng.random() < 0.4}
-    cluster.load(new_cib(device=device, **{fence_delays.PRIORITY_DELAY: rng.choice(["0", "1", "5s", "1min"])}))
-    fence_s, shorten = rng.choice([0.5, 3, 4, 9.5, 30]), rng.random() < 0.4
-
-    def waits():
-        ranges = [fence_delays.delay_range_s([cluster.resource(DEVICE)], node) for node in cluster.nodes]
-        return seconds(cluster.cib.option(fence_delays.PRIORITY_DELAY)), ranges
-
-    old_priority_s, old_ranges = waits()
-    result = cluster.setup("--yes", "--fence-s", fence_s, *["--shorten-delay"] * shorten).json()
-    priority_s, ranges = waits()
-    assert not priority_s or cluster.resource().option("priority") == "1"
-    for primary, backup in (ranges, ranges[::-1]):
-        primary_wins = priority_s + primary[0] > backup[1] + fence_s
-        assert primary_wins or (not priority_s and backup[0] > primary[1] + fence_s)
-        assert result["failover_s"] > 3 + 3.6 + priority_s + primary[1] + fence_s
-    if shorten:
-        assert priority_s <= max(5, fence_s + 2) and sorted(ranges) == [(0, 0), (1, 1)]
-    else:
-        assert priority_s >= old_priority_s and (ranges == old_ranges or max(most for _, most in old_ranges) <= 1)
 
 
 MENDED = {"no-fencing-delay", "no-monitor", "no-resource", "remote-nodes"}

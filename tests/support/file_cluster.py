@@ -52,8 +52,8 @@ class FileCluster:
             command, "_wait_and_report", lambda options, _, __, fields: int(not print_result(options, "", fields))
         )
 
-    def skip_simulations(self) -> None:
-        """Assume that this node is the primary and that every failover works, which saves half a second each time."""
+    def skip_simulations(self, *, of_plans: bool = True) -> None:
+        """Assume that this node is the primary, every failover works and no plan stops anything, to save time."""
 
         def add_forecast(facts: Facts) -> Facts:
             delays_s = dict.fromkeys(facts.nodes, 0) | {facts.local: fence_delays.possible_priority_delay_s(facts)}
@@ -61,6 +61,8 @@ class FileCluster:
             return dataclasses.replace(facts, forecast=forecast)
 
         self._monkeypatch.setattr(scheduler, "add_forecast", add_forecast)
+        if of_plans:
+            self._monkeypatch.setattr(scheduler, "stops_of_change", lambda before, after: {})
 
     def load(self, root: Element) -> None:
         """Make this the cluster's CIB, with a DC, quorum and all its nodes online."""

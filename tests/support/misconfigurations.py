@@ -121,7 +121,7 @@ CASES = {
     "only a plain clone has a priority": Case(
         f"{NO_TIE_DELAY}; pcs resource meta food priority=; {OTHER} meta priority=10 clone", "danger no-fencing-delay"
     ),
-    "two clones": Case(SECOND, ""),
+    "two clones": Case(SECOND, "warning no-fencing-delay"),
     "two clones can tie": Case(
         f"{NO_TIE_DELAY}; {SECOND}; pcs constraint colocation add Promoted kv-clone with Promoted food-clone 5",
         "warning no-fencing-delay, warning colocation",

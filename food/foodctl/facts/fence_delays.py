@@ -9,11 +9,13 @@ from itertools import permutations
 from food.foodctl.facts import fence_devices
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Cib, Resource, score, seconds
+from food.foodctl.pacemaker.commands import Commands
 from food.shared.cluster.cluster_options import PACEMAKER_3_0_2
 
 PRIORITY_DELAY = "priority-fencing-delay"
 DELAYS = ("pcmk_delay_base", "pcmk_delay_max", "delay")  # the last one is the agents' own
 PRIORITY_DELAY_S, TIE_DELAY_S = 5, 1  # as in the recommended two-node setup
+POWER_OFF_S = 3  # a fence device is assumed to cut the power within this time
 
 
 def can_race(facts: Facts) -> bool:
@@ -57,6 +59,16 @@ def greatest_lead_s(ranges: list[tuple[float, float]]) -> float:
     return max((most - least for (_, most), (least, _) in permutations(ranges, 2)), default=0)
 
 
+def certain_lead_s(ranges: list[tuple[float, float]]) -> float:
+    """Return by how much the fence devices' own delays favor one node in every race, whatever their random part."""
+    return max(0.0, *(least - most for (least, _), (_, most) in permutations(ranges, 2)))
+
+
+def is_tie_break(ranges: list[tuple[float, float]], tie_s: float) -> bool:
+    """Return whether the devices wait exactly `tie_s` before they fence one of two nodes, and not for the other."""
+    return sorted(ranges) == [(0, 0), (tie_s, tie_s)]
+
+
 def priority_delay_s(cib: Cib) -> int:
     return int(seconds(cib.option(PRIORITY_DELAY)))  # Pacemaker rounds it down
 
@@ -82,14 +94,26 @@ def priority_weights(cib: Cib) -> list[int]:
     return [weight for weight in weights.values() if weight]
 
 
-def can_priorities_tie(cib: Cib) -> bool:
-    """Return whether the resources can be placed on two nodes so that both have the same total priority."""
-    weights = priority_weights(cib)
-    sums = 1  # bit n is set if some of the weights add up to n
-    for weight in weights:
-        sums |= sums << weight
-    half, odd = divmod(sum(weights), 2)
-    return not odd and bool(sums >> half & 1)
+def tie_causes(facts: Facts, food: Resource) -> list[str]:
+    """Return what can keep `priority-fencing-delay` from deciding a fence race, or [] if it decides every one.
+
+    `food` is assumed to have a priority and a primary. Any other resource may run on either node, or be stopped.
+    """
+    # Pacemaker drops the priority's delay when it passes to a fencing level above 1, even if there is no level 1.
+    if nodes := [node for node in facts.nodes if "1" not in fence_devices.usable_by_level(facts, node)]:
+        return [f"{node} has no usable fencing level 1" for node in nodes]
+    others = {one.id: one for one in facts.cib.resources if one.id != food.id and score(one.option("priority"))}
+    sums, zero = 1, 0  # bit `zero + n` is set if the other resources can favor the backup's node by n
+    for resource in others.values():
+        priority = abs(score(resource.option("priority")))
+        for weight in (priority, 1) if resource.promotable else (priority,):
+            sums |= sums << weight | sums << 2 * weight
+            zero += weight
+    # The primary counts 1 more than the backup, whose own priority is missing while it is stopped.
+    leads = (1, abs((score(food.option("priority")) or 1) + 1))
+    if not any(sums >> zero + lead & 1 for lead in leads):
+        return []
+    return [f"the priority of {', '.join(others) or food.id} can give both nodes the same total"]
 
 
 def tie_winner(facts: Facts) -> str:
@@ -101,13 +125,15 @@ def tie_winner(facts: Facts) -> str:
     return second if second.lower().startswith(first.lower()) else first
 
 
-def device_delay_commands(facts: Facts, levels: list[list[Resource]], base: dict[str, str] | None = None) -> list[str]:
+def device_delay_commands(
+    commands: Commands, levels: list[list[Resource]], base: dict[str, str] | None = None
+) -> list[str]:
     """Return the commands that remove the devices' own delays, and set the `pcmk_delay_base` given by device ID."""
-    commands = []
+    changes = []
     for device in {device.id: device for level in levels for device in level}.values():
         values = {name: "" for name in DELAYS if name in device.parameters}
         if base and device.id in base:
             values["pcmk_delay_base"] = base[device.id]
         if values:
-            commands.append(facts.commands.parameters(device, **values))
-    return commands
+            changes.append(commands.parameters(device, **values))
+    return changes

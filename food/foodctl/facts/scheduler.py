@@ -27,6 +27,7 @@ NOT_RUNNING = 7  # the result of a monitor that finds no daemon
 FEATURE_SET = "3.10.0"
 FAILED = (Unavailable, OSError, ElementTree.ParseError)
 TRANSITIONS_MAX = 4  # for one change of the configuration; a promote and its followers may each need another
+DISTURBING = ("stop", "demote", "migrate_to")  # every move or restart of a resource includes one of these actions
 
 
 class Action(NamedTuple):
@@ -89,6 +90,22 @@ def add_forecast(facts: Facts) -> Facts:
     return facts
 
 
+def stops_of_change(before: Facts, after: Facts) -> dict[str, list[str]] | None:
+    """Return the nodes on which a change of the configuration stops, restarts or moves each resource, by its ID.
+
+    Fence devices are left out, because they work while stopped. So is whatever Pacemaker would do without the change.
+    The result is None if Pacemaker's tools fail.
+    """
+    with suppress(*FAILED), tempfile.TemporaryDirectory(prefix="foodctl-change-") as directory:
+        actions = {action for action in Scheduler(after, directory).settle() if action.operation in DISTURBING}
+        devices = {device.id for device in fence_devices.devices(after.cib)}
+        if actions := {action for action in actions if action.resource not in devices}:
+            actions -= {*Scheduler(before, directory).settle()}
+        names = sorted({action.resource for action in actions})
+        return {name: sorted({action.node for action in actions if action.resource == name}) for name in names}
+    return None
+
+
 class Scheduler:
     """Runs Pacemaker's scheduler on a private copy of the CIB in `directory`."""
 
@@ -145,9 +162,9 @@ class Scheduler:
     def actions_of_move(self, resource: Resource, preference: Element, source: str, target: str) -> list[Action]:
         """Simulate a switchover by a temporary location constraint, and return all actions that it causes."""
         self._add(preference)
-        actions = self._settle()
+        actions = self.settle()
         self._end_move(resource, preference, source, target)
-        return actions + self._settle()
+        return actions + self.settle()
 
     def actions_of_restart(self, resource: Resource, ban: Element, node: str) -> list[Action]:
         """Simulate a restart of the resource on a node by a temporary ban, and return all actions that it causes.
@@ -156,11 +173,11 @@ class Scheduler:
         move another node's instance there.
         """
         self._add(ban)
-        actions, root, name = self._settle(), self._without(ban), resource.score_attribute
+        actions, root, name = self.settle(), self._without(ban), resource.score_attribute
         for value in ("-INFINITY", Cib(root).attributes(node)[name]):
             set_attribute(root, node, name, value)
             self._write(root)
-            actions += self._settle()
+            actions += self.settle()
             root = ElementTree.parse(self._cib).getroot()
         return actions
 
@@ -181,7 +198,7 @@ class Scheduler:
             set_attribute(root, node, resource.score_attribute, str(value))
         self._write(root)
 
-    def _settle(self) -> list[Action]:
+    def settle(self) -> list[Action]:
         """Run transitions until one has only monitors, and return the other actions."""
         actions: list[Action] = []
         for _ in range(TRANSITIONS_MAX):

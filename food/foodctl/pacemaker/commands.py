@@ -58,6 +58,7 @@ class Commands(NamedTuple):
 
     cib: Cib
     has_pcs: bool
+    may_unfence: bool = False  # the caller simulates its commands, and asks before they restart anything
 
     def _pcs_or_plain(self, arguments: Sequence[str], *plain: str) -> str:
         """Return the pcs command with these arguments if pcs is installed, and otherwise the `plain` commands."""
@@ -149,9 +150,10 @@ class Commands(NamedTuple):
 
     def parameters(self, resource: Resource, **values: str) -> str:
         """Return the command that sets parameters of a resource or a fence device."""
-        if resource.option("provides") == "unfencing":  # Pacemaker would unfence again, and restart every resource
-            return ""
         kind = "stonith" if resource.standard == "stonith" else "resource"
+        # After a change of any fence device, Pacemaker unfences again, and restarts the resources that require that.
+        if kind == "stonith" and self._uses_unfencing() and not self.may_unfence:
+            return ""
         plain = (crm_resource(resource.id, *_change(name, value)) for name, value in values.items())
         arguments = (kind, "update", resource.id, *map("=".join, values.items()))
         return self._edit(resource.id, "instance_attributes", values, arguments, *plain)
@@ -196,6 +198,10 @@ class Commands(NamedTuple):
         return modify(xml)
 
     # Fencing
+
+    def _uses_unfencing(self) -> bool:
+        pairs = self.cib.root.iterfind("configuration//meta_attributes/nvpair[@value='unfencing']")
+        return any(pair.get("name") in ("provides", "requires") for pair in pairs)
 
     def create_device(self, node: str) -> str:
         """Return a command template, with placeholders in capitals, that creates a fence device for the node."""

@@ -27,10 +27,10 @@ from food.foodctl.interface import (
 from food.foodctl.messages import warn
 from food.foodctl.setup import refusals, report
 from food.foodctl.setup.draft import Draft, scratch_directory
-from food.foodctl.setup.plan import Change, Plan
+from food.foodctl.setup.plan import Plan
 from food.foodctl.setup.planner import Planner
 from food.foodctl.setup.readiness import Readiness
-from food.foodctl.setup.request import Request, choose_name, parse_parameters, read_declarations
+from food.foodctl.setup.request import FenceTimes, Request, choose_name, parse_parameters, read_declarations
 
 PLANS_MAX = 5  # a new one is made if the cluster changes first. food itself changes the CIB once per node
 
@@ -58,6 +58,7 @@ def do_setup(options: argparse.Namespace) -> int:
             "changed": changed,
             "changes": [change._asdict() for change in plan.changes],
             "notes": plan.notes,
+            "stops": plan.stops,
             "failover_s": failover_s_in_effect(food) or None,
         }
         if options.dry_run:
@@ -75,22 +76,23 @@ def _plan_and_commit(options: argparse.Namespace, directory: str) -> Plan:
     """Show the plan and, unless this is a dry run, ask and apply it. Plan again if the cluster changes first."""
     declared = read_declarations()
     parameters = parse_parameters(options.parameters, declared)
-    confirmed: list[Change] | None = None
+    fence_times = FenceTimes.from_power_off(options.fence_s) if options.fence_s else None
+    confirmed: Plan | None = None
     for _ in range(PLANS_MAX):
         facts = gather.read_cluster_or_explain()
         name = choose_name(facts.cib, options.id)
         refusals.check_quorum(facts)
         draft = Draft(facts.cib, directory)
-        request = Request(name, parameters, declared, options.fence_s, options.shorten_delay)
+        request = Request(name, parameters, declared, fence_times, options.shorten_delay)
         plan = Planner(facts, request, draft).make_plan()
-        if plan.changes != confirmed:
+        if not confirmed or (plan.changes, plan.stops) != (confirmed.changes, confirmed.stops):
             if confirmed:
                 warn("the cluster has changed meanwhile, so the plan has changed, too")
             _show(options, report.plan_lines(plan))
             if options.dry_run or not plan.changes:
                 return plan
             _ask(options, plan)
-            confirmed = plan.changes
+            confirmed = plan
         if draft.commit():
             return plan
     raise Unavailable(
@@ -99,12 +101,11 @@ def _plan_and_commit(options: argparse.Namespace, directory: str) -> Plan:
 
 
 def _ask(options: argparse.Namespace, plan: Plan) -> None:
-    where = plan.describe_nodes(plan.restarts) + (" at once" if len(plan.restarts) > 1 else "")
-    restart = f"restarts food on {where}, which can also restart the resources that depend on food"
-    if plan.restarts and options.yes and not options.allow_restart:
+    disruption = report.disruption(plan)
+    if disruption and options.yes and not options.allow_restart:
         advice = "".join(f". {line}" for line in report.restart_advice(plan))
-        raise Refused(f"nothing was changed: the plan {restart}. Add --allow-restart to permit that{advice}")
-    confirm(options, f"The plan {restart}. Apply it?" if plan.restarts else "Apply the plan?")
+        raise Refused(f"nothing was changed: the plan {disruption}. Add --allow-restart to permit that{advice}")
+    confirm(options, "Apply the plan, with these restarts?" if disruption else "Apply the plan?")
 
 
 def _wait_and_report(options: argparse.Namespace, plan: Plan, directory: str, fields: dict[str, Any]) -> int:

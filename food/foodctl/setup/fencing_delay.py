@@ -1,7 +1,10 @@
-"""The fencing delay with which one of two nodes wins a fence race.
+"""The fencing delays with which one of two nodes wins a fence race, and the timeouts that they need.
 
 Both nodes keep their quorum when the link between them breaks, and each fences the other. The one that waits must be
 off before its wait ends. So the difference between the two waits must exceed the time that the fence device takes.
+
+priority-fencing-delay makes that difference in favor of the primary's node. If the nodes' priorities can be equal, a
+fixed delay of the fence devices must make it too, and the priority's delay must then outweigh that one.
 """
 
 from __future__ import annotations
@@ -10,81 +13,109 @@ import math
 from collections.abc import Iterator
 
 from food.foodctl.doctor.estimate.failover_time import FENCE_DEVICE_S
-from food.foodctl.facts import fence_agents, fence_delays, fence_devices
-from food.foodctl.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S, can_race
+from food.foodctl.facts import fence_agents, fence_delays, fence_devices, fence_timeouts
+from food.foodctl.facts.fence_delays import POWER_OFF_S, PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S, can_race
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Resource, score
 from food.foodctl.setup.plan import Change
 from food.foodctl.setup.request import Request
 
-# A fence device is assumed to cut the power within this time. It then verifies that, and reports after FENCE_DEVICE_S.
-POWER_OFF_S = 3
 
-
-def device_delays(facts: Facts, request: Request) -> Iterator[Change]:
-    """Yield the changes to the fence devices' own delays: a small one that breaks a tie, and no others."""
-    ranges = _ranges(facts)
-    if not ranges:
+def delays(facts: Facts, request: Request) -> Iterator[Change]:
+    """Yield the changes to priority-fencing-delay, to food's priority, and to the fence devices' own delays."""
+    if not (ranges := _ranges(facts)):
         return
-    if max(most for _, most in ranges) > _tie_s(facts):
-        if not request.shorten_delay:
-            return
-    elif fence_delays.greatest_lead_s(ranges) == _tie_s(facts):
-        return
-    text, base = "Remove a fence device's own delay, because quorum decides which nodes may fence", {}
     if can_race(facts):
-        winner = fence_delays.tie_winner(facts)
-        text = f"Let {winner} win a fence race between nodes of equal priority"
-        base = {level[0].id: f"{winner}:{TIE_DELAY_S}s" for level in _first_levels(facts, winner)}
-    levels = [level for node in facts.nodes for level in _first_levels(facts, node)]
-    commands = fence_delays.device_delay_commands(facts, levels, base)
-    if all(commands):  # otherwise a change could restart every resource, and the doctor's finding remains
-        yield from (Change(text, command, whole_cluster=True) for command in commands)
-
-
-def priority_delay(facts: Facts, request: Request) -> Iterator[Change]:
-    """Yield the changes that let the primary's node win a fence race, given the devices' own delays."""
-    ranges, current_s = _ranges(facts), fence_delays.priority_delay_s(facts.cib)
-    if not ranges or len(facts.nodes) != 2:
-        return
-    if not can_race(facts):
-        if current_s and request.shorten_delay:
+        yield from _decide_race(facts, request, ranges)
+    elif request.shorten_delay:
+        if any(most for _, most in ranges):
+            text = "Remove a fence device's own delay, because quorum decides which nodes may fence"
+            changes = _device_changes(facts, text, 0, may_unfence=True)
+            yield from changes if all(change.command for change in changes) else ()
+        if len(facts.nodes) == 2 and fence_delays.priority_delay_s(facts.cib):
             text = "Remove the fencing delay, because the quorum device decides which node may fence"
             yield Change(text, facts.commands.option(PRIORITY_DELAY, ""), whole_cluster=True)
-        return
-    (least, most), (other_least, other_most) = ranges
-    if not current_s and max(least - other_most, other_least - most) > _power_off_s(facts, request):
+
+
+def _decide_race(facts: Facts, request: Request, ranges: list[tuple[float, float]]) -> Iterator[Change]:
+    """Yield the changes after which one of two nodes wins every fence race."""
+    current_s, lead_s = fence_delays.priority_delay_s(facts.cib), fence_delays.greatest_lead_s(ranges)
+    is_fixed_lead_enough = fence_delays.certain_lead_s(ranges) >= _safe_lead_s(facts, request)
+    if not current_s and is_fixed_lead_enough and not request.shorten_delay:
         return  # the operator has chosen a node that always wins
-    needed_s = _needed_s(facts, request, fence_delays.greatest_lead_s(ranges))
-    if current_s < needed_s or (current_s > needed_s and request.shorten_delay):
-        text = f"In a fence race, wait {needed_s} s before fencing the node with the higher priority"
-        yield Change(text, facts.commands.option(PRIORITY_DELAY, f"{needed_s}s"), whole_cluster=True)
+    has_unsafe_tie = bool(_tie_causes(facts)) and not is_fixed_lead_enough
+    is_decided = lead_s and not has_unsafe_tie and current_s >= _needed_s(facts, request, lead_s)
+    tie_s, kept_s = _tie_s(facts, request), 0 if request.shorten_delay else current_s
+    if _tie_causes(facts) and not request.shorten_delay:
+        # If the device's speed is unknown, the present delays are the best evidence of it.
+        margins = (fence_delays.certain_lead_s(ranges),) if request.fence_times else (lead_s, current_s - lead_s)
+        tie_s = math.ceil(max(tie_s, *margins))
+    if (request.shorten_delay or not is_decided) and not fence_delays.is_tie_break(ranges, tie_s):
+        text = f"Let {fence_delays.tie_winner(facts)} win a fence race between nodes of equal priority by {tie_s} s"
+        may_unfence = has_unsafe_tie or (request.shorten_delay and max(most for _, most in ranges) > tie_s)
+        changes = _device_changes(facts, text, tie_s, may_unfence=may_unfence)
+        if has_unsafe_tie or all(change.command for change in changes):
+            yield from changes
+            if not request.shorten_delay:  # the priority's delay takes over the margin that the devices gave
+                kept_s = max(kept_s, math.ceil(lead_s))
+            lead_s = tie_s
+    if (wanted_s := max(kept_s, _needed_s(facts, request, lead_s))) != current_s:
+        text = f"In a fence race, wait {wanted_s} s before fencing the node with the higher priority"
+        yield Change(text, facts.commands.option(PRIORITY_DELAY, f"{wanted_s}s"), whole_cluster=True)
     resource = facts.foods[0].resource
     if not score(resource.option("priority")):
-        text = "Give the primary's node the higher priority"
-        yield Change(text, facts.commands.meta(resource.id, "priority", "1"))
+        yield Change("Give the primary's node the higher priority", facts.commands.meta(resource.id, "priority", "1"))
+
+
+def _device_changes(facts: Facts, text: str, tie_s: int, *, may_unfence: bool) -> list[Change]:
+    """Return the changes that replace the devices' own delays with one of `tie_s` for the winner of a tie, if any.
+
+    In a cluster with unfencing, they restart other resources, and have no commands unless `may_unfence` is set.
+    """
+    base = {}
+    if tie_s:
+        winner = fence_delays.tie_winner(facts)
+        base = {level[0].id: f"{winner}:{tie_s}s" for level in _first_levels(facts, winner)}
+    levels = [level for node in facts.nodes for level in _first_levels(facts, node)]
+    commands = fence_delays.device_delay_commands(facts.commands._replace(may_unfence=may_unfence), levels, base)
+    return [Change(text, command, whole_cluster=True) for command in commands]
+
+
+def timeouts(facts: Facts, request: Request) -> Iterator[Change]:
+    """Yield the changes that raise each fencing timeout which would expire before the device reports success."""
+    report_s = request.fence_times.report_s if request.fence_times else FENCE_DEVICE_S
+    raised: dict[str, tuple[int, fence_timeouts.Timeout]] = {}
+    for timeout in fence_timeouts.first_timeouts(facts) if len(facts.nodes) > 1 else ():
+        device_s, name = max(report_s, facts.sbd.msgwait_s.get(timeout.device.id, 0)), timeout.name(facts.cib)
+        if timeout.delay_s + device_s >= timeout.limit_s:
+            # The device keeps the time that it had, because it may be slower than assumed.
+            needed_s = math.ceil(timeout.delay_s + max(device_s * fence_timeouts.GRACE_FACTOR, timeout.limit_s))
+            if name not in raised or needed_s > raised[name][0]:
+                raised[name] = needed_s, timeout
+    for name, (needed_s, timeout) in raised.items():
+        reason = "the fencing delay counts against it" if timeout.delay_s else "the fence device takes longer"
+        command = timeout.command(facts.commands._replace(may_unfence=True), needed_s)
+        yield Change(f"Raise {name} to {needed_s} s, because {reason}", command, whole_cluster=True)
 
 
 def notes(facts: Facts, request: Request) -> Iterator[str]:
     """Yield what is assumed about the fence device, and by how much the delays are longer than necessary."""
     if not (ranges := _ranges(facts)):
         return
-    if request.fence_s is None and not _has_only_sbd(facts):
+    if request.fence_times is None and not _has_only_sbd(facts):
         power_off = f"turn a node off within {POWER_OFF_S} s, and to " if can_race(facts) else ""
         yield (
             f"The fence device is assumed to {power_off}report success within {FENCE_DEVICE_S} s. If yours is slower, "
             "add --fence-s SECONDS."
         )
-    elif request.fence_s is None and can_race(facts):
+    elif request.fence_times is None and can_race(facts):
         yield f"sbd is assumed to turn a node off within {_power_off_s(facts, request):g} s, going by its msgwait."
-    lead_s = fence_delays.greatest_lead_s(ranges)
-    if can_race(facts) and fence_delays.can_priorities_tie(facts.cib) and lead_s <= _power_off_s(facts, request):
-        yield (
-            "Both nodes can have the same priority, as with two clones whose primaries are on different nodes. Only "
-            f"{lead_s:g} s then decide a fence race, so a slower fence device can turn both nodes off."
-        )
+    enough_s = 0
+    if can_race(facts):
+        enough_s = _needed_s(facts, request, _tie_s(facts, request)) + _tie_s(facts, request)
+        if fence_delays.priority_delay_s(facts.cib) and (causes := _tie_causes(facts)):
+            yield f"The fencing delays are longer than usual, because {' and '.join(causes)}."
     longest_s = fence_delays.possible_priority_delay_s(facts) + max(most for _, most in ranges)
-    enough_s = _needed_s(facts, request, TIE_DELAY_S) + TIE_DELAY_S if can_race(facts) else 0
     if longest_s > enough_s and not request.shorten_delay:
         enough = "No delay is needed, because quorum decides which nodes may fence"
         if enough_s:
@@ -95,8 +126,21 @@ def notes(facts: Facts, request: Request) -> Iterator[str]:
         )
 
 
-def _tie_s(facts: Facts) -> int:
-    return TIE_DELAY_S if can_race(facts) else 0
+def _tie_causes(facts: Facts) -> list[str]:
+    return fence_delays.tie_causes(facts, facts.foods[0].resource)
+
+
+def _tie_s(facts: Facts, request: Request) -> int:
+    """Return the shortest delay for the winner of a tie. A token one will do if ties occur only without a primary."""
+    return _safe_lead_s(facts, request) if _tie_causes(facts) else TIE_DELAY_S
+
+
+def _safe_lead_s(facts: Facts, request: Request) -> int:
+    """Return the shortest lead with which a node turns its peer off before that one starts its fence agent.
+
+    The extra second is for the fencer's coarse timers, and for the node that must first elect itself DC.
+    """
+    return math.ceil(_power_off_s(facts, request)) + 1
 
 
 def _first_levels(facts: Facts, node: str) -> list[list[Resource]]:
@@ -126,7 +170,9 @@ def _has_only_sbd(facts: Facts) -> bool:
 
 def _power_off_s(facts: Facts, request: Request) -> float:
     """Return how long the slowest fence device takes to turn a node off."""
-    return request.fence_s or max(facts.sbd.msgwait_s.get(device.id, POWER_OFF_S) for device in _first_devices(facts))
+    if request.fence_times:
+        return request.fence_times.power_off_s
+    return max(facts.sbd.msgwait_s.get(device.id, POWER_OFF_S) for device in _first_devices(facts))
 
 
 def _needed_s(facts: Facts, request: Request, lead_s: float) -> int:
@@ -134,4 +180,4 @@ def _needed_s(facts: Facts, request: Request, lead_s: float) -> int:
 
     Pacemaker's manual asks for twice that lead.
     """
-    return max(PRIORITY_DELAY_S, math.floor(lead_s + _power_off_s(facts, request)) + 1, math.ceil(2 * lead_s))
+    return max(PRIORITY_DELAY_S, math.ceil(lead_s) + _safe_lead_s(facts, request), math.ceil(2 * lead_s))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -38,10 +38,18 @@ class Plan(NamedTuple):
     facts: Facts  # the cluster after the changes; its only food resource is the requested one
     changes: list[Change]
     notes: list[str]  # what the operator should know about the settings that result
+    # By resource: the nodes on which the scheduler stops, restarts or moves it. None if the simulation failed.
+    stops: Mapping[str, Sequence[str]] | None
 
     @property
     def restarts(self) -> list[str]:
-        return sorted({node for change in self.changes for node in change.restarts})
+        """The nodes on which food restarts."""
+        simulated = (self.stops or {}).get(self.facts.foods[0].resource.id, ())
+        return sorted({*simulated, *(node for change in self.changes for node in change.restarts)})
+
+    @property
+    def other_stops(self) -> dict[str, Sequence[str]]:
+        return {name: nodes for name, nodes in (self.stops or {}).items() if name != self.facts.foods[0].resource.id}
 
     def describe_nodes(self, nodes: Collection[str]) -> str:
         return "all nodes" if {*nodes} == {*self.facts.nodes} else ", ".join(nodes)
@@ -113,5 +121,5 @@ def failover_notes(facts: Facts, request: Request) -> Iterator[str]:
 
 
 def _recommended_s(facts: Facts, request: Request) -> int:
-    device_s = request.fence_s or failover_time.FENCE_DEVICE_S
+    device_s = request.fence_times.report_s if request.fence_times else failover_time.FENCE_DEVICE_S
     return failover_time.recommended_failover_s(facts, facts.foods[0], device_s)

@@ -15,11 +15,11 @@ from food.foodctl.setup.plan import Change, Plan
 from food.foodctl.setup.request import Request, validate
 
 Step = Callable[[Facts, Request], Iterable[Change]]
-# In order: the priority's delay depends on the devices' delays.
+# In order: the fencing timeouts depend on the delays.
 SETTINGS: tuple[Step, ...] = (
     plan.completions,
-    fencing_delay.device_delays,
-    fencing_delay.priority_delay,
+    fencing_delay.delays,
+    fencing_delay.timeouts,
     plan.transition_delay,
 )
 
@@ -37,7 +37,7 @@ class Planner:
 
     def make_plan(self) -> Plan:
         """Return the plan, whose result the draft then holds. Raises ValueError for invalid parameters, and Refused."""
-        creates = not self._facts.foods
+        before, creates = self._facts, not self._facts.foods
         self._apply(plan.clone)
         if creates or self._request.parameters:
             validate(self._facts.cib, self._facts.foods[0].resource)
@@ -49,9 +49,8 @@ class Planner:
             self._facts = scheduler.add_forecast(replace(self._facts, locations=None, forecast=None))
         self._apply(plan.failover_s)
         facts, request = self._facts, self._request
-        result = Plan(
-            facts, self._changes, [*fencing_delay.notes(facts, request), *plan.failover_notes(facts, request)]
-        )
+        notes = [*fencing_delay.notes(facts, request), *plan.failover_notes(facts, request)]
+        result = Plan(facts, self._changes, notes, scheduler.stops_of_change(before, facts) if self._changes else {})
         refusals.check_plan(result, creates=creates)
         for step in (plan.clone, *SETTINGS, plan.failover_s):
             for change in step(facts, request):
@@ -67,7 +66,7 @@ class Planner:
         for change in step(replace(self._facts, has_pcs=False), self._request):
             if not change.command:
                 raise Refused(
-                    f"nothing was changed: the settings of {self._request.name} are in a template, a reference or a "
+                    "nothing was changed: a resource's settings are in a template, a reference or a "
                     f"set with a rule. Make this change yourself, and run the command again: {change.text}"
                 )
             self._draft.run(change.command)

@@ -41,8 +41,7 @@ def check_plan(plan: Plan, *, creates: bool) -> None:
         )
     # A cleanup alone would repeat a start that failed because of a parameter, such as a port that is in use.
     failures = [failure for node in hosts if (failure := causes.failure(facts, food.resource, node))]
-    if plan.restarts and failures:
-        command = next(change.command for change in plan.changes if change.restarts)
+    if failures and (command := next((change.command for change in plan.changes if change.restarts), "")):
         raise Refused(
             f"nothing was changed: {causes.joined(failures)}. If the old parameters are the cause, first change "
             f"them yourself, which restarts food on {plan.describe_nodes(plan.restarts)}: {command}"

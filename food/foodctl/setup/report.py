@@ -21,7 +21,22 @@ def plan_lines(plan: Plan) -> list[str]:
         restart = f" [restarts food on {plan.describe_nodes(change.restarts)}]" if change.restarts else ""
         marks = f" [whole cluster]{restart}" if change.whole_cluster else restart
         lines += [f"{number:3}. {change.text}.{marks}", f"     {change.command}"]
+    if text := disruption(plan):
+        lines.append(f"The plan {text}.")
     return [*lines, *plan.notes, *restart_advice(plan)]
+
+
+def disruption(plan: Plan) -> str:
+    """Return what the plan does to running resources, as the rest of a sentence that begins "The plan", or ""."""
+    parts = []
+    if plan.restarts:
+        at_once = " at once" if len(plan.restarts) > 1 else ""
+        parts.append(f"restarts food on {plan.describe_nodes(plan.restarts)}{at_once}")
+    if others := [f"{name} on {', '.join(nodes)}" for name, nodes in plan.other_stops.items()]:
+        parts.append(f"stops, restarts or moves {'; '.join(others)}")
+    if plan.stops is None:
+        parts.append("may restart any resource, because crm_simulate failed to simulate it")
+    return ", and ".join(parts)
 
 
 def restart_advice(plan: Plan) -> Iterator[str]:

@@ -11,7 +11,9 @@ from xml.etree import ElementTree
 
 from food.client.endpoints import DEFAULT_RESOURCE
 from food.client.errors import Refused, Unavailable
+from food.foodctl.doctor.estimate.failover_time import FENCE_DEVICE_S
 from food.foodctl.endpoints import PORT_DEFAULT
+from food.foodctl.facts.fence_delays import POWER_OFF_S
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import food_resources
 from food.foodctl.pacemaker import cli
@@ -29,11 +31,23 @@ class Declaration(NamedTuple):
     reloadable: bool
 
 
+class FenceTimes(NamedTuple):
+    """How long a fence device takes, counted from the start of its agent, after all fencing delays."""
+
+    power_off_s: float  # until the node is off: determines the fencing delays
+    report_s: float  # until the device reports success: determines failover_s and the fencing timeout
+
+    @classmethod
+    def from_power_off(cls, power_off_s: float) -> FenceTimes:
+        """Return the times of a device that needs as long as the assumed one to verify that the node is off."""
+        return cls(power_off_s, power_off_s + FENCE_DEVICE_S - POWER_OFF_S)
+
+
 class Request(NamedTuple):
     name: str  # the ID of the resource, which may not exist yet
     parameters: Mapping[str, str]  # an empty value unsets the parameter
     declared: Mapping[str, Declaration]
-    fence_s: float | None = None  # how long the fence device takes; None if the operator did not say
+    fence_times: FenceTimes | None = None  # None if they are unknown
     shorten_delay: bool = False
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.foodctl.doctor.checks import sbd_quorum
-from food.foodctl.doctor.finding import DANGER, LOSS, WARNING, Finding
+from food.foodctl.doctor.finding import DANGER, LOSS, NOTE, WARNING, Finding
 from food.foodctl.facts import fence_delays, fence_devices
-from food.foodctl.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
+from food.foodctl.facts.fence_delays import POWER_OFF_S, PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
 from food.foodctl.facts.locations import is_pair
-from food.foodctl.facts.model import Facts
+from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Resource, is_false, score
 from food.foodctl.pacemaker.commands import join_commands
@@ -95,16 +95,21 @@ def _race(facts: Facts) -> Iterator[Finding]:
         waits = bool(priority_s and weights)
     # Pacemaker drops the priority's delay when it passes to a fencing level above 1, even if there is no level 1.
     waits = waits and all("1" in fence_devices.usable_by_level(facts, node) for node in facts.nodes)
-    recipe = _recommended_delay_commands(facts, first, priority_s)
+    recipe = _recommended_delay_commands(
+        facts, first, priority_s if priority_s >= 2 * TIE_DELAY_S else PRIORITY_DELAY_S
+    )
+    food = max(food_resources(facts.cib), key=lambda one: bool(score(one.option("priority"))))
+    causes = fence_delays.tie_causes(facts, food) if priority_s and weights else ["no priority delays a fencing"]
     if not lead_s and not waits:
         text = "neither node waits before it fences the other, so a broken link can turn both off"
         yield Finding(
             DANGER, "no-fencing-delay", text, "Add a fencing delay, so that one node wins a fence race", recipe
         )
-    elif not lead_s and fence_delays.can_priorities_tie(facts.cib):
-        text = "a move can give both nodes the same priority, and then neither waits before it fences the other"
+    elif lead_s <= TIE_DELAY_S and causes and food.promotable:
+        text = f"{causes[0]}, so a fence race can be decided by only {lead_s:g} s, and turn both nodes off"
+        remedy = "Let one node wait longer than your fence device takes, with `foodctl setup --fence-s SECONDS`"
         yield Finding(
-            WARNING, "no-fencing-delay", text, "Add a small fencing delay that breaks the tie in a fence race", recipe
+            WARNING, "no-fencing-delay", text, f"{remedy}{' or, for a fast device' if recipe else ''}", recipe
         )
     elif priority_s and weights and 2 * lead_s > priority_s:  # the margin that Pacemaker's manual asks for
         text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
@@ -113,48 +118,55 @@ def _race(facts: Facts) -> Iterator[Finding]:
 
 
 def _long_delay(facts: Facts) -> Iterator[Finding]:
-    """Yield a finding if the fencing of a lost node, and so the failover, can be delayed by more than DELAY_S_MAX."""
+    """Yield a finding if the fencing of a lost node, and so the failover, can be delayed by more than DELAY_S_MAX.
+
+    Delays of the form that `foodctl setup` gives them are accepted at any length: a slow fence device needs them.
+    """
     if not facts.foods or len(facts.nodes) < 2 or is_false(facts.cib.option("stonith-enabled")):
         return
     first = [fence_delays.first_level(facts, node) for node in facts.nodes]
     priority_s = fence_delays.possible_priority_delay_s(facts)
-    devices_s = max(fence_delays.delay_range_s(level, node)[1] for level, node in zip(first, facts.nodes, strict=True))
+    ranges = [fence_delays.delay_range_s(level, node) for level, node in zip(first, facts.nodes, strict=True)]
+    devices_s = max(most for _, most in ranges)
     delay_s = priority_s + devices_s
     if delay_s <= DELAY_S_MAX or not all(first):
         return
+    level, removals = WARNING, fence_delays.device_delay_commands(facts.commands, first)
     if fence_delays.can_race(facts):
         msgwait_s = max(facts.sbd.msgwait_s.values(), default=0.0)
         enough_s = max(SLOW_DEVICE_S, int(msgwait_s) + TIE_DELAY_S + 1)  # sbd may take that long to turn a node off
-        if delay_s <= enough_s + TIE_DELAY_S:
+        only_breaks_tie = fence_delays.is_tie_break(ranges, devices_s) and 2 * devices_s <= priority_s
+        if delay_s <= enough_s + TIE_DELAY_S or devices_s <= TIE_DELAY_S or only_breaks_tie:
             return
         remedy = (
             f"Shorten the delays, but keep {PRIORITY_DELAY} longer than your fence device takes to switch a node off "
             f"({PRIORITY_DELAY_S} s is enough for a fast one)"
         )
-        commands = []
-        if devices_s > TIE_DELAY_S:  # otherwise the delay was probably chosen for a slow device, as with --fence-s
-            if not max(2 * TIE_DELAY_S, msgwait_s + TIE_DELAY_S) <= priority_s <= enough_s:
-                commands.append(facts.commands.option(PRIORITY_DELAY, f"{enough_s}s"))
-            commands.append(_recommended_delay_commands(facts, first, enough_s))
+        is_suitable = max(2 * TIE_DELAY_S, msgwait_s + TIE_DELAY_S) <= priority_s <= enough_s
+        command = _recommended_delay_commands(facts, first, priority_s if is_suitable else enough_s)
+        if not all(removals):  # setup then keeps the devices' delays, and must outweigh them
+            level = NOTE
     else:
         remedy = "Remove the delays, because quorum decides which nodes may fence"
-        commands = [facts.commands.option(PRIORITY_DELAY, "")] if priority_s else []
-        commands += fence_delays.device_delay_commands(facts, first)
+        command = join_commands(*([facts.commands.option(PRIORITY_DELAY, "")] if priority_s else []), *removals)
     text = f"fencing can be delayed by {delay_s:g} s, and the loss of a node stops writes for that much longer"
-    yield Finding(WARNING, "long-fencing-delay", text, remedy, join_commands(*commands))
+    yield Finding(level, "long-fencing-delay", text, remedy, command)
 
 
-def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], priority_s: float) -> str:
+def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], priority_s: int) -> str:
     """Return the shell commands that set the fencing delays recommended for two nodes.
 
     With them the primary wins a fence race, or one fixed node if the priorities are equal. `first` holds the devices
-    that are tried first against each node, and `priority_s` is the current `priority-fencing-delay`.
+    that are tried first against each node, and `priority_s` is the `priority-fencing-delay` that would do without ties.
     """
-    commands, food = [], facts.foods[0].resource
-    if priority_s < 2 * TIE_DELAY_S:
-        commands.append(facts.commands.option(PRIORITY_DELAY, f"{PRIORITY_DELAY_S}s"))
+    commands, food, tie_s = [], facts.foods[0].resource, TIE_DELAY_S
+    if fence_delays.tie_causes(facts, food):  # the tie needs the same margin as the priority
+        tie_s = max(priority_s - TIE_DELAY_S, int(max([POWER_OFF_S, *facts.sbd.msgwait_s.values()])) + 1)
+        priority_s = 2 * tie_s
+    if priority_s != fence_delays.priority_delay_s(facts.cib):
+        commands.append(facts.commands.option(PRIORITY_DELAY, f"{priority_s}s"))
     if not score(food.option("priority")):
         commands.append(facts.commands.meta(food.id, "priority", "1"))
     winner = fence_delays.tie_winner(facts)
-    tie = {first[facts.nodes.index(winner)][0].id: f"{winner}:{TIE_DELAY_S}s"}
-    return join_commands(*commands, *fence_delays.device_delay_commands(facts, first, tie))
+    tie = {first[facts.nodes.index(winner)][0].id: f"{winner}:{tie_s}s"}
+    return join_commands(*commands, *fence_delays.device_delay_commands(facts.commands, first, tie))

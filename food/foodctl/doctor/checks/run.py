@@ -9,6 +9,7 @@ from food.foodctl.doctor.checks import (
     failover,
     failover_s,
     fencing,
+    fencing_failures,
     installation,
     management,
     outage,
@@ -29,7 +30,8 @@ def run_checks(facts: Facts, *, include_host: bool = False) -> list[Finding]:
     """
     pair = any(is_pair(facts, food) for food in facts.foods) if facts.foods else len(facts.nodes) == 2
     general = [*management.examine_cluster(facts), *fencing.examine(facts, pair), *quorum.examine(facts)]
-    findings = [*general, *consensus.examine(facts), *(examine_host(facts) if include_host else ())]
+    findings = [*general, *fencing_failures.examine(facts), *consensus.examine(facts)]
+    findings += examine_host(facts) if include_host else ()
     for food in facts.foods:
         own = [*management.examine(facts, food), *placement.examine(facts, food)]
         findings = [*outage.examine(facts, food), *findings]

@@ -11,7 +11,7 @@ from food.client.defaults import FAILOVER_S_MAX, default_timeout_s, default_ttl_
 from food.foodctl.doctor.estimate.pause import NoEstimate, longest_pause_s
 from food.foodctl.facts.model import Facts, FoodResource
 
-FENCE_DEVICE_S = 5  # what a fence device is assumed to take to turn a node off
+FENCE_DEVICE_S = 5  # what a fence device is assumed to take until it reports success
 MARGIN_S = 3  # for a busy machine: the model's processing times are those of idle ones
 PATRONI_MARGIN_S = 6  # Patroni gives up as much as 3 s before its retry_timeout
 PATRONI_LOOP_WAIT_S = 5  # short, because it adds to ttl

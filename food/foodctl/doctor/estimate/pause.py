@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from food.foodctl.doctor.estimate.pause_model import TRANSITION_DELAY, UPDATES_PENDING_S, Fencing, Settings, pause_terms
-from food.foodctl.facts import fence_agents, fence_delays, fence_devices, locations
+from food.foodctl.facts import fence_agents, fence_delays, fence_devices, fence_timeouts, locations
 from food.foodctl.facts.model import Facts, FoodResource, Sbd, Totem
 from food.foodctl.pacemaker.cib import Cib, Resource, is_false, seconds
 
@@ -207,10 +207,10 @@ def _waits(facts: Facts, method: list[Resource], node: str, longest: bool) -> Fe
 
 
 def _kdump_timeout_s(cib: Cib, device: Resource) -> float:
-    """Return how long fence_kdump waits: its `timeout` parameter, or Pacemaker's fencing timeout if that is shorter."""
-    for_action = seconds(device.parameters.get(f"pcmk_{fence_devices.requested_action(cib)}_timeout"))
-    limit_s = for_action or fence_devices.fencing_timeout_s(cib)
-    return min(seconds(device.parameters.get("timeout")) or KDUMP_TIMEOUT_S, limit_s)
+    """Return how long fence_kdump waits. If it fails within 70% of Pacemaker's timeout, it runs again 1 s later."""
+    limit_s = fence_timeouts.limit_s(cib, device, [device])
+    once_s = seconds(device.parameters.get("timeout")) or KDUMP_TIMEOUT_S
+    return min(2 * once_s + 1 if once_s < 0.7 * limit_s else once_s, limit_s)
 
 
 def _watchdog_timeout_s(cib: Cib, sbd: Sbd) -> float:

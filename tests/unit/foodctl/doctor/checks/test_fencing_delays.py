@@ -9,6 +9,7 @@ import pytest
 from support.misconfigurations import facts_of, recorded
 
 from food.foodctl.doctor.checks import quorum
+from food.foodctl.doctor.finding import DANGER, WARNING
 from food.foodctl.facts.model import Facts, Sbd
 
 OLD, NEW = "3.20.1", "3.20.5"  # the feature sets of Pacemaker 3.0.1 and 3.0.2
@@ -45,10 +46,20 @@ def test_no_command_shortens_the_delay_that_a_slow_device_needs() -> None:
     def with_sbd(facts: Facts) -> dict[str, list[str]]:
         return commands(dataclasses.replace(facts, sbd=Sbd({"fencing": 30.0})))
 
-    assert commands(cluster("32s", pcmk_delay_base="n1:1s")) == {"long-fencing-delay": [""]}
+    assert commands(cluster("32s", pcmk_delay_base="n1:1s")) == {}
     assert with_sbd(cluster("32s", pcmk_delay_base="n1:1s")) == {}
     shorten, _ = with_sbd(cluster("60", pcmk_delay_max="30"))["long-fencing-delay"]
     assert shorten == "pcs property set priority-fencing-delay=32s"
+
+
+def test_a_tie_needs_more_than_a_token_delay() -> None:
+    def with_a_rival(facts: Facts) -> dict[str, list[str]]:
+        next(one for one in facts.cib.resources if one.id == "fencing").meta["priority"] = ("1", "")
+        return commands(facts)
+
+    remedy = ["pcs property set priority-fencing-delay=8s", "pcs stonith update fencing pcmk_delay_base=n1:4s"]
+    assert with_a_rival(cluster("5s", pcmk_delay_base="n1:1s")) == {"no-fencing-delay": remedy}
+    assert with_a_rival(cluster("8s", pcmk_delay_base="n1:4s")) == {}
 
 
 def test_delays_are_removed_if_quorum_decides() -> None:
@@ -75,6 +86,7 @@ def test_delays_are_removed_if_quorum_decides() -> None:
 @pytest.mark.parametrize("nodes", ["db db2", "db2 db"])
 def test_a_tie_is_broken_as_the_fencer_does_it(nodes: str, device: dict[str, str], breaks_tie: list[str]) -> None:
     for feature_set in (OLD, NEW):
-        remedy = commands(cluster("0", nodes, feature_set, **device)).get("no-fencing-delay")
-        assert (remedy is None) == (feature_set in breaks_tie)
-        assert remedy is None or remedy[-1].endswith(" pcmk_delay_base=db2:1s")
+        [finding] = quorum.examine(cluster("0", nodes, feature_set, **device))
+        # A lead of 1 s is enough only for a very fast device.
+        assert (finding.name, finding.level) == ("no-fencing-delay", WARNING if feature_set in breaks_tie else DANGER)
+        assert finding.command.endswith(" pcmk_delay_base=db2:1s")

@@ -25,6 +25,7 @@ from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.estimate.failover_time import Timeouts, application_timeouts, recommended_failover_s
 from food.foodctl.doctor.estimate.pause import Estimate, NoEstimate, Pause, estimate_pause
 from food.foodctl.doctor.estimate.pause_model import Fencing, Settings, pause_terms
+from food.foodctl.doctor.finding import DANGER
 from food.foodctl.facts import gather, sbd_config
 from food.foodctl.facts.model import Facts, Forecast, Outage, Sbd
 from food.foodctl.facts.sbd_config import read_sbd
@@ -151,6 +152,22 @@ def test_a_kdump_level_must_time_out_first() -> None:
     assert waits(loss(cluster(KDUMP, options={"stonith-timeout": "20s"})))["kdump"] == 20
 
 
+@pytest.mark.parametrize(
+    ("parameters", "kdump_s"),
+    [
+        ({"timeout": "10"}, 21),
+        ({"timeout": "30"}, 60),
+        ({"timeout": "45"}, 45),
+        ({"timeout": "120", "pcmk_off_timeout": "120"}, 120),
+        ({"timeout": "120", "pcmk_reboot_timeout": "120"}, 60),
+    ],
+)
+def test_kdump_is_tried_twice_within_the_timeout_for_off(parameters: dict[str, str], kdump_s: float) -> None:
+    facts = cluster(KDUMP)
+    next(one for one in facts.cib.resources if one.id == "kdump").parameters.update(parameters)
+    assert waits(loss(facts))["kdump"] == kdump_s
+
+
 def test_the_priority_delay_applies_only_to_level_1() -> None:
     facts = cluster(TWO)
     topology = SubElement(facts.cib.root.findall("configuration")[0], "fencing-topology")
@@ -170,7 +187,7 @@ def test_the_priority_delay_decides_a_fence_race_only_at_level_1(index, dangers)
 def test_a_device_delay_below_one_second_decides_no_fence_race(delay, dangers):
     facts = cluster("no delay", device={"pcmk_delay_base": delay})
     facts = dataclasses.replace(facts, forecast=Forecast(defaultdict(list), {"n1": 0, "n2": 0}))
-    assert [one.name for one in run_checks(facts)] == dangers
+    assert [one.name for one in run_checks(facts) if one.level == DANGER] == dangers
 
 
 def test_sbd_waits_for_msgwait_or_the_watchdog_timeout() -> None:
