@@ -15,7 +15,7 @@ from food.foodctl.facts import fence_devices
 from food.foodctl.facts.culprits import blame, find_culprits
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import Facts
-from food.foodctl.facts.scheduler import Action, Scheduler
+from food.foodctl.facts.scheduler import DISTURBING, Action, Scheduler
 from food.foodctl.interface import RESTART_S
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Cib, Resource
@@ -24,8 +24,6 @@ from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, preference
 from food.foodctl.promoted_role import choose_target
 from food.foodctl.restart.view import View
-
-DISTURBING = ("stop", "demote", "migrate_to")  # every move or restart of a resource includes one of these actions
 
 
 class Plan(NamedTuple):
