@@ -25,7 +25,7 @@ CLUSTER_WIDE = (Kind.WRITES, Kind.MEMBERS, Kind.DIFFERS, Kind.QUOTA, Kind.IMPORT
 class Baseline:
     """What worked before a change: the conditions that food's nodes had, and the other resources that ran.
 
-    `food` is None if the resource did not exist.
+    If `food` is None, such as before its first start, only the other resources are compared.
     """
 
     def __init__(self, cib: Cib, food: FoodResource | None) -> None:

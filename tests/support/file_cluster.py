@@ -24,7 +24,7 @@ from food.foodctl.facts.model import Facts, FoodResource, Forecast, Sbd
 from food.foodctl.interface import print_result
 from food.foodctl.pacemaker import cli
 from food.foodctl.pacemaker.cib import Cib, Resource
-from food.foodctl.setup import command, draft, request
+from food.foodctl.setup import command, draft
 
 
 class FileCluster:
@@ -40,7 +40,7 @@ class FileCluster:
         agent.chmod(0o755)
         monkeypatch.setenv("CIB_file", str(self.path))
         monkeypatch.setattr(os, "geteuid", lambda: 0)
-        monkeypatch.setattr(request, "AGENT", str(agent))
+        monkeypatch.setattr("food.foodctl.pacemaker.agent.AGENT", str(agent))
         monkeypatch.setattr(draft, "SCRATCH_PREFIX", f"{directory}/scratch-")
         monkeypatch.setattr(gather, "read_cluster", self.facts)
         monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: FoodResource(resource, {}))
@@ -49,7 +49,7 @@ class FileCluster:
         monkeypatch.setattr(gather, "read_sbd", lambda _: Sbd(self.msgwait_s))
         monkeypatch.setattr(gather, "run", self._run)
         monkeypatch.setattr(
-            command, "_wait_and_report", lambda options, _, __, fields: int(not print_result(options, "", fields))
+            command, "_wait_and_report", lambda options, *others: int(not print_result(options, "", others[-1]))
         )
 
     def skip_simulations(self, *, of_plans: bool = True) -> None:

@@ -10,11 +10,13 @@ from typing import Any
 
 from food.client.errors import FoodError, Refused, Unavailable
 from food.client.text import escape_line
+from food.foodctl.baseline import Baseline
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.command import ENDANGERED
 from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
 from food.foodctl.doctor.finding import DANGER
 from food.foodctl.facts import gather
+from food.foodctl.facts.model import food_resources
 from food.foodctl.interface import (
     OUTCOME_UNKNOWN,
     REFUSED,
@@ -45,7 +47,7 @@ def do_setup(options: argparse.Namespace) -> int:
         raise ValueError("CIB_shadow is set, but setup works only on the live cluster: leave the shadow CIB first")
     with scratch_directory() as directory:
         try:
-            plan = _plan_and_commit(options, directory)
+            plan, baseline = _plan_and_commit(options, directory)
         except refusals.Unsafe as error:
             for finding in error.findings if options.output == "text" else ():
                 warn(finding.line())
@@ -65,15 +67,18 @@ def do_setup(options: argparse.Namespace) -> int:
             print_result(options, "Nothing was changed, because of --dry-run.", fields)
             return 0
         try:
-            return _wait_and_report(options, plan, directory, fields)
+            return _wait_and_report(options, plan, baseline, directory, fields)
         except (FoodError, OSError, ValueError) as error:  # from now on, no other exit code may claim "unchanged"
             so_far = "The plan was applied" if changed else "Nothing was changed"
             text = f"{error}. {so_far}; run this command again to go on waiting"
             return report_error(options, text, OUTCOME_UNKNOWN if changed else UNAVAILABLE, **fields)
 
 
-def _plan_and_commit(options: argparse.Namespace, directory: str) -> Plan:
-    """Show the plan and, unless this is a dry run, ask and apply it. Plan again if the cluster changes first."""
+def _plan_and_commit(options: argparse.Namespace, directory: str) -> tuple[Plan, Baseline]:
+    """Show the plan and, unless this is a dry run, ask and apply it. Plan again if the cluster changes first.
+
+    Return the plan, and what worked just before it was applied.
+    """
     declared = read_declarations()
     parameters = parse_parameters(options.parameters, declared)
     fence_times = FenceTimes.from_power_off(options.fence_s) if options.fence_s else None
@@ -90,11 +95,14 @@ def _plan_and_commit(options: argparse.Namespace, directory: str) -> Plan:
                 warn("the cluster has changed meanwhile, so the plan has changed, too")
             _show(options, report.plan_lines(plan))
             if options.dry_run or not plan.changes:
-                return plan
+                return plan, Baseline(facts.cib, None)
             _ask(options, plan)
             confirmed = plan
+        existing = next((resource for resource in food_resources(facts.cib) if resource.id == name), None)
+        food = gather.ask_daemons(existing, gather.DAEMONS_S) if existing else None
+        baseline = Baseline(gather.read_cib(), food)
         if draft.commit():
-            return plan
+            return plan, baseline
     raise Unavailable(
         "nothing was changed: someone else keeps changing the configuration. Run this command again later"
     )
@@ -108,11 +116,13 @@ def _ask(options: argparse.Namespace, plan: Plan) -> None:
     confirm(options, "Apply the plan, with these restarts?" if disruption else "Apply the plan?")
 
 
-def _wait_and_report(options: argparse.Namespace, plan: Plan, directory: str, fields: dict[str, Any]) -> int:
+def _wait_and_report(
+    options: argparse.Namespace, plan: Plan, baseline: Baseline, directory: str, fields: dict[str, Any]
+) -> int:
     food = plan.facts.foods[0]
     if plan.changes:
         _show(options, ["The plan is applied. Waiting until a failover would work."])
-    health = Readiness(food, directory).wait(options.timeout or SETUP_S)
+    health = Readiness(food, baseline, directory).wait(options.timeout or SETUP_S)
     facts = gather.gather_facts(food.resource.id)
     findings, steps = run_checks(facts, include_host=True), list(report.remaining_steps(facts))
     is_safe = all(finding.level != DANGER for finding in findings)

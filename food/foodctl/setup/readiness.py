@@ -1,52 +1,93 @@
-"""Wait until Pacemaker has carried out a change, and food would survive the loss of any node."""
+"""Wait until Pacemaker has carried out a change, all works, and food would survive the loss of any node."""
 
 from __future__ import annotations
 
 import functools
 import time
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 from food.client.client import Client
 from food.client.errors import Unavailable
+from food.client.status import Status
+from food.conditions.catalog import Code
+from food.foodctl.baseline import GATEWAY_FAULTS, Baseline
 from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
 from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.facts import causes, gather, locations, scheduler
-from food.foodctl.facts.model import FoodResource
+from food.foodctl.facts.model import Facts, FoodResource
 from food.foodctl.health import OK, Health, probe
+from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli
 
 POLL_S = 0.5
-# Once a failover would work, wait this long for the rest: a warning that ends by itself, or a reload. Pacemaker can
-# lose a reload, which the next monitor then makes up for.
-SETTLE_S = 15.0
+REPORT_EVERY_S = 10.0  # how often the wait prints its reason
+SETTLE_S = 15.0  # once all is done, wait this long for an unrelated warning that may end by itself
+# A fault that has lasted this long needs an operator. Until then, a peer may connect, the gateway may recover, or the
+# next monitor may make up for a reload that Pacemaker has lost.
+FAULT_S = 30.0
+# With one of these conditions, a parameter is not in effect. So it is a fault even if it is older than the change.
+NOT_IN_EFFECT = (*GATEWAY_FAULTS, Code.SETTING_REPLACED, Code.START_WOULD_FAIL)
+
+
+class Reading(NamedTuple):
+    """The result of looking at the cluster once."""
+
+    health: Health | None = None  # None unless a failover would work
+    faults: Sequence[str] = ()  # what should end within FAULT_S
+    pending: Sequence[str] = ()  # what may take long, such as the start of another resource
+
+    @property
+    def reasons(self) -> str:
+        return "; ".join(dict.fromkeys([*self.faults, *self.pending]))
 
 
 class Readiness:
     """An observer of one food resource, which is given with the parameters that it should have."""
 
-    def __init__(self, food: FoodResource, directory: str) -> None:
-        self._food, self._directory = food, directory
+    def __init__(self, food: FoodResource, baseline: Baseline, directory: str) -> None:
+        self._food, self._baseline, self._directory = food, baseline, directory
 
     def wait(self, timeout_s: float) -> Health:
-        """Return food's health once a failover would work. Otherwise raise Unavailable with the reason."""
-        deadline, ready_at = time.monotonic() + timeout_s, None
+        """Return food's health once a failover would work, its parameters are in effect, and nothing has regressed.
+
+        Otherwise raise Unavailable with the reason.
+        """
+        name, began = self._food.resource.id, time.monotonic()
+        reported, done_at, faulty_at = began, None, None
         while True:
-            health, now = self._health_if_ready(), time.monotonic()
-            ready_at = (ready_at or now) if health else None
-            if health and ready_at and (self._is_settled(health) or now >= min(ready_at + SETTLE_S, deadline)):
-                return health
-            if now >= deadline:
-                raise Unavailable(f"{self._food.resource.id} is not ready after {timeout_s:g} s: {self._obstacles()}")
-            if not health:
-                self._check_failures()
+            reading, now = self._read(), time.monotonic()
+            is_late = now - began >= timeout_s
+            done_at = (done_at or now) if reading.health and not reading.reasons else None
+            faulty_at = (faulty_at or now) if reading.faults else None
+            if reading.health and done_at and (reading.health.level == OK or is_late or now >= done_at + SETTLE_S):
+                return reading.health
+            if faulty_at and now >= faulty_at + FAULT_S:
+                raise Unavailable(f"{name} is not ready: {reading.reasons}")
+            if is_late:
+                raise Unavailable(f"{name} is not ready after {timeout_s:g} s: {reading.reasons or self._obstacles()}")
+            if not done_at and now >= reported + REPORT_EVERY_S:
+                warn(f"waiting: {reading.reasons or self._obstacles()}")
+                reported = time.monotonic()
             time.sleep(POLL_S)
 
-    def _health_if_ready(self) -> Health | None:
+    def _read(self) -> Reading:
         # Pacemaker comes first: until it has acted, the daemons' answers describe the state before the change.
-        if self._is_pacemaker_busy():
-            return None
-        health = probe(self._connect, everybody=True)
-        primary = health.status.primary if health.status else None
-        return health if health.serves and primary and primary.failover_ready is not False else None
+        health = None if self._is_pacemaker_busy() else probe(self._connect, everybody=True)
+        facts = gather.read_cluster()
+        if not (health and health.status):
+            self._check_failures(facts)
+            return Reading()
+        food, primary = gather.from_status(self._food.resource, health.status), health.status.primary
+        silent = sorted({*food.unheard, *(node for node in food.members if node not in food.versions)})
+        faults = [*map(str, causes.of_running_nodes(facts, food, silent))]
+        if not (health.serves and primary and primary.failover_ready is not False):
+            self._check_failures(facts)
+            return Reading(faults=faults)
+        faults += self._not_in_effect(food, health.status)
+        starting = (daemon.node for daemon in health.status.nodes.values() if daemon.gateway_starting)
+        pending = [f"the etcd gateway on {node} does not listen yet" for node in starting if not faults]
+        return Reading(health, faults, pending + self._baseline.regressions(facts.cib, food))
 
     def _is_pacemaker_busy(self) -> bool:
         """Return whether the scheduler has actions for food. `crm_resource --wait` would wait for all resources."""
@@ -57,15 +98,17 @@ class Readiness:
         except scheduler.FAILED:  # for example while the CIB is synchronized
             return True
 
-    def _is_settled(self, health: Health) -> bool:
-        assert health.status
-        outdated = gather.from_status(self._food.resource, health.status).outdated  # they report no failover_s
-        reported = {daemon.failover_s or 0 for daemon in health.status.nodes.values() if daemon.node not in outdated}
-        return health.level == OK and reported <= {failover_s_in_effect(self._food)}
+    def _not_in_effect(self, food: FoodResource, status: Status) -> Iterator[str]:
+        """Yield each sign that a node does not run with the parameters that it should have."""
+        yield from (f"{node}: {condition}" for node, condition in food.conditions if condition.code in NOT_IN_EFFECT)
+        wanted = failover_s_in_effect(self._food)
+        for daemon in status.nodes.values():
+            if wanted and daemon.failover_s != wanted and daemon.node not in food.outdated:  # those report no value
+                yield f"{daemon.node} has not applied failover_s={wanted}: see crm_mon -A1f"
 
-    def _check_failures(self) -> None:
+    def _check_failures(self, facts: Facts) -> None:
         """Raise Unavailable if Pacemaker has given up on a node, so that waiting cannot help."""
-        facts, resource = gather.read_cluster(), self._food.resource
+        resource = self._food.resource
         nodes = self._food.members or locations.hosts(facts, resource)
         if failures := [failure for node in nodes if (failure := causes.failure(facts, resource, node))]:
             raise Unavailable(causes.joined(failures))

@@ -16,11 +16,10 @@ from food.foodctl.endpoints import PORT_DEFAULT
 from food.foodctl.facts.fence_delays import POWER_OFF_S
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import food_resources
-from food.foodctl.pacemaker import cli
+from food.foodctl.pacemaker import agent, cli
 from food.foodctl.pacemaker.cib import Cib, Resource, is_true
 from food.foodctl.parameters import in_effect, is_external
 
-AGENT = "/usr/lib/ocf/resource.d/food/food"
 VALID_ID = re.compile(r"[A-Za-z_][\w.-]*", re.ASCII)  # as pcs accepts them
 
 
@@ -53,7 +52,7 @@ class Request(NamedTuple):
 
 def read_declarations() -> dict[str, Declaration]:
     try:
-        metadata = ElementTree.fromstring(cli.run(AGENT, "meta-data"))
+        metadata = ElementTree.fromstring(cli.run(agent.AGENT, "meta-data"))
     except (Unavailable, ElementTree.ParseError) as error:
         raise Refused(f"food's resource agent cannot be run ({error}): install food on every node first") from None
     return {
@@ -115,12 +114,7 @@ def differences(request: Request, existing: Resource | None) -> dict[str, str]:
 
 def validate(cib: Cib, resource: Resource) -> None:
     """Raise ValueError unless the resource could start on this node, beside the cluster's other food resources."""
-    variables = [f"OCF_RESKEY_{name}={value}" for name, value in resource.parameters.items()]
-    variables += [f"OCF_RESOURCE_INSTANCE={resource.id}", "OCF_EXIT_REASON_PREFIX=food: "]
-    try:
-        cli.run("env", *variables, AGENT, "validate-all")
-    except cli.CliFailed as error:
-        raise ValueError(str(error).removeprefix("env: food: ")) from None
+    agent.validate(resource)
     own = _claims(resource)
     for other in food_resources(cib):
         if other.id != resource.id and (shared := sorted(own.keys() & _claims(other).keys())):

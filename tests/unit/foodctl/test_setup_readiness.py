@@ -7,6 +7,7 @@ import pytest
 
 from food.client.errors import Unavailable
 from food.client.status import Status
+from food.foodctl.baseline import Baseline
 from food.foodctl.facts import gather
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.health import OK, Health
@@ -36,7 +37,8 @@ def wait(monkeypatch, tmp_path):
         monkeypatch.setattr(gather, "read_cluster", lambda: Facts(cib, {"nodelist.node.0.name": "n1"}, (), 0, ""))
         monkeypatch.setattr(readiness, "probe", lambda *_, **__: HEALTHY)
         monkeypatch.setattr(readiness, "POLL_S", 0)
-        return readiness.Readiness(FoodResource(food_resources(cib)[0], {}), str(tmp_path)).wait(timeout_s)
+        food = FoodResource(food_resources(cib)[0], {})
+        return readiness.Readiness(food, Baseline(cib, None), str(tmp_path)).wait(timeout_s)
 
     return wait
 
