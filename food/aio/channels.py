@@ -15,34 +15,25 @@ import select
 import time
 import warnings
 import weakref
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
 import zmq
 
-from food.client.channels import CLOSE_WAIT_S, CLOSED, EVENTS, FORKED, POLL_MS, POLLIN, Settings, Sockets, StatusQuery
+from food.client.channels import CLOSE_WAIT_S, StatusQuery
 from food.client.connection import Connection
 from food.client.errors import FoodError, OutcomeUnknown, Unavailable
-from food.client.retry import REQUESTER_SHIFT, Outcome, Request, Requester, is_reply, parse_reply
+from food.client.retry import REQUESTER_SHIFT, Outcome, Request, Requester
+from food.client.sockets import CLOSED, EVENTS, FORKED, POLL_MS, POLLIN, SHARED_QUEUE_MAX, Settings, Sockets
 from food.client.status import Status
-from food.shared.wire.codec import BATCH_BYTES, BATCH_PARTS_MAX, pack_batch
 
 SIGNALS_MAX = 16  # epoll events per call; the event loop reports the rest in its next iteration
 POLL_S = POLL_MS / 1000
-BATCH_ID = 1 << 61  # the ID of a batch; no attempt has this ID
 
 Done = Callable[[Outcome], None]
 T = TypeVar("T")
-
-
-class Batch:
-    __slots__ = ("bytes", "frames")
-
-    def __init__(self) -> None:
-        self.frames: dict[Requester, bytes] = {}
-        self.bytes = 0
 
 
 class WatchedSockets(Sockets):
@@ -52,10 +43,8 @@ class WatchedSockets(Sockets):
     them, and is the only descriptor that the event loop watches.
     """
 
-    queue_max = 1_000  # every task may have a request in flight; the excess waits for the next `_tick`
-
     def __init__(self, settings: Settings):
-        super().__init__(settings)
+        super().__init__(settings, SHARED_QUEUE_MAX)
         self.epoll = select.epoll()
         self._by_descriptor: dict[int, zmq.Socket[bytes]] = {}
         self._used: set[zmq.Socket[bytes]] = set()  # any call on a socket may consume its edge-triggered signal
@@ -71,41 +60,6 @@ class WatchedSockets(Sockets):
             used, self._used = self._used, set()
             return [(socket, POLLIN) for socket in used if int(socket.get(EVENTS)) & POLLIN]
         return [(self._by_descriptor[descriptor], POLLIN) for descriptor, _ in self.epoll.poll(0, SIGNALS_MAX)]
-
-    def send_all_due(self, requesters: Iterable[Requester], now: float) -> None:
-        """Send each requester's request or retry that is due now.
-
-        Small ones for the same node and user are combined into one batch message, if the node supports that.
-        """
-        batches: dict[tuple[str, bytes | None], Batch] = {}
-        for requester in requesters:
-            if not (target := requester.due(now)):
-                continue
-            frame, to = requester.frame(), (target, requester.request and requester.request.credential)
-            if len(frame) >= BATCH_BYTES or not requester.can_batch:
-                self._send_batch(*to, {requester: frame}, now)
-                continue
-            batch = batches.get(to)
-            if batch is None:
-                if not self.finder.infos.get(target, {}).get("batches"):
-                    self._send_batch(*to, {requester: frame}, now)
-                    continue
-                batch = batches[to] = Batch()
-            batch.frames[requester] = frame
-            batch.bytes += len(frame)
-            if batch.bytes >= BATCH_BYTES or len(batch.frames) == BATCH_PARTS_MAX:
-                self._send_batch(*to, batches.pop(to).frames, now)
-        for to, batch in batches.items():
-            self._send_batch(*to, batch.frames, now)
-
-    def _send_batch(self, target: str, credential: bytes | None, frames: dict[Requester, bytes], now: float) -> None:
-        parts = [*frames.values()]
-        if self._send(target, pack_batch(BATCH_ID, "b", parts) if len(parts) > 1 else parts[0], credential):
-            for requester in frames:
-                requester.on_sent(target, now)
-        else:
-            for requester in frames:
-                requester.on_unsendable(now)
 
     def disconnect(self) -> None:
         """Close all connections, including half-opened ones. They are opened again on demand."""
@@ -206,8 +160,9 @@ class Channels:
         self._sockets = WatchedSockets(settings)
         self.defaults = self._sockets.finder.defaults
         self._abandoned: list[int] = []  # sessions to close before the next write of any requester
-        self._requesters = [Requester(self._sockets.finder, self._abandoned)]
-        self._idle = self._requesters[:]
+        self._waits_for_restore = settings.waits_for_restore
+        self._requesters: list[Requester] = []
+        self._idle = [self._new_requester()]
         self._in_flight: dict[Requester, Done] = {}
         self._awaited: dict[asyncio.Future[Outcome], Request] = {}  # by `run`, until its task has resumed
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -386,7 +341,8 @@ class Channels:
             done(Outcome(None, error_for(request)))
 
     def _new_requester(self) -> Requester:
-        self._requesters.append(Requester(self._sockets.finder, self._abandoned, len(self._requesters)))
+        number = len(self._requesters)
+        self._requesters.append(Requester(self._sockets.finder, self._abandoned, number, self._waits_for_restore))
         return self._requesters[-1]
 
     def _end(self, requester: Requester, outcome: Outcome) -> None:
@@ -452,15 +408,8 @@ class Channels:
             self._tick_by(now + POLL_S, now)
 
     def _receive_from(self, ready: list[tuple[Any, int]], now: float) -> None:
-        for endpoint, frame in self._sockets.receive(ready):
-            reply = parse_reply(frame)
-            if reply and reply.attempt != BATCH_ID:
-                self._take(endpoint, reply, now)
-            elif reply and reply.code == 0 and type(reply.result) is list:
-                for part in filter(is_reply, reply.result):
-                    self._take(endpoint, part, now)
-            elif reply:  # the node now runs a version without batches; the parts count as lost and are resent singly
-                self._sockets.finder.infos.get(endpoint, {}).pop("batches", None)
+        for endpoint, reply in self._sockets.replies(ready):
+            self._take(endpoint, reply, now)
 
     def _take(self, endpoint: str, reply: Sequence[Any], now: float) -> None:
         """Pass a node's reply to the requester that sent the request, then finish or continue that request."""

@@ -103,6 +103,12 @@ class PrimaryFinder:
         self._seeking_since: float | None = None  # when the current search for a primary began
         self._lower_since: float | None = None  # since when only epochs below the target's are claimed
 
+    def sibling(self) -> PrimaryFinder:
+        """Return a finder for another thread of the same client, which shares the known members and the defaults."""
+        finder = PrimaryFinder(self.configured, self.probe_every_s)
+        finder.others, finder.defaults = self.others, self.defaults
+        return finder
+
     @property
     def endpoints(self) -> list[str]:
         return [*self.configured, *self.learned]

@@ -37,6 +37,14 @@ class FoodError(Exception):
     reason = ""
     detail = ""
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle and copy the error without calling `__init__`, whose arguments differ between the subclasses."""
+        return _rebuild_error, (type(self), self.args), vars(self)
+
+
+def _rebuild_error(kind: type[FoodError], args: tuple[Any, ...]) -> FoodError:
+    return kind.__new__(kind, *args)
+
 
 class Unavailable(FoodError):
     """No suitable node could be reached in time. The request was not executed, and will not be."""
@@ -120,7 +128,10 @@ class OlderNode(ProtocolError):
 
 
 class Refused(FoodError):
-    """The request is not possible in the current state. The message gives the reason and the remedy."""
+    """The request is not possible in the current state. The message gives the reason and the remedy.
+
+    While a restore is in progress, the client repeats the request, and raises this only at the timeout.
+    """
 
 
 class ListChanged(Refused):

@@ -94,6 +94,8 @@ class ChunkedExport(NamedTuple):
 class Keys:
     """The base class of `Client`, with the operations on keys, watches and leases."""
 
+    _waits_for_restore = True  # food's own tools that must report a restore at once override this
+
     def __init__(
         self,
         endpoints: Sequence[str] | None = None,
@@ -122,7 +124,8 @@ class Keys:
         # A subclass that defines `timeout_s` itself hides the property, so its default cannot come from the cluster.
         self._overrides_timeout = type(self).timeout_s is not Keys.timeout_s
         self.timeout_s = TIMEOUT_S if timeout_s is None and self._overrides_timeout else timeout_s
-        self._channels = Channels(Settings(endpoints or default_endpoints(node_id), node_id, key_file))
+        endpoints = endpoints or default_endpoints(node_id)
+        self._channels = Channels(Settings(endpoints, node_id, key_file, self._waits_for_restore))
         self._cluster = ""  # the cluster's name, cached by the first watch or snapshot
 
     @property

@@ -1,6 +1,6 @@
 """The client's retry logic: which node gets a request, when it is resent, and what a reply means.
 
-This module does no I/O and reads no clock. food/client/channels.py drives one Requester per thread;
+This module does no I/O and reads no clock. food/client/channels.py drives one Requester; shared_channel.py,
 food/aio/channels.py and food/foodctl/client_pool.py drive many in one thread. All follow the same steps:
 
 - Start with `requester.submit(request, now, timeout_s)`.
@@ -61,6 +61,10 @@ RESEND_AFTER_S, RESEND_AFTER_S_MAX = 0.5, 8.0
 LARGE_BYTES, LARGE_RESEND_AFTER_S = 64 * 1024, 2.0
 REFUSED_PAUSE_S = 0.02  # before the next attempt at an endpoint that refused one
 BUSY_BACKOFF_S, BUSY_BACKOFF_S_MAX = 0.01, 0.2
+RESTORE_BACKOFF_S, RESTORE_BACKOFF_S_MAX = 0.05, 0.5  # each refused write is a log entry, which slows the restore down
+# A refused request is not repeated this close to its deadline, where a late reply would make its outcome unknown.
+RESTORE_REPLY_S = 0.5
+RESTORE_STEPS = ("import_", "replace_")  # prefixes of a restore's own operations, which must not wait for another one
 WATCH_S = 1.0  # a node replies to a watch within this time, even if nothing has changed
 REQUESTER_SHIFT = 40  # an attempt's id has the requester's number above this bit, and its count of attempts below
 ABANDONED_MAX = 10_000  # sessions that are still to be closed; the servers keep no more
@@ -474,11 +478,18 @@ class Requester:
     or probe.
     """
 
-    def __init__(self, finder: PrimaryFinder, abandoned: list[int] | None = None, number: int = 0):
+    def __init__(
+        self,
+        finder: PrimaryFinder,
+        abandoned: list[int] | None = None,
+        number: int = 0,
+        waits_for_restore: bool = False,
+    ):
         """Create an idle request state machine that uses `finder` to locate the primary.
 
         `abandoned` is a shared list of the IDs of sessions that must be closed before the next write. `number` becomes
-        the high bits of every message ID, so that requesters with different numbers can share connections.
+        the high bits of every message ID, so that requesters with different numbers can share connections. With
+        `waits_for_restore`, a request that is refused because of a restore is repeated until its timeout.
         """
         self.finder = finder
         self.session = Session([] if abandoned is None else abandoned)
@@ -490,6 +501,8 @@ class Requester:
         self._has_default_timeout = False
         self._phase = ""
         self._attempts = number << REQUESTER_SHIFT
+        self._waits_for_restore = waits_for_restore
+        self._refusal: FoodError | None = None  # the current request's latest refusal because of a restore
 
     @property
     def busy(self) -> bool:
@@ -590,6 +603,9 @@ class Requester:
         outcome = self.call.on_reply(attempt, code, result, now, self.finder)
         if outcome is None:
             return None
+        if outcome.error and self._is_worth_waiting_for(outcome.error):
+            self._repeat_later(outcome.error, now)
+            return None
         return self._on_write_outcome(outcome) if self._phase == "write" else self._on_call_outcome(outcome)
 
     def expire(self, now: float) -> Outcome | None:
@@ -611,6 +627,8 @@ class Requester:
             return self._end(Outcome(None, error))
         if now < self.deadline or (self.request and self.request.until_known and self.call.uncertain):
             return None
+        if self._refusal and self.call.pause_until >= self.deadline and not self.call.attempts:
+            return self._end(Outcome(None, self._refusal))
         if self.call.endpoint:
             text = f"{self.request}: no answer from {self.call.endpoint}"
         else:
@@ -629,6 +647,26 @@ class Requester:
         """Abort the current request, for example after Ctrl-C. Its outcome is then unknown."""
         if self.call:
             self._end(Outcome(None, OutcomeUnknown("the request was interrupted, so its outcome is unknown")))
+
+    def _is_worth_waiting_for(self, error: FoodError) -> bool:
+        """Return whether the error is a refusal that passes by itself, and the request should be repeated."""
+        if not self._waits_for_restore or error.reason != Reason.IMPORTING or self._phase not in ("read", "write"):
+            return False
+        return self.request is not None and not self.request.op.startswith(RESTORE_STEPS)
+
+    def _repeat_later(self, refusal: FoodError, now: float) -> None:
+        """Prepare to send the refused request again after a pause, or to fail with `refusal` at its deadline.
+
+        The session has stored the refusal as the result of the write's seq. So no attempt with that seq was or will be
+        executed, and the repetition needs the next one.
+        """
+        if self._phase == "write":
+            self.session.used()
+        self._refusal = refusal
+        self._next_call()
+        assert self.call
+        again_at = now + min(max((now - self.started) / 4, RESTORE_BACKOFF_S), RESTORE_BACKOFF_S_MAX)
+        self.call.pause_until = again_at if again_at + RESTORE_REPLY_S < self.deadline else self.deadline
 
     def _default_deadline(self) -> float:
         is_watch = self.request is not None and self.request.kind == "e"
@@ -690,12 +728,12 @@ class Requester:
             return None
         if error is None or isinstance(error, CompareFailed | PermissionDenied):  # these outcomes consume the seq
             self.session.used()
-            self.call = self.request = None
+            self.call = self.request = self._refusal = None
             return outcome
         return self._end(outcome)
 
     def _end(self, outcome: Outcome) -> Outcome:
         if self._phase == "write" and self.call and (self.call.uncertain or isinstance(outcome.error, OutcomeUnknown)):
             self.session.abandon()
-        self.call = self.request = None
+        self.call = self.request = self._refusal = None
         return outcome

@@ -7,6 +7,7 @@ leaves that lock taken forever. The replacements here share no lock.
 from __future__ import annotations
 
 import _thread
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -47,3 +48,8 @@ class Flag:
 def start(work: Work) -> None:
     """Run `work` in a background thread, which does not keep the process alive."""
     _thread.start_new_thread(work, ())
+
+
+def is_patched_by_gevent(module: str) -> bool:
+    monkey = sys.modules.get("gevent.monkey")
+    return bool(monkey and monkey.is_module_patched(module))

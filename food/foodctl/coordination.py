@@ -82,7 +82,8 @@ def _add_watch(commands: Commands) -> None:
 
 
 def do_watch(options: argparse.Namespace) -> int:
-    with make_client(options) as client, suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop
+    # Ctrl-C is the normal way to stop.
+    with make_client(options, waits_for_restore=True) as client, suppress(KeyboardInterrupt):
         events = client.watch(
             argument_bytes(options.prefix),
             start=argument_bytes(options.start),
@@ -132,7 +133,7 @@ def _add_txn(commands: Commands) -> None:
 def do_txn(options: argparse.Namespace) -> int:
     when = [_parse_condition(text) for text in options.when]
     then, otherwise = ([_parse_operation(text) for text in texts] for texts in (options.then, options.otherwise))
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         done = client.txn(when, then, otherwise)
     ran = then if done else otherwise
     answers = [_result_fields(op, answer) for op, answer in zip(ran, done.answers or [], strict=False)]
@@ -203,28 +204,28 @@ def _add_lease(commands: Commands) -> None:
 
 
 def do_lease_grant(options: argparse.Namespace) -> int:
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         number = client.grant(options.seconds)
     print_result(options, str(number), {"lease": number})
     return 0
 
 
 def do_lease_renew(options: argparse.Namespace) -> int:
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         ttl_s = client.renew(options.lease)
     print_result(options, f"{ttl_s:.15g} s from now", {"ttl_s": ttl_s})
     return 0
 
 
 def do_lease_revoke(options: argparse.Namespace) -> int:
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         revision = client.revoke(options.lease)
     print_result(options, f"revision {revision}", {"revision": revision})
     return 0
 
 
 def do_lease_show(options: argparse.Namespace) -> int:
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         info = client.lease_info(options.lease)
     if info is None:
         raise LeaseLost(f"lease {options.lease} does not exist: it may have expired or been revoked")
@@ -238,7 +239,7 @@ def do_lease_show(options: argparse.Namespace) -> int:
 
 
 def do_lease_list(options: argparse.Namespace) -> int:
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         numbers = client.leases()
     if options.output == "json":
         print(json.dumps(numbers))

@@ -25,9 +25,17 @@ RESTART_S = 300.0  # for each wait of `foodctl restart`, in which a node may hav
 STANDARD_STREAM = "-"  # in place of a file or a value
 
 
-def make_client(options: argparse.Namespace) -> Client:
+class OperatorClient(Client):
+    """A client that gets the refusal at once while a restore is in progress, in order to report or to finish that."""
+
+    _waits_for_restore = False
+
+
+def make_client(options: argparse.Namespace, *, waits_for_restore: bool = False) -> Client:
+    """Create a client from foodctl's options. Commands that stand in for an application wait for a restore to end."""
     endpoints, key_file = resolve_endpoints(options.endpoints, options.id, options.key_file)
-    return Client(endpoints, timeout_s=options.timeout, node_id=options.id, key_file=key_file)
+    kind = Client if waits_for_restore else OperatorClient
+    return kind(endpoints, timeout_s=options.timeout, node_id=options.id, key_file=key_file)
 
 
 def write_private_file(path: str | None, text: str) -> None:

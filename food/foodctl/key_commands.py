@@ -89,7 +89,7 @@ def add_commands(commands: Commands) -> None:
 def do_put(options: argparse.Namespace) -> int:
     key = argument_bytes(options.key)
     value = _read_value() if options.value == STANDARD_STREAM else argument_bytes(options.value)
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         if options.if_revision is None or options.lease:
             revision = client.put(key, value, lease=options.lease, only_if=options.if_revision)
         else:
@@ -112,7 +112,7 @@ def do_get(options: argparse.Namespace) -> int:
     key = argument_bytes(options.key)
     if options.prefix:
         return _get_prefix(options, key)
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         row = client.get(key, stale=options.stale, at=options.rev or None)
     if row is None:
         return report_error(options, f"{display_text(key)}: no such key", NOT_FOUND)
@@ -125,7 +125,7 @@ def do_get(options: argparse.Namespace) -> int:
 
 def _get_prefix(options: argparse.Namespace, prefix: bytes) -> int:
     """Print all keys with a prefix. Text output follows etcdctl: one line for the key, one for its value."""
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         items = client.items(prefix, stale=options.stale, at=options.rev or None)
         if not (first := next(items, None)):
             return report_error(options, f"{display_text(prefix)}: no key has this prefix", NOT_FOUND)
@@ -143,14 +143,14 @@ def _untruncated(data: bytes) -> str:
 
 
 def do_compact(options: argparse.Namespace) -> int:
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         client.compact(options.revision)
     print_result(options, f"compacted: the oldest revision is {options.revision}", {"revision": options.revision})
     return 0
 
 
 def do_delete(options: argparse.Namespace) -> int:
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         if options.prefix:
             deleted = client.delete_all(argument_bytes(options.key))
             print_result(options, f"{pluralize(deleted, 'key', grouped=False)} deleted", {"deleted": deleted})
@@ -170,7 +170,7 @@ def do_list(options: argparse.Namespace) -> int:
     if options.count:
         return _print_count(options, where)
     one_more = None if options.limit is None else options.limit + 1  # the extra key shows whether the list is truncated
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         items = _items(client, where, one_more, options.keys_only)
         if options.output == "json":
             _print_json_items(islice(items, options.limit), options.keys_only)
@@ -207,7 +207,7 @@ def _items(client: Client, where: dict[str, Any], limit: int | None, keys_only: 
 def _print_count(options: argparse.Namespace, where: dict[str, Any]) -> int:
     if options.keys_only or options.limit is not None:
         raise ValueError("list --count prints only the number of matching keys: leave out --limit and --keys-only")
-    with make_client(options) as client:
+    with make_client(options, waits_for_restore=True) as client:
         try:
             count = client.count(**where)
         except OlderNode:

@@ -32,6 +32,8 @@ WITHOUT_PRIMARY = "Without a primary, `foodctl backup --stale --format etcd` sav
 class _UsersClient(Client):
     """A client that sends the user's credential with every request, which would otherwise run as root."""
 
+    _waits_for_restore = False  # as for the gateway's other requests: etcd's clients retry by themselves
+
     def __init__(self, endpoints: Sequence[str], credential: bytes):
         super().__init__(endpoints, TIMEOUT_S)
         self._credential = credential

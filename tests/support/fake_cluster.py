@@ -13,6 +13,7 @@ from typing import Any, Self
 
 import zmq
 
+from food.core.state import imports
 from food.core.state.commands import InvalidCommand
 from food.core.state.exports import Exports
 from food.core.state.leases import LeaseClock
@@ -141,6 +142,8 @@ class FakeCluster:
         return [*late, reply, reply] if fault == "twice" else [*late, reply]
 
     def _execute(self, kind: str, body: Any) -> Result:
+        if kind == "r" and self.state.importing and not imports.serves(self.state.imported, body[0]):
+            return self.state.imported.refusal
         if kind == "r" and body[0] == "export":
             return self.exports.query(self.state, body[1:])
         if kind == "r" and body[0] == "lease":

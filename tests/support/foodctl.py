@@ -15,7 +15,7 @@ from typing import Any
 from unittest.mock import patch
 
 from support.paths import ROOT
-from support.waiting import HANG_TIMEOUT_S
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 
 @dataclass(frozen=True)
@@ -46,6 +46,16 @@ class Foodctl:
             except SystemExit as error:
                 status = error.code
         return _result(status, out.buffer.getvalue(), err.buffer.getvalue(), code)
+
+    def refused_at_timeout(self, *words: object) -> Result:
+        """Run a command that waits for a restore, with a short timeout. Repeat it if the machine was too busy."""
+
+        def attempt() -> Result | None:
+            result = self("--timeout", 0.2, *words)
+            assert result.code in (3, 4, 6), result
+            return result if result.code == 6 else None
+
+        return eventually("a refusal", attempt)
 
     def run(self, *words: object, code: int | None = None, env: dict[str, str] | None = None, **options: Any) -> Result:
         """Run foodctl as a process, with the additional variables `env` and the `options` of subprocess.run."""

@@ -10,10 +10,10 @@ from unittest.mock import patch
 
 import pytest
 from support.fake_cluster import FakeCluster
-from support.waiting import HANG_TIMEOUT_S
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client import defaults
-from food.client.channels import StatusQuery
+from food.client.channels import USER, StatusQuery
 from food.client.retry import Outcome, Requester
 
 
@@ -46,6 +46,17 @@ def ignore_machine_speed(monkeypatch: pytest.MonkeyPatch) -> None:
     """
     monkeypatch.setattr("food.client.channels.STATUS_WAIT_S", 0.02)
     monkeypatch.setattr("food.client.retry.RESEND_AFTER_S", HANG_TIMEOUT_S / 2)
+
+
+@contextmanager
+def direct_channel_in_use(client: Any) -> Iterator[None]:
+    """Send a blocking client's requests through its shared channel, as if another thread had a request in flight."""
+    token, users = object(), client._channels._direct_user
+    eventually("the direct channel is free", lambda: users.setdefault(USER, token) is token)
+    try:
+        yield
+    finally:
+        del users[USER]
 
 
 def _port(endpoint: str) -> str:

@@ -21,6 +21,7 @@ from food.foodctl.facts import causes, fence_devices, sbd_config, scheduler
 from food.foodctl.facts.model import Certificates, Facts, FoodResource, food_resources
 from food.foodctl.facts.sbd_config import read_sbd
 from food.foodctl.health import probe
+from food.foodctl.interface import OperatorClient
 from food.foodctl.members import nodes_with_data
 from food.foodctl.pacemaker.cib import Cib, Resource, score
 from food.foodctl.pacemaker.cli import is_installed, run
@@ -157,7 +158,7 @@ def ask_daemons(resource: Resource, timeout_s: float) -> FoodResource:
 
     def connect() -> Client:
         endpoints, key_file = resolve_endpoints(None, resource.id, None, quiet=True)
-        return Client(endpoints, timeout_s=timeout_s, node_id=resource.id, key_file=key_file)
+        return OperatorClient(endpoints, timeout_s=timeout_s, node_id=resource.id, key_file=key_file)
 
     health = probe(connect, everybody=True)
     food = from_status(resource, health.status)

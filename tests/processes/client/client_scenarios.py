@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 
 from processes.client.interruption_points import bystander
+from support.manual_timeouts import direct_channel_in_use
 from support.waiting import HOUR_S
 
 from food import Client, CompareFailed, Get, LeaseLost, Put, Refused, Taken, absent
@@ -115,7 +116,7 @@ class Program:
 Scenario = Callable[[Program], Awaitable[None]]
 SCENARIOS: dict[str, Scenario] = {}
 # These are also interrupted at every point inside the transport, which all scenarios share.
-DEEP = {"put", "get", "status", "first_write", "lock", "unlock", "close"}
+DEEP = {"put", "get", "status", "first_write", "lock", "unlock", "close", "put_beside_others", "close_after_others"}
 
 
 def scenario(function: Scenario) -> Scenario:
@@ -203,6 +204,24 @@ async def first_write(program: Program) -> None:
     program.food = program.connect(tcp=True)
     program.lease = program.food.lease(HOUR_S)
     await program.attempt(lambda: program.food.put(KEY, "interrupted"))
+
+
+def beside_others(program: Program) -> AbstractContextManager[None]:
+    return direct_channel_in_use(program.food) if isinstance(program.food, Client) else nullcontext()
+
+
+@scenario
+async def put_beside_others(program: Program) -> None:
+    with beside_others(program):
+        await do(program.food.put(KEY, "first"))
+        await program.attempt(lambda: program.food.put(KEY, "interrupted"))
+
+
+@scenario
+async def close_after_others(program: Program) -> None:
+    with beside_others(program):
+        await do(program.food.put(KEY, "first"))
+    await close(program)
 
 
 @scenario

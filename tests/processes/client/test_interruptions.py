@@ -41,10 +41,18 @@ from food import Client, FoodError, OutcomeUnknown, Unavailable, aio, client
 
 PORT = 21_880
 SAMPLE_POINTS = 8  # for each client and disturbance
-PLAIN_SCENARIOS = ("put", "lock", "unlock", "leave_lease")
-LONG_SCENARIOS = ("put", "close", "unlock", "elect", "finish_job")  # all scenarios together take over an hour
+PLAIN_SCENARIOS = ("put", "put_beside_others", "lock", "unlock", "leave_lease")
+LONG_SCENARIOS = (
+    "put",
+    "put_beside_others",
+    "close",
+    "unlock",
+    "elect",
+    "finish_job",
+)  # all scenarios together take over an hour
 STRIDE = size(4, 4, 1)  # between the points of a sweep that are outside API_FILES
 POLL_S = 0.001
+TRANSPORT_FILES = ("channels.py", "shared_channel.py", "sockets.py")
 API_FILES = ("keys.py", "leases.py", "client.py", "waiting.py")
 
 pytestmark = [
@@ -229,7 +237,7 @@ class Disturbance(NamedTuple):
             return False
         if outermost.co_name in ("_keep_alive", "_free"):
             return False  # a background task, and not the call under test
-        if scenario in DEEP and (self.act is interrupt or code.co_filename.endswith("channels.py")):
+        if scenario in DEEP and (self.act is interrupt or code.co_filename.endswith(TRANSPORT_FILES)):
             return True
         if point.event == "call" and code.co_name in ("on_sent", "on_reply"):
             return True

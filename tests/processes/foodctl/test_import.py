@@ -15,7 +15,7 @@ from support.imports import content, rows_and_leases
 from support.marks import only_long, only_release
 from support.older_versions import install, source_tree
 from support.paths import ROOT, SUPPORT
-from support.waiting import eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
 from food.client.errors import Refused, Unavailable
@@ -23,6 +23,7 @@ from food.core.environment import Environment
 from food.core.raft.replica_state import ReplicaState
 from food.core.state.commands import LOG_VERSION
 from food.foodctl.backups import etcd_import
+from food.foodctl.interface import OperatorClient
 
 PORT = 21_860
 RELEASE = "6071b96"
@@ -118,7 +119,7 @@ def test_import_as_seen_by_clients_and_operators(tmp_path, wanted):
                     assert foodctl("restore", "--give-up").code == 0 == food.count() == len(food.leases())
                     foodctl("restore", "--give-up", code=6)
             for words in (["get", "k"], ["put", "k", "v"], ["watch"], ["backup", tmp_path / "backup"]):
-                assert "--give-up" in foodctl(*words, code=6).err
+                assert "--give-up" in foodctl.refused_at_timeout(*words).err
             assert "300 of 1,000" in foodctl("status", code=0).out and "300 of 1,000" in foodctl("check", code=2).out
             for call, fields in (("kv/range", {"key": key}), ("kv/put", {"key": key}), ("lease/timetolive", {"ID": 5})):
                 answer = gateway.call(call, **fields)
@@ -197,7 +198,7 @@ def test_the_primary_is_killed(tmp_path, wanted, step, delay_s):
             primary = promote_best(cluster)
             if 0 < step < STEPS - 1:
                 eventually("a client is refused", lambda: seen["importing"])
-                with client(cluster) as food:
+                with OperatorClient(cluster.endpoints, HANG_TIMEOUT_S) as food:
                     while report(primary)["last"] < 120:
                         with suppress(Refused):
                             food.put("refused", "")

@@ -15,10 +15,11 @@ from support.imports import before_replace_step
 from support.marks import only_long, only_release
 from support.older_versions import install, source_tree
 from support.paths import ROOT, SUPPORT
-from support.waiting import eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Put, Refused
 from food.foodctl.backups import etcd_import
+from food.foodctl.interface import OperatorClient
 
 PORT = 21_890
 RELEASE = "6d3fd85a"  # 0.4.0
@@ -69,7 +70,7 @@ def test_replacement_as_seen_by_etcds_clients_and_by_operators(directory):
 
         def look(is_whole):
             assert "--give-up" in foodctl("status", code=0).out and "--give-up" in foodctl("check", code=2).out
-            assert "--give-up" in foodctl("put", "k", "v", code=6).err
+            assert "--give-up" in foodctl.refused_at_timeout("put", "k", "v").err
             assert gateway.call("kv/put", key=key)["code"] == 14
             for fields in ({}, {"serializable": True}, {"range_end": b"data0"}):
                 answer = gateway.call("kv/range", key=key, **fields)
@@ -104,7 +105,7 @@ def test_the_primary_is_killed(directory, step):
                     code = in_directory(directory, cluster, "--timeout", 1, *REPLACE, path).code
             assert code in (3, 4)
             primary = promote_best(cluster)
-            with client(cluster) as food:
+            with OperatorClient(cluster.endpoints, HANG_TIMEOUT_S) as food:
                 enough = report(primary)["last"] + 120
                 while report(primary)["last"] < enough:
                     with suppress(Refused):

@@ -14,7 +14,7 @@ from support.virtual_time import running, settled, until
 from support.waiting import HANG_TIMEOUT_S
 
 from food import FoodError, Unavailable, aio
-from food.client import channels
+from food.client import channels, sockets
 from food.client.keyring import Keyring
 from food.client.listing import Row
 from food.client.retry import Request, Requester
@@ -116,8 +116,8 @@ async def test_client_recovers_from_file_descriptor_exhaustion(
 
     async with aio.Client(cluster.endpoints) as food:
         with monkeypatch.context() as patch, timing_out(lambda asking: asking.finder.failed):
-            patch.setattr(channels, "Connection", fail)
-            patch.setattr(channels, "REFUSED_PAUSE_S", 0.1)
+            patch.setattr(sockets, "Connection", fail)
+            patch.setattr(sockets, "REFUSED_PAUSE_S", 0.1)
             with pytest.raises(Unavailable, match="Too many open files"):
                 await food.get("k")
         assert await food.get("k") is None

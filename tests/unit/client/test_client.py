@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -12,7 +11,7 @@ from unittest.mock import patch
 
 import pytest
 from support.fake_cluster import FakeCluster
-from support.manual_timeouts import fake_cluster_with_long_timeouts, timing_out
+from support.manual_timeouts import direct_channel_in_use, fake_cluster_with_long_timeouts, timing_out
 from support.marks import only_long
 from support.slow_link import SlowLink
 from support.waiting import HANG_TIMEOUT_S, eventually
@@ -151,38 +150,6 @@ def test_threads_share_client_without_blocking_each_other(
         assert first.result() == 3
 
 
-def test_channels_of_exited_threads_are_closed(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    barrier = threading.Barrier(3)
-
-    def write() -> None:
-        barrier.wait()
-        client.put("lamp", "on")
-
-    threads = [threading.Thread(target=write) for _ in range(3)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    monkeypatch.setattr("food.client.channels.IDLE_S", 0.0)
-    for _ in range(3):
-        client.put("lamp", "off")
-    assert len(client._channels._idle) == 1
-
-
-def test_write_of_unknown_outcome_cannot_follow_next_write_of_another_thread(
-    cluster: FakeCluster, client: Client
-) -> None:
-    client.put(b"k", b"v")
-    unknown = set(cluster.state.sessions)
-    cluster.faults.append("ignore")
-    with timing_out(lambda _: not cluster.faults), pytest.raises(OutcomeUnknown):
-        client.put(b"k", b"w")
-    busy = client._channels._acquire()  # simulate a slow request, so the next write takes another channel
-    client.put(b"k", b"x")
-    assert unknown.isdisjoint(cluster.state.sessions), "closed by the other channel, before its write"
-    client._channels._release(busy)
-
-
 def test_the_session_is_opened_by_the_first_write_and_closed_at_the_end(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -198,17 +165,11 @@ def test_the_session_is_opened_by_the_first_write_and_closed_at_the_end(
 
 
 def test_two_threads_may_close_a_client_at_once(client: Client) -> None:
-    class Emptied(list[Channel]):
-        """A list that another thread empties between this thread's emptiness check and its next step."""
-
-        def __bool__(self) -> bool:
-            for channel in self[:]:
-                self.remove(channel)
-                channel.close(0.5)
-            return True
-
-    client._channels._idle = Emptied(client._channels._idle)
-    client.close()
+    client.put(b"k", b"v")
+    with direct_channel_in_use(client):
+        client.put(b"k", b"v")
+    with ThreadPoolExecutor(2) as threads:
+        list(threads.map(Client.close, [client, client]))
 
 
 # --- Watches ---

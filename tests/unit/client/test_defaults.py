@@ -14,6 +14,7 @@ from unittest import mock
 
 import pytest
 from support.long import SEED, size
+from support.manual_timeouts import direct_channel_in_use
 from support.virtual_time import VirtualLoop, now, virtually
 
 from food import Client, FoodError, Unavailable, aio
@@ -332,10 +333,8 @@ def test_both_clients_take_the_ttl_from_a_member(cluster):
     cluster.failover_s = 597
     assert asyncio.run(with_asyncio()) == (600, [900, 900])
     with Client(cluster.endpoints) as food:
-        busy = food._channels._acquire()  # as another thread would
-        with food.lease() as lease:
+        with direct_channel_in_use(food), food.lease() as lease:
             assert (food.timeout_s, lease.ttl_s) == (600, 900)
-        busy.abandon()
         food.timeout_s = 5
         assert food.timeout_s == 5
     assert [lease.ttl_ms for lease in cluster.state.leases.values()] == [900_000] * 2

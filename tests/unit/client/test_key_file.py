@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import zmq
-from support.manual_timeouts import fake_cluster_with_long_timeouts
+from support.manual_timeouts import direct_channel_in_use, fake_cluster_with_long_timeouts
 from support.text_encodings import FORMS
 from zmq.utils import z85
 
@@ -85,9 +85,8 @@ def test_a_client_reads_the_file_once_for_all_its_threads(tmp_path: Path) -> Non
         Client(cluster.endpoints, key_file=str(path)) as client,
     ):
         path.unlink()
-        busy = client._channels._acquire()  # simulate another thread's request in flight
-        assert client.put("k", "v") == 1
-        client._channels._release(busy)
+        with direct_channel_in_use(client):
+            assert client.put("k", "v") == 1
 
 
 def key_of(tmp_path, data, mode=0o600):

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 from support.fake_cluster import FakeCluster
 
-from food.client.channels import POLL_MS
 from food.client.discovery import PrimaryFinder
 from food.client.errors import (
     BadRequest,
@@ -27,6 +26,7 @@ from food.client.errors import (
     Unavailable,
 )
 from food.client.retry import Request, Requester
+from food.client.sockets import POLL_MS
 from food.core.state.machine import State
 from food.shared.wire.codec import pack, unpack
 

@@ -28,6 +28,7 @@ from food.foodctl import coordination
 from food.foodctl.backups import etcd_import, replace_saved
 from food.foodctl.backups.file import BackupHeader, Reader, Writer
 from food.foodctl.backups.replace_saved import EMPTIED_AT_BOOT
+from food.foodctl.interface import OperatorClient
 from food.foodctl.mounts import Mount
 
 OLD = {b"a": b"old", b"b": b"old", b"z": b"old"}
@@ -372,7 +373,7 @@ def test_users_stay_and_only_the_role_root_may_replace(world):
 def test_foodctl_keeps_waiting_for_a_lock_while_writes_are_blocked(world, monkeypatch):
     monkeypatch.setattr(coordination, "RETRY_S", 0)
     monkeypatch.setattr(coordination, "warn", lambda _: world.foodctl(*REPLACE, world.file, code=0))
-    with Client(world.cluster.endpoints) as client, client.lease(3_600) as lease:
+    with OperatorClient(world.cluster.endpoints) as client, client.lease(3_600) as lease:
         world.kill_before("end", *REPLACE, world.file)
         term = coordination._acquire(SimpleNamespace(key="free", name="waiter"), client, lease, None)
         assert term.held and world.keys == NEW | HELD | {b"free": b"waiter"}
