@@ -1,12 +1,18 @@
-"""Daemons and their gateways under memory limits: no client can crash one, and refusals are clear."""
+"""Daemons and their gateways under memory limits: no client can crash a primary or a gateway, and refusals are clear.
+
+Large writes can make a backup exit with "out of memory". It must then catch up after its restart.
+"""
 
 import os
+import signal
+import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
+from functools import partial
 from random import Random
-from resource import RLIMIT_NOFILE, getrlimit, setrlimit
+from resource import RLIMIT_DATA, RLIMIT_NOFILE, getrlimit, prlimit, setrlimit
 
 import pytest
 from bench import grpc_client as grpc
@@ -16,30 +22,67 @@ from support.gateways import gateways as gateways_of
 from support.long import SEED, size
 from support.marks import only_long, only_release
 from support.memory import MIB, limited, mib
-from support.waiting import HANG_TIMEOUT_S
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import NoSpace, Put
 from food.client.retry import Request
+from food.daemon.storage.errors import NO_MEMORY
 from food.foodctl.client_pool import ClientPool
 
 pytestmark = only_long  # the plain run has test_full_memory.py and test_reply_backlog.py
 
 PORT = 19_340
 WRITERS, RANGES, MIXES = size(0, 100, 500), size(0, 10, 50), 20
+RESTARTS_MAX = 3  # of one backup in one test; more would be a crash loop
+SPARE_MIB = 16
 VALUE = os.urandom(MIB)
 CLEAR = "too many requests", "memory for large requests and responses is in use", "lacks the memory", "space exceeded"
 CLEAR += ("changed too fast for a consistent read",)
 CLEAR += "request timed out", "no leader"  # on a busy machine
 
 
+def exit_reason(node):
+    """Return why a daemon has exited, once that is known. libzmq aborts the process if it gets no memory."""
+    return node.exiting or (NO_MEMORY if node.process.returncode == -signal.SIGABRT else None)
+
+
 @contextmanager
-def capped(memory_mib, nodes=3):
+def backups_recovering(cluster):
+    """Restart each backup that runs out of memory, as Pacemaker would, and yield the counts by node.
+
+    Assert that no daemon exits for another reason, and that all end up with the same state. n1 is the primary.
+    """
+    restarts, is_over = Counter(), threading.Event()
+
+    def restart():
+        while not is_over.wait(0.05):
+            for node in [node for node in cluster if not node.alive]:
+                reason = eventually(f"why {node.name} has exited", partial(exit_reason, node))
+                assert node.name != "n1" and NO_MEMORY in reason and restarts[node.name] < RESTARTS_MAX, reason
+                restarts[node.name] += 1
+                node.start()
+
+    with ThreadPoolExecutor(1) as thread:
+        restarting = thread.submit(restart)
+        try:
+            yield restarts
+            wait_for_same_state(cluster)
+        finally:
+            is_over.set()
+            restarting.result()
+    assert [node.exiting for node in cluster if not node.alive] == []
+    print(f"restarts: {dict(restarts)}")
+
+
+@contextmanager
+def capped(memory_mib, nodes=3, backups_may_exit=False):
     setrlimit(RLIMIT_NOFILE, (getrlimit(RLIMIT_NOFILE)[1],) * 2)
     program = limited(memory_mib, "food.gateway")
     with serving(nodes, PORT, limited(memory_mib)) as cluster, gateways_of(cluster, program=program) as by_node:
         gateways = [*by_node.values()]
         try:
-            yield cluster, gateways
+            with backups_recovering(cluster) if backups_may_exit else nullcontext():
+                yield cluster, gateways
         finally:
             assert [node.exiting for node in cluster if not node.alive] == []
             assert [gateway.process.poll() for gateway in gateways] == [None] * nodes
@@ -84,8 +127,9 @@ def own_clients_write(cluster, count, value=VALUE):
         for number in range(count):
             writer = pool.add(lambda _, outcome, now: outcomes.append(outcome.error))
             writer.submit(Request("w", "put", (b"k%d" % (number % 40), value)), time.monotonic(), 10 * HANG_TIMEOUT_S)
-        while len(outcomes) < count and all(node.alive for node in cluster):
+        while len(outcomes) < count and cluster["n1"].alive:
             pool.run_once(0.1)
+    assert len(outcomes) == count, cluster["n1"].exiting
     assert [error for error in outcomes if error and not isinstance(error, NoSpace)] == []
 
 
@@ -131,25 +175,33 @@ def test_large_values_are_overwritten_where_small_ones_have_been():
         overwrite(food, "large", add_until_full(food, "large", VALUE[:100_000], 1), VALUE[:100_000], 600)
 
 
-def test_a_backup_with_fragmented_memory_survives_large_writes_to_a_larger_primary():
+def test_a_backup_with_fragmented_memory_keeps_up_with_large_writes_to_a_larger_primary():
     with Cluster(2, PORT, limited(256)) as pair, client(pair) as food:
         pair["n1"].kill()
         pair["n1"].program = limited(4096)
         pair["n1"].start()
         pair.promote("n1")
-        add_until_full(food, "small", VALUE[:1_500], 128)
-        for group in range(2, 8):
-            food.delete_all(f"small/{group}/")
-        own_clients_write(pair, 200)
-        assert [node.exiting for node in pair if not node.alive] == []
-        wait_for_same_state(pair)
+        with backups_recovering(pair):
+            add_until_full(food, "small", VALUE[:1_500], 128)
+            for group in range(2, 8):
+                food.delete_all(f"small/{group}/")
+            own_clients_write(pair, 200)
+
+
+def test_a_backup_that_runs_out_of_memory_catches_up_after_its_restart():
+    """That happens in few runs of the other tests. Here the backup's first process has its limit lowered."""
+    with serving(2, PORT, limited(256)) as pair, backups_recovering(pair) as restarts:
+        backup = pair["n2"].process.pid
+        prlimit(backup, RLIMIT_DATA, (int(mib(backup, "VmData") + SPARE_MIB) * MIB,) * 2)
+        own_clients_write(pair, 40)
+    assert restarts
 
 
 @only_release  # it combines the loads of the tests above
 @pytest.mark.parametrize("seed", range(SEED, SEED + MIXES))
 def test_a_mix_of_sizes_overwrites_deletions_and_ranges(seed):
     r = Random(seed)
-    with capped(1024 if seed % 10 == 9 else 256) as (cluster, gateways), client(cluster) as food:
+    with capped(1024 if seed % 10 == 9 else 256, backups_may_exit=True) as (cluster, gateways), client(cluster) as food:
         for step in range(3):
             value = VALUE[: r.choice([1_500, 5_000, 30_000, 100_000, MIB])]
             batches = add_until_full(food, step, value, min(128, MIB // len(value)))
