@@ -131,6 +131,11 @@ def _add_txn(commands: Commands) -> None:
 
 
 def do_txn(options: argparse.Namespace) -> int:
+    if not (options.when or options.then or options.otherwise):
+        raise ValueError(
+            "the transaction is empty: give it with --if, --then and --else. Unlike etcdctl, foodctl txn does not read"
+            " standard input"
+        )
     when = [_parse_condition(text) for text in options.when]
     then, otherwise = ([_parse_operation(text) for text in texts] for texts in (options.then, options.otherwise))
     with make_client(options, waits_for_restore=True) as client:
@@ -273,6 +278,13 @@ def _add_lock_and_elect(commands: Commands) -> None:
     for command in (lock, elect):
         command.add_argument("--ttl", type=duration(TTL_S_MAX), metavar="SECONDS", help=ttl)
         command.add_argument(
+            "--grace",
+            type=duration(WAIT_S_MAX),
+            metavar="SECONDS",
+            help="pass signals on to the command, keep the lock for up to this long after SIGTERM or SIGINT before "
+            "sending SIGKILL, and exit as the command does (default: stop the command within 5 s, and exit with 130)",
+        )
+        command.add_argument(
             "--name", help="the holder's name, stored as the key's value (default: host name and process ID)"
         )
         if command is lock:
@@ -302,23 +314,21 @@ def _run_under_lock(options: argparse.Namespace, is_election: bool) -> int:
     from food.foodctl.supervisor import SupervisedCommand
 
     argv = options.command[1:] if options.command[:1] == ["--"] else options.command
+    stops: list[int] = []  # the signals that have told foodctl to stop
     code: int | None = None
+    ended_by = 0
     try:
-        with _interrupt_on_sigterm(), make_client(options) as client, client.lease(options.ttl) as lease:
+        with _interrupt_on_sigterm(stops), make_client(options) as client, client.lease(options.ttl) as lease:
             while code is None:
                 term = _acquire(options, client, lease, None if is_election else options.wait)
                 try:
                     if argv:
-                        with (
-                            defer_signals(signal.SIGINT, signal.SIGTERM) as interrupts,
-                            SupervisedCommand(argv, {"FOOD_TOKEN": str(term.token)}, *_deadlines(lease)) as command,
-                        ):
-                            code = _follow(command, term, lease, interrupts)
+                        code, ended_by = _run_command(SupervisedCommand, argv, options.grace, term, lease, stops)
                     else:
                         code = _hold_until_interrupted(options, term)
                 finally:
                     _release(options, term, lease)
-                if code is None and not is_election:
+                if code is None and (stops or not is_election):
                     setting = "--ttl" if options.ttl else "the cluster's parameter failover_s"
                     raise LeaseLost(
                         f"the lock {options.key} was lost{', so the command was stopped' if argv else ''}. "
@@ -329,9 +339,43 @@ def _run_under_lock(options: argparse.Namespace, is_election: bool) -> int:
                     with suppress(FoodError):
                         term.end()  # a new primary keeps the key of a lost lease for another TTL
     except KeyboardInterrupt:
-        if code is None:
+        if code is None and options.grace is None:
             raise
+        if code is None:  # it was waiting for the lock: end as a command does that has no handler yet
+            ended_by = stops[0] if stops else signal.SIGINT
+            code = 128 + ended_by
+    if code > 128 and ended_by in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+        _end_by_signal(ended_by)
     return code
+
+
+def _run_command(
+    supervised: type[SupervisedCommand],
+    argv: Sequence[str],
+    grace_s: float | None,
+    term: Term,
+    lease: Lease,
+    stops: list[int],
+) -> tuple[int | None, int]:
+    """Run the command. Return the result of `_follow`, and the passed-on signal that ended the command, or 0.
+
+    With `grace_s`, SIGINT and SIGTERM are appended to `stops`. Without it, they raise KeyboardInterrupt at the end.
+    """
+    with defer_signals(*supervised.signals_to_catch(grace_s)) as signals:
+        with supervised(argv, {"FOOD_TOKEN": str(term.token)}, *_deadlines(lease), grace_s) as command:
+            code = _follow(command, term, lease, signals, has_grace=grace_s is not None)
+        if grace_s is None:
+            return code, 0
+        ended_by = command.ended_by if command.ended_by in signals else 0
+        stops += [number for number in signals if number in (signal.SIGINT, signal.SIGTERM)]
+        signals.clear()  # the command has had them, so they do not interrupt foodctl
+    return code, ended_by
+
+
+def _end_by_signal(number: int) -> None:
+    """End this process by a signal. Unlike the exit code 128 + `number`, that is a clean stop for systemd."""
+    signal.signal(number, signal.SIG_DFL)
+    signal.raise_signal(number)  # this returns in a container's first process
 
 
 def _acquire(options: argparse.Namespace, client: Client, lease: Lease, wait_s: float | None) -> Term:
@@ -411,26 +455,35 @@ def _hold_until_interrupted(options: argparse.Namespace, term: Term) -> int | No
     return None
 
 
-def _follow(command: SupervisedCommand, term: Term, lease: Lease, interrupts: Sequence[int]) -> int | None:
-    """Keep the supervisor's deadlines up to date until it exits. `interrupts` lists the signals received so far.
+def _follow(
+    command: SupervisedCommand, term: Term, lease: Lease, signals: Sequence[int], has_grace: bool
+) -> int | None:
+    """Keep the supervisor's deadlines up to date until it exits, and tell it of `signals`, a list that grows.
 
-    Return the command's exit code, or None if it was stopped.
+    Return the command's exit code, or None if it was stopped because of the lock, or by a signal without --grace.
     """
-    has_exited = False
+    has_exited, reported = False, 0
     while command.is_supervised:
+        if len(signals) > reported:
+            command.let_signals_spread()
+            new = signals[reported:]
+            reported += len(new)
+            for number in dict.fromkeys(new):
+                command.on_signal(number)
         terminate_at_s, kill_at_s = _deadlines(lease)
-        has_exited = has_exited or (command.code is not None and not interrupts)
+        is_stopping = signal.SIGINT in signals or signal.SIGTERM in signals
+        has_exited = has_exited or (command.code is not None and not is_stopping)
         if has_exited:
             command.detach()
         elif term.held:
-            command.set_deadlines(0.0 if interrupts else terminate_at_s, kill_at_s)
+            command.set_deadlines(terminate_at_s, kill_at_s)
         else:  # somebody else may have the lock already
             command.set_deadlines(0.0, min(command.kill_at_s, now_s() + kill_at_s - terminate_at_s))
         # Poll faster near the deadline, so that the supervisor learns of a renewal at the last moment.
         command.wait(min(LOCK_POLL_S, max(LOCK_POLL_S_MIN, (terminate_at_s - now_s()) / 4)))
     if command.failure:
         raise OutcomeUnknown(f"the command was stopped, because the process that supervises it {command.failure}")
-    return command.code if has_exited else None
+    return command.code if has_exited or has_grace else None
 
 
 def _deadlines(lease: Lease) -> tuple[float, float]:
@@ -441,9 +494,17 @@ def _deadlines(lease: Lease) -> tuple[float, float]:
 
 
 @contextmanager
-def _interrupt_on_sigterm() -> Iterator[None]:
-    """Treat SIGTERM like Ctrl-C within the block, so that the command stops before the lock is released."""
-    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
+def _interrupt_on_sigterm(received: list[int]) -> Iterator[None]:
+    """Treat SIGTERM like Ctrl-C within the block, so that the command stops before the lock is released.
+
+    The signal is also appended to `received`.
+    """
+
+    def interrupt(number: int, _: object) -> None:
+        received.append(number)
+        raise KeyboardInterrupt
+
+    before = signal.signal(signal.SIGTERM, interrupt)
     try:
         yield
     finally:

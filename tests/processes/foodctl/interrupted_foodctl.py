@@ -16,10 +16,10 @@ import signal
 import sys
 from contextlib import suppress
 
-from food.foodctl import coordination, supervisor
+from food.foodctl import coordination, processes, signal_witness, supervisor
 from food.foodctl.command_line import main
 
-FILES = {coordination.__file__, supervisor.__file__}
+FILES = {module.__file__ for module in (coordination, processes, signal_witness, supervisor)}
 
 
 def fork_for_each_line():

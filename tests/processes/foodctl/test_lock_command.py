@@ -232,7 +232,12 @@ def test_no_moment_lets_the_command_outlive_the_lock(
     """With --long the signals take turns at the points. With --release each is sent at every point."""
     play(food, launchers, tmp_path / "record", Case("lock", 0, "process", "record"))
     points = sorted({*(tmp_path / "record/points").read_text().split()})
-    assert {point.partition(":")[0] for point in points} == {"coordination.py", "supervisor.py"}
+    assert {point.partition(":")[0] for point in points} == {
+        "coordination.py",
+        "processes.py",
+        "signal_witness.py",
+        "supervisor.py",
+    }
     cases = []
     for point in points:
         # The line decides, because some points depend on timing, and would shift those behind them.

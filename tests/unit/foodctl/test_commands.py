@@ -10,7 +10,7 @@ import sys
 from itertools import count
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from support.foodctl import Foodctl
@@ -22,7 +22,7 @@ from food.client import leases
 from food.client.client import Client
 from food.client.errors import LeaseLost, OutcomeUnknown, Taken, Unavailable
 from food.client.leases import Term
-from food.foodctl import coordination, supervisor
+from food.foodctl import coordination, processes, supervisor
 from food.foodctl.command_line import parser
 
 NOBODY = "127.0.0.1:1"
@@ -242,10 +242,11 @@ def signals_that_end_the_command() -> list[tuple[int, int]]:
     def is_any_left():
         return any((signal.SIGKILL, pid) not in sent for pid in PARENTS)
 
-    supervising = supervisor._Supervisor(0, 0, 0, supervisor._Deadlines(0.0, 0.0))
+    supervising = supervisor._Supervisor(0, 0, 0, supervisor._Deadlines(0.0, 0.0), Mock(take=lambda *_: set()), None)
     with (
         patch.multiple(supervising, _command=COMMAND, _reap=is_any_left, _wait=bool),
-        patch.multiple(supervisor, _stat=stats.get, _send=send),
+        patch.object(processes, "_stat", stats.get),
+        patch.object(supervisor, "send_signal", send),
         patch("os.listdir", return_value=sorted(stats)),
     ):
         supervising._terminate()

@@ -341,3 +341,9 @@ def test_an_existing_output_file_is_kept_and_named_with_a_remedy(tmp_path):
         write_private_file(str(path), "new")
     assert str(path) in str(raised.value) and "another name" in str(raised.value)
     assert path.read_text() == "old"
+
+
+def test_empty_transaction_is_refused_without_reading_the_input(foodctl, cluster, monkeypatch):
+    """etcdctl takes a transaction on its input. Reading it would swallow the rest of a `while read` loop's input."""
+    monkeypatch.setattr("sys.stdin", piped := io.StringIO("\nput result done\n\n\n"))
+    assert "--then" in foodctl("txn", code=2).err and not piped.tell() and not cluster.requests
