@@ -61,6 +61,10 @@ def check_location(record_path: str, data_dir: str, identify: Callable[[str], st
     go_back = f"set data_dir={former_dir}, which lacks any writes that only {data_dir} has"
     if not current_mtime:
         contents, remedy = "no store", f"stop food, and move the files from there to {data_dir}"
+    elif not has_store(former_dir):  # only the write-ahead log is there, and a start in `former_dir` would discard it
+        if os.path.exists(os.path.join(data_dir, STORE_FILES[1])):
+            return
+        contents, remedy = "no food.db-wal", "if food.db came from there, move food.db-wal too"
     elif (current := identify(data_dir)) == EMPTY:
         contents, remedy = "an empty store", f"set data_dir={former_dir}"
     elif former and current and former != current:

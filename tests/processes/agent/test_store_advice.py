@@ -165,6 +165,17 @@ def test_no_write_is_lost_without_a_warning(
 
 
 @only_long
+def test_write_ahead_log_that_was_left_behind_is_moved_too(machine: Machine, stores) -> None:
+    old_dir = machine.put_store(stores("ours"), "old", 100)
+    machine.record("food", old_dir, founded=True)
+    machine.data_dir.mkdir()
+    shutil.move(old_dir / "food.db", machine.data_dir)
+    assert machine.start()[0].endswith("move food.db-wal too")
+    shutil.move(old_dir / "food.db-wal", machine.data_dir)
+    assert not machine.start() and machine.served() == keys_on_disk(stores("ours"))
+
+
+@only_long
 @pytest.mark.parametrize("resources", [["first"], ["renamed"]])
 def test_second_clone_bootstraps_beside_a_store_that_is_in_use(machine: Machine, stores, resources: list[str]) -> None:
     directory = machine.put_store(stores("ours"), "first", 100)
