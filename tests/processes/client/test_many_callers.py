@@ -13,25 +13,20 @@ from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S
 
+pytestmark = only_long  # the plain run has tests/unit/client/test_shared_channel.py
+
 PORT = 21_870
-FILES_MAX = 100
+CALLERS, FILES_MAX = 1000, 100
 
 
-@pytest.mark.parametrize(
-    ("kind", "callers"),
-    [
-        ("threads", 150),
-        pytest.param("threads", 1000, marks=only_long),
-        pytest.param("greenlets", 1000, marks=only_long),
-    ],
-)
-def test_callers_and_their_lease_outlast_the_death_of_the_primary(kind: str, callers: int) -> None:
+@pytest.mark.parametrize("kind", ["threads", "greenlets"])
+def test_callers_and_their_lease_outlast_the_death_of_the_primary(kind: str) -> None:
     if kind == "greenlets":
         pytest.importorskip("gevent")
     with serving(3, PORT) as cluster:
         path = os.pathsep.join([str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])])
         env = os.environ | {"FOOD_ENDPOINTS": ",".join(cluster.endpoints), "PYTHONPATH": path}
-        argv = [sys.executable, "-P", ROOT / "tests/support/many_callers.py", kind, str(callers), str(HANG_TIMEOUT_S)]
+        argv = [sys.executable, "-P", ROOT / "tests/support/many_callers.py", kind, str(CALLERS), str(HANG_TIMEOUT_S)]
         with subprocess.Popen(argv, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
             try:
                 assert program.stdout.readline() == "ready\n"
@@ -75,7 +70,6 @@ assert all(one.get(timeout=30) for one in watchers)
 """
 
 
-@only_long
 def test_greenlets_may_time_out_fork_and_use_the_thread_pool() -> None:
     pytest.importorskip("gevent")
     with serving(1, PORT) as cluster:
