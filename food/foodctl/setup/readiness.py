@@ -17,6 +17,7 @@ from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.facts import causes, gather, locations, scheduler
 from food.foodctl.facts.model import Facts, FoodResource
 from food.foodctl.health import OK, Health, probe
+from food.foodctl.interface import OperatorClient
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli
 
@@ -124,7 +125,7 @@ class Readiness:
 
     def _connect(self) -> Client:
         endpoints, key_file = self._endpoints
-        return Client(endpoints, timeout_s=gather.DAEMONS_S, node_id=self._food.resource.id, key_file=key_file)
+        return OperatorClient(endpoints, timeout_s=gather.DAEMONS_S, node_id=self._food.resource.id, key_file=key_file)
 
     @functools.cached_property
     def _endpoints(self) -> tuple[list[str], str | None]:
