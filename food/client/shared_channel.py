@@ -22,17 +22,15 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from food.client.discovery import PrimaryFinder
 from food.client.errors import FoodError, OutcomeUnknown, Unavailable
 from food.client.keyring import Keyring
 from food.client.retry import REQUESTER_SHIFT, Outcome, Request, Requester
 from food.client.sockets import POLL_MS, POLLIN, SHARED_QUEUE_MAX, Settings, Sockets, require_files
+from food.client.status import Status
 from food.client.waiting import start
-
-if TYPE_CHECKING:
-    from food.client.channels import StatusQuery
 
 POLL_S = POLL_MS / 1000
 CLOSE_MARGIN_S = 1.0  # how long `close` waits beyond its deadline for the background thread to close the sockets
@@ -41,6 +39,14 @@ WORKER = "worker"  # the only key of `SharedChannel._worker`
 
 class NoThread(Exception):
     """The background thread cannot be started. The request was not sent."""
+
+
+class StatusQuery(Protocol):
+    """A round of status probes, as channels.py implements it."""
+
+    def should_continue(self) -> bool: ...
+
+    def status(self) -> Status: ...
 
 
 class Ticket:
