@@ -27,6 +27,7 @@ from food.foodctl import (
 )
 from food.foodctl.arguments import Commands, positive_seconds, warn_about_wildcards
 from food.foodctl.backups import commands as backup_commands
+from food.foodctl.drill import arguments as drill_arguments
 from food.foodctl.interface import (
     COMPARE,
     INTERRUPTED,
@@ -61,6 +62,7 @@ the cluster:
   status        show the members, and whether a failover would work
   check         print one line for a monitoring system
   doctor        find problems in the cluster's configuration
+  drill         let the cluster fence this node, and measure the failover
   history       show the last promotions
   switchover    make another node the primary
   restart       restart food on one node at a time
@@ -86,7 +88,8 @@ exit codes:
   0   success
   1   get: no such key, or none with the prefix; status: there is no primary;
       lock --wait: someone else holds the lock;
-      doctor, setup: there is an outage, or a finding endangers data or failover
+      doctor, setup: there is an outage, or a finding endangers data or failover;
+      drill: it did not pass, or the settings do not cover its times
   2   wrong usage
   3   no primary answered in time; nothing was changed. doctor: the configuration cannot be read
   4   outcome unknown: the write took effect once, still may, or never will;
@@ -162,6 +165,7 @@ def parser() -> argparse.ArgumentParser:
     pacemaker_commands.add_setup(commands)
     status_commands.add_commands(commands)
     pacemaker_commands.add_commands(commands)
+    drill_arguments.add_commands(commands)
     member_commands.add_commands(commands)
     users.add_commands(commands)
     collect.add_commands(commands)

@@ -14,6 +14,7 @@ AT_THE_START = {
     "foodctl/__main__.py": {"main"},
     "foodctl/pacemaker_commands.py": {"_doctor", "_restart", "_setup", "_switchover"},
     "foodctl/coordination.py": {"_run_under_lock"},
+    "foodctl/drill/arguments.py": {"_drill"},
     "foodctl/collect.py": {"collect"},
     "foodctl/status_commands.py": {"_diagnosis"},
     "foodctl/member_commands.py": {"_warn_of_short_consensus"},

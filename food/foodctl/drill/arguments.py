@@ -1,0 +1,33 @@
+"""The arguments of `foodctl drill`. They are apart from the command's code, which is slow to load."""
+
+from __future__ import annotations
+
+import argparse
+
+from food.foodctl.arguments import Commands
+
+
+def add_commands(commands: Commands) -> None:
+    drill = commands.add(
+        "drill",
+        _drill,
+        "Tests this node's fence device, and measures a failover. THE MACHINE IS TURNED OFF, as in a crash. It refuses "
+        "unless a failover would work, and asks. It then moves the primary here, freezes Corosync, Pacemaker and food, "
+        "and waits to be fenced, for as long as Pacemaker allows the device, or for --timeout. If the machine stays "
+        "on, it says what to do, and exits with 1. Run it as root, on one node at a time.",
+        example="--result",
+    )
+    mode = drill.add_mutually_exclusive_group()
+    mode.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    mode.add_argument(
+        "--result",
+        action="store_true",
+        help="after the reboot: print the result, and store it for setup and the doctor. Exit with 0 if the drill "
+        "passed and the settings cover its times, and otherwise with 1",
+    )
+
+
+def _drill(options: argparse.Namespace) -> int:
+    from food.foodctl.drill.command import do_drill
+
+    return do_drill(options)

@@ -1,0 +1,265 @@
+"""The command `foodctl drill`: check the cluster, ask, move the primary here, and start the worker."""
+
+from __future__ import annotations
+
+import argparse
+import math
+import os
+import syslog
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from typing import NamedTuple
+from xml.etree import ElementTree
+
+from food.client.client import Client
+from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
+from food.client.status import NodeStatus
+from food.foodctl.doctor.checks.run import run_checks
+from food.foodctl.doctor.estimate.pause import estimate_pause
+from food.foodctl.doctor.finding import DANGER
+from food.foodctl.drill import procedure
+from food.foodctl.drill.journal import locked, read_journal
+from food.foodctl.drill.processes import has_armed_watchdog
+from food.foodctl.drill.report import FAILED, do_result, result_fields, set_attribute, store_result
+from food.foodctl.drill.verdict import Setting
+from food.foodctl.drill.worker import STATUS_S, LocalMachine, run_detached
+from food.foodctl.facts import drill_times, fence_devices, gather
+from food.foodctl.facts.drill_result import STARTED_ATTRIBUTE, Result, Verdict
+from food.foodctl.facts.model import Facts
+from food.foodctl.health import probe
+from food.foodctl.interface import (
+    OUTCOME_UNKNOWN,
+    SWITCHOVER_S,
+    confirm,
+    make_client,
+    print_result,
+    report_error,
+)
+from food.foodctl.messages import warn
+from food.foodctl.pacemaker import cli, instances
+from food.foodctl.pacemaker.cib import Resource, is_false, seconds
+from food.foodctl.pacemaker.instances import Instance
+from food.foodctl.pacemaker.temporary_constraints import Purpose, delete_leftovers
+from food.foodctl.promoted_role import choose_target, move, read_clone
+from food.foodctl.restart.command import RollingRestart
+
+READY_S = 30.0  # for the cluster to settle, before and after the switchover
+LAST_CHECK_S = 15.0  # a peer forgets an earlier drill at its next poll of Pacemaker
+SERVE_S = 60.0  # for food to serve again after the processes have continued
+TIMEOUT_FACTOR = 1.2  # Pacemaker's fencer allows this multiple of a device's timeout
+SLACK_S = 30  # for a quorum device's vote, the election of a DC, and a busy machine
+# The doctor's dangers that leave the fencing of a frozen node, and the failover, intact. A drill may help to fix them.
+TOLERATED = frozenset(
+    {"certificate", "competing-delays", "fence-device-lied", "method-cycle", "missing-as-off", "no-fencing-delay"}
+)
+
+
+class Cluster(NamedTuple):
+    """A cluster that is ready for a drill of this node."""
+
+    facts: Facts
+    primary: NodeStatus
+
+    @property
+    def peers(self) -> dict[str, str]:
+        """The client endpoint of each other member, by node."""
+        members = (member for member in self.primary.stores if member.voting and member.node != self.facts.local)
+        return {member.node: member.endpoint or "" for member in members}
+
+
+def do_drill(options: argparse.Namespace) -> int:
+    if options.endpoints or options.key_file:
+        raise ValueError("drill acts on this machine: run it on a node, without --endpoints and --key-file")
+    if os.geteuid() != 0:
+        raise Refused("only root can run a drill or read its result: run `sudo foodctl drill` on a node")
+    with locked() as lock:
+        return do_result(options, lock) if options.result else _drill(options, lock)
+
+
+def _drill(options: argparse.Namespace, lock: int) -> int:
+    facts, resource = read_clone(options, Purpose.SWITCHOVER)
+    node, timeout_s = facts.local, options.timeout
+    options.id, options.timeout = resource.id, None
+    with make_client(options) as client:
+        cluster = _inspect(client, resource)
+        limit_s = timeout_s or _fencing_limit_s(cluster.facts)
+        for line in _describe(cluster, resource, limit_s):
+            warn(line)
+        confirm(options, f"Turn {node} off?")
+        if not options.yes:  # the question may have waited for hours
+            cluster = _inspect(client, resource)
+        store_result(cluster.facts, read_journal(), lock)  # the new journal must not replace the only record of a lie
+        started = int(time.time())
+        try:
+            if (source := cluster.primary.node or "") != node:
+                warn(f"moving the primary from {source} to {node}")
+                delete_leftovers(cluster.facts.cib, resource)
+                move(client, resource, Purpose.SWITCHOVER, source, node, SWITCHOVER_S)
+            with suppress(Unavailable):  # it only limits the damage to other programs' files
+                cli.run("sync")
+            set_attribute(node, STARTED_ATTRIBUTE, str(started))
+            cluster = _inspect(client, resource)
+            setting = _setting(cluster, started)
+        except (FoodError, KeyboardInterrupt) as error:
+            return _give_up(options, node, str(error) or "interrupted")
+    code = run_detached(lambda: _work(options, cluster, setting, limit_s, lock))
+    if code is None:
+        raise OutcomeUnknown(f"the drill was killed. If {node} is frozen and is not fenced: {_way_out(cluster)}")
+    return code
+
+
+def _give_up(options: argparse.Namespace, node: str, why: str) -> int:
+    with suppress(Unavailable):
+        set_attribute(node, STARTED_ATTRIBUTE, None)
+    return report_error(options, f"{why}. Nothing was frozen, but the primary may have moved", OUTCOME_UNKNOWN)
+
+
+# --- Before the freeze ---
+
+
+def _inspect(client: Client, resource: Resource) -> Cluster:
+    """Wait briefly for the cluster to settle. Raise Refused unless it would fence this node, and fail over."""
+    facts = gather.gather_facts(resource.id)
+    node, food = facts.local, facts.foods[0]
+    if is_false(facts.cib.option("stonith-enabled")):
+        raise Refused("fencing is disabled, so nobody would turn this node off: see foodctl doctor")
+    if dangers := [one for one in run_checks(facts) if one.level == DANGER and one.name not in TOLERATED]:
+        raise Refused(f"a failover might not work, so fix this first: {dangers[0].line()}")
+    if node not in food.members or len(food.members) < 2:
+        members = ", ".join(food.members) or "unknown"
+        raise Refused(f"a drill needs a failover from {node} to another member, but the members are {members}")
+    if not fence_devices.usable(facts, node) and not fence_devices.is_fenced_by_watchdog(facts, node):
+        raise Refused(f"no other node can fence {node}: see foodctl doctor")
+    view = RollingRestart(client, facts, resource, READY_S).wait_until_ready()
+    primary = view.status.primary
+    assert primary
+    if primary.node != node:
+        try:
+            choose_target(replace(view.facts, foods=[view.food]), resource, primary, node)
+        except Refused as error:
+            raise Refused(f"a drill must first make {node} the primary: {error}") from None
+    return Cluster(facts, primary)
+
+
+def _fencing_limit_s(facts: Facts) -> int:
+    """Return how long Pacemaker may take to try each of this node's fence devices once."""
+    node, default_s = facts.local, fence_devices.fencing_timeout_s(facts.cib)
+    timeouts_s = [
+        max(default_s, *(seconds(device.parameters.get(f"pcmk_{action}_timeout")) for action in ("off", "reboot")))
+        for level in fence_devices.usable(facts, node)
+        for device in level
+    ]
+    watchdog_s = max(seconds(facts.cib.option("stonith-watchdog-timeout")), 2 * facts.sbd.watchdog_s)
+    waits_s = drill_times.detection_s(facts) + drill_times.longest_delay_s(facts, node) + watchdog_s
+    return math.ceil(waits_s + TIMEOUT_FACTOR * (sum(timeouts_s) or default_s) + SLACK_S)
+
+
+def _has_watchdog(facts: Facts) -> bool:
+    return fence_devices.has_sbd(facts.cib) or has_armed_watchdog()
+
+
+def _describe(cluster: Cluster, resource: Resource, limit_s: float) -> Iterator[str]:
+    """Yield what the drill will do, and what the operator must do if it cannot finish."""
+    facts, node = cluster.facts, cluster.facts.local
+    yield f"{node} WILL BE TURNED OFF by its fence device, without a shutdown. Every program on it will crash."
+    if cluster.primary.node != node:
+        yield f"The primary first moves from {cluster.primary.node} to {node}, with the resources that follow it."
+    yield f"The drill freezes Corosync, Pacemaker and food here. Writes pause until {node} has been fenced."
+    others = [
+        other.id
+        for other in facts.cib.resources
+        if other.id != resource.id
+        and other.standard != "stonith"
+        and instances.instance(facts.cib, other, node) is not Instance.STOPPED
+    ]
+    others += sorted(
+        {bundle.get("id", "") + " (if it runs here)" for bundle in facts.cib.root.iterfind("configuration//bundle")}
+    )
+    yield f"Other resources on {node}: {', '.join(others) or 'none'}."
+    if _has_watchdog(facts) and not drill_times.fences_itself(facts, node):
+        yield "A watchdog is armed and may reset the node first, so the drill will leave the fence device unverified."
+    yield f"After the reboot, start the cluster on {node}, and run there: foodctl drill --result"
+    yield f"If {node} is still on after {limit_s:g} s and nothing else was printed: {_way_out(cluster)}"
+
+
+def _way_out(cluster: Cluster) -> str:
+    node = cluster.facts.local
+    command = cluster.facts.commands.confirm_fencing(node)
+    return f"cut {node}'s power yourself. Only then, if writes still wait, run on {min(cluster.peers)}: {command}"
+
+
+def _setting(cluster: Cluster, started: int) -> Setting:
+    facts, node = cluster.facts, cluster.facts.local
+    estimate = next(one for one in estimate_pause(facts).estimates if one.node == node)
+    return Setting(
+        node,
+        facts.foods[0].resource.id,
+        cluster.primary.epoch or 0,
+        started,
+        drill_times.config_digest(facts, node),
+        has_one_peer=len(facts.nodes) == 2,
+        detection_s=drill_times.detection_s(facts),
+        delay_s=drill_times.shortest_delay_s(facts, node),
+        kdump_s=estimate.terms.get("kdump", 0.0),
+        fences_itself=drill_times.fences_itself(facts, node),
+        has_watchdog=_has_watchdog(facts),
+    )
+
+
+# --- In the worker ---
+
+
+def _work(options: argparse.Namespace, cluster: Cluster, setting: Setting, limit_s: float, lock: int) -> int:
+    """Run the drill, and return the exit code if the machine is still on at its end."""
+    node = setting.node
+    try:
+        # Its first query fetches the encryption keys from this node's daemon, which is about to be frozen.
+        client = Client([*cluster.peers.values()], STATUS_S, setting.resource)
+        machine = LocalMachine(setting, client, cluster.peers, lock)
+        warn(f"freezing {node}. From now on, neither Ctrl-C nor the loss of this terminal stops the drill")
+        _wait_until_ready(machine)
+    except (FoodError, OSError, ValueError) as error:
+        return _give_up(options, node, str(error))
+    outcome = procedure.run(machine, limit_s)
+    if outcome.verdict is Verdict.LIED:
+        advice = (
+            f"TURN {node} OFF AT ONCE, by cutting its power: the cluster has continued without it, so other resources "
+            "may now run twice. Do not let the frozen processes continue"
+        )
+    elif outcome.is_frozen:
+        advice = f"{node} stays frozen, because its fencing may still be pending. Now {_way_out(cluster)}"
+    else:
+        advice = _after_resume(options, lock)
+    lines = [f"{node}: the drill failed: {outcome.verdict.text}.", f"{advice}."]
+    if outcome.is_frozen:
+        lines.append(f"After the reboot, start the cluster on {node}, and run there: foodctl drill --result")
+    syslog.openlog("foodctl")  # the terminal may be gone
+    syslog.syslog(syslog.LOG_DAEMON | syslog.LOG_CRIT, " ".join(lines))
+    fields = result_fields(node, Result(outcome.verdict, setting.started))
+    with suppress(OutcomeUnknown):
+        print_result(options, lines, fields | {"frozen": outcome.is_frozen, "text": " ".join(lines)})
+    return FAILED
+
+
+def _wait_until_ready(machine: LocalMachine) -> None:
+    deadline = time.monotonic() + LAST_CHECK_S
+    while why := machine.why_not_ready():
+        if time.monotonic() > deadline:
+            raise Refused(why)
+        time.sleep(STATUS_S)
+
+
+def _after_resume(options: argparse.Namespace, lock: int) -> str:
+    """Wait for food to serve again, store the result, and return what to tell the operator."""
+    deadline = time.monotonic() + SERVE_S
+    while not (serves := probe(lambda: make_client(options)).serves) and time.monotonic() < deadline:
+        time.sleep(STATUS_S)
+    with suppress(FoodError, ElementTree.ParseError):  # `foodctl drill --result` can do it later
+        store_result(gather.read_cluster(), read_journal(), lock)
+    state = "food serves again" if serves else "food does not serve yet: see foodctl status"
+    return (
+        f"Pacemaker has given up, so the processes here were continued, and {state}. No failover from this node can "
+        "work until you repair its fence device. `stonith_admin --history '*'` shows the failed attempts"
+    )

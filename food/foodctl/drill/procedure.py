@@ -1,0 +1,100 @@
+"""Decide what a drill does from the freeze on. This module does no I/O: it acts through a `Machine`.
+
+The machine can lose power, and the worker can be killed, between any two of these calls.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import NamedTuple, Protocol
+
+from food.foodctl.facts.drill_result import Verdict
+
+REJOIN_S = 30.0  # for Corosync to form a membership with all nodes after it continues
+
+
+class Group(Enum):
+    """A group of this node's processes, in the order in which they are frozen."""
+
+    COROSYNC = auto()
+    PACEMAKER = auto()
+    FOOD = auto()
+
+
+class Observation(NamedTuple):
+    elapsed_s: float  # since the freeze
+    cluster_continued: bool = False  # a peer has been promoted
+    fencing_abandoned: bool = False  # a peer confirms that no fencing of this node is pending or reported
+    terminating: bool = False  # the worker or a frozen process has received SIGTERM
+    corosync_runs: bool = False
+
+
+class Machine(Protocol):
+    def freeze(self, group: Group) -> None: ...
+
+    def resume(self, group: Group) -> None: ...
+
+    def start_heartbeat(self) -> None:
+        """Record on disk, from now on, that this machine is still running."""
+
+    def record(self, verdict: Verdict) -> None:
+        """Record a verdict on disk, in place of any earlier one."""
+
+    def observe(self) -> Observation:
+        """Wait a moment, and return the state of the peers and of this node's processes."""
+
+    def has_rejoined(self) -> bool:
+        """Return whether Corosync, which runs again, has formed a new membership with all of the former nodes."""
+
+
+class Outcome(NamedTuple):
+    verdict: Verdict
+    is_frozen: bool = True
+
+
+def run(machine: Machine, limit_s: float) -> Outcome:
+    """Freeze the node, and wait for it to be fenced. This returns only if the drill fails."""
+    for group in Group:
+        machine.freeze(group)
+    machine.start_heartbeat()
+    is_shutdown = False
+    while True:
+        seen = machine.observe()
+        if seen.cluster_continued:
+            return _end(machine, Verdict.LIED)
+        if seen.terminating and not is_shutdown:
+            is_shutdown = True
+            machine.record(Verdict.SHUTDOWN)  # keep watching: the device may report success before the machine is off
+        if is_shutdown:
+            if seen.elapsed_s > limit_s:
+                return Outcome(Verdict.SHUTDOWN)
+        elif seen.corosync_runs:  # somebody has let it continue, so a promotion would no longer prove a lie
+            return _end(machine, Verdict.INTERRUPTED)
+        elif seen.fencing_abandoned:
+            return _resume(machine, seen.elapsed_s + REJOIN_S)
+        elif seen.elapsed_s > limit_s:
+            return _end(machine, Verdict.NOT_FENCED)
+
+
+def _end(machine: Machine, verdict: Verdict) -> Outcome:
+    machine.record(verdict)
+    return Outcome(verdict)
+
+
+def _resume(machine: Machine, limit_s: float) -> Outcome:
+    """Let the processes continue, or leave them all frozen if Corosync does not find its peers again.
+
+    Corosync may first form a membership of its own, in which this node's Pacemaker would fence the healthy peers. So
+    Pacemaker continues only once all nodes are members again.
+    """
+    machine.record(Verdict.NOT_FENCED)
+    machine.resume(Group.COROSYNC)
+    while True:
+        has_rejoined, seen = machine.has_rejoined(), machine.observe()
+        if seen.cluster_continued or seen.elapsed_s > limit_s:
+            machine.freeze(Group.COROSYNC)
+            return _end(machine, Verdict.LIED if seen.cluster_continued else Verdict.NOT_FENCED)
+        if has_rejoined:
+            machine.resume(Group.PACEMAKER)
+            machine.resume(Group.FOOD)
+            return Outcome(Verdict.NOT_FENCED, is_frozen=False)

@@ -1,0 +1,225 @@
+"""`foodctl drill --result`: judge this node's last drill, store the result in the CIB, and print it."""
+
+from __future__ import annotations
+
+import argparse
+import math
+import re
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime
+from typing import Any
+from xml.etree import ElementTree
+
+from food.client.client import Client
+from food.client.errors import FoodError, Unavailable
+from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
+from food.foodctl.drill.journal import has_rebooted, read_journal
+from food.foodctl.drill.processes import is_frozen
+from food.foodctl.drill.verdict import Fencing, Journal, judge, local_verdict
+from food.foodctl.endpoints import resolve_endpoints
+from food.foodctl.facts import drill_times, gather
+from food.foodctl.facts.drill_result import (
+    RESULT_ATTRIBUTE,
+    STARTED_ATTRIBUTE,
+    Result,
+    Verdict,
+    stored_result,
+    unread_drill,
+)
+from food.foodctl.facts.model import Facts, food_resources
+from food.foodctl.interface import print_result
+from food.foodctl.messages import warn
+from food.foodctl.pacemaker import cli, instances
+
+FAILED = 1
+RESULT_S = 60.0  # for a node that has just booted to rejoin the cluster
+RETRY_EVERY_S = 0.5
+HISTORY_SYNC_S = 15.0  # a node that has just joined learns the fencing history after about 5 s
+MANUAL_DELEGATE = "a human"  # Pacemaker's name for `stonith_admin --confirm`
+
+
+def do_result(options: argparse.Namespace, lock: int) -> int:
+    journal = read_journal()
+    try:
+        if journal and not has_rebooted(lock, journal.setting) and is_frozen():
+            raise Unavailable("this node is still frozen, so cut its power at once, and boot it again")
+        facts = _wait_and_store(journal, lock, options.timeout or RESULT_S)
+    except Unavailable as error:
+        verdict = journal and local_verdict(journal, has_rebooted=has_rebooted(lock, journal.setting))
+        node = journal.setting.node if journal else None
+        lines = [f"{node}: the drill failed: {verdict.text}."] if verdict else []
+        lines.append(f"The result cannot be completed: {error}. Once the cluster runs here, repeat this command.")
+        print_result(options, lines, result_fields(node, None) | {"verdict": verdict, "error": str(error)})
+        return FAILED
+    node = facts.local
+    result = stored_result(facts.cib, node)
+    counts = drill_times.current_result(facts, node) is not None
+    gaps = list(_uncovered(facts, result)) if result and counts else []
+    lines = [*_describe(facts, node), *_times(result), *(f"Not covered: {gap}." for gap in gaps)]
+    is_good = result is not None and result.verdict is Verdict.PASSED and counts and not gaps
+    if gaps:
+        lines.append("To raise the settings, run: foodctl setup")
+    elif is_good:
+        lines.append("The cluster's settings cover these times.")
+    others = [other for other in facts.nodes if other != node]
+    lines += [line for other in others for line in _describe(facts, other)]
+    fields = _node_fields(facts, node) | {"covered": is_good, "others": [_node_fields(facts, one) for one in others]}
+    print_result(options, lines, fields)
+    return 0 if is_good else FAILED
+
+
+# --- Storing the result ---
+
+
+def _wait_and_store(journal: Journal | None, lock: int, wait_s: float) -> Facts:
+    """Wait until this node is back in the cluster, store the result, and return the facts. Raises Unavailable."""
+    began = time.monotonic()
+    joined_at: float | None = None
+    has_warned = False
+    while True:
+        try:
+            facts = gather.read_cluster()
+            if not (instances.has_dc(facts.cib) and instances.is_online(facts.cib, facts.local)):
+                raise Unavailable("this node has not joined the cluster yet")
+            joined_at = joined_at or time.monotonic()
+            is_late = time.monotonic() > min(joined_at + HISTORY_SYNC_S, began + wait_s)
+            store_result(facts, journal, lock, needs_record=not is_late)
+            return _read_facts(journal)
+        except (FoodError, ElementTree.ParseError) as error:
+            if time.monotonic() - began > wait_s:
+                raise Unavailable(str(error)) from None
+            if not has_warned:
+                has_warned = True
+                warn(f"waiting for up to {wait_s:g} s: {error}")
+        time.sleep(RETRY_EVERY_S)
+
+
+def store_result(facts: Facts, journal: Journal | None, lock: int, *, needs_record: bool = False) -> None:
+    """Judge the journal and store its result, unless that is done already. Raises FoodError.
+
+    With `needs_record`, raise Unavailable instead of storing that the cluster has no record of the drill.
+    """
+    node = facts.local
+    previous, unread = stored_result(facts.cib, node), unread_drill(facts.cib, node)
+    if unread is not None:
+        started = unread
+    elif previous and previous.verdict is Verdict.NO_RECORD and journal and journal.setting.started == previous.started:
+        started = previous.started  # the record may have arrived since
+    else:
+        return
+    if journal and journal.setting.started == started:
+        result = _judge(facts, journal, has_rebooted(lock, journal.setting))
+    else:
+        result = Result(Verdict.INTERRUPTED, started)
+    if result.verdict is Verdict.NO_RECORD and needs_record:
+        raise Unavailable(result.verdict.text)
+    set_attribute(node, RESULT_ATTRIBUTE, result.following(previous).format())
+    if unread is not None:
+        set_attribute(node, STARTED_ATTRIBUTE, None)
+
+
+def set_attribute(node: str, name: str, value: str | None) -> None:
+    """Set a permanent node attribute, or delete it if `value` is None."""
+    change = "--delete" if value is None else f"--update={value}"
+    cli.run("crm_attribute", f"--node={node}", "--lifetime=forever", f"--name={name}", change)
+
+
+def _judge(facts: Facts, journal: Journal, is_rebooted: bool) -> Result:
+    setting = journal.setting
+    if not is_rebooted or not food_resources(facts.cib, setting.resource):
+        return judge(journal, (), (), has_rebooted=is_rebooted)
+    try:
+        endpoints, key_file = resolve_endpoints(None, setting.resource, None, quiet=True)
+        with Client(endpoints, timeout_s=gather.DAEMONS_S, node_id=setting.resource, key_file=key_file) as client:
+            promotions = client.history(stale=True)
+    except FoodError:
+        if journal.verdict is not Verdict.LIED:  # the other nodes must learn of a lie even if food is down
+            raise
+        promotions = []
+    # Without --verbose, Pacemaker 2.1.5 merges repeated events. For one node, it compares the name case-sensitively.
+    history = cli.run("stonith_admin", "--history=*", "--verbose", "--output-as=xml")
+    return judge(journal, promotions, parse_fencings(history, setting.node), has_rebooted=True)
+
+
+def parse_fencings(history: str, node: str) -> list[Fencing]:
+    """Return the successful fencings of the node in the XML output of `stonith_admin --history`."""
+    fencings = []
+    for event in ElementTree.fromstring(history).iter("fence_event"):
+        is_off = event.get("status") == "success" and event.get("action") in ("off", "reboot")
+        if is_off and event.get("target", "").lower() == node.lower():
+            with suppress(ValueError):
+                completed = datetime.fromisoformat(re.sub(r" (?=[+-])", "", event.get("completed", "")))
+                # Pacemaker 2.1.5 drops the fraction. Rounding up never accuses an honest device.
+                rounded_up = completed.timestamp() + (0 if completed.microsecond else 1)
+                fencings.append(Fencing(rounded_up, event.get("delegate") == MANUAL_DELEGATE))
+    return fencings
+
+
+def _read_facts(journal: Journal | None) -> Facts:
+    facts = gather.add_surroundings(gather.read_cluster())
+    foods = food_resources(facts.cib, journal.setting.resource if journal else None)
+    return replace(facts, foods=[gather.ask_daemons(food, gather.DAEMONS_S) for food in foods])
+
+
+# --- Printing it ---
+
+
+def result_fields(node: str | None, result: Result | None) -> dict[str, Any]:
+    """Return the JSON fields that every output of the command has."""
+    times = {name: getattr(result, name, None) for name in ("started", "off_s", "reported_s", "pause_s")}
+    passed = result is not None and result.verdict is Verdict.PASSED
+    return {"node": node, "passed": passed, "verdict": result.verdict if result else None, **times}
+
+
+def _node_fields(facts: Facts, node: str) -> dict[str, Any]:
+    result = stored_result(facts.cib, node)
+    is_outdated = result is not None and drill_times.current_result(facts, node) is None
+    return result_fields(node, result) | {"outdated": is_outdated}
+
+
+def _describe(facts: Facts, node: str) -> Iterator[str]:
+    result = stored_result(facts.cib, node)
+    if unread_drill(facts.cib, node) is not None:
+        yield f"{node}: a drill has begun. Run `foodctl drill --result` there."
+        return
+    if result is None:
+        yield f"{node}: no drill yet. Run `foodctl drill` there."
+        return
+    when = time.strftime("%Y-%m-%d %H:%M", time.localtime(result.started))
+    outcome = "passed" if result.verdict is Verdict.PASSED else "did not pass"
+    yield f"{node}: the drill of {when} {outcome}: {result.verdict.text}."
+    if result.lied:
+        yield "  Until a drill passes, a failover can lose writes. Repair the fence device, and repeat the drill."
+    elif result.verdict is Verdict.PASSED and drill_times.current_result(facts, node) is None:
+        yield "  It no longer counts, because the fence devices or Corosync's timeouts have changed. Repeat the drill."
+
+
+def _times(result: Result | None) -> Iterator[str]:
+    if result is None:
+        return
+    for text, seconds in (
+        ("The node went off after", result.off_s),
+        ("The fencing was reported after", result.reported_s),
+        ("Writes paused for", result.pause_s),
+    ):
+        if seconds is not None:
+            yield f"  {text} {seconds:.1f} s."
+
+
+def _uncovered(facts: Facts, result: Result) -> Iterator[str]:
+    """Yield a text for each setting that is too short for the times that this node's drill has measured."""
+    node = facts.local
+    if (pause_s := drill_times.pause_s(facts, node, result)) is not None:
+        for food in facts.foods:
+            if (failover_s := failover_s_in_effect(food)) < pause_s:
+                value = f"is {failover_s}" if failover_s else "is not set"
+                yield f"failover_s of {food.resource.id} {value}, but a failover can take {math.ceil(pause_s)} s"
+    head_start_s = drill_times.head_start_s(facts, node)
+    if result.device_s is not None and head_start_s is not None and head_start_s <= result.device_s:
+        yield (
+            f"the winner of a fence race has a head start of {head_start_s:g} s, but needs {result.device_s:.1f} s to "
+            f"turn {node} off, so a broken link can turn both nodes off"
+        )

@@ -1,0 +1,143 @@
+"""The process that freezes this node and waits for the power to go. It is detached from the operator's terminal."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import time
+import traceback
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+
+from food.client.client import Client
+from food.client.errors import FoodError, Unavailable
+from food.client.status import NodeStatus
+from food.foodctl.drill import processes
+from food.foodctl.drill.journal import JournalWriter
+from food.foodctl.drill.procedure import Group, Observation
+from food.foodctl.drill.verdict import Setting
+from food.foodctl.facts.drill_result import Verdict
+from food.foodctl.interface import OUTCOME_UNKNOWN
+from food.foodctl.pacemaker import cli
+from food.shared.cluster.cmap import parse_cmap
+from food.shared.wire.roles import Role
+
+OBSERVE_EVERY_S = 0.2
+STATUS_S = 0.5  # the peers name this node as the primary, so each query also waits for it, in vain
+COROSYNC_S = 3.0
+MEMBERS = "runtime.members."
+SYSTEMD_DIRECTORY = "/run/systemd/system"
+
+
+def run_detached(work: Callable[[], int]) -> int | None:
+    """Run `work` in a child process that outlives this one and its terminal.
+
+    Return the child's exit code, or None if it was killed. No ZeroMQ context may be open.
+    """
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        with suppress(OSError):
+            stream.flush()
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it were ignored, the child's exit code would be lost
+    if pid := os.fork():
+        code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+        return code if code >= 0 else None
+    code = OUTCOME_UNKNOWN
+    try:
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        os.setsid()
+        _leave_login_session()
+        code = work()
+    except BaseException:
+        traceback.print_exc()
+    finally:
+        os._exit(code)  # the child must never return into its parent's callers
+
+
+def _leave_login_session() -> None:
+    """Move this process to a systemd scope of its own, because logind may kill a session's processes at its end."""
+    if os.path.isdir(SYSTEMD_DIRECTORY):
+        manager = "org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"
+        scope = f"food-drill-{os.getpid()}.scope", "fail", "1", "PIDs", "au", "1", str(os.getpid()), "0"
+        with suppress(Unavailable):  # the journal still shows whether the drill was killed
+            cli.run("busctl", "call", *manager, "StartTransientUnit", "ssa(sv)a(sa(sv))", *scope)
+
+
+def _read_members() -> dict[str, int]:
+    """Return how often each present member of Corosync has joined, by node ID."""
+    values = parse_cmap(cli.run("corosync-cmapctl", MEMBERS, timeout_s=COROSYNC_S))
+    present = (key.split(".")[2] for key, value in values.items() if key.endswith(".status") and value == "joined")
+    return {number: int(values.get(f"{MEMBERS}{number}.join_count", 0)) for number in present}
+
+
+class LocalMachine:
+    """The `procedure.Machine` that acts on this node. `peers` has the endpoints of `client`, by node."""
+
+    def __init__(self, setting: Setting, client: Client, peers: Mapping[str, str], lock: int) -> None:
+        self._setting, self._client, self._peers = setting, client, peers
+        self._processes = processes.find_processes()
+        self._members = _read_members()
+        self._frozen_at = 0.0
+        self._has_sigterm = False
+        self._journal = JournalWriter(setting, lock)
+        signal.signal(signal.SIGTERM, self._on_sigterm)
+
+    def why_not_ready(self) -> str:
+        """Return why the node must not be frozen now, or "" if it may. Call this immediately before the freeze.
+
+        Only the primary may go on, so two nodes never freeze together, with nobody left to fence them.
+        """
+        if self._has_sigterm:
+            return "the drill has received SIGTERM"
+        if missing := [group.name.lower() for group, found in self._processes.items() if not found]:
+            return f"the processes of {' and '.join(missing)} were not found on this node"
+        status = self._client.status(everybody=True)
+        daemons = {daemon.node: daemon for daemon in status.nodes.values()}
+        if silent := [node for node in self._peers if node not in daemons]:
+            return f"food on {silent[0]} does not answer at {self._peers[silent[0]]}, where the drill must watch it"
+        primary = status.primary
+        if primary is None or (primary.node, primary.epoch) != (self._setting.node, self._setting.epoch):
+            return f"{self._setting.node} is no longer the primary"
+        if any(self._setting.node in (daemon.unfenced or ()) for daemon in daemons.values()):
+            return "a peer still reports an earlier loss of this node"
+        return "" if primary.failover_ready else "a failover would no longer work"
+
+    def freeze(self, group: Group) -> None:
+        self._frozen_at = self._frozen_at or time.monotonic()
+        processes.send_signal(self._processes[group], signal.SIGSTOP)
+
+    def resume(self, group: Group) -> None:
+        processes.send_signal(reversed(self._processes[group]), signal.SIGCONT)
+
+    def start_heartbeat(self) -> None:
+        self._journal.start_heartbeat(self._frozen_at)
+
+    def record(self, verdict: Verdict) -> None:
+        self._journal.record(verdict)
+
+    def observe(self) -> Observation:
+        time.sleep(OBSERVE_EVERY_S)
+        peers: list[NodeStatus] = []
+        with suppress(FoodError):
+            peers = [one for one in self._client.status().nodes.values() if one.node != self._setting.node]
+        cluster = (*self._processes[Group.COROSYNC], *self._processes[Group.PACEMAKER])
+        return Observation(
+            time.monotonic() - self._frozen_at,
+            # A peer becomes a candidate only when Pacemaker promotes it.
+            cluster_continued=any(peer.role in (Role.CANDIDATE, Role.PRIMARY) for peer in peers),
+            fencing_abandoned=any(self._setting.node in (peer.unfenced or ()) for peer in peers),
+            terminating=self._has_sigterm or any(map(processes.is_terminating, cluster)),
+            corosync_runs=processes.is_running(cluster[0]),
+        )
+
+    def has_rejoined(self) -> bool:
+        try:
+            members = _read_members()
+        except Unavailable:
+            return False
+        # Until it has noticed the pause, Corosync still shows the former membership.
+        return members.keys() >= self._members.keys() and members != self._members
+
+    def _on_sigterm(self, *_: object) -> None:
+        self._has_sigterm = True

@@ -1,0 +1,90 @@
+"""The result of a node's last drill, and the permanent node attributes in which every node can read it."""
+
+from __future__ import annotations
+
+import math
+from enum import StrEnum
+from typing import NamedTuple
+
+from food.foodctl.pacemaker.cib import Cib
+
+RESULT_ATTRIBUTE = "food-drill"
+# A drill's start time, until its result is stored. A frozen node cannot tell the others what it has found.
+STARTED_ATTRIBUTE = "food-drill-started"
+TIMES = ("off_s", "reported_s", "pause_s", "delay_s", "device_s")
+
+
+class Verdict(StrEnum):
+    PASSED = "passed"
+    LIED = "lied"
+    NOT_FENCED = "not-fenced"
+    SHUTDOWN = "shutdown"
+    UNVERIFIED = "unverified"
+    NO_RECORD = "no-record"
+    INTERRUPTED = "interrupted"
+
+    @property
+    def text(self) -> str:
+        return _TEXTS[self]
+
+
+_TEXTS = {
+    Verdict.PASSED: "the node was off before the cluster continued without it",
+    Verdict.LIED: "the fence device reported success while the node was still running",
+    Verdict.NOT_FENCED: "the fence device did not turn the node off in time",
+    Verdict.SHUTDOWN: "the node's processes received SIGTERM, as in an orderly shutdown. Fencing must cut the power",
+    Verdict.UNVERIFIED: "a watchdog may have reset the node before the fence device acted",
+    Verdict.NO_RECORD: "the cluster has no record of the fencing, or of the promotion that followed",
+    Verdict.INTERRUPTED: "the drill did not run until the node went off",
+}
+
+
+class Result(NamedTuple):
+    """The outcome of one drill. Its times count from the freeze, and are None if they are unknown."""
+
+    verdict: Verdict
+    started: int  # in seconds since 1970; it identifies the drill
+    config: str = ""  # `drill_times.config_digest` at that time
+    lied: bool = False  # in this drill, or in an earlier one since the last that passed
+    promoted_ms: int = 0  # `at_ms` of the promotion that ended the pause
+    off_s: float | None = None
+    reported_s: float | None = None
+    pause_s: float | None = None
+    delay_s: float | None = None  # the part of these times that configured delays account for
+    device_s: float | None = None  # from the earliest moment at which the fence device could act until `off_s`
+
+    def following(self, previous: Result | None) -> Result:
+        """Return this result with `lied` set if it, or the node's previous result, still calls the device a liar."""
+        inherited = previous is not None and previous.lied and self.verdict is not Verdict.PASSED
+        return self._replace(lied=self.verdict is Verdict.LIED or inherited)
+
+    def format(self) -> str:
+        """Return the value of RESULT_ATTRIBUTE: the verdict, followed by words of the form NAME=VALUE."""
+        times = (f"{name}={value:.1f}" for name in TIMES if (value := getattr(self, name)) is not None)
+        others = f"started={self.started} promoted_ms={self.promoted_ms} config={self.config} lied={self.lied:d}"
+        return " ".join([self.verdict, *times, others])
+
+
+def parse_result(text: str) -> Result | None:
+    """Parse RESULT_ATTRIBUTE, or return None if it is invalid. A later version may add names and verdicts."""
+    verdict, _, rest = text.partition(" ")
+    values = {name: value for name, _, value in (word.partition("=") for word in rest.split())}
+    try:
+        times = {name: float(values[name]) for name in TIMES if name in values}
+        started, promoted_ms = int(values["started"]), int(values.get("promoted_ms", 0))
+    except (KeyError, ValueError):
+        return None
+    if not all(0 <= seconds < math.inf for seconds in times.values()):
+        return None
+    known = Verdict(verdict) if verdict in [*Verdict] else Verdict.NO_RECORD
+    return Result(known, started, values.get("config", ""), values.get("lied") == "1", promoted_ms, **times)
+
+
+def stored_result(cib: Cib, node: str) -> Result | None:
+    return parse_result(cib.permanent.get(node, {}).get(RESULT_ATTRIBUTE, ""))
+
+
+def unread_drill(cib: Cib, node: str) -> int | None:
+    """Return the start time of the node's drill whose result is not stored yet, or None if there is none."""
+    text = cib.permanent.get(node, {}).get(STARTED_ATTRIBUTE)
+    return None if text is None else int(text) if text.isdecimal() else 0

@@ -1,0 +1,197 @@
+"""`foodctl drill` with fence devices that are fast, slow, broken or lying, while a client writes."""
+
+import contextlib
+import json
+import signal
+
+import pytest
+from cluster import drills
+from cluster.operations import PACEMAKER_LOG, assert_clean, new_cluster
+from cluster.pairs import wait_served, wrap_fence_agent
+from support.marks import only_long
+
+pytestmark = pytest.mark.cluster
+
+SLOW_S = 20
+WORKER = "foodctl drill"
+
+
+@pytest.fixture(scope="module", params=[2, 3], ids=["two", "three"])
+def drilled(request, tmp_path_factory):
+    with new_cluster("drill", request.param, tmp_path_factory.mktemp("drill")) as cluster:
+        cluster.foodctl("setup", "--yes", code=0)
+        yield cluster
+
+
+@pytest.fixture
+def own(drilled):
+    """Provide a cluster that `foodctl setup` has configured, with working fence devices and without any result."""
+    drilled.repair()
+    for node in drilled.hosts:
+        drilled.sh(node, f"umount /usr/sbin/fence_lab || true; rm -f /run/fence-answer {drills.JOURNAL}")
+        forget(drilled, node)
+    drilled.wait_failover_ready()
+    return drilled
+
+
+def forget(cluster, node):
+    for name in ("food-drill", "food-drill-started"):
+        cluster.operator("crm_attribute", f"--node={node}", "--lifetime=forever", f"--name={name}", "--delete")
+
+
+def peers_of(cluster, node):
+    return [other for other in cluster.hosts if other != node]
+
+
+def answer_falsely(cluster, nodes, status):
+    """Make the fence agent on these nodes exit with `status` without doing anything."""
+    wrap_fence_agent(cluster, *nodes)
+    for node in nodes:
+        cluster.sh(node, f"echo {status} >/run/fence-answer")
+
+
+@contextlib.contextmanager
+def writing(cluster, node):
+    """Run a load during the body. Then check that no write was lost, and that no node but `node` was fenced."""
+    peers = peers_of(cluster, node)
+    boots = {peer: cluster.lab.status()["nodes"][peer]["boots"] for peer in peers}
+    mark = cluster.mark()[node]
+    with cluster.load("--timeout=300", writers=2, readers=1) as load:
+        yield load
+        wait_served(cluster, load)
+    assert_clean(load)
+    after = cluster.lab.status()["nodes"]
+    assert all(after[peer]["on"] and after[peer]["boots"] == boots[peer] for peer in peers)
+    log = cluster.lab.path(node, PACEMAKER_LOG).read_bytes()[mark:].decode(errors="replace")
+    assert not [line for line in log.splitlines() if "Requesting fencing" in line and not line.count(f"node {node}")]
+
+
+def pass_drill(cluster, node):
+    """Run a drill that must pass and report the pause that a client saw. Return the exit code and the fields."""
+    with writing(cluster, node) as load:
+        with drills.start(cluster, node) as drill:
+            frozen = drills.wait_frozen(cluster, node, drill)
+            drills.finish(drill)
+        assert not cluster.lab.on(node)
+        wait_served(cluster, load)
+        gap_s = load.gap_ms(frozen) / 1000
+        cluster.boot(node)
+    code, fields = drills.result(cluster, node)
+    print(f"the client saw {gap_s:.2f} s")
+    assert (fields["node"], fields["passed"]) == (node, True)
+    # A client of the load also waits for 0.2 s between two writes.
+    assert abs(fields["pause_s"] - gap_s) <= gap_s / 10 + 0.2
+    assert 0 < fields["off_s"] <= fields["reported_s"] <= fields["pause_s"] + 1
+    return code, fields
+
+
+def test_a_drill_passes_and_every_node_sees_its_result(settled_pair):
+    cluster = settled_pair
+    primary, node = cluster.primary(), cluster.backups()[0]
+    try:
+        code, fields = pass_drill(cluster, node)
+        assert (code, fields["covered"]) == (1, False), "this cluster has neither failover_s nor a fencing delay"
+        [other] = drills.result(cluster, primary)[1]["others"]
+        assert (other["node"], other["passed"], other["pause_s"]) == (node, True, fields["pause_s"])
+    finally:
+        forget(cluster, node)
+
+
+@only_long
+def test_a_fast_device_passes_until_the_device_changes(own):
+    node = own.backups()[0]
+    assert own.foodctl("drill", node=node).code == 6, "it must ask"
+    with own.with_property("maintenance-mode", "true"):
+        assert own.foodctl("drill", "--yes", node=node).code == 6
+    assert own.primary() != node
+    assert drills.result(own, node)[0] == 1
+    assert pass_drill(own, node)[0] == 0
+    own.operator("crm_resource", "--resource=fencing", "--set-parameter=pcmk_reboot_retries", "--parameter-value=3")
+    code, fields = drills.result(own, node)
+    assert (code, fields["outdated"]) == (1, True)
+    own.operator("crm_resource", "--resource=fencing", "--delete-parameter=pcmk_reboot_retries")
+
+
+@only_long
+def test_a_failing_device_fails_and_the_node_continues(own):
+    node = own.backups()[0]
+    answer_falsely(own, peers_of(own, node), 1)  # this node's own device works, so it could fence them
+    with writing(own, node), drills.start(own, node, "--output=json") as drill:
+        code, last = drills.finish(drill)
+        assert (code, json.loads(last)["verdict"], json.loads(last)["frozen"]) == (1, "not-fenced", False)
+        own.settle()
+    assert own.lab.on(node)
+    others = drills.result(own, peers_of(own, node)[0])[1]["others"]
+    assert [other["verdict"] for other in others if other["node"] == node] == ["not-fenced"]
+
+
+@only_long
+def test_a_hanging_device_leaves_the_node_frozen_and_the_advice_works(own):
+    node = own.backups()[0]
+    wrap_fence_agent(own, *peers_of(own, node), takes_s=3600)
+    with writing(own, node), drills.start(own, node, "--output=json", "--timeout=15") as drill:
+        code, last = drills.finish(drill)
+        fields = json.loads(last)
+        assert (code, fields["verdict"], fields["frozen"]) == (1, "not-fenced", True)
+        peer, command = fields["text"].rpartition("run on ")[2].partition(". ")[0].split(": ")
+        own.lab.kill(node)
+        own.sh(peer, f"{command} --force")  # without a terminal, pcs cannot ask
+    for peer in peers_of(own, node):
+        own.sh(peer, "pkill -x fence_lab || true")  # the next fencing would queue behind it
+    own.boot(node)
+    code, fields = drills.result(own, node)
+    assert (code, fields["verdict"]) == (1, "not-fenced")
+
+
+@only_long
+def test_a_lying_device_is_a_danger_until_a_drill_passes(own):
+    node = own.backups()[0]
+    peers = peers_of(own, node)
+    answer_falsely(own, peers, 0)
+    with writing(own, node), drills.start(own, node, "--output=json") as drill:
+        code, last = drills.finish(drill)
+        assert (code, json.loads(last)["verdict"]) == (1, "lied")
+        states = own.sh(node, "ps -o stat= -C corosync,pacemakerd; pgrep -f food.daemon | xargs ps -o stat= -p || true")
+        assert [state[0] for state in states.split()[:3]] == ["T"] * 3
+        assert drills.result(own, node)[1]["verdict"] == "lied"
+    own.lab.kill(node)
+    own.boot(node)
+    assert drills.result(own, node)[1]["verdict"] == "lied"
+    for peer in peers:
+        own.sh(peer, "rm /run/fence-answer")
+    own.wait_failover_ready()
+    pass_drill(own, node)
+
+
+@only_long
+@pytest.mark.parametrize(
+    ("event", "verdict"), [("hangup", "passed"), ("kill", "interrupted"), ("shutdown", "shutdown")]
+)
+def test_an_interrupted_drill_still_fails_over(own, event, verdict):
+    node = own.primary()
+    wrap_fence_agent(own, *peers_of(own, node), takes_s=3)
+    with writing(own, node), drills.start(own, node) as drill:
+        drills.wait_frozen(own, node, drill)
+        own.wait(lambda: "null" not in own.sh(node, f"cut -d, -f1 {drills.JOURNAL}"), "the first heartbeat")
+        if event == "hangup":
+            drill.stdout.close()
+            own.lab.signal(node, WORKER, "INT")
+            own.lab.signal(node, WORKER, "HUP")
+            drill.send_signal(signal.SIGKILL)
+        elif event == "kill":
+            own.lab.signal(node, WORKER, "KILL")
+        else:
+            own.lab.signal(node, "^pacemakerd", "TERM")
+        drill.wait()
+        own.wait(lambda: not own.lab.on(node), "the fencing")
+    own.boot(node)
+    assert drills.result(own, node)[1]["verdict"] == verdict
+
+
+@only_long
+def test_setup_takes_its_settings_from_a_slow_device(own):
+    node = own.backups()[0]
+    wrap_fence_agent(own, *own.hosts, takes_s=SLOW_S)
+    code, fields = pass_drill(own, node)
+    assert (code, fields["covered"]) == (1, False)
+    assert fields["off_s"] > SLOW_S

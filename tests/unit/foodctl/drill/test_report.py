@@ -1,0 +1,36 @@
+"""Tests which result `foodctl drill --result` stores in the CIB."""
+
+from xml.etree import ElementTree
+
+import pytest
+
+from food.foodctl.drill import report
+from food.foodctl.drill.verdict import Journal, Setting
+from food.foodctl.facts.drill_result import RESULT_ATTRIBUTE, STARTED_ATTRIBUTE, Result, Verdict, parse_result
+from food.foodctl.facts.model import Facts
+from food.foodctl.pacemaker.cib import Cib
+
+SETTING = Setting("n1", "food", 7, 5, "c0de", True, 6.0, 5.0, 0.0, fences_itself=False, has_watchdog=False)
+LIE = Journal(SETTING, 9.0, Verdict.LIED)
+EARLIER = Result(Verdict.PASSED, 4).format()
+
+
+@pytest.mark.parametrize(
+    ("started", "journal", "verdict"),
+    [
+        ("5", LIE, Verdict.LIED),
+        ("5", None, Verdict.INTERRUPTED),  # the earlier result must not stand in for a lost journal
+        ("6", LIE, Verdict.INTERRUPTED),
+        (None, Journal(SETTING), Verdict.PASSED),  # the drill gave up before the freeze
+    ],
+)
+def test_only_the_journal_of_the_announced_drill_counts(monkeypatch, started, journal, verdict):
+    attributes = {RESULT_ATTRIBUTE: EARLIER, STARTED_ATTRIBUTE: started}
+    pairs = "".join(f'<nvpair name="{name}" value="{value}"/>' for name, value in attributes.items() if value)
+    node = f'<node id="1" uname="n1"><instance_attributes>{pairs}</instance_attributes></node>'
+    cib = Cib(ElementTree.fromstring(f"<cib><configuration><nodes>{node}</nodes></configuration></cib>"))
+    facts = Facts(cib, {"nodelist.local_node_pos": "0", "nodelist.node.0.name": "n1"}, (), 0.0, "")
+    monkeypatch.setattr(report, "set_attribute", lambda _, name, value: attributes.update({name: value}))
+    monkeypatch.setattr(report, "has_rebooted", lambda *_: True)
+    report.store_result(facts, journal, -1)
+    assert (parse_result(attributes[RESULT_ATTRIBUTE]).verdict, attributes[STARTED_ATTRIBUTE]) == (verdict, None)
