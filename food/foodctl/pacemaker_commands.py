@@ -41,7 +41,8 @@ def add_setup(commands: Commands) -> None:
         type=duration(FENCE_S_MAX),
         metavar="SECONDS",
         help="how long the fence device takes to turn a node off, which determines failover_s and the fencing delay "
-        "of two nodes (default: 3; with sbd, its msgwait). Its report may take 2 s longer",
+        "of two nodes (default: what the drills measured, or else 3; with sbd, its msgwait). Its report may take "
+        "2 s longer",
     )
     setup.add_argument(
         "--shorten-delay",

@@ -7,7 +7,7 @@ import signal
 import pytest
 from cluster import drills
 from cluster.operations import PACEMAKER_LOG, assert_clean, new_cluster
-from cluster.pairs import wait_served, wrap_fence_agent
+from cluster.pairs import FENCE_CALLS, wait_served, wrap_fence_agent
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
@@ -106,6 +106,7 @@ def test_a_fast_device_passes_until_the_device_changes(own):
     assert own.primary() != node
     assert drills.result(own, node)[0] == 1
     assert pass_drill(own, node)[0] == 0
+    print(own.foodctl("drill", "--result", node=node, code=0).out)
     own.operator("crm_resource", "--resource=fencing", "--set-parameter=pcmk_reboot_retries", "--parameter-value=3")
     code, fields = drills.result(own, node)
     assert (code, fields["outdated"]) == (1, True)
@@ -156,11 +157,17 @@ def test_a_lying_device_is_a_danger_until_a_drill_passes(own):
         assert drills.result(own, node)[1]["verdict"] == "lied"
     own.lab.kill(node)
     own.boot(node)
+    assert "fence-device-lied" in drills.findings(own, node)[1]
+    assert "drill-unread" in drills.findings(own, peers[0])[1]
     assert drills.result(own, node)[1]["verdict"] == "lied"
+    code, found = drills.findings(own, peers[0])
+    assert (code, found["fence-device-lied"]["level"]) == (1, "danger")
     for peer in peers:
         own.sh(peer, "rm /run/fence-answer")
     own.wait_failover_ready()
     pass_drill(own, node)
+    own.settle()
+    assert drills.findings(own, peers[0]) == (0, {})
 
 
 @only_long
@@ -190,8 +197,54 @@ def test_an_interrupted_drill_still_fails_over(own, event, verdict):
 
 @only_long
 def test_setup_takes_its_settings_from_a_slow_device(own):
+    """This test comes last, because the long delays stay."""
     node = own.backups()[0]
     wrap_fence_agent(own, *own.hosts, takes_s=SLOW_S)
     code, fields = pass_drill(own, node)
     assert (code, fields["covered"]) == (1, False)
     assert fields["off_s"] > SLOW_S
+    peer = peers_of(own, node)[0]
+    assert "short-failover-s" in drills.findings(own, peer)[1]
+    steps = json.loads(own.foodctl("setup", "--yes", "--output=json", node=peer, code=0).out)["steps"]
+    [left] = (step["text"] for step in steps if step["name"] == "fencing-test")
+    assert peer in left and node not in left
+    assert drills.result(own, node)[0] == 0
+    assert not json.loads(own.foodctl("setup", "--dry-run", "--output=json", code=0).out)["changes"]
+    assert drills.findings(own, peer) == (0, {})
+    wrap_fence_agent(own, node, takes_s=SLOW_S)
+    outlast_a_power_loss(own)
+    if len(own.hosts) == 2:
+        win_a_fence_race(own)
+
+
+def outlast_a_power_loss(cluster):
+    """Cut the primary's power while a lock is held and a write is sent, both with their defaults."""
+    victim, survivor = cluster.primary(), cluster.backups()[0]
+    hold = "touch /run/held; until [ -e /run/release ]; do sleep 0.2; done"
+    with cluster.lab.popen(survivor, ["foodctl", "lock", "drilled", "--", "sh", "-c", hold]) as holder:
+        try:
+            cluster.wait(lambda: cluster.sh(survivor, "ls /run/held || true"), "the lock")
+            cluster.lab.kill(victim)
+            cluster.foodctl("put", "drilled-key", "1", node=survivor, code=0)
+            cluster.boot(victim)
+            cluster.settle()
+        finally:
+            cluster.sh(survivor, "touch /run/release")
+    assert holder.returncode == 0
+    wrap_fence_agent(cluster, victim, takes_s=SLOW_S)
+    assert "slow-failover" not in drills.findings(cluster, survivor)[1]
+    cluster.set_parameters(failover_s=SLOW_S)
+    cluster.sh(survivor, drills.findings(cluster, survivor)[1]["slow-failover"]["command"])
+    assert "slow-failover" not in drills.findings(cluster, survivor)[1]
+
+
+def win_a_fence_race(cluster):
+    cluster.settle()
+    cluster.wait_failover_ready()
+    primary, backup = cluster.primary(), cluster.backups()[0]
+    cluster.sh(backup, f"truncate --size=0 {FENCE_CALLS}")
+    cluster.lab.cut(primary)
+    cluster.wait(lambda: cluster.on() != cluster.hosts, "the fencing")
+    assert cluster.on() == [primary]
+    # The lab's agent dies with its node, but a real device would carry out a request that it has accepted.
+    assert not cluster.lab.path(backup, FENCE_CALLS).read_text(), "both nodes reached their fence device"

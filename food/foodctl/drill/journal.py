@@ -17,10 +17,9 @@ from contextlib import contextmanager, suppress
 
 from food.client.errors import Refused
 from food.foodctl.drill.verdict import Journal, Setting
-from food.foodctl.facts.drill_result import Verdict
+from food.foodctl.facts.drill_result import JOURNAL_FILE, Verdict
 from food.shared.files.durable import replace_file
 
-JOURNAL_FILE = "/etc/food/drill"
 LOCK_FILE = "/run/food-drill.lock"  # contains the start time of the last drill since the machine booted
 PROGRESS_BYTES = 512
 JOURNAL_BYTES_MAX = 65_536

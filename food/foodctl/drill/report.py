@@ -13,7 +13,6 @@ from datetime import datetime
 from typing import Any
 from xml.etree import ElementTree
 
-from food.client.client import Client
 from food.client.errors import FoodError, Unavailable
 from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
 from food.foodctl.drill.journal import has_rebooted, read_journal
@@ -30,7 +29,7 @@ from food.foodctl.facts.drill_result import (
     unread_drill,
 )
 from food.foodctl.facts.model import Facts, food_resources
-from food.foodctl.interface import print_result
+from food.foodctl.interface import OperatorClient, print_result
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli, instances
 
@@ -57,7 +56,7 @@ def do_result(options: argparse.Namespace, lock: int) -> int:
     node = facts.local
     result = stored_result(facts.cib, node)
     counts = drill_times.current_result(facts, node) is not None
-    gaps = list(_uncovered(facts, result)) if result and counts else []
+    gaps = list(_uncovered(facts)) if result and counts else []
     lines = [*_describe(facts, node), *_times(result), *(f"Not covered: {gap}." for gap in gaps)]
     is_good = result is not None and result.verdict is Verdict.PASSED and counts and not gaps
     if gaps:
@@ -133,7 +132,7 @@ def _judge(facts: Facts, journal: Journal, is_rebooted: bool) -> Result:
         return judge(journal, (), (), has_rebooted=is_rebooted)
     try:
         endpoints, key_file = resolve_endpoints(None, setting.resource, None, quiet=True)
-        with Client(endpoints, timeout_s=gather.DAEMONS_S, node_id=setting.resource, key_file=key_file) as client:
+        with OperatorClient(endpoints, gather.DAEMONS_S, setting.resource, key_file) as client:
             promotions = client.history(stale=True)
     except FoodError:
         if journal.verdict is not Verdict.LIED:  # the other nodes must learn of a lie even if food is down
@@ -209,17 +208,12 @@ def _times(result: Result | None) -> Iterator[str]:
             yield f"  {text} {seconds:.1f} s."
 
 
-def _uncovered(facts: Facts, result: Result) -> Iterator[str]:
-    """Yield a text for each setting that is too short for the times that this node's drill has measured."""
-    node = facts.local
-    if (pause_s := drill_times.pause_s(facts, node, result)) is not None:
-        for food in facts.foods:
-            if (failover_s := failover_s_in_effect(food)) < pause_s:
-                value = f"is {failover_s}" if failover_s else "is not set"
-                yield f"failover_s of {food.resource.id} {value}, but a failover can take {math.ceil(pause_s)} s"
-    head_start_s = drill_times.head_start_s(facts, node)
-    if result.device_s is not None and head_start_s is not None and head_start_s <= result.device_s:
-        yield (
-            f"the winner of a fence race has a head start of {head_start_s:g} s, but needs {result.device_s:.1f} s to "
-            f"turn {node} off, so a broken link can turn both nodes off"
-        )
+def _uncovered(facts: Facts) -> Iterator[str]:
+    """Yield a text for each setting that is too short for the times that the drills have measured."""
+    pause_s = drill_times.longest_pause_s(facts)
+    for food in facts.foods:
+        if (failover_s := failover_s_in_effect(food)) < pause_s:
+            value = f"is {failover_s}" if failover_s else "is not set"
+            yield f"failover_s of {food.resource.id} {value}, but a failover can take {math.ceil(pause_s)} s"
+    if text := drill_times.why_race_is_unsafe(facts):
+        yield text

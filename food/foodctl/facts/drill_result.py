@@ -11,6 +11,7 @@ from food.foodctl.pacemaker.cib import Cib
 RESULT_ATTRIBUTE = "food-drill"
 # A drill's start time, until its result is stored. A frozen node cannot tell the others what it has found.
 STARTED_ATTRIBUTE = "food-drill-started"
+JOURNAL_FILE = "/etc/food/drill"  # on the drilled node: ../drill/journal.py
 TIMES = ("off_s", "reported_s", "pause_s", "delay_s", "device_s")
 
 

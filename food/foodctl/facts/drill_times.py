@@ -9,14 +9,15 @@ from __future__ import annotations
 import hashlib
 import json
 
-from food.foodctl.facts import fence_agents, fence_delays, fence_devices
+from food.foodctl.facts import fence_agents, fence_delays, fence_devices, locations
 from food.foodctl.facts.drill_result import Result, stored_result
-from food.foodctl.facts.model import Facts, Totem
-from food.foodctl.pacemaker.cib import Resource, seconds
+from food.foodctl.facts.model import Facts, FoodResource, Totem
+from food.foodctl.pacemaker.cib import INFINITY, Resource, seconds
 
 # The digest covers passwords, and crm_mon shows it. This is enough to notice a change, but not to verify a guess.
 DIGEST_CHARS = 4
 UNMEASURED_PARAMETERS = {*fence_delays.DELAYS, "pcmk_host_list"}
+HEARTBEAT_SHARE = 0.8  # the interval of a quorum device's heartbeats, as a share of its timeout
 TOKEN_LEFT_MIN = 0.8  # an idle ring holds the token for up to a fifth of its timeout, while the timer already runs
 
 
@@ -97,20 +98,56 @@ def _device_delays_s(facts: Facts, node: str) -> tuple[float, float]:
 # --- After a drill ---
 
 
-def pause_s(facts: Facts, node: str, result: Result) -> float | None:
-    """Return the drill's pause as it would be with the longest of the node's present delays, or None if unknown."""
-    if result.pause_s is None or result.delay_s is None:
-        return None
-    return result.pause_s - result.delay_s + longest_delay_s(facts, node)
+def longest_pause_s(facts: Facts) -> float:
+    """Return the longest pause that follows from the drills with the present delays, or 0 without any drill.
+
+    A node without a drill is assumed to be as slow as the slowest that has had one.
+    """
+    results = filter(None, (current_result(facts, node) for node in facts.nodes))
+    rests_s = [one.pause_s - one.delay_s for one in results if one.pause_s is not None and one.delay_s is not None]
+    if not rests_s:
+        return 0.0
+    return max(rests_s) + max(longest_delay_s(facts, node) for node in facts.nodes) + _timer_range_s(facts)
 
 
-def head_start_s(facts: Facts, loser: str) -> float | None:
-    """Return how much sooner the peer begins to fence `loser` in a fence race, or None if `loser` never loses one."""
-    if not fence_delays.can_race(facts):
-        return None
-    (winner,) = (node for node in facts.nodes if node != loser)
-    (least_s, most_s), (winner_least_s, winner_most_s) = (_device_delays_s(facts, node) for node in (loser, winner))
-    priority_s = fence_delays.possible_priority_delay_s(facts)
-    if least_s > priority_s + winner_most_s:
-        return None
-    return max(priority_s + winner_least_s - most_s, 0.0)
+def _timer_range_s(facts: Facts) -> float:
+    """Return by how much a pause depends on the moment at which the node is lost."""
+    totem = Totem.of(facts.corosync)
+    token_s = (1 - TOKEN_LEFT_MIN) * totem.token_ms / 1000 if totem else 0.0
+    return max(token_s, HEARTBEAT_SHARE * facts.quorum_device_timeout_s)
+
+
+def device_times_s(facts: Facts) -> dict[str, tuple[float, float]]:
+    """Return how long each node's fence device took to turn it off and to report that, if its drill passed."""
+    times = {}
+    for node in facts.nodes:
+        result = current_result(facts, node)
+        if result and result.device_s is not None and result.off_s is not None and result.reported_s is not None:
+            times[node] = result.device_s, result.device_s + max(result.reported_s - result.off_s, 0.0)
+    return times
+
+
+def why_race_is_unsafe(facts: Facts) -> str:
+    """Return why a fence race could turn both of two nodes off, going by the measured times, or ""."""
+    off_s = max((off_s for off_s, _ in device_times_s(facts).values()), default=None)
+    if off_s is None or not facts.foods or not fence_delays.can_race(facts):
+        return ""
+    ranges = [_device_delays_s(facts, node) for node in facts.nodes]
+    lead_s = fence_delays.certain_lead_s(ranges)
+    if priority_s := fence_delays.possible_priority_delay_s(facts):
+        by_priority_s = max(priority_s - fence_delays.greatest_lead_s(ranges), lead_s - priority_s, 0.0)
+        lead_s = (
+            min(lead_s, by_priority_s) if fence_delays.tie_causes(facts, facts.foods[0].resource) else by_priority_s
+        )
+    if lead_s > off_s:
+        return ""
+    return (
+        f"the winner of a fence race has a head start of {lead_s:g} s, but the fence device took {off_s:.1f} s in a "
+        "drill, so a broken link can turn both nodes off"
+    )
+
+
+def can_drill(facts: Facts, food: FoodResource, node: str) -> bool:
+    """Return whether the node can become the primary, which its drill requires."""
+    is_banned = any(one.score == -INFINITY for one in locations.locations(facts, food.resource, node))
+    return node in food.members and not is_banned

@@ -165,6 +165,9 @@ def ask_daemons(resource: Resource, timeout_s: float) -> FoodResource:
     if health.serves and health.status and health.status.primary and health.status.primary.users_on:
         with suppress(FoodError), connect() as client:  # a failover may have begun since the probe
             food = food._replace(shared_is_root=ROOT in client.users().users[SHARED].roles)
+    if health.serves:
+        with suppress(FoodError), connect() as client:
+            food = food._replace(promotions=client.history())
     return food._replace(
         certificates=list(read_certificates(resource)),
         unprotected_port=unprotected_port(resource),

@@ -7,11 +7,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from food.client.status import Promotion
 from food.conditions.catalog import Condition
 from food.foodctl.pacemaker.cib import Cib, Resource, seconds
 from food.foodctl.pacemaker.commands import Commands
 from food.shared.cluster.pause_threshold import TOTEM_PREFIX
 
+QUORUM_DEVICE_TIMEOUT_MS = 10_000  # the default of quorum.device.timeout
 SBD_WATCHDOG_S = 5  # sbd's default, except on s390
 
 
@@ -46,6 +48,7 @@ class FoodResource(NamedTuple):
     outdated: Sequence[str] = ()  # the nodes that run food 0.4.0 or older, which can miss a short pause (T9)
     failover_s: int = 0  # the largest value of that parameter that a daemon reports
     shared_is_root: bool = False  # authentication is enabled, and the user "shared" has the role root
+    promotions: Sequence[Promotion] = ()  # oldest first; empty if they could not be queried
 
 
 class Location(NamedTuple):
@@ -170,6 +173,13 @@ class Facts:
     @property
     def has_quorum_device(self) -> bool:
         return "quorum.device.model" in self.corosync
+
+    @property
+    def quorum_device_timeout_s(self) -> float:
+        """The value of quorum.device.timeout, or 0 without a quorum device."""
+        given_ms = self.corosync.get("quorum.device.timeout", "")
+        timeout_ms = int(given_ms) if given_ms.isdecimal() else QUORUM_DEVICE_TIMEOUT_MS
+        return timeout_ms / 1000 if self.has_quorum_device else 0.0
 
     @property
     def has_two_node_quorum(self) -> bool:

@@ -105,8 +105,8 @@ def notes(facts: Facts, request: Request) -> Iterator[str]:
     if request.fence_times is None and not _has_only_sbd(facts):
         power_off = f"turn a node off within {POWER_OFF_S} s, and to " if can_race(facts) else ""
         yield (
-            f"The fence device is assumed to {power_off}report success within {FENCE_DEVICE_S} s. If yours is slower, "
-            "add --fence-s SECONDS."
+            f"The fence device is assumed to {power_off}report success within {FENCE_DEVICE_S} s. `foodctl drill` "
+            "measures that. If you cannot have a drill, and the device is slower, add --fence-s SECONDS."
         )
     elif request.fence_times is None and can_race(facts):
         yield f"sbd is assumed to turn a node off within {_power_off_s(facts, request):g} s, going by its msgwait."

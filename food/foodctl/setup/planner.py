@@ -9,7 +9,7 @@ from food.client.errors import Refused
 from food.foodctl.facts import gather, scheduler
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.pacemaker.cib import Resource, score
-from food.foodctl.setup import fencing_delay, plan, refusals
+from food.foodctl.setup import fencing_delay, measured, plan, refusals
 from food.foodctl.setup.draft import Draft
 from food.foodctl.setup.plan import Change, Plan
 from food.foodctl.setup.request import Request, validate
@@ -42,6 +42,7 @@ class Planner:
         if creates or self._request.parameters:
             validate(self._facts.cib, self._facts.foods[0].resource)
         self._facts = gather.add_surroundings(self._facts)
+        self._request = self._request._replace(fence_times=measured.fence_times(self._facts, self._request.fence_times))
         examined = self._draft.cib
         for step in SETTINGS:
             self._apply(step)
@@ -49,7 +50,8 @@ class Planner:
             self._facts = scheduler.add_forecast(replace(self._facts, locations=None, forecast=None))
         self._apply(plan.failover_s)
         facts, request = self._facts, self._request
-        notes = [*fencing_delay.notes(facts, request), *plan.failover_notes(facts, request)]
+        notes = [*measured.notes(facts, request.fence_times), *fencing_delay.notes(facts, request)]
+        notes += plan.failover_notes(facts, request)
         result = Plan(facts, self._changes, notes, scheduler.stops_of_change(before, facts) if self._changes else {})
         refusals.check_plan(result, creates=creates)
         for step in (plan.clone, *SETTINGS, plan.failover_s):

@@ -6,6 +6,7 @@ import os
 import shlex
 from collections.abc import Iterator
 
+from food.foodctl.facts import drill_times
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import Facts
 from food.foodctl.setup.plan import Plan
@@ -59,11 +60,21 @@ def remaining_steps(facts: Facts) -> Iterator[tuple[str, str]]:
     parameters = parameters_of(resource)
     if "etcd_port" in parameters and parameters.get("etcd_local", "").lower() == "group":
         yield "etcd-group", "On every node, let the users of etcd's clients in: usermod --append --groups food USER"
-    if others:
-        fence = "pcs stonith fence NODE" if facts.has_pcs else "stonith_admin --reboot NODE"
-        text = "Test the fencing of each node from another one, and see that it really goes off"
-        yield "fencing-test", f"{text}. Before the next one, wait until `foodctl check` prints OK: {fence}"
+    if others and (text := _fencing_test(facts)):
+        yield "fencing-test", text
     if not any(os.path.lexists(path.format(name)) for path in (ENABLED_TIMER, BACKUP_STATUS_FILE)):
         unit = shlex.quote(f"food-backup@{name}")
         command = f"mkdir -p /var/backups/food && systemctl start {unit} && systemctl enable --now {unit}.timer"
         yield "backups", f"Schedule backups, unless another node makes them (handbook/guides/backup.md): {command}"
+
+
+def _fencing_test(facts: Facts) -> str:
+    """Return how to test the fencing of the nodes that have not passed a drill, or "" if there is none to drill."""
+    passed = drill_times.device_times_s(facts)
+    nodes = [node for node in facts.nodes if node not in passed and drill_times.can_drill(facts, facts.foods[0], node)]
+    if not nodes or len(facts.foods[0].members) < 2:
+        return ""
+    return (
+        f"Test and measure the fencing of {', '.join(nodes)}, one node at a time, and then run this command again. "
+        "This turns off the node on which you run it: foodctl drill"
+    )

@@ -15,6 +15,7 @@ from food.foodctl.doctor.estimate.failover_time import (
 )
 from food.foodctl.doctor.estimate.pause import NoEstimate, longest_pause_s
 from food.foodctl.doctor.finding import WARNING, Finding
+from food.foodctl.facts import drill_times
 from food.foodctl.facts.model import Facts, FoodResource
 
 
@@ -39,7 +40,9 @@ def _unset_or_short(facts: Facts, food: FoodResource) -> Finding:
             f"Set it to the longest time for which a failover may stop writes. There is no estimate, because {error}"
         )
     else:
-        remedy = f"Set it to {recommended_s}, or higher if your fence device takes more than {FENCE_DEVICE_S} s"
+        remedy = f"Set it to {recommended_s}"
+        if not drill_times.longest_pause_s(facts):
+            remedy += f", or higher if your fence device takes more than {FENCE_DEVICE_S} s"
         command = "" if is_in_args(food) else facts.commands.parameters(food.resource, failover_s=str(recommended_s))
     harm = "can fail or lose their locks in a failover"
     if not failover_s:

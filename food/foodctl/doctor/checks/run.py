@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from food.foodctl.doctor.checks import (
     consensus,
+    drills,
     failover,
     failover_s,
     fencing,
@@ -30,19 +31,21 @@ def run_checks(facts: Facts, *, include_host: bool = False) -> list[Finding]:
     """
     pair = any(is_pair(facts, food) for food in facts.foods) if facts.foods else len(facts.nodes) == 2
     general = [*management.examine_cluster(facts), *fencing.examine(facts, pair), *quorum.examine(facts)]
-    findings = [*general, *fencing_failures.examine(facts), *consensus.examine(facts)]
+    findings = [*general, *fencing_failures.examine(facts), *drills.examine(facts), *consensus.examine(facts)]
     findings += examine_host(facts) if include_host else ()
     for food in facts.foods:
         own = [*management.examine(facts, food), *placement.examine(facts, food)]
         findings = [*outage.examine(facts, food), *findings]
         findings += [*own, *failover.examine(facts, food, general + own), *installation.examine(facts, food)]
         findings += [*outage.examine_conditions(facts, food), *failover_s.examine(facts, food)]
+        findings += drills.examine_losses(facts, food)
     return sorted(dict.fromkeys(findings), key=lambda finding: LEVELS.index(finding.level))
 
 
 def examine_host(facts: Facts) -> Iterator[Finding]:
     """Yield the findings about this node's operating system."""
     yield from sbd.examine(facts)
+    yield from drills.examine_host(facts)
     for food in facts.foods:
         parameters = parameters_of(food.resource)
         yield from hardening.examine(facts, food, parameters)

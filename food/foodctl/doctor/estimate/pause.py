@@ -6,14 +6,14 @@ This module takes the inputs of pause_model.py from the cluster's facts.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import nullcontext, suppress
 from typing import Any, NamedTuple
 
 from food.foodctl.doctor.estimate.pause_model import TRANSITION_DELAY, UPDATES_PENDING_S, Fencing, Settings, pause_terms
-from food.foodctl.facts import fence_agents, fence_delays, fence_devices, fence_timeouts, locations
+from food.foodctl.facts import drill_times, fence_agents, fence_delays, fence_devices, fence_timeouts, locations
 from food.foodctl.facts.model import Facts, FoodResource, Sbd, Totem
 from food.foodctl.pacemaker.cib import Cib, Resource, is_false, seconds
 
-QUORUM_DEVICE_TIMEOUT_MS = 10_000  # the default of quorum.device.timeout
 KDUMP_TIMEOUT_S = 60.0  # the default of fence_kdump's `timeout`
 
 
@@ -98,15 +98,16 @@ def estimate_pause(facts: Facts) -> Pause:
 def longest_pause_s(facts: Facts, food: FoodResource, fence_device_s: float) -> float:
     """Return the longest time for which the loss of a member can stop writes, whichever node is the primary by then.
 
-    Each random wait counts with its maximum, and a fence device other than sbd with `fence_device_s`. Raise NoEstimate
-    if the time is unknown for any member.
+    Each random wait counts with its maximum, and a fence device other than sbd with `fence_device_s`. A drill's
+    measurement counts if it is longer. Without one, raise NoEstimate if the time is unknown for any member.
     """
-    pauses_s = []
+    pauses_s = [measured_s := drill_times.longest_pause_s(facts)]
     for node in food.members or facts.nodes:
-        _check_failover(facts, food, node)
-        waits, has_device = _fencing(facts, food, node, longest=True)
-        terms = pause_terms(_settings(facts), waits, longest=True)
-        pauses_s.append(sum(terms.values()) + (fence_device_s if has_device else 0))
+        with suppress(NoEstimate) if measured_s else nullcontext():
+            _check_failover(facts, food, node)
+            waits, has_device = _fencing(facts, food, node, longest=True)
+            terms = pause_terms(_settings(facts), waits, longest=True)
+            pauses_s.append(sum(terms.values()) + (fence_device_s if has_device else 0))
     return round(max(pauses_s), 2)
 
 
@@ -140,12 +141,10 @@ def _settings(facts: Facts) -> Settings:
     totem = Totem.of(facts.corosync)
     if totem is None:
         raise NoEstimate("the token and consensus timeouts could not be read from Corosync")
-    device_ms = facts.corosync.get("quorum.device.timeout", "")
-    device_s = (int(device_ms) if device_ms.isdecimal() else QUORUM_DEVICE_TIMEOUT_MS) / 1000
     return Settings(
         totem.token_ms / 1000,
         totem.consensus_ms / 1000,
-        device_s if facts.has_quorum_device else 0.0,
+        facts.quorum_device_timeout_s,
         seconds(facts.cib.option("transition-delay")),
     )
 

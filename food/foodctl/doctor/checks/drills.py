@@ -1,0 +1,69 @@
+"""Findings from measurements: the drills' results, and the pauses after real losses of a node."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Iterator
+from contextlib import suppress
+
+from food.client.defaults import FAILOVER_S_MAX
+from food.foodctl.doctor.estimate.failover_time import MARGIN_S, failover_s_in_effect, is_in_args
+from food.foodctl.doctor.finding import DANGER, LOSS, WARNING, Finding
+from food.foodctl.facts import drill_times
+from food.foodctl.facts.drill_result import JOURNAL_FILE, Verdict, stored_result, unread_drill
+from food.foodctl.facts.model import Facts, FoodResource
+
+LOST = ("fenced", "no answer")  # what the promotion history says of a former primary whose node was lost
+
+
+def examine(facts: Facts) -> Iterator[Finding]:
+    for node in facts.nodes:
+        stored, current = stored_result(facts.cib, node), drill_times.current_result(facts, node)
+        if stored and stored.lied:
+            yield _lied(facts, node, f"Repair the device, and pass a drill on {node}", "foodctl drill")
+        elif current and current.verdict in (Verdict.NOT_FENCED, Verdict.SHUTDOWN):
+            text = f"in the last drill of {node}, {current.verdict.text}"
+            remedy = f"Repair the fence device, and repeat the drill on {node}"
+            yield Finding(WARNING, "drill-failed", text, remedy, "foodctl drill")
+        if unread_drill(facts.cib, node) is not None:
+            text = f"a drill has begun on {node}, and only that node knows whether its fence device has worked"
+            yield Finding(WARNING, "drill-unread", text, f"When it is back, run on {node}", "foodctl drill --result")
+    if text := drill_times.why_race_is_unsafe(facts):
+        yield Finding(WARNING, "short-fencing-delay", text, "Raise the fencing delay", "foodctl setup")
+
+
+def examine_host(facts: Facts) -> Iterator[Finding]:
+    """Yield a finding if this node's journal records a lie that the other nodes have not been told of."""
+    if unread_drill(facts.cib, facts.local) is not None:
+        with suppress(OSError, ValueError, KeyError, TypeError), open(JOURNAL_FILE, "rb") as journal:
+            if json.loads(journal.readline())["verdict"] == Verdict.LIED:
+                yield _lied(facts, facts.local, "Repair the device, and tell the other nodes", "foodctl drill --result")
+
+
+def _lied(facts: Facts, node: str, remedy: str, command: str) -> Finding:
+    harm = LOSS if len(facts.nodes) == 2 else "so resources can run twice"
+    text = f"in a drill, the fence device reported {node} as off while it was still running, {harm}"
+    return Finding(DANGER, "fence-device-lied", text, remedy, command)
+
+
+def examine_losses(facts: Facts, food: FoodResource) -> Iterator[Finding]:
+    """Yield a finding if the latest loss of some node has stopped writes for longer than failover_s.
+
+    A drill replaces the earlier losses of its node, and its own pause is judged with the present fencing delays.
+    """
+    latest = {one.former: one for one in food.promotions if one.why in LOST and one.former in facts.nodes}
+    drills = {node: stored_result(facts.cib, node) for node in latest}
+    real = [one for node, one in latest.items() if not (drill := drills[node]) or one.at_ms > drill.promoted_ms]
+    failover_s, worst = failover_s_in_effect(food), max(real, key=lambda one: one.unserved_ms, default=None)
+    if worst is None or not 0 < failover_s < min(worst.unserved_ms / 1000, FAILOVER_S_MAX):
+        return
+    pause_s = math.ceil(worst.unserved_ms / 1000)
+    needed_s = min(pause_s + MARGIN_S, FAILOVER_S_MAX)
+    text = (
+        f"failover_s of {food.resource.id} is {failover_s}, but the last loss of {worst.former} stopped writes for "
+        f"{pause_s} s"
+    )
+    remedy = f"If you have removed the cause, measure again with `foodctl drill` on {worst.former}. Otherwise raise it"
+    command = "" if is_in_args(food) else facts.commands.parameters(food.resource, failover_s=str(needed_s))
+    yield Finding(WARNING, "slow-failover", text, f"{remedy} to {needed_s}", command)
