@@ -14,7 +14,7 @@ from food.aio.channels import Channels
 from food.client.channels import Settings
 from food.client.conditions import Checkable, Text, at_revision, to_bytes
 from food.client.defaults import REPORT_AGE_S_MAX, TIMEOUT_S
-from food.client.endpoints import default_endpoints
+from food.client.endpoints import default_endpoints, local_run_dir
 from food.client.errors import (
     BadRequest,
     Compacted,
@@ -51,6 +51,7 @@ from food.client.listing import (
 from food.client.retry import WATCH_S, Request
 from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put, Txn, parse_txn_reply, txn_args
+from food.shared.files.boot_token import read_boot_token
 from food.shared.plurals import pluralize
 
 PAUSE_THRESHOLD_S = 1.0  # a request that overruns its timeout by this much means that this process was paused
@@ -126,6 +127,7 @@ class Keys:
         self.timeout_s = TIMEOUT_S if timeout_s is None and self._overrides_timeout else timeout_s
         endpoints = endpoints or default_endpoints(node_id)
         self._channels = Channels(Settings(endpoints, node_id, key_file, self._waits_for_restore))
+        self._run_dir = local_run_dir(endpoints, node_id)
         self._cluster = ""  # the cluster's name, cached by the first watch or snapshot
 
     @property
@@ -309,7 +311,7 @@ class Keys:
                 if not result:
                     print("already owned by", result.answers[0].text)
         """
-        reply = await self._run(Request("w", "txn", txn_args(when, then, otherwise)))
+        reply = await self._run(Request("w", "txn", txn_args(when, then, otherwise), boot=self._boot_token()))
         return parse_txn_reply(reply, then, otherwise)
 
     async def snapshot(self, prefix: Text = "") -> Snapshot:
@@ -774,7 +776,7 @@ class Keys:
                 assert await food.get("session/7") is None
         """
         number = number or random.getrandbits(62) + 1
-        await self._run(Request("w", "grant", (number, round(ttl_s * 1000))))
+        await self._run(Request("w", "grant", (number, round(ttl_s * 1000)), boot=self._boot_token()))
         return number
 
     async def renew(self, lease: SupportsIndex, timeout_s: float | None = None) -> float:
@@ -790,7 +792,7 @@ class Keys:
         Raises:
             LeaseLost: The lease has expired or was revoked.
         """
-        ttl_ms = await self._run(Request("r", "renew", (index(lease),)), timeout_s)
+        ttl_ms = await self._run(Request("r", "renew", (index(lease),), boot=self._boot_token()), timeout_s)
         if not ttl_ms:
             raise LeaseLost(f"lease {index(lease)} has expired or was revoked")
         return float(ttl_ms / 1000)
@@ -829,6 +831,10 @@ class Keys:
         return parse_lease_info(await self._list("lease", (index(lease),), False))
 
     # --- Internals ---
+
+    def _boot_token(self) -> bytes:
+        """Return this machine's boot token, or b"" unless this is a local client of a node with fenced_leases."""
+        return read_boot_token(self._run_dir)
 
     def _why_unusable(self) -> str:
         """Return why this process can send no more requests with this client, or "" if it can."""

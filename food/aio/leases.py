@@ -205,6 +205,8 @@ class Lease:
         ended = self._ended
         try:
             next_s = self._expires_at - self.ttl_s + self.ttl_s / RENEWALS
+            if self.food._boot_token():  # only a lease that has been renewed ends when this node is fenced
+                next_s = now_s()
             while await wait_while(lambda: self.held, ended, next_s - now_s()):
                 next_s, until = now_s() + self.ttl_s / RENEWALS, self._expires_at
                 try:

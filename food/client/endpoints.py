@@ -11,10 +11,12 @@ import os
 import re
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from food.client.discovery import zmq_address
 from food.client.errors import FoodError, Unavailable
 from food.client.selinux import connect_errno, selinux_denial
+from food.shared.net.addresses import is_loopback
 
 RUN_DIR = "/run/food"
 DEFAULT_RESOURCE = "food"
@@ -125,6 +127,20 @@ def socket_for_keys(endpoints: Sequence[str], node_id: str | None) -> Callable[[
     """
     own = next((endpoint for endpoint in endpoints if zmq_address(endpoint).startswith("ipc://")), None)
     return lambda: own or local_socket(node_id)
+
+
+def local_run_dir(endpoints: Sequence[str], node_id: str | None) -> str:
+    """Return the run directory of the instance that `endpoints` reach through a Unix socket or loopback, or else ""."""
+    addresses = [*map(zmq_address, endpoints)]
+    hosts = [address.removeprefix("tcp://").rpartition(":")[0].strip("[]") for address in addresses]
+    if (
+        any(address.startswith("ipc://") for address in addresses)
+        or "localhost" in hosts
+        or any(map(is_loopback, hosts))
+    ):
+        with suppress(Unavailable):
+            return os.path.dirname(socket_for_keys(endpoints, node_id)().removeprefix("ipc://"))
+    return ""
 
 
 def split_endpoints(text: str) -> list[str]:

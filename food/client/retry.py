@@ -97,6 +97,7 @@ class Request(NamedTuple):
     credential: bytes | None = None  # the user on whose behalf a gateway sends it: food/shared/wire/credentials.py
     until_known: bool = False  # for a write: ignore the timeout once it may have been executed
     small: bool = False  # validated by the gateway; request and reply both fit into PACKET_BYTES_MAX
+    boot: bytes = b""  # the boot token of the client's node, if the request may use a lease
 
     def __str__(self) -> str:
         if self.kind == "m":
@@ -216,6 +217,7 @@ class Call:
     __slots__ = (
         "attempts",
         "body",
+        "boot",
         "compacted",
         "denied",
         "endpoint",
@@ -224,6 +226,7 @@ class Call:
         "is_large",
         "kind",
         "last_attempt",
+        "last_with_boot",
         "late_at",
         "maybe_executed",
         "memory_requests",
@@ -237,10 +240,12 @@ class Call:
         "why",
     )  # fmt: skip
 
-    def __init__(self, kind: str, body: Any, endpoint: str | None = None):
+    def __init__(self, kind: str, body: Any, endpoint: str | None = None, boot: bytes = b""):
         self.kind = kind
         self.endpoint = endpoint
         self.body = body
+        self.boot = boot
+        self.last_with_boot = 0  # the last attempt that had the boot token, once a node has refused that
         self.open_attempts: dict[int, str] = {}
         self.attempts = 0
         self.compacted: CompactedReplies | None = None  # for a watch: the nodes that replied "compacted"
@@ -346,7 +351,10 @@ class Call:
             return new(Outcome, (result, None))
         fields = result if isinstance(result, dict) else {}
         text = printable(fields.get("text", "no text"))
-        if not isinstance(code, str) or code not in RETRYABLE_CODES:
+        if code == "bad_request" and self.boot:  # food 0.5.0 and older know no boot tokens
+            self.boot, self.last_with_boot = b"", self.last_attempt
+        is_token_refused = code == "bad_request" and attempt <= self.last_with_boot
+        if not is_token_refused and (not isinstance(code, str) or code not in RETRYABLE_CODES):
             error: FoodError | None = error_from_reply(code, text, fields, endpoint)
             if self.kind == "e" and isinstance(error, Compacted) and not error.everywhere:
                 error = self._on_compacted(error, endpoint, now, finder)
@@ -574,10 +582,14 @@ class Requester:
 
         For a large write that has not been granted buffer memory yet, encode the request for that memory instead.
         """
-        assert self.call
+        call = self.call
+        assert call
         self._attempts += 1
-        kind, body = ("i", len(self.call.body)) if self.call.requests_memory else (self.call.kind, self.call.body)
-        return pack([self._attempts, kind, body])
+        if call.requests_memory:
+            return pack([self._attempts, "i", len(call.body)])
+        if call.boot:
+            return pack([self._attempts, "l", [call.boot, call.kind, call.body]])
+        return pack([self._attempts, call.kind, call.body])
 
     def on_sent(self, endpoint: str, now: float) -> None:
         assert self.call
@@ -685,13 +697,13 @@ class Requester:
         elif request.kind != "w":
             self._phase = PHASES.get(request.kind, "read")
             op = [request.op] if request.op else []
-            self.call = Call(request.kind, [*op, *request.args], request.endpoint)
+            self.call = Call(request.kind, [*op, *request.args], request.endpoint, request.boot)
         elif not session.id:
             self._phase = "open"
             self.call = Call("w", pack([0, 0, 0, "open"]))
         else:
             self._phase = "write"
-            self.call = Call("w", session.command(request))
+            self.call = Call("w", session.command(request), None, request.boot)
 
     def _on_call_outcome(self, outcome: Outcome) -> Outcome | None:
         """Handle the final reply to a read, a membership request, or the opening or closing of a session.

@@ -14,19 +14,22 @@ from typing import Any
 
 from food.aio.channels import Done
 from food.client.channels import Settings
+from food.client.endpoints import local_run_dir
 from food.client.errors import FoodError
 from food.client.retry import Request
 from food.client.status import NodeStatus, parse
 from food.conditions.refusals import Reason
-from food.gateway.backend.caller import CALLER, GATEWAY
+from food.gateway.backend.caller import CALLER, GATEWAY, IS_LOCAL
 from food.gateway.backend.fast_channel import FastChannel
 from food.gateway.proto.errors import EtcdError, to_etcd_error
+from food.shared.files.boot_token import read_boot_token
 from food.shared.wire import queries
 from food.shared.wire.queries import Command, Query, ReplyT
 
 TIMEOUT_S = 7.0  # etcd's
 EXCHANGE_S = STATUS_S = 1.0
 RETRY_UNTIL_KNOWN = ContextVar("until_known", default=False)  # retry this task's writes until their outcome is known
+LEASE_OPS = ("grant", "renew", "txn")  # the operations that can give a client a lease
 
 Cancel = Callable[[], None]
 
@@ -36,12 +39,21 @@ class Daemons:
         """Prepare connections to `endpoints`, the first of which is this node's own daemon."""
         self.endpoints, self._own = endpoints, endpoints[0]
         self._channels = FastChannel(Settings(endpoints, None, None))
+        self._run_dir = local_run_dir(endpoints[:1], None)
+
+    def boot_token(self) -> bytes:
+        """Return this node's boot token, or b"" unless the parameter fenced_leases is set."""
+        return read_boot_token(self._run_dir)
+
+    def _callers_boot(self, op: str) -> bytes:
+        return self.boot_token() if op in LEASE_OPS and IS_LOCAL.get() else b""
 
     def execute(self, command: Command[ReplyT]) -> Awaitable[ReplyT]:
         return self.write(command.op, *command.args)
 
     def write(self, op: str, *args: Any) -> Awaitable[Any]:
-        return self._run(Request("w", op, args, None, CALLER.get().credential, RETRY_UNTIL_KNOWN.get()))
+        credential, boot = CALLER.get().credential, self._callers_boot(op)
+        return self._run(Request("w", op, args, None, credential, RETRY_UNTIL_KNOWN.get(), boot=boot))
 
     def query(self, query: Query[ReplyT], *, stale: bool = False) -> Awaitable[ReplyT]:
         return self.read(query.op, *query.args, stale=stale)
@@ -51,7 +63,8 @@ class Daemons:
 
         With `stale`, any node may reply, usually the local one.
         """
-        return self._run(Request("s" if stale else "r", op, args, None, CALLER.get().credential))
+        kind, boot = ("s", b"") if stale else ("r", self._callers_boot(op))
+        return self._run(Request(kind, op, args, None, CALLER.get().credential, boot=boot))
 
     def start(self, request: Request, done: Done) -> Cancel:
         """Send a request without creating a task, and return a function that cancels it.

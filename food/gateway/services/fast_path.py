@@ -65,6 +65,8 @@ class FastPath:
             return None
         if otherwise and not ((get := otherwise[0]["request_range"]) and get["key"] == key and kv.is_get(get)):
             return None
+        if put["lease"] and self._daemons.boot_token():
+            return None  # only kv.py knows whether the client is local, which decides who owns the lease
         args = [kv.translate_compare(compares[0])], [["put", key, put["value"], put["lease"]]], ()
         small = len(key) <= KEY_BYTES_MAX and len(put["value"]) + len(compares[0]["value"]) <= VALUE_BYTES_MAX
         write = Request("w", "txn", args, None, credential, False, small)

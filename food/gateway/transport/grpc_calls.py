@@ -253,7 +253,7 @@ class GrpcCalls:
         """Run a unary call, send its response or error, and return the response size in bytes, or 0 after an error."""
         method = stream.method
         assert method and method.unary
-        self._api.begin_call(stream.headers.token, self._peer.common_name)
+        self._api.begin_call(stream.headers.token, self._peer.common_name, self._peer.loopback)
         budget.begin_call(None if method.waits else self._peer.account, budget.GRPC_COPIES)
         try:
             sent = stream.requests.pop()
@@ -295,7 +295,7 @@ class GrpcCalls:
         method, streams = stream.method, self._streams
         assert method and method.streaming
         schema = method.response
-        self._api.begin_call(stream.headers.token, self._peer.common_name)
+        self._api.begin_call(stream.headers.token, self._peer.common_name, self._peer.loopback)
         try:
             async with method.scope(), aclosing(method.streaming(self._requests(stream))) as responses:
                 async for response in responses:

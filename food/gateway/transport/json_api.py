@@ -75,13 +75,13 @@ async def handle_request(
         left_s = parse_timeout(timeout) if timeout else None
         refuse_if(timeout and left_s is None, (INVALID_ARGUMENT, INVALID_TIMEOUT))
         if not isinstance(body, bytes):
-            api.begin_call(headers.token, peer.common_name)
+            api.begin_call(headers.token, peer.common_name, peer.loopback)
             return await _stream(method, body.messages(method), lambda: body.is_single, left_s, reply)
         if method.unary and not method.waits:
             budget.begin_call(peer.account, budget.JSON_COPIES)
             budget.charge(len(body))
         messages = parse_body(method, body)
-        api.begin_call(headers.token, peer.common_name)
+        api.begin_call(headers.token, peer.common_name, peer.loopback)
         if method.streaming:
             return await _stream(method, _each(messages), lambda: len(messages) == 1, left_s, reply)
         assert method.unary

@@ -30,6 +30,9 @@ class OpenClient:
     def _why_unusable(self) -> str:
         return ""
 
+    def _boot_token(self) -> bytes:
+        return b""
+
     def grant(self, ttl_s: float) -> int:
         return 7
 
