@@ -77,8 +77,8 @@ def add_commands(commands: Commands) -> None:
         _restart,
         "Restarts food on one node at a time, and on the primary last, after a switchover. Before each step it waits "
         f"until all members are in sync and a failover would work, for up to {RESTART_S:g} s or --timeout. It stops at "
-        "the first node that does not come back. It leaves no constraint behind, and can be run again after an "
-        "interruption. Run it as root on a node.",
+        "the first node that does not come back, and at any new condition or stopped resource. It leaves no "
+        "constraint behind, and can be run again after an interruption. Run it as root on a node.",
     )
     restart.add_argument("nodes", nargs="*", metavar="node", help="restart only these nodes (default: all)")
     restart.add_argument("--yes", action="store_true", help="do not ask for confirmation")
