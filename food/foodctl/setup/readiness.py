@@ -29,6 +29,7 @@ SETTLE_S = 15.0  # once all is done, wait this long for an unrelated warning tha
 FAULT_S = 30.0
 # With one of these conditions, a parameter is not in effect. So it is a fault even if it is older than the change.
 NOT_IN_EFFECT = (*GATEWAY_FAULTS, Code.SETTING_REPLACED, Code.START_WOULD_FAIL)
+AWAITING_OPERATOR = (Code.ALL_STORES_LOST, Code.ORPHANED_STORE)  # only an operator can decide which data to serve
 
 
 class Reading(NamedTuple):
@@ -84,6 +85,7 @@ class Readiness:
         faults = [*map(str, causes.of_running_nodes(facts, food, silent))]
         if not (health.serves and primary and primary.failover_ready is not False):
             self._check_failures(facts)
+            faults += [f"{node}: {one}" for node, one in food.conditions if one.code in AWAITING_OPERATOR][:1]
             return Reading(faults=faults)
         faults += self._not_in_effect(food, health.status)
         starting = (daemon.node for daemon in health.status.nodes.values() if daemon.gateway_starting)

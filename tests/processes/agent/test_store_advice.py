@@ -95,7 +95,8 @@ class Machine(RealNode):
         own = eventually("a verdict", lambda: (own := self.report()["self"])["why_code"] != "starting" and own)
         if own["score"] is None:
             assert Code.parse(own["why_code"]) in (Code.ALL_STORES_LOST, Code.ORPHANED_STORE), own["why"]
-            return [text for text in own["why"].split(". ") if "`" in text and "/OLD" not in text][:2]
+            # test_lost_stores.py follows the steps that bring files back from /OLD, and that restore a backup.
+            return [text for text in own["why"].split(". ") if "`" in text and not re.search("/OLD|FILE", text)]
         assert self("promote") == OK, self.errors
         return []
 

@@ -10,7 +10,7 @@ from food.client.status import Status
 from food.foodctl.baseline import Baseline
 from food.foodctl.facts import gather
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
-from food.foodctl.health import OK, Health
+from food.foodctl.health import CRITICAL, OK, Health
 from food.foodctl.pacemaker import cli
 from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.setup import readiness
@@ -26,7 +26,7 @@ HEALTHY = Health(OK, "n1 is primary", status=Status("n1:1", {"n1:1": {"node": "n
 
 @pytest.fixture
 def wait(monkeypatch, tmp_path):
-    def wait(pending: list[str], timeout_s: float, start_result: int = 0) -> Health:
+    def wait(pending: list[str], timeout_s: float, start_result: int = 0, health: Health = HEALTHY) -> Health:
         """Wait while the scheduler has an action for each resource in `pending` in turn. The last one stays."""
 
         def crm_simulate(*argv: str, **_: str) -> None:
@@ -35,7 +35,7 @@ def wait(monkeypatch, tmp_path):
         cib = Cib(ElementTree.fromstring(CIB.format(result=start_result)))
         monkeypatch.setattr(cli, "run", crm_simulate)
         monkeypatch.setattr(gather, "read_cluster", lambda: Facts(cib, {"nodelist.node.0.name": "n1"}, (), 0, ""))
-        monkeypatch.setattr(readiness, "probe", lambda *_, **__: HEALTHY)
+        monkeypatch.setattr(readiness, "probe", lambda *_, **__: health)
         monkeypatch.setattr(readiness, "POLL_S", 0)
         food = FoodResource(food_resources(cib)[0], {})
         return readiness.Readiness(food, Baseline(cib, None), str(tmp_path)).wait(timeout_s)
@@ -56,3 +56,11 @@ def test_a_timeout_names_pending_actions(wait):
 def test_a_failed_start_ends_the_wait(wait):
     with pytest.raises(Unavailable, match="resource cleanup food"):
         wait(["food:0"], 60, start_result=5)
+
+
+def test_a_choice_of_the_data_ends_the_wait(wait, monkeypatch):
+    row = {"node": "n1", "answers": True, "troubles": [["role", "choose a store"]], "trouble_codes": ["orphaned_store"]}
+    waiting = Health(CRITICAL, "nobody is primary", status=Status(None, {"n1:1": {"node": "n1", "members": [row]}}))
+    monkeypatch.setattr(readiness, "FAULT_S", 0)
+    with pytest.raises(Unavailable, match="not ready: n1: choose a store"):
+        wait(["food2"], 60, health=waiting)
