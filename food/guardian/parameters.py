@@ -197,16 +197,14 @@ def host_names(name: str, raw: object) -> Value:
 def key_prefixes(name: str, raw: object) -> Value:
     """Check and normalize a comma-separated list of key prefixes."""
     prefixes = [part.strip() for part in raw.split(",")] if isinstance(raw, str) else [""]
-    example = f"such as {name}=/service/"
     are_valid = all(part.isprintable() and 0 < len(part.encode()) <= PREFIX_BYTES_MAX for part in prefixes)
     if not are_valid or len(prefixes) > PREFIXES_MAX:
-        limits = f"1 to {PREFIXES_MAX} key prefixes of 1 to {PREFIX_BYTES_MAX} bytes each, separated by commas"
-        raise InvalidParameter(f"{name} is {raw!r}: must be {limits}, {example}")
+        limits = f"1 to {PREFIXES_MAX} key prefixes of 1 to {PREFIX_BYTES_MAX} bytes, separated by commas"
+        raise InvalidParameter(f"{name} is {raw!r}: must be {limits}")
     if prefixes[0].lower() in YES + NO:
-        raise InvalidParameter(f"{name} is {raw!r}: must list key prefixes, {example}; to turn it off, write {name}=")
+        raise InvalidParameter(f"{name} is {raw!r}: must list key prefixes, such as /service/, or be empty")
     if any("*" in part or " " in part for part in prefixes):
-        rule = "must list key prefixes without wildcards or spaces, separated by commas"
-        raise InvalidParameter(f"{name} is {raw!r}: {rule}, {example}")
+        raise InvalidParameter(f"{name} is {raw!r}: must list prefixes without * or spaces, such as /a/,/b/")
     return ",".join(dict.fromkeys(prefixes))
 
 

@@ -1,5 +1,6 @@
 """`foodctl setup` on a CIB file: what it plans, what it refuses, and that it commits all or nothing."""
 
+import dataclasses
 import os
 import subprocess
 from xml.etree import ElementTree
@@ -12,9 +13,11 @@ from support.marks import only_long, only_release
 from support.misconfigurations import CASES, facts_of, recorded
 
 from food.client.errors import Unavailable
+from food.foodctl.doctor.checks import fenced_leases
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.finding import DANGER
 from food.foodctl.facts import fence_delays
+from food.foodctl.facts.model import FoodResource
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, UNAVAILABLE, USAGE
 from food.foodctl.pacemaker import cli
 from food.foodctl.setup import command, draft
@@ -298,3 +301,36 @@ def test_a_misconfiguration_is_mended_or_refused(simulated, name):
     else:
         findings = run_checks(facts_of(simulated.cib.root, case.nodes, forecast=True))
         assert [one for one in findings if one.level == DANGER] == []
+
+
+@pytest.mark.parametrize("agent", ["fence_zvmip", pytest.param("fence_scsi", marks=only_long)])
+def test_fenced_leases_is_refused_if_fencing_may_leave_the_node_running(cluster, agent):
+    """fence_zvmip is only a note for food's own writes, because nothing can be set to correct it."""
+    root = new_cib()
+    root.find(".//primitive").set("type", agent)
+    cluster.load(root)
+    assert "fenced-leases" in cluster.setup("--yes", "fenced_leases=/service/", code=REFUSED).json()["error"]
+
+
+@only_long
+def test_the_doctors_command_unsets_fenced_leases(cluster):
+    cluster.has_pcs = False
+    cluster.setup("--yes", "fenced_leases=/service/")
+    cluster.sh(f"crm_resource --resource {DEVICE} --set-parameter method --parameter-value cycle")
+
+    def findings():
+        facts = dataclasses.replace(cluster.facts(), foods=[FoodResource(cluster.resource(), {})])
+        return [finding for finding in run_checks(facts) if finding.name == "fenced-leases"]
+
+    (finding,) = findings()
+    assert finding.level == DANGER
+    cluster.sh(finding.command)
+    assert not findings()
+
+
+@only_long
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_setup_says_when_fenced_leases_has_no_effect(cluster, nodes):
+    cluster.load(new_cib(nodes))
+    notes = cluster.setup("--yes", "fenced_leases=/service/").json()["notes"]
+    assert (f"{fenced_leases.NO_EFFECT.format(name='food')}." in notes) == (nodes == 3)

@@ -45,6 +45,7 @@ MEANINGS = {
     "fapolicyd": "fapolicyd denies the daemon access to its code.",
     "fence-device-failed": "A fence device has failed on the nodes that need it.",
     "fence-device-lied": "A node was reported as fenced while its drill was still running.",
+    "fenced-leases": "`fenced_leases` is set although fencing may leave the node running, or it has no effect.",
     "fencing-off": "Fencing is disabled.",
     "fencing-timeout": "A fencing would time out before it ends.",
     "fips-mode": "Python has no working BLAKE2b hash, as in FIPS mode.",

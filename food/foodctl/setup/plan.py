@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from food.client.defaults import default_timeout_s, default_ttl_s
+from food.foodctl.doctor.checks import fenced_leases
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.estimate import failover_time
 from food.foodctl.doctor.estimate.pause import NoEstimate
@@ -118,6 +119,19 @@ def failover_notes(facts: Facts, request: Request) -> Iterator[str]:
             _recommended_s(facts, request)
         except NoEstimate as error:
             yield f"failover_s cannot be derived, because {error}. Give it yourself, as failover_s=SECONDS."
+
+
+def fenced_leases_notes(facts: Facts, request: Request) -> Iterator[str]:
+    """Yield what the parameter fenced_leases does on this cluster, if the command sets it."""
+    if not request.parameters.get(fenced_leases.PARAMETER):
+        return
+    if locations.is_pair(facts, facts.foods[0]):
+        yield (
+            f"{fenced_leases.PARAMETER} applies to leases that are granted from now on. Once it is in effect, no node "
+            "can go back to food 0.5.0 or older."
+        )
+    else:
+        yield f"{fenced_leases.NO_EFFECT.format(name=request.name)}."
 
 
 def _recommended_s(facts: Facts, request: Request) -> int:

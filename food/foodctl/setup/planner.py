@@ -51,7 +51,7 @@ class Planner:
         self._apply(plan.failover_s)
         facts, request = self._facts, self._request
         notes = [*measured.notes(facts, request.fence_times), *fencing_delay.notes(facts, request)]
-        notes += plan.failover_notes(facts, request)
+        notes += [*plan.failover_notes(facts, request), *plan.fenced_leases_notes(facts, request)]
         result = Plan(facts, self._changes, notes, scheduler.stops_of_change(before, facts) if self._changes else {})
         refusals.check_plan(result, creates=creates)
         for step in (plan.clone, *SETTINGS, plan.failover_s):

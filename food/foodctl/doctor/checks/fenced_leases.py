@@ -1,0 +1,30 @@
+"""Findings about the parameter fenced_leases, which makes locks only as safe as the fencing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from food.foodctl.doctor.finding import DANGER, NOTE, Finding
+from food.foodctl.facts.gather import parameters_of
+from food.foodctl.facts.locations import is_pair
+from food.foodctl.facts.model import Facts, FoodResource
+
+PARAMETER = "fenced_leases"
+# The findings which say that fencing can report success while the node runs.
+UNVERIFIED_FENCING = ("node-left-running", "method-cycle", "missing-as-off")
+NO_EFFECT = f"{PARAMETER} has no effect, because {{name}} does not have exactly two members"
+
+
+def examine(facts: Facts, food: FoodResource, fencing_findings: Iterable[Finding]) -> Iterator[Finding]:
+    if not parameters_of(food.resource).get(PARAMETER):
+        return
+    name = food.resource.id
+    unset = facts.commands.parameters(food.resource, **{PARAMETER: ""}) if PARAMETER in food.resource.parameters else ""
+    if not is_pair(facts, food):
+        yield Finding(NOTE, "fenced-leases", NO_EFFECT.format(name=name), "Leases expire after their TTL")
+    elif causes := sorted({finding.name for finding in fencing_findings} & {*UNVERIFIED_FENCING}):
+        text = (
+            f"{name} has {PARAMETER}, but fencing can report success while the node runs ({', '.join(causes)}), "
+            "so a lock can have two holders"
+        )
+        yield Finding(DANGER, "fenced-leases", text, f"Correct the fencing, or do without {PARAMETER}", unset)
