@@ -24,7 +24,7 @@ from typing import Any
 import pytest
 from cluster import recipes
 from cluster.operations import Cluster, new_cluster
-from cluster.pairs import wrap_fence_agent
+from cluster.pairs import times_logged, wrap_fence_agent
 from lab import layout
 from support.long import LONG, RELEASE, SEED, size
 from support.marks import only_long, only_release
@@ -94,12 +94,12 @@ class Postgres:
 
     def prepare(self) -> None:
         (usermod,) = re.findall(r"^ *(usermod .*)", PAGE.read_text(), re.M)
-        (port,) = re.findall(r"^ *foodctl setup (.*)", PAGE.read_text(), re.M)
+        (parameters,) = re.findall(r"^ *foodctl setup (.*)", PAGE.read_text(), re.M)
         for node in self.cluster.hosts:
             self.cluster.operator(*usermod.split(), node=node)
         # `foodctl setup` would also change the fencing delays, which other tests of this cluster rely on.
-        # test_setup.py checks that it sets these two parameters.
-        self.cluster.operator("pcs", "resource", "update", "food", port, "etcd_local=group")
+        # test_setup.py checks that it sets parameters.
+        self.cluster.operator("pcs", "resource", "update", "food", *parameters.split(), "etcd_local=group")
         runs_with, hosts = self.cluster.runs_with, self.cluster.hosts
         self.cluster.wait(lambda: all(runs_with(node, "etcd_local") == "group" for node in hosts), "the restarts")
         self.cluster.settle()
@@ -116,7 +116,7 @@ class Postgres:
             self.cluster.wait(self.leader, "a leader", BOOTSTRAP_S)
 
     def clean_up(self) -> None:
-        self.cluster.set_parameters(etcd_port="", etcd_local="", quota_mib="")
+        self.cluster.set_parameters(etcd_port="", etcd_local="", quota_mib="", fenced_leases="")
         self.cluster.repair()
         for words in UNDO:
             self.cluster.operator("foodctl", *words.split())
@@ -580,23 +580,32 @@ def test_postgresql_keeps_serving_when_food_goes_back_to_a_backup(postgres: Post
 def test_postgresql_fails_over(settled_pair: Cluster) -> None:
     """The plain run saves the switchover before the power loss, and the node's return after it."""
     with running(Postgres(settled_pair), leader_with_primary=not LONG) as postgres:
+        survivor = settled_pair.backups()[0]
+        ended_early = times_logged(settled_pair, survivor, "lease ended early")
         fail_over(postgres, lambda *_: None, returns=LONG)
+        assert times_logged(settled_pair, survivor, "lease ended early") == ended_early + 1
 
 
 @only_release
 @pytest.mark.parametrize("kind", [Postgres, PostgresWithEtcd], ids=lambda kind: kind.store)
-def test_postgresql_fails_over_with_the_timeouts_of_the_pages_table(kind: Any, tmp_path: Path, figures: Any) -> None:
-    with new_cluster("patroni", 2, tmp_path, token_ms=500) as cluster:
-        cluster.create()
-        with running(kind(cluster)) as postgres:
-            fail_over(postgres, figures)
+@pytest.mark.parametrize("sample", range(3))
+def test_time_without_commits(kind: Any, sample: int, tmp_path: Path, figures: Any) -> None:
+    """Measure for figures.md: food has the recommended settings, and with etcd, Patroni has its defaults."""
+    with new_cluster("patroni", 2, tmp_path, token_ms=recipes.DEFAULT_TOKEN_MS) as cluster:
+        cluster.operator("foodctl", "setup", "--yes")
+        postgres = Postgres(cluster, timeouts={}) if kind is Postgres else kind(cluster)
+        try:
+            postgres.bootstrap(leader_with_primary=True)
+            fail_over(postgres, figures, returns=False)
+        finally:
+            postgres.stop()
 
 
 def fail_over(postgres: Postgres, figures: Any, returns: bool = True) -> None:
     """Switch over to the node of food's primary, power it off, and check that no committed transaction is lost.
 
-    The store's leader loses power too. Its replacement gives Patroni's lease its full TTL again. food's store is full
-    by then. If `returns` is set, the lost node then returns as a standby.
+    The store's leader loses power too. food's store is full by then.
+    If `returns` is set, the lost node then returns as a standby.
     """
     cluster, lab = postgres.cluster, postgres.lab
     leader = postgres.wait_in_sync()
