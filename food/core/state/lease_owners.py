@@ -25,7 +25,8 @@ class State(Protocol):
     rows: dict[bytes, Row]
     leases: dict[int, Lease]
 
-    def set_lease_owner(self, lease_id: int, owner: Owner) -> None: ...
+    def set_lease_owner(self, lease_id: int, owner: Owner) -> None:
+        """Change a lease's owner, the state's hash and the lease's storage record."""
 
 
 def after_renewal(owner: Owner, boot: bytes) -> Owner:

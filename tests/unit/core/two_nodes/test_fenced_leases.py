@@ -108,6 +108,12 @@ def test_a_use_by_anybody_else_removes_the_owner_for_good(monkeypatch, use, boot
     assert (7 in state(sim).leases) == (boot != OWN)
 
 
+def test_a_foreign_write_without_the_lease_leaves_its_owner():
+    sim = pair_with_lease()
+    assert call(sim, REMOTE, "txn", [], put(b"s/plain", 0), []).status == 0
+    assert state(sim).leases[7].owner == Owner(OWN, has_renewed=True)
+
+
 def test_only_the_first_renewal_enters_the_log():
     sim = pair_with_lease()
     last = sim.replica("n1").local.log.last
