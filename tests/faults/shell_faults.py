@@ -83,7 +83,7 @@ FAULTS = (
         name="command_outlives_its_lock",
         promise="`foodctl lock` and `elect` run their command only while they hold the lock (locks.md).",
         path="food/foodctl/supervisor.py",
-        right="_send(signal.SIGKILL, family)",
-        wrong="_send(signal.SIGTERM, family)",
+        right="send_signal(signal.SIGKILL, family)",
+        wrong="send_signal(signal.SIGTERM, family)",
     ),
 )
