@@ -106,8 +106,10 @@ class Guest(Client):
             key, chance = b"%b%d" % (PREFIX, lease), rng.random()
             if self.model.replacing or chance < 0.3:
                 yield "read", ["renew", lease]
-            elif chance < 0.65:
+            elif chance < 0.5:
                 yield from self.attach(lease)
+            elif chance < 0.65:  # etcd's ignore_lease
+                yield "write", ["txn", [], [["put", key, b"", None]], []]
             else:  # etcd's mutex: if the key exists, only read it
                 yield "write", ["txn", [["version", "=", 0, key]], [["put", key, b"", lease]], [["get", key]]]
 
@@ -164,6 +166,8 @@ def _confirmed_lease(request: list, value) -> int:
     match request:
         case ["grant" | "renew", lease, *_]:
             return lease if value else 0
+        case ["txn", _, [["put", key, _, None]], _]:
+            return int(key.removeprefix(PREFIX))
         case ["txn", _, [["put", _, _, lease]], _]:
             _, succeeded, (result,) = value
             return lease if succeeded or (result and result[-1] == lease) else 0

@@ -267,6 +267,9 @@ class Model:
         """Apply a transaction. Simulated clients only compare key versions, and do not nest transactions."""
         succeeded = all((self.rows[key].version if key in self.rows else 0) == wanted for _, _, wanted, key in compares)
         ops = then if succeeded else otherwise
+        if any(op[0] == "put" and op[3] is None and op[1] not in self.rows for op in ops):
+            return "refused", None
+        ops = [[*op[:3], self.rows[op[1]].lease] if op[0] == "put" and op[3] is None else op for op in ops]
         if any(op[0] == "put" and op[3] not in (0, *self.leases) for op in ops):
             return "no_lease", None
         results: list[Any] = []

@@ -65,7 +65,7 @@ def foreign_put_is_ignored():
 
 
 def branch_that_only_reads_is_ignored():
-    return replaced(lease_owners, "named_leases", lambda real, rows, both: () if both[1] else real(rows, both))
+    return replaced(lease_owners, "named_leases", lambda real, both: () if both[1] else real(both))
 
 
 def renewal_is_confirmed_unrecorded():

@@ -229,7 +229,7 @@ class Primary:
                     return self._local.outbox.reply(request, refusal)
                 self.leases.on_renewal(lease_id, now_ms)
                 boot = self.fenced_leases.accepted_boot(boot)
-                if not self.draining and self.fenced_leases.reserve_renewal_entry(lease_id, boot):
+                if not self.draining and self.fenced_leases.try_reserve_renewal_entry(lease_id, boot):
                     self._append(COMMAND, renewed_command(lease_id, boot))
         self._waiting_read_count += 1
         self._reads_next.append(PendingRead(request, op, args, now_ms, caller, boot))
@@ -302,7 +302,7 @@ class Primary:
         self._append(Kind.VERSION, pack_version(version))
         self.log_version = version
 
-    def revoke_expired_leases(self, now_ms: int, fenced: FencedBoot | None = None) -> int:
+    def revoke_due_leases(self, now_ms: int, fenced: FencedBoot | None = None) -> int:
         """Append a revoke for each lease that has expired or ends with `fenced`, and return how many end early."""
         self.fenced_leases.forget_applied()
         if self._local.state.importing:

@@ -10,7 +10,7 @@ that boot. A lease gets an owner only when it is granted, so one that loses its 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Any, Protocol
 
@@ -34,20 +34,18 @@ def after_renewal(owner: Owner, boot: bytes) -> Owner:
     return Owner(boot, has_renewed=True) if boot and boot == owner.boot else NO_OWNER
 
 
-def named_leases(rows: Mapping[bytes, Row], branches: Sequence[Any]) -> Iterator[int]:
-    """Yield the lease of each put in a transaction's branches, including the branches that do not run.
+def named_leases(branches: Sequence[Any]) -> Iterator[int | bytes]:
+    """Yield the lease ID of each put in a transaction's branches, or its key if the put keeps that key's lease.
 
-    A client can conclude that it holds a lock from a branch that only reads the key, as etcd's mutex does.
+    This includes the branches that do not run. A client can conclude that it holds a lock from a branch that only reads
+    the key, as etcd's mutex does.
     """
     for name, *args in chain(*branches):
         if name == "txn":
-            yield from named_leases(rows, args[1:])
-        elif name == "put":
+            yield from named_leases(args[1:])
+        elif name == "put" and args[2] != 0:
             key, _, lease_id = args
-            if lease_id is None and (row := rows.get(key)):  # the key keeps its lease
-                lease_id = row.lease
-            if lease_id:
-                yield lease_id
+            yield key if lease_id is None else lease_id
 
 
 def on_executed(state: State, op: str, args: Sequence[Any], boot: bytes) -> None:
@@ -57,6 +55,7 @@ def on_executed(state: State, op: str, args: Sequence[Any], boot: bytes) -> None
     elif op == RENEWED and (lease := state.leases.get(args[0])):
         state.set_lease_owner(args[0], after_renewal(lease.owner, boot))
     elif op == "txn":
-        for lease_id in named_leases(state.rows, args[1:]):
+        for name in named_leases(args[1:]):
+            lease_id = name if isinstance(name, int) else row.lease if (row := state.rows.get(name)) else 0
             if (lease := state.leases.get(lease_id)) and lease.owner.boot != boot:
                 state.set_lease_owner(lease_id, NO_OWNER)

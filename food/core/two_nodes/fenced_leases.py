@@ -31,7 +31,9 @@ class FencedLeases:
 
     def __init__(self, local: ReplicaState):
         self._local = local
-        self._pending_uses: dict[int, int] = {}  # by lease: index of the newest entry that may change its owner
+        # By lease ID, or by a key whose lease is kept: the index of the newest entry that may change the lease's owner.
+        # A key's lease is known only when the entry is applied, because an earlier unapplied entry may change it.
+        self._pending_uses: dict[int | bytes, int] = {}
         self._pending_renewals: dict[tuple[int, Owner], int] = {}  # by lease and resulting owner: the entry's index
 
     @property
@@ -50,8 +52,8 @@ class FencedLeases:
 
     def on_transaction(self, index: int, args: Sequence[Any]) -> None:
         """Record the leases that the transaction in log entry `index` names."""
-        for lease_id in lease_owners.named_leases(self._local.state.rows, args[1:]):
-            self._pending_uses[lease_id] = index
+        for name in lease_owners.named_leases(args[1:]):
+            self._pending_uses[name] = index
 
     def unrecorded_owner(self, lease_id: int, boot: bytes) -> Owner | None:
         """Return the owner that a renewal from `boot` gives a lease, or None if the state has that owner already."""
@@ -61,7 +63,7 @@ class FencedLeases:
         owner = lease_owners.after_renewal(lease.owner, boot)
         return None if owner == lease.owner else owner
 
-    def reserve_renewal_entry(self, lease_id: int, boot: bytes) -> bool:
+    def try_reserve_renewal_entry(self, lease_id: int, boot: bytes) -> bool:
         """Return whether the caller must append a renewal as the next log entry, and if so, record that entry."""
         owner = self.unrecorded_owner(lease_id, boot)
         if owner is None or self._pending_renewals.get((lease_id, owner), 0) > self._local.commit:
@@ -71,14 +73,15 @@ class FencedLeases:
 
     def forget_applied(self) -> None:
         commit = self._local.commit
-        self._pending_uses = {lease_id: index for lease_id, index in self._pending_uses.items() if index > commit}
+        self._pending_uses = {name: index for name, index in self._pending_uses.items() if index > commit}
         self._pending_renewals = {key: index for key, index in self._pending_renewals.items() if index > commit}
 
     def may_end(self, fenced: FencedBoot, lease_id: int, lease: Lease) -> bool:
         """Return whether a lease may end now, because only clients of the boot `fenced` can hold it (K8)."""
         if lease.owner != Owner(fenced.boot, has_renewed=True) or not lease.keys:
             return False
-        if self._pending_uses.get(lease_id, 0) > self._local.commit:
+        names: list[int | bytes] = [lease_id, *lease.keys]
+        if any(self._pending_uses.get(name, 0) > self._local.commit for name in names):
             return False  # that entry may tell another client that it holds the lease
         prefixes = self._local.environment.fenced_prefixes
         return all(key.startswith(prefixes) for key in lease.keys)

@@ -127,8 +127,8 @@ def fenced_leases_notes(facts: Facts, request: Request) -> Iterator[str]:
         return
     if locations.is_pair(facts, facts.foods[0]):
         yield (
-            f"{fenced_leases.PARAMETER} applies to leases that are granted from now on. Once it is in effect, no node "
-            "can go back to food 0.5.0 or older."
+            f"{fenced_leases.PARAMETER} takes effect once both members run food 0.6.0 or newer and are in sync. It "
+            "applies to the leases that are granted after that, and no node can then go back to an older version."
         )
     else:
         yield f"{fenced_leases.NO_EFFECT.format(name=request.name)}."

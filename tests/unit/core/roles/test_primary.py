@@ -244,15 +244,15 @@ def test_lease_expiry_does_not_revoke_a_new_lease_with_the_same_id(led: Led) -> 
     led.primary.propose("first", command("grant", 7, 1_000))
     led.turn()
     led.ack("b", 4)
-    led.primary.revoke_expired_leases(0)
+    led.primary.revoke_due_leases(0)
     led.primary.propose("revoke", command("revoke", 7))
     led.primary.propose("second", command("grant", 7, 1_000))
-    led.primary.revoke_expired_leases(1_000)  # the old lease's time is over, and neither command is committed
+    led.primary.revoke_due_leases(1_000)  # the old lease's time is over, and neither command is committed
     for store in "bc":
         led.ack(store, led.local.log.last.index)
     assert [*led.local.state.leases] == [7]
-    led.primary.revoke_expired_leases(1_100)
-    led.primary.revoke_expired_leases(2_100)
+    led.primary.revoke_due_leases(1_100)
+    led.primary.revoke_due_leases(2_100)
     assert led.local.log.last.index == 7, "the second one ends as well"
 
 

@@ -5,6 +5,7 @@ import pytest
 from simulator.invariants import Invariants
 from simulator.scripted import bootstrapped, paired
 
+from food.core.raft.messages import Ack
 from food.core.state.commands import LEASE_OWNERS_VERSION, LOG_VERSION, ON_DEMAND_VERSION
 from food.core.state.leases import NO_OWNER, Lease, Owner, pack_record, unpack_record
 
@@ -177,6 +178,22 @@ def test_a_lease_stays_while_an_unapplied_entry_names_it():
     sim.node("n2").crash()
     sim.run(1_000, "n1")
     request = submit(sim, REMOTE, "txn", [], put(b"s/more"), [])
+    sim.show_terminated("n1", "n2")
+    sim.run(300, "n1")
+    assert sim.status(request) == 0 and 7 in state(sim).leases
+
+
+def test_a_lease_stays_while_an_unapplied_entry_keeps_it_on_a_key_that_was_just_attached():
+    sim = pair_with_lease()
+    submit(sim, OWN, "txn", [], put(b"s/more"), [])
+    sim.run_iteration("n1")
+    sim.flow_until("n2", "n1", Ack)
+    acknowledgment = sim.intercept("n2", "n1", Ack)
+    sim.node("n2").crash()
+    request = submit(sim, REMOTE, "txn", [], put(b"s/more", None), [])
+    sim.deliver_late(acknowledgment)
+    sim.run(1_000, "n1")
+    assert b"s/more" in state(sim).rows and sim.status(request) is None
     sim.show_terminated("n1", "n2")
     sim.run(300, "n1")
     assert sim.status(request) == 0 and 7 in state(sim).leases
