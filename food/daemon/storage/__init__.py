@@ -8,6 +8,6 @@ defragmenter.py      returns unused space to the file system
 first_format.py      upgrades the earliest on-disk format
 low_memory_start.py  detects that the previous start ran out of memory
 salvage.py           reads a store offline, for `food salvage`
-__main__.py          identifies a store, for the guardian
+__main__.py          identifies and compares stores, for the guardian
 errors.py            storage exceptions and their messages
 """

@@ -259,7 +259,7 @@ class Store:
         """Verify each row of the log table, and yield (commit index when it was saved, its entries)."""
         for first, last, data, stored_sum in self._db.execute("SELECT first, last, data, sum FROM log ORDER BY first"):
             verify(first, data, stored_sum, f"log entries {first} to {last}")
-            commit, entries = _unpack_log_row(first, data)
+            commit, entries = unpack_log_row(first, data)
             if entries[-1].index != last:
                 raise ValueError(
                     f"the log record for entries {first} to {last} holds entries {first} to {entries[-1].index}"
@@ -389,7 +389,7 @@ class Store:
         self._db.execute("DELETE FROM log WHERE first >= ?", index)
         for first, data in self._db.execute("SELECT first, data FROM log WHERE last >= ?", index).fetchall():
             self._db.execute("DELETE FROM log WHERE first = ?", first)
-            self._append([entry for entry in _unpack_log_row(first, data)[1] if entry.index < index], commit)
+            self._append([entry for entry in unpack_log_row(first, data)[1] if entry.index < index], commit)
 
     def _flush_state(self, changes: Changes) -> None:
         """Write the keys, sessions and leases that changed in memory to their tables on disk."""
@@ -604,7 +604,7 @@ def _log_rows(entries: list[Entry]) -> Iterator[list[Entry]]:
         yield row
 
 
-def _unpack_log_row(first: int, data: bytes) -> tuple[int, tuple[Entry, ...]]:
+def unpack_log_row(first: int, data: bytes) -> tuple[int, tuple[Entry, ...]]:
     """Decode a row of the log table into the commit index when it was saved, and its entries."""
     row = msgpack.unpackb(data)
     commit, runs = row if type(row[0]) is int else (0, row)

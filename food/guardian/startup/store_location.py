@@ -37,11 +37,17 @@ def has_store(data_dir: str) -> bool:
     return os.path.exists(os.path.join(data_dir, STORE_FILES[0]))
 
 
-def check_location(record_path: str, data_dir: str, identify: Callable[[str], str] = lambda _: "") -> None:
+def check_location(
+    record_path: str,
+    data_dir: str,
+    identify: Callable[[str], str] = lambda _: "",
+    is_up_to_date: Callable[[str, str], bool] = lambda *_: False,
+) -> None:
     """Raise InvalidParameter if the record file `record_path` shows that the store used last is not in `data_dir`.
 
-    `identify` returns the ID of the store in a directory, EMPTY, or "" if it cannot tell. No remedy may move files into
-    a directory that has a store: only the operator knows which of two stores has the writes that matter.
+    `identify` returns the ID of the store in a directory, EMPTY, or "" if it cannot tell. `is_up_to_date` returns
+    whether the log in the first directory is known to be as new as that in the second. No remedy may move files into a
+    directory that has a store: only the operator knows which of two stores has the writes that matter.
     """
     record = read_json(record_path)
     former_dir, mount = str(record.get("data_dir", data_dir)), str(record.get("mount", "/"))
@@ -69,10 +75,10 @@ def check_location(record_path: str, data_dir: str, identify: Callable[[str], st
         contents, remedy = "an empty store", f"set data_dir={former_dir}"
     elif former and current and former != current:
         contents, remedy = "another store", go_back
-    elif former_mtime > current_mtime + MTIME_TOLERANCE_S:
-        contents, remedy = "an older store", go_back
-    else:
-        return  # the store was copied
+    elif _has_same_files(data_dir, former_dir) or is_up_to_date(data_dir, former_dir):
+        return
+    else:  # whatever its mtime, which `cp` and `food salvage` renew
+        contents, remedy = "an older or unreadable store", go_back
     raise InvalidParameter(
         f"data_dir={data_dir} has {contents}, but the most recently used store is in {former_dir}: {remedy}. "
         f"{alternative}"
@@ -102,6 +108,18 @@ def _mount_of(directory: str) -> str:
     while path not in mounts:
         path = os.path.dirname(path)
     return path
+
+
+def _has_same_files(first_dir: str, second_dir: str) -> bool:
+    """Return whether two directories hold the same store, byte for byte. This reads both."""
+    import filecmp  # imported late, for a fast start
+
+    pairs = [(os.path.join(first_dir, name), os.path.join(second_dir, name)) for name in STORE_FILES]
+    try:
+        existing = [pair for pair in pairs if any(map(os.path.exists, pair))]
+        return all(os.path.samefile(*pair) or filecmp.cmp(*pair, shallow=False) for pair in existing)
+    except OSError:
+        return False
 
 
 def _store_mtime(directory: str) -> float:

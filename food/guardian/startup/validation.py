@@ -48,7 +48,12 @@ def check_start_and_find_owner(resolved: Mapping[str, Value]) -> Owner:
     check_program(resolved["daemon"])
     _check_ports(resolved, owner)
     record_path = location_file(resource, str(resolved["run_dir"]))
-    check_location(record_path, data_dir, lambda directory: _identify_store(directory, owner))
+    check_location(
+        record_path,
+        data_dir,
+        identify=lambda directory: _inspect_stores(owner, directory),
+        is_up_to_date=lambda copy, original: _inspect_stores(owner, copy, original) == "True",
+    )
     check_directory(data_dir, owner)
     return owner
 
@@ -80,10 +85,10 @@ def _read_config_and_resolve(given: Mapping[str, object]) -> dict[str, Value]:
     return resolve_parameters(given, read_config_file(str(given.get("config") or "")))
 
 
-def _identify_store(directory: str, owner: Owner) -> str:
-    """Return a store's ID, "empty", or "" if it cannot be read. The daemon's code opens it, as the daemon's user."""
-    status, identity = _run_as(owner, [*package_command("food.daemon.storage"), directory])
-    return "" if status else identity
+def _inspect_stores(owner: Owner, *directories: str) -> str:
+    """Return what food/daemon/storage/__main__.py finds in the directories, as the daemon's user, or "" if it fails."""
+    status, result = _run_as(owner, [*package_command("food.daemon.storage"), *directories])
+    return "" if status else result
 
 
 def _run_as(owner: Owner, argv: list[str]) -> tuple[int, str]:

@@ -13,9 +13,9 @@ from food.guardian.startup import store_location
 from food.guardian.startup.store_location import STORE_FILES, check_location, location_file, record_location
 
 
-def begin_store(directory: Path, written_at: float) -> None:
+def begin_store(directory: Path, written_at: float, content: str = "") -> None:
     directory.mkdir(exist_ok=True)
-    (directory / STORE_FILES[0]).touch()
+    (directory / STORE_FILES[0]).write_text(content)
     os.utime(directory / STORE_FILES[0], (written_at, written_at))
 
 
@@ -25,17 +25,19 @@ def test_changed_data_dir_is_refused_while_the_newest_store_is_elsewhere(tmp_pat
     check_location(note, str(old))  # the first start: nothing is recorded yet
     assert record_location(note, str(old)) == ""
     check_location(note, str(new))  # there was never a store
-    begin_store(old, 1000.0)
+    begin_store(old, 1000.0, "second")
     check_location(note, str(old))
     with pytest.raises(InvalidParameter, match=f"{new} has no store.*{old}"):
         check_location(note, str(new))
-    begin_store(new, 500.0)
-    with pytest.raises(InvalidParameter, match=f"{new} has an older.*{old}"):
-        check_location(note, str(new))
-    begin_store(new, 999.0)  # a copy that has the time in whole seconds
+    for written_at in (500.0, 1000.0, 1500.0):
+        begin_store(new, written_at, "first.")
+        with pytest.raises(InvalidParameter, match=f"{new} has an older.*{old}"):
+            check_location(note, str(new))
+    check_location(note, str(new), is_up_to_date=lambda *pair: pair == (str(new), str(old)))
+    begin_store(new, 999.0, "second")
     check_location(note, str(new))
     assert record_location(note, str(new)) == ""
-    begin_store(new, 2000.0)
+    begin_store(new, 2000.0, "third")
     with pytest.raises(InvalidParameter, match=f"{old} has an older.*{new}"):
         check_location(note, str(old))
 

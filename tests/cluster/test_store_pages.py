@@ -1,0 +1,103 @@
+"""Follows the handbook's procedures that move the data directory or restore a backup, as they are printed."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import pytest
+from cluster.operations import DATA, Cluster, assert_clean, new_cluster
+from cluster.pairs import wait_served
+from support.marks import only_long
+from support.paths import ROOT
+
+from food.conditions.catalog import Code
+
+pytestmark = [pytest.mark.cluster, only_long]
+
+HOME = "/var/lib/food"  # stands for /root and /srv, which the nodes of a lab share
+MOVED = f"{HOME}/moved"
+
+
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with new_cluster("store-pages", 2, tmp_path_factory.mktemp("store-pages")) as cluster:
+        cluster.create()
+        yield cluster
+
+
+def steps(page: str, heading: str) -> list[str]:
+    """Return a section's introduction, followed by its numbered steps."""
+    text = (ROOT / "deploy/handbook/guides" / page).read_text().partition(f"# {heading}\n")[2].partition("\n#")[0]
+    return re.split(r"\n\d\. ", text.replace("/root", HOME).replace("/srv/food", MOVED))
+
+
+def type_step(cluster: Cluster, step: str, answer: str = "") -> str:
+    """Run a step's commands in one shell, on every node if it says so and otherwise on n1. Return their output."""
+    commands = re.findall(r"(?:^ *(?:n1# )?|[Rr]un `)((?:pcs|foodctl|cd|mv) [^`\n]*)", step, re.M)
+    assert commands, step
+    script = " && ".join(commands)
+    argv = ["script", "--quiet", "--return", "--command", script, "/dev/null"] if answer else ["sh", "-c", script]
+    nodes = cluster.hosts if re.match(r"On \W*(each|every) node", step) else ["n1"]
+    return "".join(cluster.lab.run(node, argv, input=answer, timeout_s=120).stdout for node in nodes)
+
+
+def back_up_and_change(cluster: Cluster) -> None:
+    cluster.settle()
+    cluster.empty_store()
+    cluster.sh("n1", f"rm -f {HOME}/food.backup; foodctl put lamp saved; foodctl put bell saved")
+    cluster.sh("n1", f"foodctl backup {HOME}/food.backup; foodctl put lamp later; foodctl put new later")
+
+
+def values(cluster: Cluster) -> list[str]:
+    return [cluster.foodctl("get", key).out for key in ("lamp", "bell", "new")]
+
+
+def test_going_back_to_a_backup_can_be_undone(pair: Cluster) -> None:
+    back_up_and_change(pair)
+    restore = steps("restore.md", "Go back to a backup")[2]
+    (saved,) = re.findall(r"former keys are saved in n1:(\S+)", type_step(pair, restore, "y\n"))
+    assert values(pair) == ["saved", "saved", ""]
+    pair.wait(lambda: "FOOD OK" in pair.foodctl("check").out, "a good check")
+    type_step(pair, restore.replace("food.backup", saved), "y\n")
+    assert values(pair) == ["later", "saved", "later"]
+
+
+def test_deleted_keys_are_restored_and_no_other_changes(pair: Cluster) -> None:
+    back_up_and_change(pair)
+    pair.operator("foodctl", "del", "bell")
+    assert "1 key written" in type_step(pair, steps("restore.md", "Restore deleted keys")[0])
+    assert values(pair) == ["later", "saved", "later"]
+
+
+def test_backup_is_restored_into_new_stores_and_the_old_ones_are_kept(pair: Cluster) -> None:
+    back_up_and_change(pair)
+    for step in steps("restore.md", "Restore into an older version")[2:]:
+        type_step(pair, step)
+    for node in pair.hosts:
+        pair.wait_state(node, Code.ALL_STORES_LOST)
+    *_, bootstrap, restore, _ = steps("restore.md", "Restore after all disks are lost")
+    type_step(pair, bootstrap.replace(" n3", ""))
+    pair.wait_primary_not()
+    type_step(pair, restore)
+    assert values(pair) == ["saved", "saved", ""]
+    assert any("3 keys" in pair.sh(node, f"food salvage {DATA}.old {HOME}/old.backup") for node in pair.hosts)
+
+
+def test_data_directory_is_moved_but_never_into_an_earlier_copy(pair: Cluster) -> None:
+    pair.settle()
+    _, stop, _, move, start, _ = steps("configure.md", "Move the data directory")
+    (move_command,) = re.findall(r"mv .*", move)
+    for node in pair.hosts:
+        pair.sh(node, f"cp -a {DATA} {MOVED}")
+    with pair.load() as load:
+        type_step(pair, stop)
+        for node in pair.hosts:
+            assert pair.lab.run(node, move_command.split(), check=False).returncode
+            pair.sh(node, f"rm -r {MOVED}")
+        type_step(pair, move)
+        type_step(pair, start)
+        wait_served(pair, load)
+    assert_clean(load)
+    pair.settle()
+    assert all(pair.runs_with(node, "data_dir") == MOVED for node in pair.hosts)
