@@ -17,6 +17,7 @@ from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.storage.store import latest_quarantined
 from food.shared.unit_options import PATH as OPTIONS_PATH
+from food.shared.unit_options import VARIABLE
 
 AWAITING_OPERATOR = (Code.ALL_STORES_LOST, Code.ORPHANED_STORE)
 
@@ -61,7 +62,9 @@ def recovery_commands(settings: Mapping[str, Any], quarantined: Path | None) -> 
     if settings.get("dev"):
         steps = f"stop food dev, `{move}`, start it again"
     elif settings.get("external"):
-        steps = f"on all nodes `systemctl stop food@{name}`, `{move}`, then `systemctl start food@{name}`"
+        # Pacemaker fails to adopt the stopped instances meanwhile, and does not try again by itself.
+        start = f"`systemctl start food@{name}`, and once `pcs resource cleanup {name}`"
+        steps = f"on all nodes `systemctl stop food@{name}`, `{move}`, then {start}"
     else:
         # crm_resource also returns if a stop has failed, and the files of a running daemon must not be moved.
         stop = f"`pcs resource disable {name} && crm_resource --wait`, check crm_mon -r1 for Stopped"
@@ -74,7 +77,7 @@ def orphan_commands(settings: Mapping[str, Any], orphaned_stores: Mapping[str, s
     name, steps = shlex.quote(settings["id"]), []
     for former, directory in orphaned_stores.items():
         if directory and settings.get("external"):
-            option = f"add --data-dir={directory} to {OPTIONS_PATH.format(name)}"
+            option = f"add --data-dir={directory} to {VARIABLE} in {OPTIONS_PATH.format(name)}"
             steps.append(f"to use the data of {former}: on all nodes {option}, then `systemctl restart food@{name}`")
         elif directory:
             setting = shlex.quote(f"data_dir={directory}")

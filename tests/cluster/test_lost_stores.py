@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import re
+from contextlib import closing
+from pathlib import Path
 
 import pytest
-from cluster.operations import DATA, FOOD_LOG, RESOURCE, Cluster, assert_clean, pattern_of
+from cluster.operations import DATA, FOOD_LOG, RESOURCE, Cluster, assert_clean, new_cluster, pattern_of
+from cluster.outside import Units
 from cluster.pairs import assert_writes_wait, times_logged, wait_served
 from support.marks import only_long
 
@@ -85,3 +88,35 @@ def test_resource_recreated_without_its_data_is_bootstrapped_by_command(settled_
     cluster.operator("sh", "-c", f"{found} --yes")
     cluster.operator("sh", "-c", restore.replace("FILE", "/run/backup"))
     assert cluster.operator("foodctl", "get", "lamp") == "on"
+
+
+@only_long
+def test_data_of_an_external_resource_is_brought_back(tmp_path: Path) -> None:
+    with new_cluster("lost-external", 2, tmp_path) as cluster, closing(Units(cluster.lab)) as units:
+        for node in cluster.hosts:
+            units.start(node)
+        cluster.create("external=true")
+        noted(cluster)
+        cluster.operator("foodctl", "put", "lamp", "on")
+        cluster.operator("pcs", "resource", "disable", RESOURCE, "--wait=60")
+        for node in cluster.hosts:
+            units.stop(node)
+            cluster.sh(node, f"mv {DATA} {OLD}")
+        for node in cluster.hosts:
+            units.start(node)
+        cluster.operator("pcs", "resource", "enable", RESOURCE)
+        *steps, _bootstrap, _restore = commands(cluster)
+        for step in steps:
+            if "cleanup" in step:
+                cluster.operator("crm_resource", "--wait")
+                assert not any(cluster.states().values()), "Pacemaker has adopted food, so this step is needless"
+            for node in cluster.hosts[: 1 if step.startswith("pcs") else None]:
+                if step.startswith("systemctl"):
+                    units.systemctl(node, *step.split()[1:])
+                else:
+                    cluster.sh(node, step.replace("/OLD", OLD))
+            if "stop" in step:  # an operator is slower than Pacemaker's recovery
+                cluster.wait(lambda: len({one.node for one in cluster.failures()}) == 2, "failures on both nodes")
+                cluster.operator("crm_resource", "--wait")
+        cluster.wait_primary_not()
+        assert cluster.operator("foodctl", "get", "lamp") == "on"

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from cluster.operations import RESOURCE, Cluster, new_cluster
+from cluster.outside import Units
 from support.marks import only_long
 
 from food.conditions.catalog import Code
@@ -52,3 +54,46 @@ def test_renamed_resource_waits_for_the_choice_of_its_data(tmp_path: Path) -> No
         fresh.foodctl("get", "lamp", code=1)
         for node in fresh.hosts:
             assert "1 key" in fresh.sh(node, f"food salvage /var/lib/food/{RESOURCE} /var/lib/food/old.backup")
+
+
+@pytest.mark.parametrize("unit_first", [False, True])
+def test_renamed_external_resource_waits_for_the_choice_of_its_data(tmp_path: Path, unit_first: bool) -> None:
+    """The handbook starts a new clone's unit before it creates the resource, so an operator may do so here, too."""
+    with new_cluster("rename", 2, tmp_path) as first, closing(Units(first.lab)) as units:
+
+        def on_all_nodes(*words: str) -> None:
+            for node in first.hosts:
+                units.systemctl(node, *words)
+
+        for node in first.hosts:
+            units.start(node)
+        first.create("external=true")
+        first.operator("foodctl", "put", "lamp", "on")
+
+        first.operator("crm", "--wait", "resource", "stop", RESOURCE)
+        on_all_nodes("stop", f"food@{RESOURCE}")
+        try:
+            if unit_first:
+                on_all_nodes("start", "food@kv")
+            first.operator("crm", "configure", "rename", RESOURCE, "kv")
+            on_all_nodes("start", "food@kv")
+            first.operator("crm", "resource", "start", "kv")
+            renamed = Cluster(first.lab, resource="kv")
+            renamed.wait(lambda: re.search("primary|no node has", str(renamed.states())), "a verdict")
+            assert "primary" not in str(renamed.states()), "an empty cluster serves"
+            restart, _ = offered_commands(renamed)
+            found = re.search(r"add (\S+) to (\w+) in (\S+),", renamed.states()[first.hosts[0]])
+            assert found, renamed.states()
+            option, variable, path = found.groups()
+            for node in first.hosts:
+                first.sh(node, f"echo '{variable}=\"{option}\"' >>{path}")
+            on_all_nodes(*restart.split()[1:])
+            renamed.wait_primary_not()
+            assert renamed.operator("foodctl", "get", "lamp") == "on"
+
+            for node in first.hosts:
+                first.sh(node, f"echo '{variable}=\"--port 10002\"' >/etc/default/food@second")
+            on_all_nodes("start", "food@second")
+            Cluster(first.lab, resource="second", client_port=10_004).create("external=true")
+        finally:
+            on_all_nodes("stop", "food@kv", "food@second")

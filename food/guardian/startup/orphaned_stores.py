@@ -7,6 +7,7 @@ an empty cluster would serve the old one's clients. So a node that has such a st
 import contextlib
 import os
 
+from food.guardian import locks
 from food.guardian.parameters import resolve_parameters
 from food.guardian.processes import child_environment
 from food.guardian.startup.last_good import read_json
@@ -27,6 +28,9 @@ def find_orphaned_stores(location_path: str, data_dir: str) -> dict[str, str]:
     if not directories:
         return {}
     existing = _configured_resources()
+    if os.path.splitext(os.path.basename(location_path))[0] not in existing:
+        # systemd has started this instance ahead of its resource, so a stopped resource may be about to get its name.
+        existing = {name for name in existing if name in directories and _is_running(name)}
     in_use = {os.path.realpath(directory) for name, directory in directories.items() if name in existing}
     orphans = {
         name: directory if has_store(directory) and directory != data_dir else ""
@@ -52,6 +56,14 @@ def _other_data_directories(location_path: str) -> dict[str, str]:
                 default = resolve_parameters({"id": name}, {})["data_dir"]
                 directories[name] = str(read_json(f"{records}/{name}.place").get("data_dir", default))
     return directories
+
+
+def _is_running(resource: str) -> bool:
+    run_dir = str(resolve_parameters({"id": resource}, {})["run_dir"])
+    try:
+        return locks.holder(os.path.join(run_dir, locks.GUARDIAN_LOCK)) is not None
+    except OSError:
+        return False
 
 
 def _configured_resources() -> set[str]:

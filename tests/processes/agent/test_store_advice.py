@@ -23,6 +23,7 @@ from support.marks import only_long
 from support.real_node import RealNode
 from support.waiting import eventually
 
+from food import salvage
 from food.conditions.catalog import Code
 from food.daemon.storage import __main__ as identification
 from food.guardian.startup.last_good import write_json
@@ -135,8 +136,6 @@ def situations() -> Iterator[object]:
             continue  # the same as another case
         if (old == "empty" or old == new) and (choice or newer == "new"):
             continue  # the start is accepted, so there is no choice
-        if (old, new, newer) == ("ours", "stale", "new"):
-            continue  # an old copy with a new time is a documented limit: only the other members can detect it
         if user == "renamed" and (new not in ("nothing", "empty") or old == "empty"):
             continue  # nothing is left behind, or the operator has chosen a store, so there is no advice
         yield pytest.param(*case, marks=() if case == plain else only_long)
@@ -166,6 +165,18 @@ def test_no_write_is_lost_without_a_warning(
 
 
 @only_long
+def test_salvage_does_not_make_an_old_copy_look_current(machine: Machine, stores, tmp_path: Path) -> None:
+    machine.record("food", machine.put_store(stores("ours"), "old", 100), founded=True)
+    copy = machine.put_store(stores("stale"), "new", 200)
+    assert salvage.main([str(copy), str(tmp_path / "backup")]) == OK  # which writes to food.db
+    machine.environment["OCF_RESKEY_data_dir"] = str(copy)
+    if remedies := machine.start():
+        machine.follow(remedies[0], machine.reason)
+        assert not machine.start()
+    assert machine.served() == keys_on_disk(stores("ours"))
+
+
+@only_long
 def test_write_ahead_log_that_was_left_behind_is_moved_too(machine: Machine, stores) -> None:
     old_dir = machine.put_store(stores("ours"), "old", 100)
     machine.record("food", old_dir, founded=True)
@@ -188,6 +199,14 @@ def test_second_clone_bootstraps_beside_a_store_that_is_in_use(machine: Machine,
 
 
 @only_long
+def test_instance_that_starts_before_the_rename_does_not_bootstrap(machine: Machine, stores) -> None:
+    machine.record("renamed", machine.put_store(stores("ours"), "old", 100), founded=True)
+    machine.configure("renamed")
+    assert machine.start()
+    assert Code.parse(machine.report()["self"]["why_code"]) is Code.ORPHANED_STORE
+
+
+@only_long
 def test_renamed_resource_does_not_bootstrap_while_the_disk_is_missing(machine: Machine) -> None:
     machine.record("renamed", machine.data_dir, founded=True)
     assert machine.start()
@@ -206,3 +225,20 @@ def test_stores_are_identified_without_a_change(stores, tmp_path: Path, monkeypa
     assert identification.identify(large) == found["ours"]
     assert identification.identify(stores("ours")) in ("", found["ours"])
     assert {file: file.read_bytes() for kind in CONTENTS for file in stores(kind).iterdir()} == before
+
+
+@only_long
+@pytest.mark.parametrize("is_large", [False, True])
+def test_only_a_copy_with_all_writes_is_up_to_date(
+    stores, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_large: bool
+) -> None:
+    killed = {kind: stores(kind) for kind in ("stale", "ours", "other")}
+    stopped = {kind: Path(shutil.copytree(directory, tmp_path / kind)) for kind, directory in killed.items()}
+    for directory in stopped.values():
+        identification.Store(directory, "n1").close()
+    if is_large:
+        monkeypatch.setattr(identification, "COPY_BYTES_MAX", 0)
+    for copy, original in itertools.product(stopped, repeat=2):
+        expected = copy == original or (copy, original) == ("ours", "stale")
+        assert identification.is_up_to_date(stopped[copy], stopped[original]) == expected
+        assert identification.is_up_to_date(stopped[copy], killed[original]) == (expected and not is_large)
