@@ -1,29 +1,34 @@
 """Follows the handbook's procedures that choose or move a store, word for word, on real daemons.
 
 The invariant: no step destroys a store, and the cluster lacks only the writes that the procedure warns of. This file
-plays Pacemaker. tests/cluster/test_salvage.py and test_lost_stores.py follow the procedures for all stores at once.
+plays Pacemaker. In tests/cluster, test_salvage.py, test_lost_stores.py and test_store_pages.py follow the rest.
 """
 
 from __future__ import annotations
 
 import contextlib
 import re
+import shutil
 import signal
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
+from support import older_versions
 from support.advice import WARNS, keys_on_disk
-from support.daemons import Cluster, Node, client, on_disk, report, wait_for_failover_readiness, why
+from support.daemons import Cluster, Node, client, on_disk, promote_best, report, wait_for_failover_readiness, why
 from support.marks import only_long
 from support.paths import ROOT
 from support.stores import put_entries
 from support.tampering import tamper
 from support.waiting import eventually
 
+from food import salvage
 from food.conditions.catalog import Code
 from food.core.raft.ready import Save
 from food.daemon.storage.store import Store
@@ -31,13 +36,15 @@ from food.daemon.storage.store import Store
 pytestmark = only_long
 
 PORT = 20_830
+BEFORE_REPLACE = "6d3fd85a"  # 0.4.0
+DATA = "/var/lib/food/food"
 PARTITIONED = [str(Path(__file__).with_name("partitioned_daemon.py"))]
 COMMAND = re.compile(r"^ +((?:pcs|foodctl|mv) .*)$", re.M)
 
 
 def section(page: str, heading: str) -> list[str]:
     """Return a section's introduction, followed by its numbered steps."""
-    text = (ROOT / "deploy/handbook/guides" / page).read_text().partition(f"\n## {heading}\n")[2]
+    text = (ROOT / "deploy/handbook/guides" / page).read_text().partition(f"# {heading}\n")[2]
     assert WARNS.search(text) or "disappear" in text
     return re.split(r"\n\d\. ", text.partition("\n## ")[0])
 
@@ -50,8 +57,13 @@ def type_step(node: Node, step: str) -> None:
         type_command(node, command)
 
 
+def localized(node: Node, command: str) -> str:
+    """Replace the handbook's paths with those of a node."""
+    return re.sub("/root/|/var/tmp/", f"{node.data_dir.parent}/", command).replace(DATA, str(node.data_dir))
+
+
 def type_command(node: Node, command: str) -> str:
-    command = command.replace("/var/lib/food/food", str(node.data_dir)).replace("/root/", f"{node.data_dir.parent}/")
+    command = localized(node, command)
     match command.split():
         case ["pcs", "node", "standby", name, "--wait"] | ["pcs", "cluster", "stop", name]:
             node.cluster[name].kill(signal.SIGTERM)
@@ -222,3 +234,122 @@ def test_store_that_differs_is_replaced_and_kept() -> None:
         type_step(n2, section("recovery.md", "States that differ")[2])
         assert served_after_rejoin(cluster, n1, n2) == acknowledged
         assert keys_on_disk(n2.data_dir.with_name("data.old")) == acknowledged
+
+
+def restart_with(node: Node, directory: Path | None, kept_as: str) -> None:
+    """Stop a node, move its data directory away, and start it with another one, or with none."""
+    node.kill(signal.SIGTERM)
+    node.data_dir.rename(node.data_dir.with_name(kept_as))
+    directory.rename(node.data_dir) if directory else node.data_dir.mkdir()
+    node.start()
+
+
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("mishap", ["swapped", "moved", "copied"])
+def test_misplaced_store_with_the_newest_write_is_returned(mishap: str, size: int) -> None:
+    """n2's store turns up on n1, which was stopped before the last write. A third node is lost for good."""
+    with Cluster(size, PORT) as cluster:
+        n1, n2, *lost = cluster
+        cluster.promote("n2")
+        acknowledged = write(n2, "shared")
+        served_after_rejoin(cluster, n2, n1, *lost)
+        if not lost:
+            wait_for_failover_readiness(cluster)
+        n1.kill(signal.SIGTERM)
+        acknowledged |= write(n2, "last")
+        for node in (n2, *lost):
+            node.kill()
+        own = n1.data_dir.rename(n2.data_dir.with_name("of-n1"))
+        shutil.copytree(n2.data_dir, n1.data_dir)
+        if mishap != "copied":
+            shutil.rmtree(n2.data_dir)
+            own.rename(n2.data_dir) if mishap == "swapped" else n2.data_dir.mkdir()
+        n1.start()
+        eventually("n1 reports it", lambda: why(n1).code is Code.MISPLACED_STORE)
+        assert why(n1) == Code.MISPLACED_STORE(node="n2")
+
+        if mishap == "copied":  # "if n2 has a copy, move this one away"
+            restart_with(n1, None, "away")
+            n2.start()
+        else:  # "return it there, without overwriting the one there"
+            n2.start()
+            eventually("n2's verdict", lambda: why(n2).code not in (Code.UNSPECIFIED, Code.STARTING))
+            assert n1.score is None and n2.score is None
+            restart_with(n1, None, "of-n2")
+            restart_with(n2, n1.data_dir.with_name("of-n2"), "was-there")
+        if mishap == "swapped":
+            own = n2.data_dir.with_name("was-there")
+        if lost or mishap == "swapped":  # n1 gets its own store back
+            restart_with(n1, own, "empty")
+        with promoting(cluster), client(cluster, "n1", "n2") as food:
+            assert {item.key for item in food.items("write-")} == acknowledged
+
+
+def test_last_store_waits_until_the_newer_one_is_put_back() -> None:
+    with Cluster(2, PORT) as cluster:
+        n1, n2 = cluster
+        cluster.promote("n2")
+        wait_for_failover_readiness(cluster)
+        n1.kill(signal.SIGTERM)
+        acknowledged = write(n2, "alone")
+        restart_with(n2, None, "old")
+        n1.start()
+        eventually("n1 asks for n2's store", lambda: why(n1).code is Code.LAST_STORE)
+        assert n1.score is None and n2.score is None
+        restart_with(n2, n2.data_dir.with_name("old"), "empty")
+        assert served_after_rejoin(cluster, n2, n1) == acknowledged
+
+
+def test_older_version_restores_the_backup_of_a_store_that_it_refuses(tmp_path: Path) -> None:
+    older, backup = older_versions.source_tree(BEFORE_REPLACE, tmp_path / "older"), tmp_path / "food.backup"
+    with Cluster(1, PORT) as cluster, TemporaryDirectory(dir="/var/tmp") as lasting, contextlib.chdir(lasting):
+        (n1,) = cluster
+        cluster.promote("n1")
+        acknowledged = write(n1, "first")
+        n1.local_foodctl("backup", "first.backup", code=0)
+        n1.local_foodctl("restore", "--replace", "--yes", "first.backup", code=0)
+        acknowledged |= write(n1, "second")
+        n1.local_foodctl("backup", backup, code=0)
+        n1.kill(signal.SIGTERM)
+        older_versions.install(n1, older)
+        n1.start()
+        eventually("it refuses the store", lambda: not n1.alive)
+
+        type_command(n1, re.findall("`(mv .*?)`", section("restore.md", "Restore into an older version")[3])[0])
+        type_command(n1, "pcs cluster start n1")
+        cluster.promote("n1")
+        restore = [sys.executable, "-m", "food.foodctl", "--endpoints", n1.socket_path, "restore", backup]
+        subprocess.run(restore, cwd=older, check=True)
+        with client(cluster) as food:
+            assert {item.key for item in food.items("write-")} == acknowledged
+        assert keys_on_disk(n1.data_dir.with_name("data.old")) == acknowledged
+
+
+def test_salvage_names_the_node_with_every_write(capsys: pytest.CaptureFixture[str]) -> None:
+    """n1 has the longest log, n2 and n3 have the last write, and n3 is left out of the comparison."""
+    with Cluster(3, PORT) as cluster:
+        n1, n2, n3 = cluster
+        cluster.promote("n1")
+        acknowledged = write(n1, "first")
+        n1.kill()
+        with closing(Store(n1.data_dir, "n1")) as store:
+            last = store.recovered.log.last
+            store.save(Save(entries=put_entries(last.index + 1, 20, last.epoch)))
+        acknowledged |= write(promote_best(cluster), "second")
+        n2.kill()
+        n3.kill()
+
+        *_, extract, choose, move, _, _, restore, _ = section("recovery.md", "Rebuild the cluster without some keys")
+        printed = {}
+        for node in (n1, n2):
+            (command,) = re.findall(r"^ +food salvage (.*)", extract, re.M)
+            assert not salvage.main(localized(node, command).split())
+            printed[node] = dict(re.findall(r"([A-Z]+) (\d+)", capsys.readouterr().out))
+        chosen = max(printed, key=lambda node: [int(printed[node][name]) for name in re.findall("[A-Z]{2,}", choose)])
+        for node in cluster:
+            type_step(node, move)
+            type_command(node, f"pcs cluster start {node.name}")
+        cluster.promote("n1")  # without guardians, the nodes have no record of their stores, and bootstrap at once
+        type_step(chosen, restore)
+        assert served_after_rejoin(cluster, n1, n2, n3) == acknowledged
+        assert keys_on_disk(n2.data_dir.with_name("data.full")) >= acknowledged
