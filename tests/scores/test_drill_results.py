@@ -83,7 +83,7 @@ def test_setup_raises_its_settings_for_a_slow_device_and_lowers_them_only_on_req
 @pytest.mark.parametrize("options", [(), ("--shorten-delay",)])
 @pytest.mark.parametrize("priority", [0, 1])
 def test_the_doctor_accepts_what_setup_makes_of_any_drill(cluster, device_s, options, priority):
-    cluster.sh(f"crm_attribute --type rsc_defaults --name priority --update {priority}")
+    cluster.sh(f"crm_resource --resource {DEVICE} --meta --set-parameter priority --parameter-value {priority}")
     for node in cluster.nodes:
         drill(cluster, node, device_s)
     cluster.setup("--yes", *options)
