@@ -235,6 +235,7 @@ class _Supervisor:
             else:
                 self._report("terminating")
                 self._terminate()
+            self._forward_signals()  # the command may have sent one just before it exited
             self._report("done")
         except BaseException as error:
             self._report(f"done failed ({error!r})")
@@ -406,16 +407,20 @@ class _Supervisor:
         received = signal.sigtimedwait({signal.SIGCHLD, signal.SIGCONT, *STOPPING}, timeout_s)
         has_children = self._reap()
         self._read_orders()
-        for number in STOPPING:
-            if (received and received.si_signo == number) or signal.sigtimedwait({number}, 0):
-                self._received_at_s[number] = now_s()
-                self._forward(number)
+        self._forward_signals(received.si_signo if received else 0)
         return has_children
 
-    def _forward(self, number: int) -> None:
-        """Pass the supervisor's own signal to foodctl, so that `kill $PPID` in the command reaches that."""
-        if os.getppid() == self._parent and now_s() - self._ordered_at_s.get(number, -math.inf) > SAME_SIGNAL_S:
-            send_signal(number, [self._parent])
+    def _forward_signals(self, taken: int = 0) -> None:
+        """Pass the supervisor's own signals to foodctl, so that `kill $PPID` in the command reaches that.
+
+        `taken` is a signal that the caller has already removed from the pending ones.
+        """
+        for number in STOPPING:
+            if number == taken or signal.sigtimedwait({number}, 0):
+                self._received_at_s[number] = now_s()
+                is_known = now_s() - self._ordered_at_s.get(number, -math.inf) <= SAME_SIGNAL_S
+                if os.getppid() == self._parent and not is_known:
+                    send_signal(number, [self._parent])
 
     def _reap(self) -> bool:
         """Collect the children that have exited. Return whether any child is left, and so any descendant."""

@@ -297,8 +297,18 @@ def test_a_second_ctrl_c_does_not_free_the_lock_while_the_command_cleans_up(food
 
 
 @pytest.mark.usefixtures("unhurried")
-def test_ctrl_c_ends_election_while_command_of_lost_term_is_stopping(foodctl, tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_late", [False, True])
+def test_ctrl_c_ends_election_while_command_of_lost_term_is_stopping(foodctl, tmp_path, monkeypatch, is_late):
+    """With `is_late`, the supervisor has not seen the signal by the time that the last process has exited."""
     begun = tmp_path / "begun"
+
+    def wait_without_signals(self, until_s):
+        signal.sigtimedwait({signal.SIGCHLD, signal.SIGCONT}, 0.05)
+        self._read_orders()
+        return self._reap()
+
+    if is_late:
+        monkeypatch.setattr(supervisor._Supervisor, "_wait", wait_without_signals)
 
     def held(term: Term) -> bool:
         if begun.exists():
