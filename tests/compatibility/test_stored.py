@@ -14,6 +14,7 @@ from support.daemons import Cluster
 from support.waiting import eventually
 
 from food import Client, Refused
+from food.client.retry import Requester
 from food.core.state.commands import LOG_VERSION
 from food.daemon.storage.store import FORMATS_READ, Store, latest_quarantined
 from food.foodctl.backups import alarm
@@ -37,6 +38,14 @@ def thaw(frozen, directory):
 
 def in_hex(found):
     return json.loads(json.dumps(found, default=bytes.hex))
+
+
+@contextmanager
+def without_waiting():
+    """Let clients report a restore instead of waiting for its end until the timeout."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Requester, "_is_worth_waiting_for", lambda *_: False)
+        yield
 
 
 def rows(wire):
@@ -213,7 +222,7 @@ def test_etcd_snapshot_with_users_is_imported(store, tmp_path, capsys):
     present = 1 if store else 0
     with primary(store) as (_, root):
         if store:
-            with pytest.raises(Refused) as refusal:
+            with pytest.raises(Refused) as refusal, without_waiting():
                 root.get("empty")
             assert refusal.value.reason == "importing"
         else:
@@ -255,7 +264,7 @@ def test_interrupted_replacement_is_finished_or_given_up(words, keys, monkeypatc
     sample = SAMPLES / "75dc9e3b/replace"
     expected = json.loads((sample / "expected.json").read_text())
     with primary(sample) as (_, root), monkeypatch.context() as patch:
-        with pytest.raises(Refused) as refusal:
+        with pytest.raises(Refused) as refusal, without_waiting():
             root.get("lamp")
         assert refusal.value.reason == "importing"
         patch.chdir(sample)

@@ -11,7 +11,8 @@ from support.paths import AGENT, ROOT
 def test_wall_clock_time_decides_nothing() -> None:
     """food only displays the wall clock: in logs, backups, `foodctl history` and quarantine names.
 
-    The guardian treats a jump as a possible pause, which only makes food more cautious.
+    The guardian treats a jump as a possible pause, which only makes food more cautious. A drill's report
+    compares two times that the peers have recorded: those of the fencing and of the promotion.
     """
     found, in_doctor = set(), ("x509.py", "locations.py")
     in_backups = "save.py", "file.py", "rotation.py", "etcd_save.py", "replace.py"
@@ -23,7 +24,7 @@ def test_wall_clock_time_decides_nothing() -> None:
             if isinstance(part, ast.Attribute) and part.attr in ("time", "time_ns", "strftime", "localtime", "gmtime"):
                 found.add((path.name, ast.unparse(part)))
             names = [alias.name for alias in part.names] if isinstance(part, ast.Import | ast.ImportFrom) else []
-            assert "datetime" not in names or path.name in ("node_state.py", *in_backups, *in_doctor)
+            assert "datetime" not in names or path.name in ("node_state.py", "report.py", *in_backups, *in_doctor)
     assert found == {
         ("logger.py", "time.time"),
         ("logger.py", "time.strftime"),
@@ -45,6 +46,9 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("rotation.py", "datetime.fromtimestamp(header.created_s, UTC).strftime"),  # in a backup's name
         ("alarm.py", "time.time"),  # to warn of an overdue backup, like the next one
         ("start_check.py", "time.time"),
+        ("command.py", "time.time"),  # identifies a drill, and dates its result for the next two
+        ("report.py", "time.localtime"),
+        ("report.py", "time.strftime"),
         ("connectivity.py", "asyncio.get_running_loop().time"),
         ("locks.py", "asyncio.get_running_loop().time"),
         ("budget.py", "task.get_loop().time"),

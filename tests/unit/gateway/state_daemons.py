@@ -45,6 +45,9 @@ class StateDaemons:
     def as_daemons(self) -> Daemons:
         return cast(Daemons, self)
 
+    def boot_token(self) -> bytes:
+        return b""
+
     async def write(self, op: str, *args: Any) -> Any:
         """Execute a write, even if the caller is cancelled meanwhile."""
         return await asyncio.shield(self._write(op, *args))
