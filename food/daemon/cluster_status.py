@@ -31,7 +31,7 @@ class ClusterStatusPoller:
         # Why Pacemaker would not promote this node if the primary were lost.
         self.promotion_blocker: Condition | None = None
         self.unpromoted: Condition | None = None  # why Pacemaker promotes nobody although this node is ready
-        # The lost nodes that Pacemaker has neither fenced nor is trying to fence. `foodctl drill` relies on this.
+        # The lost nodes that Pacemaker has failed to fence, and no longer tries to. `foodctl drill` relies on this.
         self.unfenced: tuple[str, ...] = ()
         self._last_unfenced: dict[str, str] = {}  # as the last poll has found them
         self._health = health

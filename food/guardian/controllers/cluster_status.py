@@ -69,18 +69,24 @@ class ClusterStatusController(Controller):
         if self._unfinished:
             (status, unclean), self._unfinished = self._unfinished, None
             if isinstance(result.value, list):
-                status["unfenced"] = _without_pending_fencing(unclean, result.value)
+                status["unfenced"] = _with_failed_fencing(unclean, result.value)
             self._outbox.cluster_statuses.append(status)
 
 
-def _without_pending_fencing(nodes: list[str], history: list[Element]) -> dict[str, str]:
-    """Return those of the nodes whose fencing is not pending, each with a text that changes with every attempt."""
+def _with_failed_fencing(nodes: list[str], history: list[Element]) -> dict[str, str]:
+    """Return those of the nodes whose last fencing has failed, each with a text that changes with every attempt.
+
+    That no fencing is pending is not enough. Pacemaker may not have asked for one yet, or may not have processed its
+    success.
+    """
     found = {}
     for node in nodes:
         events = [fields for tag, fields, _ in history if tag == "fence_event"]
         events = [event for event in events if event.get("target", "").lower() == node.lower()]
-        if all(event.get("status") in ("success", "failed") for event in events):
-            found[node] = f"{len(events)} {max((event.get('completed', '') for event in events), default='')}"
+        last = max((event.get("completed", "") for event in events), default="")
+        latest = {event.get("status") for event in events if event.get("completed", "") == last}
+        if latest == {"failed"} and all(event.get("status") in ("success", "failed") for event in events):
+            found[node] = f"{len(events)} {last}"
     return found
 
 

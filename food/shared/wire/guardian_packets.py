@@ -102,7 +102,7 @@ class ClusterStatus(TypedDict):
     quorum: bool
     promoted: bool  # an instance counts as promoted, on any node
     ban: str  # the ID of a constraint that bans the Promoted role from this node
-    # The unclean nodes whose fencing is not pending, each with a text that changes with every attempt.
+    # The unclean nodes whose last fencing has failed, each with a text that changes with every attempt.
     unfenced: NotRequired[dict[str, str]]
 
 

@@ -74,16 +74,19 @@ def with_unclean_node(*events: tuple[str, str], status: int = 0) -> ClusterStatu
     reconciler.on_job_done(job, 0, printed("unclean"), "", 0.1)
     job = reconciler.next_job(0.1)
     assert reconciler.command(job)[0] == "stonith_admin"
-    history = "".join(f'<fence_event target="{target}" status="{outcome}"/>' for target, outcome in events)
+    event = '<fence_event target="{}" status="{}" completed="2027-01-15 08:00:0{}Z"/>'
+    history = "".join(event.format(*one, second) for second, one in enumerate(events))
     reconciler.on_job_done(job, status, f"<fence_history>{history}</fence_history>", "", 0.2)
     (found,) = reconciler.outbox.cluster_statuses
     assert reconciler.next_job(0.3) is None
     return found
 
 
-def test_an_unclean_node_is_unfenced_only_if_the_history_shows_no_pending_fencing() -> None:
+def test_an_unclean_node_is_unfenced_only_if_the_history_ends_with_a_failed_fencing() -> None:
     assert with_unclean_node(status=102) == IDLE | {"promoted": True, "busy": True}
     assert with_unclean_node(("n1", "failed"), ("N1", "pending"))["unfenced"] == {}
+    assert with_unclean_node()["unfenced"] == with_unclean_node(("n1", "failed"), ("n1", "success"))["unfenced"] == {}
+    assert "n1" in with_unclean_node(("n1", "success"), ("n1", "failed"))["unfenced"]
     once, twice = (with_unclean_node(("n3", "pending"), *[("n1", "failed")] * count)["unfenced"] for count in (1, 2))
     assert once.keys() == twice.keys() == {"n1"}
     assert once != twice
