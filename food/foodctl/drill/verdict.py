@@ -12,7 +12,10 @@ from typing import NamedTuple
 from food.client.status import Promotion
 from food.foodctl.facts.drill_result import Result, Verdict
 
-TOLERANCE_S = 1.0  # the two nodes' times count from slightly different moments
+# The peer's times count from when it has read this node's last message. A busy peer does that after the freeze.
+RECEIVE_LAG_S_MAX = 0.2
+PROMOTION_S_MIN = 0.1  # from the report of a fencing to the promotion, which Pacemaker must schedule and run
+EARLY_S = 1.0  # how much sooner than the configured delays allow the last heartbeat may be on disk
 CLOCK_SKEW_S_MAX = 5.0  # between two peers, one of which may record the fencing, and the other the promotion
 
 
@@ -77,13 +80,14 @@ def judge(
         return result
     if fencing.is_manual:
         return result._replace(verdict=Verdict.NOT_FENCED)
-    # The worker watches the peers, but can miss the last moments before the power goes.
-    if off_s > (reported_s if setting.has_one_peer else pause_s) + TOLERANCE_S:
+    # The worker watches the peers, but can miss the last moments before the power goes. The promotion's time is needed
+    # even with one peer, because the report's time may be rounded up by a second.
+    if off_s > pause_s - PROMOTION_S_MIN or (setting.has_one_peer and off_s > reported_s + RECEIVE_LAG_S_MAX):
         return result._replace(verdict=Verdict.LIED)
     # If the pause is too short for the delays, Pacemaker has not applied them.
     delay_s = setting.delay_s if setting.detection_s + setting.delay_s < pause_s else 0.0
     result = result._replace(delay_s=delay_s)
-    was_early = off_s + TOLERANCE_S < setting.detection_s + delay_s
+    was_early = off_s + EARLY_S < setting.detection_s + delay_s
     if (setting.has_watchdog or was_early) and not setting.fences_itself:
         return result._replace(verdict=Verdict.UNVERIFIED)
     device_s = max(off_s - setting.detection_s - delay_s - setting.kdump_s, 0.0)

@@ -37,6 +37,9 @@ def test_the_times_come_from_this_drill_and_not_from_earlier_or_later_losses():
         ({"fencings": [Fencing(FROZEN + 29, False)]}, Verdict.LIED),
         ({"fencings": [Fencing(FROZEN + 29, False)], "has_one_peer": False}, Verdict.PASSED),  # a third clock
         ({"alive_s": 37.0, "has_one_peer": False}, Verdict.LIED),
+        ({"alive_s": 34.5}, Verdict.LIED),  # too briefly for the worker to notice
+        ({"alive_s": 35.0, "fencings": [Fencing(FROZEN + 35, False)]}, Verdict.LIED),  # the report's time is rounded up
+        ({"alive_s": 35.0, "has_one_peer": False}, Verdict.LIED),
         ({"has_watchdog": True}, Verdict.UNVERIFIED),
         ({"alive_s": 8.0}, Verdict.UNVERIFIED),  # before the device was asked
         ({"alive_s": 8.0, "has_watchdog": True, "fences_itself": True}, Verdict.PASSED),
