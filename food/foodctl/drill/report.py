@@ -38,6 +38,13 @@ RESULT_S = 60.0  # for a node that has just booted to rejoin the cluster
 RETRY_EVERY_S = 0.5
 HISTORY_SYNC_S = 15.0  # a node that has just joined learns the fencing history after about 5 s
 MANUAL_DELEGATE = "a human"  # Pacemaker's name for `stonith_admin --confirm`
+REMEDIES = {
+    Verdict.NOT_FENCED: "Repair the fence device, check that it points at {node}, and repeat the drill.",
+    Verdict.SHUTDOWN: "Make the fence device cut the power instead of pressing the power button, and repeat the drill.",
+    Verdict.UNVERIFIED: "To test the fence device alone, run `pcs stonith fence {node}`, and see that {node} goes off.",
+    Verdict.NO_RECORD: "Run `foodctl drill --result` there again in a minute. If nothing changes, repeat the drill.",
+    Verdict.INTERRUPTED: "Nothing was measured. Repeat the drill.",
+}
 
 
 def do_result(options: argparse.Namespace, lock: int) -> int:
@@ -194,6 +201,8 @@ def _describe(facts: Facts, node: str) -> Iterator[str]:
         yield "  Until a drill passes, a failover can lose writes. Repair the fence device, and repeat the drill."
     elif result.verdict is Verdict.PASSED and drill_times.current_result(facts, node) is None:
         yield "  It no longer counts, because the fence devices or Corosync's timeouts have changed. Repeat the drill."
+    elif result.verdict in REMEDIES:
+        yield f"  {REMEDIES[result.verdict].format(node=node)}"
 
 
 def _times(result: Result | None) -> Iterator[str]:

@@ -34,3 +34,13 @@ def test_only_the_journal_of_the_announced_drill_counts(monkeypatch, started, jo
     monkeypatch.setattr(report, "has_rebooted", lambda *_: True)
     report.store_result(facts, journal, -1)
     assert (parse_result(attributes[RESULT_ATTRIBUTE]).verdict, attributes[STARTED_ATTRIBUTE]) == (verdict, None)
+
+
+@pytest.mark.parametrize("verdict", sorted({*Verdict} - {Verdict.PASSED}))
+def test_a_drill_that_did_not_pass_says_what_to_do(verdict):
+    value = Result(verdict, 5).following(None).format()
+    pair = f'<instance_attributes><nvpair name="{RESULT_ATTRIBUTE}" value="{value}"/></instance_attributes>'
+    nodes = f'<nodes><node id="1" uname="n1">{pair}</node></nodes>'
+    cib = Cib(ElementTree.fromstring(f"<cib><configuration>{nodes}</configuration></cib>"))
+    _, remedy = report._describe(Facts(cib, {}, (), 0.0, ""), "n1")
+    assert "repeat the drill" in remedy.lower() or "pcs stonith fence n1" in remedy
