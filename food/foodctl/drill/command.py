@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import math
 import os
-import syslog
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -24,7 +23,7 @@ from food.foodctl.drill.journal import locked, read_journal
 from food.foodctl.drill.processes import has_armed_watchdog
 from food.foodctl.drill.report import FAILED, do_result, result_fields, set_attribute, store_result
 from food.foodctl.drill.verdict import Setting
-from food.foodctl.drill.worker import STATUS_S, LocalMachine, run_detached
+from food.foodctl.drill.worker import STATUS_S, LocalMachine, log_critical, run_detached
 from food.foodctl.facts import drill_times, fence_devices, gather
 from food.foodctl.facts.drill_result import STARTED_ATTRIBUTE, Result, Verdict
 from food.foodctl.facts.model import Facts
@@ -164,6 +163,7 @@ def _describe(cluster: Cluster, resource: Resource, limit_s: float) -> Iterator[
     """Yield what the drill will do, and what the operator must do if it cannot finish."""
     facts, node = cluster.facts, cluster.facts.local
     yield f"{node} WILL BE TURNED OFF by its fence device, without a shutdown. Every program on it will crash."
+    yield "If the device points at the wrong machine, that one goes off instead. Check its address and plug first."
     if cluster.primary.node != node:
         yield f"The primary first moves from {cluster.primary.node} to {node}, with the resources that follow it."
     yield f"The drill freezes Corosync, Pacemaker and food here. Writes pause until {node} has been fenced."
@@ -235,8 +235,7 @@ def _work(options: argparse.Namespace, cluster: Cluster, setting: Setting, limit
     lines = [f"{node}: the drill failed: {outcome.verdict.text}.", f"{advice}."]
     if outcome.is_frozen:
         lines.append(f"After the reboot, start the cluster on {node}, and run there: foodctl drill --result")
-    syslog.openlog("foodctl")  # the terminal may be gone
-    syslog.syslog(syslog.LOG_DAEMON | syslog.LOG_CRIT, " ".join(lines))
+    log_critical(" ".join(lines))
     fields = result_fields(node, Result(outcome.verdict, setting.started))
     with suppress(OutcomeUnknown):
         print_result(options, lines, fields | {"frozen": outcome.is_frozen, "text": " ".join(lines)})

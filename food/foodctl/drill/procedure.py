@@ -27,6 +27,7 @@ class Observation(NamedTuple):
     fencing_abandoned: bool = False  # a peer confirms that no fencing of this node is pending or reported
     terminating: bool = False  # the worker or a frozen process has received SIGTERM
     corosync_runs: bool = False
+    silent_peers: tuple[str, ...] = ()
 
 
 class Machine(Protocol):
@@ -39,6 +40,9 @@ class Machine(Protocol):
 
     def record(self, verdict: Verdict) -> None:
         """Record a verdict on disk, in place of any earlier one."""
+
+    def warn_of_silence(self, peer: str) -> None:
+        """Tell the operator that a peer no longer answers, and may have been turned off in place of this node."""
 
     def observe(self) -> Observation:
         """Wait a moment, and return the state of the peers and of this node's processes."""
@@ -58,10 +62,14 @@ def run(machine: Machine, limit_s: float) -> Outcome:
         machine.freeze(group)
     machine.start_heartbeat()
     is_shutdown = False
+    warned: set[str] = set()
     while True:
         seen = machine.observe()
         if seen.cluster_continued:
             return _end(machine, Verdict.LIED)
+        for peer in sorted({*seen.silent_peers} - warned):
+            warned.add(peer)
+            machine.warn_of_silence(peer)
         if seen.terminating and not is_shutdown:
             is_shutdown = True
             machine.record(Verdict.SHUTDOWN)  # keep watching: the device may report success before the machine is off

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import syslog
 import time
 import traceback
 from collections.abc import Callable, Mapping
@@ -19,12 +20,14 @@ from food.foodctl.drill.procedure import Group, Observation
 from food.foodctl.drill.verdict import Setting
 from food.foodctl.facts.drill_result import Verdict
 from food.foodctl.interface import OUTCOME_UNKNOWN
+from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli
 from food.shared.cluster.cmap import parse_cmap
 from food.shared.wire.roles import Role
 
 OBSERVE_EVERY_S = 0.2
 STATUS_S = 0.5  # the peers name this node as the primary, so each query also waits for it, in vain
+SILENT_S = 5.0  # a peer that has not answered for this long may be off
 COROSYNC_S = 3.0
 MEMBERS = "runtime.members."
 SYSTEMD_DIRECTORY = "/run/systemd/system"
@@ -55,6 +58,12 @@ def run_detached(work: Callable[[], int]) -> int | None:
         os._exit(code)  # the child must never return into its parent's callers
 
 
+def log_critical(text: str) -> None:
+    """Write to the system log, because the terminal may be gone."""
+    syslog.openlog("foodctl")
+    syslog.syslog(syslog.LOG_DAEMON | syslog.LOG_CRIT, text)
+
+
 def _leave_login_session() -> None:
     """Move this process to a systemd scope of its own, because logind may kill a session's processes at its end."""
     if os.path.isdir(SYSTEMD_DIRECTORY):
@@ -79,6 +88,7 @@ class LocalMachine:
         self._processes = processes.find_processes()
         self._members = _read_members()
         self._frozen_at = 0.0
+        self._answered_s = dict.fromkeys(peers, 0.0)  # when each peer last answered, counted from the freeze
         self._has_sigterm = False
         self._journal = JournalWriter(setting, lock)
         signal.signal(signal.SIGTERM, self._on_sigterm)
@@ -104,17 +114,28 @@ class LocalMachine:
         return "" if primary.failover_ready else "a failover would no longer work"
 
     def freeze(self, group: Group) -> None:
-        self._frozen_at = self._frozen_at or time.monotonic()
         processes.send_signal(self._processes[group], signal.SIGSTOP)
 
     def resume(self, group: Group) -> None:
         processes.send_signal(reversed(self._processes[group]), signal.SIGCONT)
 
     def start_heartbeat(self) -> None:
+        # The clock starts after the last message to a peer, so the journal never overstates how long the node ran.
+        self._frozen_at = time.monotonic()
         self._journal.start_heartbeat(self._frozen_at)
 
     def record(self, verdict: Verdict) -> None:
         self._journal.record(verdict)
+
+    def warn_of_silence(self, peer: str) -> None:
+        node = self._setting.node
+        text = (
+            f"food on {peer} has stopped answering. If {peer} is off or rebooting, the fence device of {node} points "
+            f"at the wrong machine: cut {node}'s power, start the cluster on both nodes, and correct the device's "
+            "address, plug or pcmk_host_map"
+        )
+        log_critical(text)
+        warn(text)
 
     def observe(self) -> Observation:
         time.sleep(OBSERVE_EVERY_S)
@@ -122,13 +143,17 @@ class LocalMachine:
         with suppress(FoodError):
             peers = [one for one in self._client.status().nodes.values() if one.node != self._setting.node]
         cluster = (*self._processes[Group.COROSYNC], *self._processes[Group.PACEMAKER])
+        elapsed_s = time.monotonic() - self._frozen_at
+        answered = {peer.node for peer in peers}
+        self._answered_s.update((node, elapsed_s) for node in self._peers if node in answered)
         return Observation(
-            time.monotonic() - self._frozen_at,
+            elapsed_s,
             # A peer becomes a candidate only when Pacemaker promotes it.
             cluster_continued=any(peer.role in (Role.CANDIDATE, Role.PRIMARY) for peer in peers),
             fencing_abandoned=any(self._setting.node in (peer.unfenced or ()) for peer in peers),
             terminating=self._has_sigterm or any(map(processes.is_terminating, cluster)),
             corosync_runs=processes.is_running(cluster[0]),
+            silent_peers=tuple(node for node, at_s in self._answered_s.items() if elapsed_s - at_s > SILENT_S),
         )
 
     def has_rejoined(self) -> bool:

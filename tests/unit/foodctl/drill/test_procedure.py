@@ -27,6 +27,7 @@ class Events(NamedTuple):
     rejoin_s: float = 2.0  # what Corosync needs after it continues
     sigterm: float = NEVER
     continued_by_hand: float = NEVER
+    peer_off: float = NEVER
 
 
 SCENARIOS = {
@@ -38,6 +39,7 @@ SCENARIOS = {
     "failing, and Corosync stays alone": (Events(abandoned=15, rejoin_s=NEVER), Verdict.NOT_FENCED),
     "failing, then lying": (Events(abandoned=15, reported=16, rejoin_s=5), Verdict.LIED),
     "hanging": (Events(), Verdict.NOT_FENCED),
+    "wrong machine": (Events(peer_off=8), Verdict.NOT_FENCED),
     "too slow": (Events(off=50, reported=51), Verdict.NOT_FENCED),
     "soft power button": (Events(sigterm=8, off=12, reported=13), Verdict.SHUTDOWN),
     "soft power button, lying": (Events(sigterm=8, off=30, reported=9), Verdict.LIED),
@@ -55,7 +57,7 @@ class Model:
         self.events, self._steps, self._killed_at_step = events, itertools.count(), killed_at_step
         self.now, self.frozen, self.journal = 0.0, set(), Journal(SETTING)
         self.was_killed = self._is_beating = self.was_confirmed = False
-        self._rejoined_at = NEVER
+        self._rejoined_at, self.warnings = NEVER, []
 
     def _step(self):
         if next(self._steps) == self._killed_at_step:
@@ -86,6 +88,10 @@ class Model:
         self._step()
         self.journal = self.journal._replace(verdict=verdict)
 
+    def warn_of_silence(self, peer):
+        self._step()
+        self.warnings.append((peer, self.now))
+
     def observe(self):
         self._step()
         events, self.now = self.events, self.now + STEP_S
@@ -97,7 +103,8 @@ class Model:
         self.was_confirmed |= is_abandoned
         runs = Group.COROSYNC not in self.frozen or self.now >= events.continued_by_hand
         continued = self.now >= events.reported + PROMOTION_S
-        return Observation(self.now, continued, is_abandoned, self.now >= events.sigterm, runs)
+        silent = ("n2",) if self.now >= events.peer_off else ()
+        return Observation(self.now, continued, is_abandoned, self.now >= events.sigterm, runs, silent)
 
     def has_rejoined(self):
         self._step()
@@ -131,6 +138,7 @@ def test_each_fence_device_gets_its_verdict(name):
         assert outcome.verdict is expected
         assert model.frozen == (set(Group) if outcome.is_frozen else set())
     assert bool(outcome and not outcome.is_frozen) == (name == "failing")
+    assert model.warnings == ([("n2", events.peer_off)] if name == "wrong machine" else [])
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
