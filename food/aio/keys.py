@@ -51,7 +51,7 @@ from food.client.listing import (
 from food.client.retry import WATCH_S, Request
 from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put, Txn, parse_txn_reply, txn_args
-from food.shared.files.boot_token import read_boot_token
+from food.shared.files.boot_token import BootTokenReader
 from food.shared.plurals import pluralize
 
 PAUSE_THRESHOLD_S = 1.0  # a request that overruns its timeout by this much means that this process was paused
@@ -127,7 +127,7 @@ class Keys:
         self.timeout_s = TIMEOUT_S if timeout_s is None and self._overrides_timeout else timeout_s
         endpoints = endpoints or default_endpoints(node_id)
         self._channels = Channels(Settings(endpoints, node_id, key_file, self._waits_for_restore))
-        self._run_dir = local_run_dir(endpoints, node_id)
+        self._boot_tokens = BootTokenReader(local_run_dir(endpoints, node_id))
         self._cluster = ""  # the cluster's name, cached by the first watch or snapshot
 
     @property
@@ -834,7 +834,7 @@ class Keys:
 
     def _boot_token(self) -> bytes:
         """Return this machine's boot token, or b"" unless this is a local client of a node with fenced_leases."""
-        return read_boot_token(self._run_dir)
+        return self._boot_tokens.read()
 
     def _why_unusable(self) -> str:
         """Return why this process can send no more requests with this client, or "" if it can."""

@@ -228,9 +228,10 @@ class Primary:
                 if refusal := self._local.check_read_access(caller, op, args):
                     return self._local.outbox.reply(request, refusal)
                 self.leases.on_renewal(lease_id, now_ms)
-                boot = self.fenced_leases.accepted_boot(boot)
-                if not self.draining and self.fenced_leases.try_reserve_renewal_entry(lease_id, boot):
-                    self._append(COMMAND, renewed_command(lease_id, boot))
+                if self.log_version >= LEASE_OWNERS_VERSION:
+                    boot = self.fenced_leases.accepted_boot(boot)
+                    if not self.draining and self.fenced_leases.try_reserve_renewal_entry(lease_id, boot):
+                        self._append(COMMAND, renewed_command(lease_id, boot))
         self._waiting_read_count += 1
         self._reads_next.append(PendingRead(request, op, args, now_ms, caller, boot))
         return None

@@ -22,7 +22,7 @@ from food.conditions.refusals import Reason
 from food.gateway.backend.caller import CALLER, GATEWAY, IS_LOCAL
 from food.gateway.backend.fast_channel import FastChannel
 from food.gateway.proto.errors import EtcdError, to_etcd_error
-from food.shared.files.boot_token import read_boot_token
+from food.shared.files.boot_token import BootTokenReader
 from food.shared.wire import queries
 from food.shared.wire.queries import Command, Query, ReplyT
 
@@ -39,11 +39,11 @@ class Daemons:
         """Prepare connections to `endpoints`, the first of which is this node's own daemon."""
         self.endpoints, self._own = endpoints, endpoints[0]
         self._channels = FastChannel(Settings(endpoints, None, None))
-        self._run_dir = local_run_dir(endpoints[:1], None)
+        self._boot_tokens = BootTokenReader(local_run_dir(endpoints[:1], None))
 
     def boot_token(self) -> bytes:
         """Return this node's boot token, or b"" unless the parameter fenced_leases is set."""
-        return read_boot_token(self._run_dir)
+        return self._boot_tokens.read()
 
     def _callers_boot(self, op: str) -> bytes:
         return self.boot_token() if op in LEASE_OPS and IS_LOCAL.get() else b""

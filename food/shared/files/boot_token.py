@@ -8,10 +8,12 @@ directory that does.
 from __future__ import annotations
 
 import os
+import time
 from contextlib import suppress
 from functools import cache
 
 TOKEN_BYTES = 16
+ABSENT_S = 1.0  # how long a client does without a token before it looks for one again
 KERNEL_BOOT_ID = "/proc/sys/kernel/random/boot_id"
 
 
@@ -31,6 +33,21 @@ def read_boot_token(run_dir: str) -> bytes:
     except OSError:
         return b""
     return token if len(token) == TOKEN_BYTES else b""
+
+
+class BootTokenReader:
+    """A client's source of the token. While there is none, it rarely looks, so that requests cost no system call."""
+
+    def __init__(self, run_dir: str):
+        self._run_dir = run_dir
+        self._absent_until_s = 0.0
+
+    def read(self) -> bytes:
+        if (now_s := time.monotonic()) < self._absent_until_s:
+            return b""
+        if not (token := read_boot_token(self._run_dir)):
+            self._absent_until_s = now_s + ABSENT_S
+        return token
 
 
 def ensure_boot_token(run_dir: str) -> bytes:
