@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from cluster.operations import Cluster, assert_clean
 from cluster.playbooks import NEWEST, Ansible
-from cluster.upgrading import build_package, daemons, install, restart, speed_up_apt, versions
+from cluster.upgrading import build_package, daemons, install, restart, speed_up_apt, upgrade_command, versions
 from lab import Lab
 from support import bundle, wheel
 from support.gateways import ETCDCTL_ENVIRONMENT
@@ -28,6 +28,7 @@ GATEWAY = r"food\.gateway"
 URL = "http://127.0.0.1:2379"
 PAUSE_S = 1.0
 BEFORE_RESTART = "6d3fd85a"  # 0.4.0, the last release without `foodctl restart`
+BEFORE_FENCED_LEASES = "745054f3"  # 0.5.0
 LATEST = "adb15033"
 EARLIEST = "6071b96"  # it has no `food install`, writes no snapshots, and keeps no history over a restart
 
@@ -207,16 +208,16 @@ def test_no_request_fails(readable_path, release, old_way, new_way):
 
 
 @contextlib.contextmanager
-def released_cluster(nodes, directory):
-    """Run a cluster of 0.4.0, whose source is in `directory`/old."""
-    tree = checkout(BEFORE_RESTART, directory / "old")
+def released_cluster(nodes, directory, commit=BEFORE_RESTART, version="0.4.0"):
+    """Run a cluster of a release, whose source is in `directory`/old."""
+    tree = checkout(commit, directory / "old")
     with Lab(f"upgrade-{nodes}-nodes", nodes, token_ms=3000) as lab:
         cluster = Cluster(lab)
         cluster.directory = directory
         for node in lab.nodes:
             install(cluster, node, *by_script(tree, directory))
         cluster.create()
-        assert runs_everywhere(cluster, "0.4.0")
+        assert runs_everywhere(cluster, version)
         yield cluster
 
 
@@ -234,6 +235,22 @@ def test_an_installation_and_one_command_upgrade_the_cluster(readable_path, node
         assert_clean(load)
         assert runs_everywhere(cluster, __version__) and not cluster.failures()
         assert "rsc_location" not in cluster.operator("cibadmin", "--query", "--scope", "constraints")
+
+
+def test_a_pair_without_fenced_leases_goes_back_to_0_5_0(readable_path):
+    """Both versions grant leases. Only the newer version's status has the field `fenced_leases_ended`."""
+    with released_cluster(2, readable_path, BEFORE_FENCED_LEASES, "0.5.0") as cluster:
+        with cluster.load(writers=2, readers=1) as load:
+            for tree in (ROOT, readable_path / "old"):
+                for node in (*cluster.backups(), cluster.primary()):
+                    install(cluster, node, *by_script(tree, readable_path))
+                    cluster.operator(*upgrade_command("pcs resource cleanup"))
+                    restart(cluster, node)
+                    assert ("fenced_leases_ended" in json.dumps(cluster.wait_status(node))) == (tree == ROOT)
+                    for host in cluster.hosts:
+                        cluster.foodctl("lease", "grant", "1", node=host, code=0)
+        assert_clean(load)
+        assert not cluster.failures()
 
 
 @only_release
