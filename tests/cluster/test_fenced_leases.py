@@ -104,5 +104,6 @@ def test_only_the_locks_of_a_fenced_node_pass_on(settled_pair: Cluster, readable
             figures(f"the {role} node loses power: {locker} gets the lock after food serves", waited_ms)
         assert keys() >= {"/elsewhere", "/locks/survivor", "/locks/remote", "/locks/shared"}
         assert times_logged(cluster, survivor, "lease ended early") - ended_before == len(LOCKERS)
-        metrics = cluster.sh(survivor, "curl -s http://127.0.0.1:2379/metrics")
-        assert f"food_fenced_leases_ended_total {len(LOCKERS)}.0" in metrics
+        # The gateway takes its counters from the daemon once a second.
+        counter = f"food_fenced_leases_ended_total {len(LOCKERS)}.0"
+        cluster.wait(lambda: counter in cluster.sh(survivor, "curl -s http://127.0.0.1:2379/metrics"), counter)
