@@ -180,3 +180,11 @@ def test_an_instance_that_would_move_to_a_spare_node_is_refused(tmp_path):
 def test_a_node_returns_without_a_score_and_so_displaces_no_instance(tmp_path, nodes, members, constraints):
     view = view_of(cluster(tmp_path, nodes, *constraints), members)
     assert make_plan(view, view.nodes).nodes[-1] == "n1"
+
+
+def test_parameters_that_changed_since_a_demote_cause_no_further_restart(tmp_path):
+    scheduler = cluster(tmp_path, 2)
+    (entry,) = scheduler.root.iterfind(".//node_state[@uname='n2']//lrm_rsc_op[@id='food_last_0']")
+    entry.attrib |= {"operation": "demote", "operation_key": "food_demote_0"}
+    entry.attrib |= {"op-force-restart": " etcd_port ", "op-restart-digest": "0" * 32, "op-secure-digest": "0" * 32}
+    assert make_plan(view_of(scheduler), ["n1", "n2"]) == Plan(["n2", "n1"], "n2", [], [])

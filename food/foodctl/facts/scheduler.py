@@ -114,6 +114,7 @@ class Scheduler:
         self._cib, self._graph = f"{directory}/cib.xml", f"{directory}/graph.xml"
         root = copy.deepcopy(facts.cib.root)
         root.set("crm_feature_set", FEATURE_SET)
+        _drop_unchecked_digests(root)
         for node in facts.nodes:
             set_attribute(root, node, "shutdown", "0")
             for food in facts.foods:
@@ -263,6 +264,17 @@ class Scheduler:
 
     def _write(self, root: Element) -> None:
         ElementTree.ElementTree(root).write(self._cib)
+
+
+def _drop_unchecked_digests(root: Element) -> None:
+    """Remove the restart digests of demote and stop operations from the history in a copy of the CIB.
+
+    Pacemaker does not compare them with the parameters, so they may be outdated. crm_simulate keeps the digest when it
+    overwrites such an entry with a start or promote, and would then plan a restart in every transition.
+    """
+    for entry in root.iter("lrm_rsc_op"):
+        if entry.get("operation") in ("demote", "stop"):
+            entry.attrib.pop("op-restart-digest", None)
 
 
 def set_attribute(root: Element, node: str, name: str, value: str) -> None:
