@@ -201,7 +201,7 @@ class Channels:
                 if channel:
                     channel.close(deadline - time.monotonic())
                 del self._direct_user[USER]
-        except BaseException:
+        except BaseException:  # also after KeyboardInterrupt, or the direct channel would stay reserved
             self._abandon_direct(token)
             raise
 
@@ -222,7 +222,7 @@ class Channels:
                     self._direct = self._new_channel()
                 outcome = direct(self._direct, *args)
                 del self._direct_user[USER]
-        except BaseException:
+        except BaseException:  # also after KeyboardInterrupt, or the direct channel would stay reserved
             self._abandon_direct(token)
             raise
         outcome = outcome or self._call_shared(direct, shared, *args)

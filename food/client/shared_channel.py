@@ -136,7 +136,7 @@ class SharedChannel:
         requester = ticket.requester = self._requesters.take()
         try:
             outcome = requester.submit(request, time.monotonic(), timeout_s) or self._wait_for(ticket)
-        except BaseException:
+        except BaseException:  # also after KeyboardInterrupt, because nobody waits for the reply any longer
             self._cancel(ticket)
             raise
         self._requesters.idle.append(requester)

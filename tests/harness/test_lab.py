@@ -208,7 +208,7 @@ def test_the_installer_runs_on_layers_and_without_the_machines_run(tmp_path: Pat
     assert text.endswith("exec '/x y/install'")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.skipif(os.geteuid() != 0, reason="a mount namespace needs root")
 def test_the_sysrq_trigger_is_masked_if_the_kernel_has_one(tmp_path: Path) -> None:
     """An ordinary file stands in for the trigger, which not every kernel has."""
     (trigger := tmp_path / "sysrq-trigger").touch()

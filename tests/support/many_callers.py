@@ -42,7 +42,7 @@ def call(number):
             longest_s[number] = max(longest_s.get(number, 0), time.monotonic() - began)
             served_at[number] = began
             time.sleep(PAUSE_S)
-    except BaseException:
+    except BaseException:  # an error in a thread would not fail the test, so it is recorded
         errors.append(traceback.format_exc())
 
 

@@ -52,7 +52,7 @@ def run_detached(work: Callable[[], int]) -> int | None:
         os.setsid()
         _leave_login_session()
         code = work()
-    except BaseException:
+    except BaseException:  # os._exit would hide the traceback; the exit code stays OUTCOME_UNKNOWN
         traceback.print_exc()
     finally:
         os._exit(code)  # the child must never return into its parent's callers

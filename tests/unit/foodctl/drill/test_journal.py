@@ -68,7 +68,7 @@ def test_only_a_guardian_that_has_its_lock_open_is_found_and_a_reused_pid_is_not
             processes.send_signal([found], signal.SIGCONT)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace needs root")
 @pytest.mark.parametrize(("prefix", "is_own"), [((), True), (("unshare", "--net"), False)])
 def test_a_corosync_in_another_namespace_is_not_this_nodes(tmp_path, prefix, is_own):
     program = shutil.copy(shutil.which("cat"), tmp_path / "corosync")
