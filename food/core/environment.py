@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from food.conditions.quota import DiskSpace
+from food.shared.wire.witness import NO_WITNESS
 
 # The most that the core's clock advances per loop iteration (food/daemon/clock.py). A message that arrives during an
 # iteration may be this much newer than the iteration's timestamp.
@@ -26,3 +27,4 @@ class Environment(NamedTuple):
     low_memory_quota: int | None = None  # the quota while this process is low on memory
     fenced_prefixes: tuple[bytes, ...] = ()  # the parameter fenced_leases
     boot: bytes = b""  # this node's boot token, while that parameter is set: food/shared/files/boot_token.py
+    witness: str = NO_WITNESS  # the ID of the witness that this node's parameter names, or UNKNOWN_WITNESS

@@ -35,6 +35,7 @@ MAY_IMPORT = {
         "shared.wire.restore_leases",
         "shared.wire.roles",
         "shared.wire.unpack",
+        "shared.wire.witness",
     },
     "daemon": {"daemon", "core", "conditions", "shared"},
     "guardian": {"guardian", "conditions", "shared"},
