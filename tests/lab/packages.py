@@ -57,6 +57,7 @@ TESTS = (
     "python3-grpcio",
     "python3-venv",
     "rpm",
+    "spin",
     "strace",
     "systemd",
 )

@@ -1,0 +1,306 @@
+/* The rules for two members (protocol.md, "Two members"), for the model checker Spin.
+ *
+ * Each step is atomic and optional, so a node that takes no step is down, suspended or cut off. A lost disk is a store
+ * that never takes another step, and the third store may rejoin in its place. Restarts and polls are not bounded.
+ *
+ * A message or a proof only ever permits a step. It is therefore kept from the moment at which it is sent, and may be
+ * used at any later time or never. That covers loss, delay and reordering. Elections are atomic: Raft is taken as given.
+ * T5 and T8 to T13 only forbid steps after a false report or a restored disk, and no property here relies on them.
+ *
+ * checker.py sets these macros:
+ *   STORES    2, or 3 with a store that may join and be removed
+ *   ENTRIES   how many entries all primaries together may append, at most 7
+ *   WRITES    how many of them may be a client's writes
+ *   LIES      how often fencing may report a running process as terminated, or ANY
+ *   CHECKS    the properties to check
+ *   HARM      1 to protect only acknowledged writes instead of every committed entry, which a client cannot see
+ *   NO_T1...  1 to remove that rule
+ * replay.py runs the printed steps on the real core.
+ */
+
+#define ANY    255
+#define LOST   1  /* no acknowledged write is lost */
+#define STALE  2  /* no read is stale */
+#define SPLIT  4  /* two nodes never both acknowledge writes alone */
+
+/* All logs form one tree of entries, which are numbered as they are appended. A log is the number of its last entry. */
+typedef Entry {
+    unsigned prefix : 8;   /* the set of entries up to this one */
+    unsigned epoch : 8;    /* 4 * number + candidate */
+    unsigned list : 3;     /* the entry with the membership that applies here (M2) */
+    unsigned former : 3;   /* the entry with the membership before that */
+    unsigned voters : 3;
+    unsigned away : 1;     /* that membership drops a member without its consent */
+    unsigned is_write : 1
+};
+
+typedef Node {
+    unsigned promise : 8;
+    unsigned last : 3;
+    unsigned commit : 3;      /* rounded down to a membership, except on a primary */
+    /* A restart clears the rest. */
+    unsigned leads : 1;
+    unsigned exempt : 1;      /* T6: a change of the committed membership does not need the peer */
+    unsigned confirmed : 8;   /* T1: the memberships of two that the peer's running process has confirmed */
+    unsigned orphaned : 8;    /* T2: those that were confirmed by a process that has terminated */
+    byte matched[STORES]
+};
+
+Entry entry[ENTRIES + 1];
+Node node[STORES];
+byte appended, writes, lies;
+byte safe;  /* the newest entry that must never be lost */
+byte i, best, promised;  /* scratch, zero between steps */
+
+#define BIT(x)         (1 << (x))
+#define COUNT(set)     (((set) & 1) + ((set) >> 1 & 1) + ((set) >> 2 & 1))
+#define HAS(log, e)    (entry[log].prefix >> (e) & 1)
+#define BETTER(a, b)   (entry[a].epoch > entry[b].epoch || entry[a].epoch == entry[b].epoch && a > b)  /* P2 */
+#define n              (_pid - 1)
+#define me             node[n]
+#define TIP(x)         entry[node[x].last]
+#define COMMITTED(x)   entry[node[x].commit].list
+#define PENDING(x)     (TIP(x).list > node[x].commit)
+#define SERVES(x)      (node[x].leads && entry[node[x].commit].epoch == node[x].promise)  /* P5 */
+#define IS_PAIR(e, x)  (COUNT(entry[e].voters) == 2 && entry[e].voters & BIT(x))
+#define HAS_ROOM       (appended < ENTRIES)
+
+/* T6: whether these stores may elect x, or commit its entries, if it has this log. */
+#define NEEDS_BOTH(x, log) (!NO_T6 && entry[log].list > node[x].commit && !entry[log].away \
+    && COUNT(entry[entry[log].former].voters) == 2 && !(node[x].exempt && entry[log].former == COMMITTED(x)))
+#define IS_QUORUM(x, log, set) (2 * COUNT((set) & entry[log].voters) > COUNT(entry[log].voters) \
+    && (!NEEDS_BOTH(x, log) || (entry[entry[log].former].voters & ~(set)) == 0))
+#define SERVES_ALONE(x) (SERVES(x) && IS_QUORUM(x, node[x].last, BIT(x)))
+
+/* T1, T2: this node is paired, and has proof that the peer's process has terminated. */
+#define TRUE_PROOF   (me.orphaned & BIT(COMMITTED(n)))
+#define HAS_PROOF    (TRUE_PROOF || me.confirmed & BIT(COMMITTED(n)) && (NO_T2 || lies < LIES))
+
+#define STORES_WITH(test) (test(0) | test(1) << 1 | (STORES > 2 && test(STORES - 1)) << 2)
+#define HOLDS_NEXT(x)     (x == n || me.matched[x] >= i)
+#define FOLLOWS(x)        (node[x].promise == me.promise)
+
+inline report(step, other) {
+    printf("STEP %e %d %d %d %d %d\n", step, n, other, me.leads, me.promise / 4, TIP(n).voters)
+}
+mtype = { restart, poll, elect, write, replicate, commit_next, read, split,
+          continue_alone, elect_alone, exempt_peer, add, remove, undo };
+
+inline append() {
+    appended++;
+    entry[appended].prefix = TIP(n).prefix | BIT(appended);
+    entry[appended].epoch = me.promise;
+    entry[appended].list = TIP(n).list;
+    entry[appended].former = TIP(n).former;
+    entry[appended].voters = TIP(n).voters;
+    entry[appended].away = TIP(n).away;
+    me.last = appended
+}
+
+inline append_membership(new_voters, is_away) {
+    i = new_voters;
+    append();
+    TIP(n).former = TIP(n).list;
+    TIP(n).list = appended;
+    TIP(n).voters = i;
+    TIP(n).away = is_away
+}
+
+inline set_commit(x, e) {
+    node[x].exempt = node[x].exempt && entry[e].list == COMMITTED(x);
+    node[x].commit = e;
+    node[x].confirmed = node[x].confirmed & -BIT(COMMITTED(x));  /* older pairings are of no use */
+    node[x].orphaned = node[x].orphaned & -BIT(COMMITTED(x))
+}
+
+inline step_down(x) {
+    node[x].leads = 0;
+    node[x].commit = COMMITTED(x);
+    node[x].matched[0] = 0; node[x].matched[1] = 0; node[x].matched[STORES - 1] = 0
+}
+
+inline use_proof() {
+    lies = lies + (!TRUE_PROOF && !NO_T2 && LIES != ANY)
+}
+
+/* --- Raft --- */
+
+inline promise_epoch(set) {  /* E1, E2, E5 */
+    promised = 0;
+    for (i : 0 .. STORES - 1) {
+        promised = ((set) & BIT(i) && node[i].promise > promised -> node[i].promise : promised)
+    }
+    for (i : 0 .. STORES - 1) {
+        if
+        :: (set) & BIT(i) -> step_down(i); node[i].promise = (promised / 4 + 1) * 4 + n
+        :: else
+        fi
+    }
+}
+
+inline Elect(set) {  /* P3, P4: the candidate keeps the best log even if it then lacks a quorum */
+    HAS_ROOM && TIP(n).voters & BIT(n) && (set) < BIT(STORES) ->
+    best = me.last;
+    for (i : 0 .. STORES - 1) {
+        best = ((set) & BIT(i) && BETTER(node[i].last, best) -> node[i].last : best)
+    }
+    if
+    :: HAS(best, me.commit) && entry[best].voters & BIT(n) && IS_QUORUM(n, best, set) ->
+        promise_epoch(set); me.last = best; me.leads = 1; append()
+    :: else ->
+        if
+        :: HAS(best, me.commit) && best != me.last -> promise_epoch(set); me.last = best
+        :: else
+        fi
+    fi;
+    report(elect, set)
+}
+
+inline Write() {
+    SERVES(n) && HAS_ROOM && writes < WRITES ->
+    writes++; append(); TIP(n).is_write = 1;
+    report(write, 0)
+}
+
+inline Replicate(q) {  /* L1 to L3: q receives the log and the commit index, and acknowledges them */
+    me.leads && q < STORES && (FOLLOWS(q) || node[q].promise / 4 < me.promise / 4) && HAS(me.last, node[q].commit) &&
+    (q < 2 || TIP(n).voters & BIT(q)) ->  /* the third store follows only as a member, which saves states */
+    step_down(q);
+    node[q].promise = me.promise;
+    node[q].last = me.last;
+    me.matched[q] = me.last;
+    i = (COMMITTED(n) > node[q].commit -> COMMITTED(n) : node[q].commit);
+    set_commit(q, i);
+    report(replicate, q)
+}
+
+inline Commit() {  /* L4 */
+    me.leads && me.commit != me.last ->
+    i = me.commit + 1;
+    do
+    :: HAS(me.last, i) && entry[i].epoch == me.promise -> break
+    :: else -> i++
+    od;
+    if
+    :: IS_QUORUM(n, me.last, STORES_WITH(HOLDS_NEXT)) ->
+        set_commit(n, i);
+        report(commit_next, STORES_WITH(HOLDS_NEXT));
+        assert(!(CHECKS & LOST) || HAS(i, safe) || HAS(safe, i));
+        safe = (i > safe && (entry[i].is_write || !HARM) -> i : safe)
+    :: else
+    fi
+}
+
+inline Read() {  /* C3; only a stale read is a step */
+    CHECKS & STALE && SERVES(n) && !HAS(me.commit, safe) && IS_QUORUM(n, me.last, STORES_WITH(FOLLOWS)) ->
+    report(read, STORES_WITH(FOLLOWS));
+    assert(HAS(me.commit, safe))
+}
+
+inline Split(q) {
+    CHECKS & SPLIT && q < STORES && SERVES_ALONE(n) && SERVES_ALONE(q) ->
+    report(split, q);
+    assert(false)
+}
+
+inline Change(q) {  /* M3, M4; and T7, for which q must have acknowledged the membership that excludes it */
+    SERVES(n) && HAS_ROOM && !PENDING(n) && q < STORES &&
+    (q == 2 || !TIP(n).away || NO_T7_ACK || HAS(node[q].last, TIP(n).list)) ->
+    append_membership(TIP(n).voters ^ BIT(q), 0);
+    report((TIP(n).voters & BIT(q) -> add : remove), q)
+}
+
+/* --- Two members --- */
+
+inline Restart() {  /* E4, T1 */
+    step_down(n);
+    me.exempt = 0; me.confirmed = 0; me.orphaned = 0;
+    for (i : 0 .. STORES - 1) {
+        for (best : 0 .. appended) {
+            if
+            :: node[i].confirmed & BIT(best) && entry[best].voters & BIT(n) ->
+                node[i].confirmed = node[i].confirmed & ~BIT(best);
+                node[i].orphaned = node[i].orphaned | BIT(best)
+            :: else
+            fi
+        }
+    }
+    report(restart, 0)
+}
+
+#define OFFERED(q) (NO_T1 -> COMMITTED(n) : COMMITTED(q))
+inline Poll(q) {  /* T1: q replies that it has committed a membership of these two, and holds no later one */
+    q < STORES && entry[OFFERED(q)].voters == (BIT(n) | BIT(q)) && (NO_T1 || !PENDING(q)) &&
+    OFFERED(q) >= COMMITTED(n) && !(me.confirmed & BIT(OFFERED(q))) ->
+    me.confirmed = me.confirmed | BIT(OFFERED(q));
+    for (i : 0 .. appended) {  /* T3: q is no longer paired with this node's former process */
+        node[q].orphaned = node[q].orphaned & ~((!NO_T3 && entry[i].voters & BIT(n)) << i)
+    }
+    report(poll, q)
+}
+
+inline ContinueAlone() {  /* T4 */
+    HAS_PROOF && HAS_ROOM && !PENDING(n) && me.leads ->
+    use_proof(); append_membership(BIT(n), 1);
+    report(continue_alone, TRUE_PROOF != 0)
+}
+
+inline ElectAlone() {  /* T4: a backup node opens a new epoch with that entry */
+    HAS_PROOF && HAS_ROOM && !PENDING(n) ->
+    use_proof(); promise_epoch(BIT(n)); me.leads = 1; append_membership(BIT(n), 1);
+    report(elect_alone, TRUE_PROOF != 0)
+}
+
+inline Exempt() {  /* T6 */
+    HAS_PROOF && PENDING(n) && !me.exempt && !TIP(n).away ->
+    use_proof(); me.exempt = 1;
+    report(exempt_peer, TRUE_PROOF != 0)
+}
+
+inline Undo() {  /* T7: only while the rejoin is uncommitted */
+    me.leads && HAS_ROOM && (PENDING(n) || NO_T7) && entry[TIP(n).list].epoch == me.promise &&
+    IS_PAIR(me.last, n) && entry[TIP(n).former].away ->
+    append_membership(BIT(n), 1);
+    report(undo, 0)
+}
+
+#define STEP(action) d_step { action; i = 0; best = 0; promised = 0 }
+#define NEXT  ((n + 1) % 3)
+#define THIRD ((n + 2) % 3)
+
+proctype store() {
+    do
+    :: STEP(Restart())
+    :: STEP(Poll(NEXT))
+    :: STEP(Poll(THIRD))
+    :: STEP(ContinueAlone())
+    :: STEP(ElectAlone())
+    :: STEP(Exempt())
+    :: STEP(Undo())
+    :: STEP(Elect(BIT(n)))
+    :: STEP(Elect((BIT(n) | BIT(NEXT))))
+    :: STEP(Elect((BIT(n) | BIT(THIRD))))
+    :: STEP(Elect(7))
+    :: STEP(Write())
+    :: STEP(Replicate(NEXT))
+    :: STEP(Replicate(THIRD))
+    :: STEP(Commit())
+    :: STEP(Change(NEXT))
+    :: STEP(Change(THIRD))
+    :: STEP(Read())
+    :: STEP(Split(NEXT))
+    :: STEP(Split(THIRD))
+    od
+}
+
+init {  /* Store 0 leads a committed membership of two. */
+    atomic {
+        entry[0].prefix = 1; entry[0].epoch = 4; entry[0].voters = 3;
+        node[0].leads = 1;
+        node[0].promise = 4; node[1].promise = 4; node[STORES - 1].promise = 4;
+        run store(); run store();
+#if STORES > 2
+        run store()
+#endif
+    }
+}
