@@ -170,6 +170,9 @@ class Code(Enum):
     DIVERGED = Entry(Kind.ROLE, WARNING, "the data differs from {primary}'s {difference}: not voting",
         "move the data directory away, which loses writes if its data was right, then foodctl member replace {node}",
         doc=_DIVERGED)
+    MEMORY_DAMAGED = Entry(Kind.ROLE, WARNING, "the data in {node}'s memory is damaged: {detail}",
+        "food reloads it by itself, but have that machine's memory tested",
+        doc="The node serves no requests until its daemon has verified the disk and restarted.")
     PEERS_DIVERGED = Entry(Kind.DIFFERS, WARNING, "the data on {nodes} has diverged", doc=_DIVERGED)
 
     # --- A node that could be promoted, but is not ---

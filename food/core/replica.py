@@ -154,6 +154,14 @@ class Replica:
     def desired_score(self) -> DesiredScore:
         return self.score.hysteresis.current
 
+    def peer_has_copy(self, now_ms: int) -> bool:
+        """Return whether responsive peers hold every committed entry, so that this node's store is not needed."""
+        local, responsive = self.local, self.peers.recent(now_ms, RESPONSIVE_MS)
+        if local.members_pending or not local.voters:
+            return False
+        paired = self.pair.paired_peer()
+        return local.is_quorum(responsive) or (paired is not None and paired.member.store in responsive)
+
     # --- Pacemaker's promote action ---
 
     def promote(self, now_ms: int, deadline_ms: int, time_ms: int = 0) -> None:
@@ -171,7 +179,7 @@ class Replica:
         if self.candidate:
             self.candidate.deadline_ms = deadline_ms
             return
-        if blocker := self.score.store_conflict(now_ms) or self.divergence.reason:
+        if blocker := self.score.store_conflict(now_ms) or self.local.damage or self.divergence.reason:
             self.failure = blocker.text
         else:
             self._become_candidate(now_ms)
@@ -242,6 +250,8 @@ class Replica:
             self.pair.on_boot_seen(boot)
         if not self.primary:
             return self._refuse_request(request)
+        if self.local.scrubber.damage:
+            return self.local.outbox.reply(request, self.local.damage_refusal())
         if self.donor.must_delay_write(command):
             return self.local.outbox.reply(
                 request, Result("busy", {"text": "large writes are throttled while a node is catching up: try again"})

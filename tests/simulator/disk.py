@@ -93,7 +93,7 @@ class Disk:
                 if row is None:
                     self.rows.pop(key, None)
                 else:
-                    self.rows[key] = row
+                    self.rows[key] = Row(row)  # a copy, which a bit flip in memory does not reach
             for number, packed in changes.records.items():
                 if packed is None:
                     self.records.pop(number, None)

@@ -56,6 +56,7 @@ MAY_IMPORT = {
 # Nothing here reads a clock, opens a file or a socket, starts a thread or draws a random number.
 CORE_MAY_IMPORT = {
     "__future__",
+    "binascii",
     "bisect",
     "collections",
     "dataclasses",

@@ -18,6 +18,7 @@ from food.core.raft.messages import Fetch, FetchChunk, FetchReply, Member
 from food.core.raft.peers import Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.raft.snapshot import ITEM_BYTES, SnapshotProgress, SnapshotSender
+from food.core.state.rows import RowDamaged
 
 RANGE_BYTES_MAX = 256 * 1024
 # A reader gets one FetchReply per loop iteration, in which every client may add an entry. To keep up, a reply with
@@ -124,10 +125,12 @@ class Donor:
     def _send_chunk(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> None:
         """Send the snapshot chunk that a FetchChunk names; for a Fetch or an unavailable chunk, start a new snapshot.
 
-        Send nothing if another node is receiving a snapshot or the rate limit defers the request. Sending also keeps
-        the log after the snapshot from being compacted, and enables backpressure on large writes.
+        Send nothing if the state is damaged, another node is receiving a snapshot, or the rate limit defers the
+        request. Sending also keeps the log after the snapshot from being compacted, and enables backpressure on large
+        writes.
         """
-        if not self._acquire_snapshot(sender.store, now_ms):
+        scrubber = self._local.scrubber
+        if scrubber.damage or not self._acquire_snapshot(sender.store, now_ms):
             return  # the sender retries
         self._chunk_requested_ms = now_ms  # a reader that waits for a chunk is not silent
         if not self._admit_or_defer(sender, fetch, now_ms):
@@ -135,8 +138,16 @@ class Donor:
         snapshot, chunk, link = self._snapshot, None, self._links[sender.store]
         if snapshot and isinstance(fetch, FetchChunk) and fetch.at == snapshot.at:
             gentle = self.send_throttle.has_clients(now_ms) and not self._is_urgent(sender, fetch)
-            chunk = snapshot.chunk(fetch.epoch, fetch.number, link.chunk_bytes(now_ms, gentle))
+            try:
+                chunk = snapshot.chunk(fetch.epoch, fetch.number, link.chunk_bytes(now_ms, gentle))
+            except RowDamaged as error:
+                scrubber.report(error.key)
+                self._close_snapshot()
+                self._local.outbox.log("error", f"snapshot for {sender.node} aborted: the data in memory is damaged")
+                return
         if snapshot is None or chunk is None:
+            if snapshot and snapshot.finished:  # the receiver may have rejected it, for example for a damaged lease
+                scrubber.verify_soon()
             self._close_snapshot()
             self._snapshot = snapshot = self._open_snapshot()
             self._opened_ms, chunk = now_ms, snapshot.chunk(fetch.epoch, 0)

@@ -236,7 +236,7 @@ class ScoreKeeper:
             survive_requested=pair.forced_membership is not None,
             leadership_blocker=pair.leadership_blocker(pair.absence_cutoff_ms(now_ms)),
             was_just_demoted=self.hysteresis.current.score == SCORE_PRIMARY and now_ms - self.demoted_ms < HANDOVER_MS,
-            diverged=self._divergence.reason,
+            diverged=local.damage or self._divergence.reason,
             in_sync=self._is_in_sync(backup, caught_up_ms, peers, now_ms),
             store_conflict=self.store_conflict(now_ms),
             member=local.member,

@@ -13,7 +13,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from food.conditions import advice
+from food.conditions.catalog import Code, Condition
 from food.core.environment import Environment
+from food.core.integrity.memory_scrubber import MemoryScrubber
 from food.core.memory_budget import LARGE, MemoryBudget
 from food.core.raft import quorum
 from food.core.raft.bootstrap import Bootstrap
@@ -37,6 +39,7 @@ from food.core.raft.snapshot import SnapshotHeader, StagedChunk
 from food.core.state import access, imports
 from food.core.state.exports import Exports
 from food.core.state.machine import Result, State
+from food.core.state.rows import RowDamaged
 
 FLUSH_ENTRIES = 2_000  # the state tables trail the log by at most about this much: a start replays the rest
 FLUSH_BYTES = 8 * 1024 * 1024  # of new entries that trigger a flush, which writes all changed rows in one transaction
@@ -99,6 +102,7 @@ class ReplicaState:
         self.state = recovered.state
         self.exports = Exports(self.incarnation)
         self.state_hashes: dict[int, int] = {}  # by applied index, ascending: see HASH_EVERY_ENTRIES
+        self.scrubber = MemoryScrubber(self)
         self.known_starts = recovered.known_starts  # all local metadata, despite its name: see `persist_metadata`
         self.promotion_history = recovered.promotions  # the whole cluster's, from the log
         self.keep_log_after: int | None = None  # somebody is about to fetch the entries after this index
@@ -113,6 +117,7 @@ class ReplicaState:
         self.commit_target = 0  # Raft's commitIndex while `advance` is out of budget; otherwise at most `commit`
         self._flushed_ms = self._flushed_bytes = 0  # a flush writes the applied state to disk
         self._flushed_index = self.state.applied
+        self._unwanted_index = 0  # the log is to be compacted up to here: see `discard_applied_log`
         self._flush_delays = 0  # for how many iterations the flush has waited for the watch history to be saved
         self.state.recent.resize(budget.history)
         # This must be durable before any peer hears of this incarnation. If a peer remembers one that is not recorded
@@ -286,6 +291,17 @@ class ReplicaState:
     # --- State ---
 
     @property
+    def damage(self) -> Condition | None:
+        """Why the state in memory must not be served, saved or sent any more, or None (protocol.md, D3)."""
+        damage = self.scrubber.damage
+        return Code.MEMORY_DAMAGED(node=self.member.node, detail=damage.text) if damage else None
+
+    def damage_refusal(self, status: str = "no_quorum") -> Result:
+        """Return the reply to a request while the state is damaged. By default, the client then tries again."""
+        assert self.damage
+        return Result(status, {"text": self.damage.text})
+
+    @property
     def readers_must_wait(self) -> bool:
         """Whether reads have used up this loop iteration's allowance of work or bytes, and must wait for the next."""
         return self.iteration.readers_must_wait(self.state.work, self.budget.read_bytes_per_iteration)
@@ -306,12 +322,15 @@ class ReplicaState:
 
     def tick(self, now_ms: int) -> None:
         self.exports.tick(now_ms)
+        self.scrubber.tick()
         self.state.recent.resize(self.budget.history)
         self.state.recent.tick()
 
     def check_read_access(self, caller: bytes, op: object, args: list[Any]) -> Result | None:
-        """Return a refusal if the caller lacks permission for this read or a running restore blocks it, else None."""
+        """Return a refusal if the caller may not make this read, or a restore or damage blocks it, else None."""
         state = self.state
+        if self.scrubber.damage:
+            return self.damage_refusal()
         if state.importing and not imports.serves(state.imported, op):
             return state.imported.refusal
         if not state.access.in_use:
@@ -323,7 +342,11 @@ class ReplicaState:
     def query(self, op: object, args: list[Any]) -> Result:
         """Run a read against the local state, which may be stale."""
         if op == "export":
-            return self.exports.query(self.state, args)
+            try:
+                return self.exports.query(self.state, args)
+            except RowDamaged as error:
+                self.scrubber.report(error.key)
+                return self.damage_refusal("refused")
         if op == "history" and not args:
             return Result(0, [list(promotion) for promotion in self.promotion_history])
         bytes_before = self.state.read_bytes
@@ -472,10 +495,15 @@ class ReplicaState:
     def flush_soon(self) -> None:
         self._flushed_ms -= FLUSH_MS
 
+    def discard_applied_log(self) -> None:
+        """Flush the state and compact all applied entries soon, because a copy of some of them may be damaged."""
+        self._unwanted_index = self.state.applied
+
     def _flush(self, now_ms: int) -> None:
         """Add the applied key changes to the next disk write if enough have accumulated or enough time has passed.
 
-        The change history is saved first, and the log is compacted afterwards.
+        The change history is saved first, and the log is compacted afterwards. A damaged state is never flushed, so
+        that a restart gets the right one from the last flush and the log.
         """
         unflushed_entries, appended_bytes = self.state.applied - self._flushed_index, self.log.appended_bytes
         written_bytes = appended_bytes - self._flushed_bytes
@@ -485,9 +513,12 @@ class ReplicaState:
             and self.state.changed_keys < unflushed_entries + FLUSH_KEYS
         )
         interval_ms = FLUSH_MS if is_small else 0
-        if self._flush_delays:
-            interval_ms = 1  # save the rest of the history in the next iteration, not in this one
-        if now_ms - self._flushed_ms < interval_ms:
+        if self._flush_delays or (self._unwanted_index > self.log.base.index and self.keep_log_after is None):
+            interval_ms = 1  # do the rest of that work in the next iteration, not in this one
+        if now_ms - self._flushed_ms < interval_ms or self.scrubber.damage:
+            return
+        if damaged_keys := self.state.damaged_changes():
+            self.scrubber.report(*damaged_keys)
             return
         self._flushed_ms, self._flushed_bytes = now_ms, appended_bytes
         if unflushed_entries and not self._try_save_all_history(HISTORY_SAVE_BYTES + written_bytes):
@@ -515,7 +546,9 @@ class ReplicaState:
     def _compact(self, entries_max: int) -> None:
         """Discard old entries that no peer is likely to fetch, at most `entries_max` to keep the iteration short."""
         log, (kept_bytes, kept_for_reader_bytes) = self.log, self.log_limits_bytes
-        last_discarded = max(self._flushed_index - KEEP_ENTRIES, log.compaction_index(kept_bytes, entries_max))
+        last_discarded = max(
+            self._flushed_index - KEEP_ENTRIES, log.compaction_index(kept_bytes, entries_max), self._unwanted_index
+        )
         if self.keep_log_after is not None:
             last_discarded = min(
                 last_discarded, max(self.keep_log_after, log.compaction_index(kept_for_reader_bytes, entries_max))

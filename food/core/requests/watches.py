@@ -303,6 +303,8 @@ class Watches:
         A gateway watches all keys on behalf of its clients, so it has to check their permissions itself. Its replies
         therefore include a hash of the user table, and it repeats its checks when that hash changes.
         """
+        if self._local.scrubber.damage:
+            return self._local.damage_refusal()
         access = self._local.state.access
         if not access.in_use:
             return result

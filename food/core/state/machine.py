@@ -9,6 +9,7 @@ The texts in the results of `apply` are replicated, because sessions store them.
 
 from __future__ import annotations
 
+from binascii import crc32
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import reduce
@@ -62,6 +63,7 @@ from food.core.state.rows import (
     StateMetadata,
     View,
     first_rows,
+    is_same_hash,
     rows_to_wire,
 )
 from food.shared.wire import queries
@@ -162,8 +164,12 @@ class State:
         # A running estimate of processor time: one unit per key read, listed or changed, and per KiB of values.
         self.work = 0
         self.read_bytes = 0  # running total of key and value bytes read
+        # The scrubber's progress. Invariant: `scrubbed_hash` is the XOR of the hashes of the rows below that key.
+        self.scrubbed_below, self.scrubbed_hash = b"", 0
         self._has_written = False  # whether the current command has changed a key
         self._changed_rows: dict[bytes, Row | None] = {}  # since the last flush to disk; None for a deletion
+        # A CRC of each of these keys and rows. Before a flush, it is five times as fast to check as the row's hash.
+        self._changed_crcs: dict[bytes, int] = {}
         self._changed_records: set[int] = set()  # likewise: the record numbers of sessions, leases, users, the import
         self._emptied = False  # the state had no keys at some point since the last flush
 
@@ -420,7 +426,10 @@ class State:
             row = Row.of(key, value, revision, created, version, lease)
         self._record_change(key, old, row)
         self.rows[key] = row
-        self.hash ^= old_hash ^ HASH_OF_ROW(row)[0]
+        hash_change = old_hash ^ HASH_OF_ROW(row)[0]
+        self.hash ^= hash_change
+        if key < self.scrubbed_below:  # `_toggle_row_hash` inlined, because every put passes here
+            self.scrubbed_hash ^= hash_change
         if old:
             self.bytes += len(row) - len(old)
         else:
@@ -444,6 +453,9 @@ class State:
             add(key)
         self.rows.update(rows)
         self.hash ^= hashes
+        if below := self.scrubbed_below:
+            scrubbed_hashes = [HASH_OF_ROW(row)[0] for key, row in rows.items() if key < below]
+            self.scrubbed_hash = reduce(xor, scrubbed_hashes, self.scrubbed_hash)
         self.bytes += sum(map(len, values)) + sum(map(len, values.values()))
         self.work += len(rows) + sum([len(row) >> 10 for row in rows.values()])
         self._has_written = True
@@ -453,12 +465,18 @@ class State:
         old = self.rows[key]
         self._record_change(key, old, None)
         del self.rows[key]
-        self.hash ^= old.hash
+        self._toggle_row_hash(key, old.hash)
         self.bytes -= len(key) + old.size
         self.keys.remove(key)
         if old.lease:
             self.leases[old.lease].keys.discard(key)
             self.leased_bytes -= len(key) + old.size
+
+    def _toggle_row_hash(self, key: bytes, row_hash: int) -> None:
+        """Add a row's hash to the state hash, or remove it."""
+        self.hash ^= row_hash
+        if key < self.scrubbed_below:
+            self.scrubbed_hash ^= row_hash
 
     def _record_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
         """Record a key's change for running snapshots and exports, for the next flush, and in the watch history.
@@ -468,6 +486,7 @@ class State:
         for view in self.views:
             view.preserve_row(key)
         self._changed_rows[key] = row
+        self._changed_crcs[key] = crc32(row or b"", crc32(key))
         self.recent.add(self.revision + 1, key, row, old)
         self.work += 1 + (len(row or old or b"") >> 10)
         self._has_written = True
@@ -478,6 +497,7 @@ class State:
             for key in rows:
                 view.preserve_row(key)
         self._changed_rows.update(rows)
+        self._changed_crcs.update(zip(rows, map(crc32, rows.values(), map(crc32, rows)), strict=True))
         add_change, revision = self.recent.add, self.revision + 1
         for key, row in rows.items():
             add_change(revision, key, row, None)
@@ -516,7 +536,7 @@ class State:
             self.keys.add(key)
             growth_bytes = len(key) + row.size
         row_hash, _, _, _, lease = HEADER_OF_ROW(row)
-        self.hash ^= row_hash
+        self._toggle_row_hash(key, row_hash)
         self.bytes += growth_bytes
         if lease:
             assert not self.imported.is_replacing, "a replacement must leave the keys of leases alone"
@@ -529,6 +549,7 @@ class State:
         for view in self.views:
             view.preserve_row(key)
         self._changed_rows[key] = row
+        self._changed_crcs[key] = crc32(row or b"", crc32(key))
 
     def load_lease(self, lease_id: int, lease: Lease | None) -> None:
         if lease is None:
@@ -742,7 +763,7 @@ class State:
         access_control = AccessControl(table, packed_users)
         actual_hash = builder.hash ^ access_control.hash ^ imported.hash
         actual_hash = reduce(xor, (lease.hash(number) for number, lease in leases.items()), actual_hash)
-        if actual_hash != metadata.hash:
+        if not is_same_hash(actual_hash, metadata.hash):
             raise ValueError(
                 f"state hash {actual_hash:016x} of {builder.added} keys, expected {metadata.hash:016x}: "
                 "this node's database or a received snapshot is damaged, and was not loaded"
@@ -753,7 +774,8 @@ class State:
             raise ValueError(f"keys refer to leases that do not exist: {sorted(builder.leased)[:3]}")
         self.applied, self.access = applied, access_control
         self.imported, self.importing = imported, bool(imported.phase)
-        self.revision, self.hash, self.log_version, self.compacted = metadata
+        self.revision, self.hash, self.log_version, self.compacted = metadata._replace(hash=actual_hash)
+        self.scrubbed_below, self.scrubbed_hash = b"", 0
         self.rows, self.bytes, self.leased_bytes = builder.rows, builder.bytes, builder.leased_bytes
         self.leases, self.views = leases, []
         self.keys = SortedList(builder.rows)  # fast if the rows are in order
@@ -761,6 +783,7 @@ class State:
         self.sessions = dict(sorted(sessions, key=lambda item: (item[1].used, item[0])))  # least recently used first
         self.recent = RecentChanges(self.revision)
         self._changed_rows.clear()
+        self._changed_crcs.clear()
         self._changed_records.clear()
         self._emptied = False
 
@@ -769,11 +792,16 @@ class State:
         """The number of changed keys that the next `take_changes` will return."""
         return len(self._changed_rows)
 
+    def damaged_changes(self) -> list[bytes]:
+        """Return the keys whose unsaved rows or deletions have been damaged in memory since they were written."""
+        changes = zip(self._changed_rows.items(), self._changed_crcs.values(), strict=True)
+        return [key for (key, row), crc in changes if crc32(row or b"", crc32(key)) != crc]
+
     def take_changes(self) -> Changes:
         """Return and reset the unsaved changes. The caller must persist them in one transaction, or exit."""
         rows, emptied = self._changed_rows, self._emptied
         records = {number: self._pack_record(number) for number in self._changed_records}
-        self._changed_rows, self._changed_records, self._emptied = {}, set(), False
+        self._changed_rows, self._changed_crcs, self._changed_records, self._emptied = {}, {}, set(), False
         return Changes(self.applied, self.metadata, rows, records, self.rows, self.bytes, emptied)
 
     def _pack_record(self, number: int) -> bytes | None:

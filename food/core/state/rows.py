@@ -103,6 +103,31 @@ class Row(bytes):
         return [key, b"" if keys_only else self.value, revision, created, version or 1, lease]
 
 
+class RowDamaged(Exception):
+    """A row that was about to leave this node does not match its hash."""
+
+    def __init__(self, key: bytes):
+        super().__init__(key)
+        self.key = key
+
+
+def is_intact(key: bytes, row: Row) -> bool:
+    """Return whether a row still matches its hash, which covers the key, the value and all metadata."""
+    if not HEADER_OF_ROW(row)[3]:  # version 0 has the older hash format
+        return row == Row.of(key, row.value, row.revision)
+    hashed = b"%d %b%b%b" % (len(key), row[HASH_BYTES:ROW_HEADER_BYTES], key, row[ROW_HEADER_BYTES:])
+    return row.startswith(blake2b(hashed, digest_size=HASH_BYTES).digest())
+
+
+def is_same_hash(actual: int, recorded: int) -> bool:
+    """Return whether data whose hash is `actual` is the data that the state hash `recorded` describes.
+
+    Damaged data changes about half of the 64 bits. If only one differs, that bit has flipped in the recorded hash, or
+    in the hash of a row that was then overwritten, and the data is intact.
+    """
+    return (actual ^ recorded).bit_count() <= 1
+
+
 def first_rows(values: Mapping[bytes, bytes], revision: int) -> tuple[dict[bytes, Row], int]:
     """Build the rows for new keys without a lease, created at `revision`. Return them and the XOR of their hashes."""
     meta, rows, digests = _META.pack(revision, revision, 1, 0), {}, []
@@ -267,7 +292,7 @@ class View:
 
         First come sessions, leases and other records as (number, packed bytes), then the keys in order as (key, value,
         metadata…). A key created after the view was opened yields (), so that the caller can limit the work of
-        skipping such keys.
+        skipping such keys. Raise RowDamaged instead of yielding a damaged row.
         """
         yield from self._records.items()
         while self._keys_left and (stride := self._next_keys(VIEW_STRIDE_KEYS)):
@@ -275,14 +300,16 @@ class View:
                 self._next_key = key + b"\0"
                 row = self._pop_preserved_row(key) if key in self._kept else self._rows[key]
                 self._keys_left -= row is not None
+                if row and not is_intact(key, row):
+                    raise RowDamaged(key)
                 yield (key, *row.stored) if row else ()
 
     def take(self, bytes_max: int, row_bytes: int) -> tuple[list[bytes], list[Row | None], int]:
         """Read the next batch of keys as they were when this point-in-time view of the store was opened.
 
         Return the keys, their rows and their total size, counting `row_bytes` extra per row. A row is None for a key
-        that was created later. The batch ends at the latest with the key that brings the size to `bytes_max`. For
-        speed, only the keys that were written since the view was opened are handled in a Python loop.
+        that was created later. The batch ends at the latest with the key that brings the size to `bytes_max`. Raise
+        RowDamaged if one of its rows is damaged.
         """
         assert self._keys_left and not self.aborted, "there is nothing to take"
         assert bytes_max > 0 and row_bytes >= ROW_HEADER_BYTES, "sizes must rise from key to key"
@@ -300,6 +327,9 @@ class View:
 
         last = min(len(keys) - 1, bisect_left(range(len(keys)), bytes_max, key=size_through))
         del keys[last + 1 :], rows[last + 1 :]
+        for key, row in zip(keys, rows, strict=True):
+            if row and not is_intact(key, row):
+                raise RowDamaged(key)
         released_rows = [self._pop_preserved_row(key) for key in changed_keys if key <= keys[last]]
         self._next_key = keys[last] + b"\0"
         self._keys_left -= len(keys) - released_rows.count(None)  # keys that were created later do not count

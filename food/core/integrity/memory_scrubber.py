@@ -1,0 +1,169 @@
+"""Verify the replicated state in memory against its own hashes, a few rows at a time (protocol.md, D2).
+
+A pass hashes every row again, in key order, while writes continue. At its end, the rows, leases, users and import
+record must add up to the state hash. The old rows in the watch history are verified on the side, so that a long history
+does not delay a pass. Client sessions and log entries have no hash in memory, and are not verified.
+
+The shell schedules the regular steps, and reports the findings. Only an urgent pass is driven by the core's ticks.
+"""
+
+from __future__ import annotations
+
+from functools import reduce
+from itertools import islice
+from operator import xor
+from typing import NamedTuple, Protocol
+
+from food.core.state import users
+from food.core.state.machine import State
+from food.core.state.rows import HASH_OF_ROW, is_intact, is_same_hash
+
+STEP_BYTES = 512 * 1024  # about 1 ms
+URGENT_STEP_BYTES = 8 * STEP_BYTES  # per tick
+ROW_BYTES = 500  # the fixed cost of verifying a row, expressed in bytes
+HISTORY_PART = 4  # the history gets this part of a step, in addition
+KEYS_NAMED_MAX = 3
+KEY_CHARS_MAX = 60
+FINDINGS_MAX = 100  # that wait for the shell
+
+
+class MemoryDamage(NamedTuple):
+    """Damage to the state in memory, which only loading the state again can repair."""
+
+    keys: tuple[bytes, ...]  # empty if the damage cannot be attributed to keys
+    text: str
+
+
+class Local(Protocol):
+    """The parts of `ReplicaState` that the scrubber uses. A snapshot replaces both."""
+
+    state: State
+    state_hashes: dict[int, int]
+
+
+class MemoryScrubber:
+    """The verifier of one node's state in memory, and the record of what it or any other check has found."""
+
+    def __init__(self, local: Local):
+        self._local = local
+        self.passes = 0  # completed without finding damage
+        self.damage: MemoryDamage | None = None  # once set, it stays until the process ends
+        # Commands up to this index may have read a damaged row that has since been overwritten; 0 if none is known.
+        self.suspect_index = 0
+        self._findings: list[str] = []
+        self._history_position = (0, 0)  # the next revision to verify, and how many of its changes are done
+        self._history_end = 0  # the last revision of this round through the history
+        self._are_rows_urgent = self._is_history_urgent = False
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether the pass that `verify_soon` requested is still running."""
+        return (self._are_rows_urgent or self._is_history_urgent) and not self.damage
+
+    def take_findings(self) -> list[str]:
+        """Return and forget a text for each finding, including those that needed no reload."""
+        findings, self._findings = self._findings, []
+        return findings
+
+    def report(self, *keys: bytes, cause: str = "") -> None:
+        """Record that the rows of `keys` are damaged, or that the state is for another `cause`."""
+        if self.damage:
+            return
+        named = ", ".join(repr(key[:KEY_CHARS_MAX])[1:] for key in keys[:KEYS_NAMED_MAX])
+        more = f" and {len(keys) - KEYS_NAMED_MAX} more" if len(keys) > KEYS_NAMED_MAX else ""
+        self.damage = MemoryDamage(keys, cause or f"the checksum of key {named}{more} does not match")
+        self._add_finding(self.damage.text)
+
+    def _add_finding(self, text: str) -> None:
+        self._findings = [*self._findings[1 - FINDINGS_MAX :], text]
+
+    def restart(self) -> None:
+        """Begin a new pass, whose result will not rest on anything verified earlier."""
+        state = self._local.state
+        state.scrubbed_below, state.scrubbed_hash = b"", 0
+
+    def verify_soon(self) -> None:
+        """Verify the state and the whole history at a faster pace, because something suggests damage."""
+        if not self.is_urgent:
+            self.restart()
+            self._history_position, self._history_end = (0, 0), self._local.state.revision
+            self._are_rows_urgent = self._is_history_urgent = True
+
+    def tick(self) -> None:
+        if self._are_rows_urgent and not self.damage:
+            self._verify_rows(URGENT_STEP_BYTES)
+        if self._is_history_urgent:
+            self._verify_history(URGENT_STEP_BYTES)
+
+    def step(self, bytes_max: int = STEP_BYTES) -> bool:
+        """Verify the next rows, and return whether that completed a pass without finding damage.
+
+        A row counts as its size plus ROW_BYTES. A step may exceed `bytes_max` by one row.
+        """
+        if self.damage:
+            return False
+        self._verify_history(bytes_max // HISTORY_PART)
+        return self._verify_rows(bytes_max)
+
+    def _verify_rows(self, bytes_max: int) -> bool:
+        state = self._local.state
+        rows, next_key, row_hashes = state.rows, state.scrubbed_below, state.scrubbed_hash
+        for key in state.keys.irange(next_key):
+            row = rows.get(key)
+            if row is None or key < next_key or not is_intact(key, row):
+                self.report(key)
+                return False
+            next_key = key + b"\0"
+            row_hashes ^= HASH_OF_ROW(row)[0]
+            bytes_max -= ROW_BYTES + len(key) + len(row)
+            if bytes_max <= 0:
+                state.scrubbed_below, state.scrubbed_hash = next_key, row_hashes
+                return False
+        self.restart()
+        return self._finish_pass(row_hashes)
+
+    def _finish_pass(self, row_hashes: int) -> bool:
+        """Check the state hash, given the XOR of the hashes of all rows, and return whether the state is intact."""
+        state = self._local.state
+        packed_users = state.access.packed
+        if packed_users and state.access.table.pack() != packed_users:
+            self.report(cause="the checksum of the users and roles does not match")
+            return False
+        lease_hashes = (lease.hash(lease_id) for lease_id, lease in state.leases.items())
+        actual = reduce(xor, lease_hashes, row_hashes ^ users.hash_of(packed_users) ^ state.imported.hash)
+        if not is_same_hash(actual, state.hash):
+            self.report(cause="the checksum over all keys, leases and users does not match")
+            return False
+        if actual != state.hash:
+            self._add_finding("one bit of the checksum over all keys was wrong, and has been corrected")
+            state.hash = actual
+            self._local.state_hashes.clear()  # they may have the same wrong bit
+        self.passes += 1
+        self._are_rows_urgent = False
+        return True
+
+    def _verify_history(self, bytes_max: int) -> None:
+        """Verify the next overwritten rows in the watch history, and drop the history up to a damaged one.
+
+        A change's new row needs no check here: it is either current, or the old row of a later change.
+        """
+        state = self._local.state
+        revision, done = max(self._history_position, (state.recent.since + 1, 0))
+        for change in islice(state.recent.after(revision - 1), done, None):
+            if change.revision > self._history_end:
+                break
+            if change.before and not is_intact(change.key, change.before):
+                key = repr(change.key[:KEY_CHARS_MAX])[1:]
+                self._add_finding(
+                    f"the checksum of an old value of key {key} did not match,"
+                    f" so the watch history up to revision {change.revision} has been dropped"
+                )
+                state.recent.discard_through(change.revision)
+                self.suspect_index = state.applied
+                return
+            revision, done = change.revision, done + 1 if change.revision == revision else 1
+            bytes_max -= ROW_BYTES + len(change.key) + len(change.before or b"")
+            if bytes_max <= 0:
+                self._history_position = revision, done
+                return
+        self._history_position, self._history_end, self._is_history_urgent = (0, 0), state.revision, False
