@@ -12,7 +12,6 @@ from typing import NamedTuple
 MODEL = Path(__file__).with_name("two_members.pml")
 MEMORY_MIB_MAX = 6_000
 LOST, STALE, SPLIT = 1, 2, 4  # the properties
-ANY = 255  # as a number of lies
 
 
 class Scope(NamedTuple):
@@ -22,6 +21,7 @@ class Scope(NamedTuple):
     entries: int
     writes: int = 1
     lies: int = 0
+    witnesses: int = 0
     checks: int = LOST | STALE | SPLIT
     harm: bool = False
     without: str = ""  # a rule to remove
@@ -39,7 +39,7 @@ class Step(NamedTuple):
 
     action: str
     node: int
-    argument: int  # another node, a set of nodes, or whether a proof is true
+    argument: int  # another node, a set of nodes, a witness, or whether a proof is true
     leads: int
     epoch: int
     voters: int  # a set of nodes

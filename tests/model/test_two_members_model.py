@@ -9,8 +9,14 @@ from support.marks import only_long
 from model.checker import LOST, SPLIT, STALE, Scope, check
 from model.replay import NAMES, Replay
 
-SMALL = Scope(stores=2, entries=4)
-FULL = (Scope(stores=2, entries=6), Scope(stores=3, entries=4))
+SMALL = Scope(stores=2, entries=3, writes=0, witnesses=2)
+FULL = (
+    Scope(stores=2, entries=6),
+    Scope(stores=3, entries=4),
+    Scope(stores=2, entries=4, witnesses=1),
+    Scope(stores=2, entries=4, writes=0, witnesses=2),
+    Scope(stores=3, entries=3, witnesses=1),
+)
 HARM = Scope(stores=2, entries=5, checks=LOST | STALE, harm=True)
 
 
@@ -78,3 +84,25 @@ def test_one_false_fencing_report_harms_model_and_core(checks):
 def test_two_false_fencing_reports_split_model_and_core():
     replay = Replay(counterexample_of(HARM._replace(lies=2, checks=SPLIT)), lies=True)
     assert not replay.refused and replay.nodes_that_write_alone() == list(NAMES)
+
+
+@only_long
+@pytest.mark.parametrize(
+    "rule",
+    [
+        "T14",
+        "T14_EXEMPTION",
+        "T15",
+        "T15_COMMITTED",
+        "T15_NEWER",
+        "T16",
+        "T17",
+        "T17_ID",
+        "T18",
+        "T18_SAVED",
+        "T18_PENDING",
+        "T19",
+    ],
+)
+def test_model_loses_a_write_without_the_witness_rule(rule):
+    counterexample_of(HARM._replace(entries=4, witnesses=2 if rule == "T17_ID" else 1, without=rule))

@@ -7,18 +7,22 @@
  * used at any later time or never. That covers loss, delay and reordering. Elections are atomic: Raft is taken as given.
  * T5 and T8 to T13 only forbid steps after a false report or a restored disk, and no property here relies on them.
  *
+ * If a membership names a witness, fencing may report anything about it (T20). A call to the witness is atomic too: a
+ * late compare-and-set succeeds only if the record has not changed, and is then as good as a prompt one. An emptied
+ * witness takes no more steps (T17). T16's commit index only refuses claims, and is left out.
+ *
  * checker.py sets these macros:
  *   STORES    2, or 3 with a store that may join and be removed
  *   ENTRIES   how many entries all primaries together may append, at most 7
  *   WRITES    how many of them may be a client's writes
- *   LIES      how often fencing may report a running process as terminated, or ANY
+ *   LIES      how often fencing may report a running process as terminated if there is no witness
+ *   WITNESSES 0; 1 for a pair that keeps its witness; or 2 for one that may add, replace and remove witnesses
  *   CHECKS    the properties to check
  *   HARM      1 to protect only acknowledged writes instead of every committed entry, which a client cannot see
  *   NO_T1...  1 to remove that rule
  * replay.py runs the printed steps on the real core.
  */
 
-#define ANY    255
 #define LOST   1  /* no acknowledged write is lost */
 #define STALE  2  /* no read is stale */
 #define SPLIT  4  /* two nodes never both acknowledge writes alone */
@@ -29,7 +33,9 @@ typedef Entry {
     unsigned epoch : 8;    /* 4 * number + candidate */
     unsigned list : 3;     /* the entry with the membership that applies here (M2) */
     unsigned former : 3;   /* the entry with the membership before that */
+    unsigned number : 4;
     unsigned voters : 3;
+    unsigned witness : 2;  /* 0 for none */
     unsigned away : 1;     /* that membership drops a member without its consent */
     unsigned is_write : 1
 };
@@ -38,6 +44,8 @@ typedef Node {
     unsigned promise : 8;
     unsigned last : 3;
     unsigned commit : 3;      /* rounded down to a membership, except on a primary */
+    unsigned renounced : 1;   /* T18: of the committed membership */
+    unsigned granted : 8;     /* T14: the memberships that this store has claimed, or that its peer has renounced */
     /* A restart clears the rest. */
     unsigned leads : 1;
     unsigned exempt : 1;      /* T6: a change of the committed membership does not need the peer */
@@ -46,6 +54,12 @@ typedef Node {
     byte matched[STORES]
 };
 
+typedef Record {
+    unsigned number : 4;
+    unsigned claimants : 3  /* a set of at most one store */
+};
+
+Record record[3];  /* by witness */
 Entry entry[ENTRIES + 1];
 Node node[STORES];
 byte appended, writes, lies;
@@ -73,8 +87,17 @@ byte i, best, promised;  /* scratch, zero between steps */
 #define SERVES_ALONE(x) (SERVES(x) && IS_QUORUM(x, node[x].last, BIT(x)))
 
 /* T1, T2: this node is paired, and has proof that the peer's process has terminated. */
+#define PROTECTED    (!HARM && entry[safe].witness)  /* a witness was added, even if this node does not know that yet */
 #define TRUE_PROOF   (me.orphaned & BIT(COMMITTED(n)))
-#define HAS_PROOF    (TRUE_PROOF || me.confirmed & BIT(COMMITTED(n)) && (NO_T2 || lies < LIES))
+#define HAS_PROOF    (TRUE_PROOF || me.confirmed & BIT(COMMITTED(n)) && (NO_T2 || lies < LIES || PROTECTED))
+
+/* T14, T18: this node may commit without its peer after the membership BASE. */
+#define BASE         (NO_T15_COMMITTED -> TIP(n).list : COMMITTED(n))
+#define WITNESS      entry[BASE].witness
+#define WITNESSED    (WITNESS && IS_PAIR(BASE, n))
+#define PERMITTED    (me.granted & BIT(BASE) && (!me.renounced || NO_T18))
+#define MAY_DROP(unchecked) (WITNESSED -> (PERMITTED || unchecked) : HAS_PROOF)
+#define MAY_GO_ALONE (MAY_DROP(NO_T14) && HAS_ROOM && (!PENDING(n) || NO_T15_COMMITTED || NO_T19 && IS_PAIR(me.last, n)))
 
 #define STORES_WITH(test) (test(0) | test(1) << 1 | (STORES > 2 && test(STORES - 1)) << 2)
 #define HOLDS_NEXT(x)     (x == n || me.matched[x] >= i)
@@ -84,7 +107,7 @@ inline report(step, other) {
     printf("STEP %e %d %d %d %d %d\n", step, n, other, me.leads, me.promise / 4, TIP(n).voters)
 }
 mtype = { restart, poll, elect, write, replicate, commit_next, read, split,
-          continue_alone, elect_alone, exempt_peer, add, remove, undo };
+          continue_alone, elect_alone, exempt_peer, add, remove, undo, claim, record_number, renounce, renew, lose_record };
 
 inline append() {
     appended++;
@@ -92,7 +115,9 @@ inline append() {
     entry[appended].epoch = me.promise;
     entry[appended].list = TIP(n).list;
     entry[appended].former = TIP(n).former;
+    entry[appended].number = TIP(n).number;
     entry[appended].voters = TIP(n).voters;
+    entry[appended].witness = TIP(n).witness;
     entry[appended].away = TIP(n).away;
     me.last = appended
 }
@@ -102,15 +127,18 @@ inline append_membership(new_voters, is_away) {
     append();
     TIP(n).former = TIP(n).list;
     TIP(n).list = appended;
+    TIP(n).number++;
     TIP(n).voters = i;
     TIP(n).away = is_away
 }
 
 inline set_commit(x, e) {
     node[x].exempt = node[x].exempt && entry[e].list == COMMITTED(x);
+    node[x].renounced = node[x].renounced && entry[e].list == COMMITTED(x);
     node[x].commit = e;
     node[x].confirmed = node[x].confirmed & -BIT(COMMITTED(x));  /* older pairings are of no use */
-    node[x].orphaned = node[x].orphaned & -BIT(COMMITTED(x))
+    node[x].orphaned = node[x].orphaned & -BIT(COMMITTED(x));
+    node[x].granted = node[x].granted & -BIT(COMMITTED(x))
 }
 
 inline step_down(x) {
@@ -120,7 +148,7 @@ inline step_down(x) {
 }
 
 inline use_proof() {
-    lies = lies + (!TRUE_PROOF && !NO_T2 && LIES != ANY)
+    lies = lies + (!TRUE_PROOF && !NO_T2 && !WITNESS && !PROTECTED)
 }
 
 /* --- Raft --- */
@@ -168,7 +196,7 @@ inline Replicate(q) {  /* L1 to L3: q receives the log and the commit index, and
     step_down(q);
     node[q].promise = me.promise;
     node[q].last = me.last;
-    me.matched[q] = me.last;
+    me.matched[q] = (me.last > me.commit -> me.last : 0);
     i = (COMMITTED(n) > node[q].commit -> COMMITTED(n) : node[q].commit);
     set_commit(q, i);
     report(replicate, q)
@@ -185,6 +213,7 @@ inline Commit() {  /* L4 */
     :: IS_QUORUM(n, me.last, STORES_WITH(HOLDS_NEXT)) ->
         set_commit(n, i);
         report(commit_next, STORES_WITH(HOLDS_NEXT));
+        for (best : 0 .. STORES - 1) { me.matched[best] = (me.matched[best] > i -> me.matched[best] : 0) }
         assert(!(CHECKS & LOST) || HAS(i, safe) || HAS(safe, i));
         safe = (i > safe && (entry[i].is_write || !HARM) -> i : safe)
     :: else
@@ -212,9 +241,10 @@ inline Change(q) {  /* M3, M4; and T7, for which q must have acknowledged the me
 
 /* --- Two members --- */
 
-inline Restart() {  /* E4, T1 */
+inline end_process() {  /* E4, T1 */
     step_down(n);
     me.exempt = 0; me.confirmed = 0; me.orphaned = 0;
+    me.renounced = me.renounced && !NO_T18_SAVED;
     for (i : 0 .. STORES - 1) {
         for (best : 0 .. appended) {
             if
@@ -225,13 +255,17 @@ inline Restart() {  /* E4, T1 */
             fi
         }
     }
+}
+
+inline Restart() {
+    end_process();
     report(restart, 0)
 }
 
 #define OFFERED(q) (NO_T1 -> COMMITTED(n) : COMMITTED(q))
 inline Poll(q) {  /* T1: q replies that it has committed a membership of these two, and holds no later one */
     q < STORES && entry[OFFERED(q)].voters == (BIT(n) | BIT(q)) && (NO_T1 || !PENDING(q)) &&
-    OFFERED(q) >= COMMITTED(n) && !(me.confirmed & BIT(OFFERED(q))) ->
+    !entry[OFFERED(q)].witness && OFFERED(q) >= COMMITTED(n) && !(me.confirmed & BIT(OFFERED(q))) ->
     me.confirmed = me.confirmed | BIT(OFFERED(q));
     for (i : 0 .. appended) {  /* T3: q is no longer paired with this node's former process */
         node[q].orphaned = node[q].orphaned & ~((!NO_T3 && entry[i].voters & BIT(n)) << i)
@@ -240,19 +274,19 @@ inline Poll(q) {  /* T1: q replies that it has committed a membership of these t
 }
 
 inline ContinueAlone() {  /* T4 */
-    HAS_PROOF && HAS_ROOM && !PENDING(n) && me.leads ->
+    MAY_GO_ALONE && me.leads ->
     use_proof(); append_membership(BIT(n), 1);
     report(continue_alone, TRUE_PROOF != 0)
 }
 
 inline ElectAlone() {  /* T4: a backup node opens a new epoch with that entry */
-    HAS_PROOF && HAS_ROOM && !PENDING(n) ->
+    MAY_GO_ALONE ->
     use_proof(); promise_epoch(BIT(n)); me.leads = 1; append_membership(BIT(n), 1);
     report(elect_alone, TRUE_PROOF != 0)
 }
 
 inline Exempt() {  /* T6 */
-    HAS_PROOF && PENDING(n) && !me.exempt && !TIP(n).away ->
+    MAY_DROP(NO_T14_EXEMPTION) && PENDING(n) && !me.exempt && !TIP(n).away ->
     use_proof(); me.exempt = 1;
     report(exempt_peer, TRUE_PROOF != 0)
 }
@@ -262,6 +296,44 @@ inline Undo() {  /* T7: only while the rejoin is uncommitted */
     IS_PAIR(me.last, n) && entry[TIP(n).former].away ->
     append_membership(BIT(n), 1);
     report(undo, 0)
+}
+
+/* --- The witness --- */
+
+inline Claim(w) {  /* T15; any member may claim at any time */
+    WITNESSED && (w == WITNESS || NO_T17_ID) && w <= WITNESSES && !(me.granted & BIT(BASE)) && !me.renounced &&
+    (record[w].number < entry[BASE].number || NO_T15_NEWER && record[w].number > entry[BASE].number ||
+     record[w].number == entry[BASE].number && (!record[w].claimants || NO_T15)) ->
+    record[w].number = entry[BASE].number; record[w].claimants = BIT(n);
+    me.granted = me.granted | BIT(BASE);
+    report(claim, w)
+}
+
+inline RecordNumber() {  /* T16; only a write over a claim can permit anything */
+    SERVES(n) && record[WITNESS].claimants && record[WITNESS].number < entry[BASE].number + NO_T16 ->
+    record[WITNESS].number = entry[BASE].number; record[WITNESS].claimants = 0;
+    report(record_number, 0)
+}
+
+inline LoseRecord() {  /* without T17, a missing record counts as an unclaimed one */
+    NO_T17 && WITNESS ->
+    record[WITNESS].number = 0; record[WITNESS].claimants = 0;
+    report(lose_record, 0)
+}
+
+inline Renounce(q) {  /* T18 */
+    WITNESSED && q < STORES && entry[BASE].voters & BIT(q) && (!PENDING(n) || NO_T18_PENDING) ->
+    me.renounced = 1;
+    node[q].granted = (node[q].granted | BIT(BASE)) & -BIT(COMMITTED(q));
+    end_process();
+    report(renounce, q)
+}
+
+inline Renew(w) {  /* T19: the same two members under a new number, with any witness or none */
+    SERVES(n) && HAS_ROOM && !PENDING(n) && IS_PAIR(me.last, n) && (WITNESSES == 2 || w == 1 && WITNESSES) ->
+    append_membership(TIP(n).voters, 0);
+    TIP(n).witness = w;
+    report(renew, w)
 }
 
 #define STEP(action) d_step { action; i = 0; best = 0; promised = 0 }
@@ -290,12 +362,28 @@ proctype store() {
     :: STEP(Read())
     :: STEP(Split(NEXT))
     :: STEP(Split(THIRD))
+#if WITNESSES
+    :: STEP(Claim(1))
+    :: STEP(Claim(2))
+    :: STEP(RecordNumber())
+    :: STEP(LoseRecord())
+    :: STEP(Renounce(NEXT))
+    :: STEP(Renounce(THIRD))
+    :: STEP(Renew(0))
+    :: STEP(Renew(1))
+    :: STEP(Renew(2))
+#endif
     od
 }
 
 init {  /* Store 0 leads a committed membership of two. */
     atomic {
         entry[0].prefix = 1; entry[0].epoch = 4; entry[0].voters = 3;
+        entry[0].number = 1;
+        if
+        :: WITNESSES == 0 || WITNESSES == 2 && !HARM  /* every replay with witnesses begins with one */
+        :: WITNESSES -> entry[0].witness = 1
+        fi;
         node[0].leads = 1;
         node[0].promise = 4; node[1].promise = 4; node[STORES - 1].promise = 4;
         run store(); run store();
