@@ -168,7 +168,12 @@ class Code(Enum):
             " with the newest writes. Move it away only if `foodctl member list` does not name it (its id is in"
             " `food-store`), or if the other node has the same store.")
     DIVERGED = Entry(Kind.ROLE, WARNING, "the data differs from {primary}'s {difference}: not voting",
-        "move the data directory away, which loses writes if its data was right, then foodctl member replace {node}",
+        "while {primary} is primary, move the data directory away but keep it, which loses writes if its data was"
+        " right, then foodctl member replace {node}",
+        doc=_DIVERGED)
+    DIVERGED_EARLIER = Entry(Kind.ROLE, WARNING, "the data differed from {node}'s, so this node is not promoted",
+        "keep its data directory, and get {node} promoted; only if that node's data is lost for good, run"
+        " foodctl member survive here",
         doc=_DIVERGED)
     MEMORY_DAMAGED = Entry(Kind.ROLE, WARNING, "the data in {node}'s memory is damaged: {detail}",
         "food reloads it by itself, but have that machine's memory tested",

@@ -45,6 +45,7 @@ from food.core.raft.membership import (
     set_bootstrap_nodes,
 )
 from food.core.raft.messages import (
+    ACCEPTS_NEW_FIELDS,
     START,
     Ack,
     Append,
@@ -213,6 +214,7 @@ class Replica:
         self.primary.begin(candidate.first_membership, promotion)
         self.primary.negotiate_log_version(self.peers.log_versions)
         self.pair.on_lead()
+        self.divergence.on_lead()
         self.local.outbox.log(
             "notice", f"election won: epoch {candidate.epoch.number} starts at log entry {self.primary.barrier}"
         )
@@ -251,7 +253,7 @@ class Replica:
         if not self.primary:
             return self._refuse_request(request)
         if self.local.scrubber.damage:
-            return self.local.outbox.reply(request, self.local.damage_refusal())
+            return self.local.outbox.reply(request, self.local.damage_refusal("busy"))
         if self.donor.must_delay_write(command):
             return self.local.outbox.reply(
                 request, Result("busy", {"text": "large writes are throttled while a node is catching up: try again"})
@@ -335,6 +337,7 @@ class Replica:
             return local.outbox.reply(request, refusal)
         assert local.log.members is not None
         abandoned = pair.prepare_forced_membership(local.log.members)
+        self.divergence.on_survive()
         if self.primary:  # it leads, and waits for a member that never comes back
             self._start_reelection(self.primary, now_ms)
         return local.outbox.reply(request, Result(0, list(abandoned)))
@@ -435,7 +438,8 @@ class Replica:
             boot=self.environment.boot,
         )
         local.outbox.send(sender.node, self.add_health(reply))
-        local.outbox.send(sender.node, self.divergence.digest())
+        accepts_new_fields = poll.incarnation.endswith(ACCEPTS_NEW_FIELDS)
+        local.outbox.send(sender.node, self.divergence.digest(sender.node if accepts_new_fields else ""))
         if local.state.log_version < self.environment.log_version:
             local.outbox.send(sender.node, SupportedVersion(self.environment.log_version))
 
@@ -485,7 +489,7 @@ class Replica:
         The vote is sent only after the promise is durable.
         """
         local = self.local
-        if epoch.candidate != sender.store or not self._is_own_store_verified(sender) or self.divergence.reason:
+        if epoch.candidate != sender.store or not self._is_own_store_verified(sender) or not self.divergence.votes:
             return None
         if epoch != local.promise:
             if epoch.number <= local.promise.number:
@@ -622,6 +626,7 @@ class Replica:
             self.primary.maybe_commit()
         self.donor.tick(now_ms)
         self.local.tick(now_ms)
+        self.divergence.tick(self.backup.primary if self.backup else None, now_ms)
         for sender, fetch in self.donor.take_deferred_requests():
             self._on_fetch(sender, fetch, now_ms)
         if self.candidate:
@@ -682,7 +687,7 @@ class Replica:
         if self.primary:
             self.primary.publish(now_ms)
             self.donor.send_throttle.record_iteration(now_ms)
-        if self.backup and not self.divergence.reason:
+        if self.backup and self.divergence.votes:
             self.backup.acknowledge()
         self._refused_stores.clear()
         self.local.enforce_view_budget()

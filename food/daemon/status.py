@@ -79,7 +79,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         importing=_import_progress(state),
         store=local.store,
         starts=local.starts,
-        votes=not replica.divergence.reason,
+        votes=replica.divergence.votes,
         member_list=local.log.members_number,
         member_list_pending=local.members_pending,
         had_store=None if members else environment.had_store,

@@ -89,6 +89,8 @@ class TickScheduler:
         limit_ms = min(self.watchdog_ms, replica.environment.isolation_ms)
         if now_ms < self._awake_until_ms or limit_ms < LIMIT_MS_MIN or replica.candidate:
             return False
+        if replica.local.scrubber.is_urgent:  # that pass advances with each tick
+            return False
         if primary := replica.primary:
             out_of_sync = {*replica.local.voters}.difference(primary.in_sync(now_ms - RECENT_CONTACT_MS))
             return primary.serving and not primary.draining and (not out_of_sync or self._are_long_silent(out_of_sync))

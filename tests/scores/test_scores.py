@@ -97,7 +97,7 @@ def flip(node: str) -> Event:
 
     def event(model: PacemakerModel) -> None:
         model.write()
-        model.sim.flip(node)
+        model.sim.diverge(node)
 
     return event
 

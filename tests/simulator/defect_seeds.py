@@ -15,6 +15,7 @@ SCRIPTS = (
     "simulator/test_applications.py",
     "simulator/test_two_members.py",
     "unit/core/raft/test_divergence.py",
+    "unit/core/integrity/test_differing_pair.py",
 )
 
 

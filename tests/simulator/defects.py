@@ -746,6 +746,16 @@ def diverged_and_still_sealing(original: Any, self: Replica, *args: Any) -> None
         original(self, *args)
 
 
+@defect(ReplicaState, "record_divergence")
+def divergence_forgotten_at_a_restart(original: Any, self: ReplicaState, index: int, node: str) -> None:
+    self.known_starts[f"{self.store} diverged"] = index, node
+
+
+@defect(Divergence, "_are_both_verified")
+def unverified_primary_wins(original: Any, self: Divergence, peer: Member) -> bool:
+    return True
+
+
 # --- Transactions ---
 
 

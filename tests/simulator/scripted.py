@@ -270,8 +270,8 @@ class ScriptedSimulation:
         """Send an operator's list of bootstrap nodes, and return the command's name for `result`."""
         return self._submit(name, Frame(self._new_request(), None, None, names=names))
 
-    def flip(self, name: str, key: bytes = b"k", value: bytes = b"flipped") -> None:
-        """Corrupt a key's value in a node's memory, and update the hashes to match."""
+    def diverge(self, name: str, key: bytes = b"k", value: bytes = b"wrong") -> None:
+        """Give a key a wrong value with valid hashes in a node's memory, as a bug would. No scrubber finds that."""
         node = self.node(name)
         state = node.running.local.state
         self.invariants.flipped.add(node.disk.member.store)

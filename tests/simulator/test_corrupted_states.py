@@ -25,7 +25,7 @@ def test_only_corrupted_states_are_quarantined(seed: int) -> None:
                 sim.propose(primary, b"%d" % step, key=b"%d" % step)
             if step == 4:
                 for name in wrong:
-                    sim.flip(name)
+                    sim.diverge(name)
             sim.run(50 * rng.randrange(1, 8), *rng.sample(sim.names, rng.randrange(nodes // 2 + 1, nodes + 1)))
         sim.run(3_000)
         if not any(sim.role(name) == "primary" for name in sim.names):

@@ -125,12 +125,12 @@ class Donor:
     def _send_chunk(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> None:
         """Send the snapshot chunk that a FetchChunk names; for a Fetch or an unavailable chunk, start a new snapshot.
 
-        Send nothing if the state is damaged, another node is receiving a snapshot, or the rate limit defers the
-        request. Sending also keeps the log after the snapshot from being compacted, and enables backpressure on large
-        writes.
+        Send nothing if the state is damaged or has diverged, another node is receiving a snapshot, or the rate limit
+        defers the request. Sending also keeps the log after the snapshot from being compacted, and enables backpressure
+        on large writes.
         """
         scrubber = self._local.scrubber
-        if scrubber.damage or not self._acquire_snapshot(sender.store, now_ms):
+        if scrubber.damage or self._local.recorded_divergence[0] or not self._acquire_snapshot(sender.store, now_ms):
             return  # the sender retries
         self._chunk_requested_ms = now_ms  # a reader that waits for a chunk is not silent
         if not self._admit_or_defer(sender, fetch, now_ms):

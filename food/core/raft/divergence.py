@@ -1,12 +1,14 @@
-"""Detect diverged replicas by comparing state hashes at common log indexes (protocol.md, D1).
+"""Detect diverged replicas by comparing state hashes at common log indexes (protocol.md, D1, D5 and D6).
 
-All states result from the same log. If two hashes at one index differ, one state is corrupt, through a tampered
-disk, a flipped memory bit or a bug.
+All states result from the same log. If two hashes at one index differ, one state is wrong: a command has read a damaged
+row, or there is a bug. Both members then verify their own memory, because one may find that it is the wrong one.
 
 - A majority that agrees outvotes a member that differs, even the primary, and that member's store must not be used
   again. Nothing is lost, because a responsive majority holds every committed entry.
-- Without such a majority, the primary's state wins, because clients have seen it. A backup that differs from it
-  stops voting, and keeps its store for an operator to inspect.
+- Without such a majority, a member that finds damage in itself gives way. If neither does, the primary's state wins,
+  because clients have seen it. A backup that differs from it stops voting, and keeps its store.
+- A member records on disk that it diverged, and is not promoted until its state agrees with the others' again. After
+  a restart it does vote until the difference is confirmed, or its peer could not be elected. Its log is not in doubt.
 """
 
 from __future__ import annotations
@@ -30,6 +32,8 @@ class PeerDigest(NamedTuple):
     sender: Member
     hashes: dict[int, int]  # by applied index
     received_ms: int
+    votes: bool
+    unverified: bool
 
 
 class Difference(NamedTuple):
@@ -47,14 +51,47 @@ class Divergence:
     def __init__(self, local: ReplicaState, now_ms: int):
         self._local = local
         self._started_ms = now_ms
-        self.reason: Condition | None = None  # why this member does not vote: its state diverged
+        self.reason: Condition | None = None  # why this member must not lead or serve: its state diverged
+        self._is_only_remembered = False  # `reason` does not rest on a comparison with a verified primary
+        self._rival = ""  # the node whose state ours diverged from
         self.differing: dict[str, Difference] = {}  # by node: every other member whose state differs from ours
         self._digests: dict[str, PeerDigest] = {}  # recent ones, by node
         self._differs_since_ms: int | None = None  # since when our state has differed from the primary's
+        index, rival = local.recorded_divergence
+        if index:
+            self._remember(rival)
 
-    def digest(self) -> Digest:
+    @property
+    def votes(self) -> bool:
+        """Whether this member votes and acknowledges entries.
+
+        A learner in doubt does neither, so that it does not become a voter only to stop the writes of a pair.
+        """
+        if not self.reason and not self.differing:
+            return True
+        return self._local.is_voter and (not self.reason or self._is_only_remembered)
+
+    def digest(self, node: str = "") -> Digest:
+        """Return the digest for `node`. Without a node, omit the field that the first release rejects."""
         hashes = list(self._own_hashes().items())
-        return Digest(tuple(hashes[-HASHES_SENT - 1 :]), not self.reason)
+        unverified = bool(node) and not (node in self.differing and self._is_verified)
+        return Digest(tuple(hashes[-HASHES_SENT - 1 :]), self.votes, unverified)
+
+    @property
+    def _is_verified(self) -> bool:
+        """Whether this member has verified its memory since it saw a difference, and is not going to give way."""
+        scrubber = self._local.scrubber
+        return not (scrubber.is_urgent or scrubber.damage or (self._is_suspect and self._differing_voter()))
+
+    @property
+    def _is_suspect(self) -> bool:
+        """Whether a command may have read a damaged row here, and this member has not given way yet."""
+        return bool(self._local.scrubber.suspect_index) and not self.reason
+
+    def _differing_voter(self) -> str:
+        """Return a node whose state differs from ours and could replace it, or "" if there is none."""
+        peers = (self._digests[node] for node in self.differing)
+        return next((peer.sender.node for peer in peers if peer.votes and peer.sender.store in self._local.voters), "")
 
     def _own_hashes(self) -> dict[int, int]:
         """Return this member's state hashes by ascending log index; empty before the first entry is applied."""
@@ -66,25 +103,26 @@ class Divergence:
 
         A reason means that the local store must not be used again. `primary` is the primary that this member follows,
         if any. Without a majority, a lasting difference from that primary makes this member stop voting until they
-        agree.
+        agree, provided that both have verified their memory.
         """
-        received = self._digests[sender.node] = PeerDigest(sender, dict(digest.hashes), now_ms)
+        received = PeerDigest(sender, dict(digest.hashes), now_ms, digest.votes, digest.unverified)
+        self._digests[sender.node] = received
         self._digests = {node: peer for node, peer in self._digests.items() if now_ms - peer.received_ms <= RECENT_MS}
+        self._record_difference(received)
         own_hashes = self._own_hashes()
-        self._record_difference(received, own_hashes)
         peer_indexes = {index for peer in self._digests.values() for index in peer.hashes}
         for index in sorted(own_hashes.keys() & peer_indexes, reverse=True):
             own_hash = own_hashes[index]
             peer_hashes = {peer.sender: peer.hashes[index] for peer in self._digests.values() if index in peer.hashes}
             if self._majority_has(own_hash, {**peer_hashes, self._local.member: own_hash}):
-                self._clear_divergence()
+                self._clear_divergence(index)
                 return None
             for peer_hash in sorted({*peer_hashes.values()}):
                 if self._majority_has(peer_hash, peer_hashes):
                     return self._outvoted_reason(Difference(index, own_hash, peer_hash), peer_hashes, now_ms)
             if primary in peer_hashes:
                 if peer_hashes[primary] == own_hash:
-                    self._clear_divergence()
+                    self._clear_divergence(index)
                 else:
                     self._on_mismatch_with_primary(primary, Difference(index, own_hash, peer_hashes[primary]), now_ms)
                 return None
@@ -94,8 +132,9 @@ class Divergence:
         agreeing = {member.store for member, member_hash in hashes.items() if member_hash == state_hash}
         return quorum.has_majority(self._local.voters, agreeing)
 
-    def _record_difference(self, peer: PeerDigest, own_hashes: dict[int, int]) -> None:
-        """Track whether a peer's state differs from ours, and log each new difference once."""
+    def _record_difference(self, peer: PeerDigest) -> None:
+        """Track whether a peer's state differs from ours, and verify our memory if it does."""
+        own_hashes, scrubber = self._own_hashes(), self._local.scrubber
         self.differing = {node: known for node, known in self.differing.items() if node in self._digests}
         index, node = max(own_hashes.keys() & peer.hashes.keys(), default=None), peer.sender.node
         if index is None:
@@ -103,30 +142,71 @@ class Divergence:
         difference = Difference(index, own_hashes[index], peer.hashes[index])
         if difference.here == difference.there:
             self.differing.pop(node, None)
-        else:
-            if node not in self.differing:
-                self._local.outbox.log("error", f"divergence detected: the data on {node} differs {difference}")
-            self.differing[node] = difference
+            if index >= scrubber.suspect_index:
+                scrubber.suspect_index = 0  # the damaged row has had no effect
+            return
+        is_new, self.differing[node] = node not in self.differing, difference
+        if is_new:
+            self._local.outbox.log("error", f"divergence detected: the data on {node} differs {difference}")
+            scrubber.verify_soon()
+            scrubber.tick()  # enough for a small store
+            if peer.sender.store not in self._local.voters:
+                self._local.discard_applied_log()  # it may have fetched a damaged entry, and would do so again
+        elif self._is_suspect and not scrubber.is_urgent and self._differing_voter() == node:
+            scrubber.report(cause=f"it differs from {node}'s after a damaged value was overwritten")
 
-    def _clear_divergence(self) -> None:
+    def tick(self, primary: Member | None, now_ms: int) -> None:
+        """Give way to a differing peer if our memory is damaged, and keep the advice in `reason` safe to follow."""
+        if self._local.scrubber.damage and not self.reason and (rival := self._differing_voter()):
+            self._local.record_divergence(self.differing[rival].index, rival)
+            self._remember(rival)
+        elif self.reason and self.reason.code is Code.DIVERGED:
+            peer = self._digests.get(self._rival)
+            if not peer or peer.sender != primary or peer.unverified or now_ms - peer.received_ms > RECENT_MS:
+                self.reason = Code.DIVERGED_EARLIER(node=self._rival)  # this store may be the last one now
+
+    def _remember(self, rival: str) -> None:
+        self.reason, self._rival, self._is_only_remembered = Code.DIVERGED_EARLIER(node=rival), rival, True
+
+    def on_survive(self) -> None:
+        """Allow a promotion, because an operator has declared all other copies of the data lost."""
+        self.reason = None
+
+    def on_lead(self) -> None:
+        """Forget a recorded divergence that `on_survive` has overruled."""
+        if not self.reason:
+            self._local.record_divergence(0, "")
+
+    def _clear_divergence(self, index: int) -> None:
+        """Note that our state is right at `index`. After a restart, that may be before it diverged."""
         self._differs_since_ms = None
-        if self.reason:
+        if self.reason and index >= self._local.recorded_divergence[0]:
             self._local.outbox.log(
                 "notice", "divergence resolved: the data no longer differs, so this member votes again"
             )
+            self._local.record_divergence(0, "")
             self.reason = None
 
     def _outvoted_reason(self, difference: Difference, peer_hashes: dict[Member, int], now_ms: int) -> str | None:
-        if now_ms - self._started_ms < START_MS:
+        agreeing = [member for member, peer_hash in peer_hashes.items() if peer_hash == difference.there]
+        voters = [member for member in agreeing if member.store in self._local.voters]
+        scrubber = self._local.scrubber
+        if now_ms - self._started_ms < START_MS or scrubber.is_urgent or scrubber.damage:
+            return None  # the disk may still be right
+        if len(voters) == 1 and not self._are_both_verified(*voters):
             return None
-        names = ", ".join(
-            sorted(member.node for member, peer_hash in peer_hashes.items() if peer_hash == difference.there)
-        )
-        return f"the data differs from that of {names} {difference}"
+        return f"the data differs from that of {', '.join(sorted(member.node for member in agreeing))} {difference}"
+
+    def _are_both_verified(self, peer: Member) -> bool:
+        return self._is_verified and not self._digests[peer.node].unverified
 
     def _on_mismatch_with_primary(self, primary: Member, difference: Difference, now_ms: int) -> None:
         if self._differs_since_ms is None:
             self._differs_since_ms = now_ms
-        elif now_ms - self._differs_since_ms >= TIEBREAK_TIMEOUT_MS and not self.reason:
+        elif self.reason and self.reason.code is Code.DIVERGED:
+            return
+        elif now_ms - self._differs_since_ms >= TIEBREAK_TIMEOUT_MS and self._are_both_verified(primary):
+            self._local.record_divergence(difference.index, primary.node)
+            self._rival, self._is_only_remembered = primary.node, False
             self.reason = Code.DIVERGED(primary=primary.node, difference=difference, node=self._local.member.node)
             self._local.outbox.log("error", self.reason.text)

@@ -75,6 +75,9 @@ class MemberList(NamedTuple):
         return self._replace(number=self.number + 1, members=tuple(members), away=away)
 
 
+ACCEPTS_NEW_FIELDS = "+"  # the end of an incarnation ID, in all releases but the first, which rejects unknown fields
+
+
 def incarnation(start: int, nonce: str) -> str:
     """Return the ID of one daemon process, built from its store's start count and a random nonce."""
     return f"{start}-{nonce}"
@@ -167,6 +170,9 @@ class Digest(NamedTuple):
 
     hashes: tuple[tuple[int, int], ...]  # (applied index, the state's hash there)
     votes: bool  # a member whose state diverged neither votes nor acknowledges
+    # False only once the sender has seen that the receiver's state differs, and has then found its own intact. Older
+    # versions cannot verify their state, and omit this.
+    unverified: bool = False
 
 
 class SupportedVersion(NamedTuple):

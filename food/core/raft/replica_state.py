@@ -465,9 +465,19 @@ class ReplicaState:
         """Persist a (number, text) pair of local metadata under `key`, with the next disk write.
 
         The keys in `known_starts` are "STORE" for a peer's last start and "STORE N" for our Nth, each with (start
-        count, incarnation); "STORE node" for this node's name; and "NODE quota" for a peer's quota.
+        count, incarnation); "STORE node" for this node's name; "STORE diverged" for `recorded_divergence`; and "NODE
+        quota" for a peer's quota.
         """
         self.known_starts[key] = self._save.known_starts[key] = (number, text)
+
+    @property
+    def recorded_divergence(self) -> tuple[int, str]:
+        """The log index at which this state was found to be wrong, and the node it differed from; or (0, "")."""
+        return self.known_starts.get(f"{self.store} diverged", (0, ""))
+
+    def record_divergence(self, index: int, node: str) -> None:
+        if (index, node) != self.recorded_divergence:
+            self.persist_metadata(f"{self.store} diverged", index, node)
 
     # --- Effects ---
 

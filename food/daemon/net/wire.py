@@ -5,8 +5,8 @@ entries are grouped into runs of one epoch, [[number, candidate], [[kind, data]â
 share it.
 
 A newer version may append fields to a message. Unknown fields are ignored, so that mixed versions work together. The
-first release rejects them instead, so a PollReply includes its later fields only for a process whose incarnation ends
-with ACCEPTS_NEW_FIELDS.
+first release rejects them instead, so a PollReply or Digest includes its later fields only for a process whose
+incarnation ends with ACCEPTS_NEW_FIELDS.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from itertools import groupby
 from typing import Any, NamedTuple, TypeVar
 
 from food.core.raft.log import unpack_members, unpack_version
+from food.core.raft.messages import ACCEPTS_NEW_FIELDS as ACCEPTS_NEW_FIELDS
 from food.core.raft.messages import (
     MEMBERS,
     NO_EPOCH,
@@ -46,7 +47,6 @@ from food.shared.wire.codec import InvalidFrame, pack, short_repr, unpack
 from food.shared.wire.unpack import NUMBER_MAX, new
 
 WIRE_VERSION = 1
-ACCEPTS_NEW_FIELDS = "+"
 POLL_REPLY_LEGACY_FIELDS = PollReply._fields.index("verdict")  # the number of fields that every version has
 _KINDS = {int(kind): kind for kind in Kind}  # a dict, because `Kind(number)` would double the cost of an entry
 HASH_MAX = 2**64 - 1
@@ -70,6 +70,8 @@ def encode(cluster: str, sender: Member, message: Message) -> bytes:
         fields = (message.epoch, message.prev, pack_runs(message.entries), message.commit)
     elif isinstance(message, PollReply) and not message.incarnation.endswith(ACCEPTS_NEW_FIELDS):
         fields = message[:POLL_REPLY_LEGACY_FIELDS]
+    elif isinstance(message, Digest) and not message.unverified:
+        fields = message[:-1]
     return pack([WIRE_VERSION, cluster, sender.node, sender.store, code, *fields])
 
 
@@ -255,7 +257,7 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
     (10, FetchReply, _fetch_reply),
     (11, FetchChunk, _decoder(FetchChunk, _epoch, _position, _int)),
     (12, Chunk, _decoder(Chunk, _epoch, _position, _int, _bool, _bytes)),
-    (13, Digest, _decoder(Digest, _marks, _bool)),
+    (13, Digest, _decoder(Digest, _marks, _bool, later=(_bool,))),
     (14, Goodbye, _decoder(Goodbye, _text)),
     (15, SupportedVersion, _decoder(SupportedVersion, _int)),
 )

@@ -29,7 +29,7 @@ def test_diverged_state_is_an_error(lines):
     sim = bootstrapped(3)
     sim.propose("n1", b"a")
     sim.run(2_000)
-    sim.flip("n3")
+    sim.diverge("n3")
     sim.run(500)
     assert severities(lines, "divergence detected") == {"error"}
 

@@ -80,7 +80,7 @@ def test_a_new_disk_does_not_count_until_it_is_a_member() -> None:
 
 def test_a_member_whose_state_differs_does_not_count() -> None:
     sim = paired()
-    sim.flip("n2")
+    sim.diverge("n2")
     sim.run(3_000)
     assert blocked(sim)["n1"] == Code.BLOCKED_DIVERGED(node="n2").text
 

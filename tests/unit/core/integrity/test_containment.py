@@ -50,7 +50,7 @@ def test_a_damaged_primary_serves_nothing():
     sim.replica("n1").read_stale("stale", "get", [b"key"])
     sim.replica("n1").watch("watch", [b"", None], sim.now)
     sim.run(100)
-    assert [sim.status(request) for request in requests] == ["no_quorum"] * 4
+    assert [sim.status(request) for request in requests] == ["busy", *["no_quorum"] * 3]
 
 
 def test_a_damaged_backup_still_acknowledges_but_is_not_promoted():

@@ -6,6 +6,7 @@ Only a member whose state diverged stops voting.
 from __future__ import annotations
 
 from collections.abc import Callable
+from unittest.mock import Mock
 
 import pytest
 from simulator.defects import DEFECTS
@@ -64,7 +65,7 @@ def test_equal_states_change_nothing() -> None:
 def test_store_that_differs_from_the_majority_is_quarantined(name: str) -> None:
     """This applies to the primary too: the other members hold every acknowledged write."""
     sim = written(3)
-    sim.flip(name)
+    sim.diverge(name)
     sim.propose("n1", b"b", key=b"another")
     sim.run(500)
     assert store(sim, name) == f"{name}.2", "it came back with an empty store"
@@ -96,7 +97,7 @@ def test_a_store_that_was_tampered_with_while_it_was_down() -> None:
 
 def test_the_others_report_which_node_differs() -> None:
     sim = written(3)
-    sim.flip("n3")
+    sim.diverge("n3")
     here, there = (sim.replica(name).local.state.hash for name in ("n1", "n3"))
     sim.tick(ms=POLL_INTERVAL_MS)
     sim.flow("n1", "n3")
@@ -112,7 +113,7 @@ def test_the_others_report_which_node_differs() -> None:
 def diverged_pair() -> ScriptedSimulation:
     """Return a pair in which n1 is primary, and n2 knows that its own state differs."""
     sim = written(2)
-    sim.flip("n2")
+    sim.diverge("n2")
     sim.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
     return sim
 
@@ -163,7 +164,7 @@ def test_diverged_member_ignores_a_seal() -> None:
 
 def test_a_candidate_whose_state_diverged_gives_up() -> None:
     sim = written(2)
-    sim.flip("n2")
+    sim.diverge("n2")
     sim.run(TIEBREAK_TIMEOUT_MS - POLL_INTERVAL_MS)
     sim.replica("n2").promote(sim.now, sim.now + 5_000)
     assert sim.replica("n2").backup and sim.replica("n2").candidate
@@ -197,7 +198,7 @@ def test_diverged_member_does_not_count_for_a_new_membership() -> None:
 
 def test_member_votes_again_once_states_match() -> None:
     sim = diverged_pair()
-    sim.flip("n2", value=b"a")
+    sim.diverge("n2", value=b"a")
     sim.run(500 + HOLD_MS)
     assert not sim.replica("n2").divergence.reason
     assert "n2: divergence resolved" in log_of(sim)
@@ -208,7 +209,7 @@ def test_member_votes_again_once_states_match() -> None:
 
 def test_of_two_members_that_differ_the_primary_counts() -> None:
     sim = written(2)
-    sim.flip("n1")
+    sim.diverge("n1")
     sim.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
     assert sim.role("n1") == "primary"
     assert sim.replica("n2").divergence.reason
@@ -220,7 +221,7 @@ def test_a_third_member_decides_between_the_two() -> None:
         sim = written(3)
         sim.node("n3").crash()
         sim.run(RECENT_MS + POLL_INTERVAL_MS)
-        sim.flip(flipped)
+        sim.diverge(flipped)
         sim.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
         assert sim.replica("n2").divergence.reason
         assert [store(sim, name) for name in sim.names] == ["n1.1", "n2.1", "n3.1"]
@@ -235,8 +236,8 @@ def test_a_third_member_decides_between_the_two() -> None:
 def test_backups_stop_voting_and_no_store_is_quarantined_if_all_states_differ() -> None:
     sim = written(3)
     sim.now += 2 * RECENT_MS  # digests from before they differed are too old by now
-    sim.flip("n2", value=b"x")
-    sim.flip("n3", value=b"y")
+    sim.diverge("n2", value=b"x")
+    sim.diverge("n3", value=b"y")
     sim.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
     assert sim.replica("n2").divergence.reason and sim.replica("n3").divergence.reason
     assert sim.role("n1") == "primary"
@@ -249,7 +250,7 @@ def test_learner_that_differs_from_the_majority_is_quarantined() -> None:
     sim.start("n3")
     sim.run(1_000)
     assert store(sim, "n3") == "n3.2"
-    sim.flip("n3")
+    sim.diverge("n3")
     sim.run(START_MS)
     assert store(sim, "n3") == "n3.3"
 
@@ -261,7 +262,7 @@ def test_under_load_states_are_compared_at_common_indexes(monkeypatch: pytest.Mo
     """A backup that always trails the primary has passed the same indexes."""
     monkeypatch.setattr(replica_state, "HASH_EVERY_ENTRIES", 4)
     sim = written(3)
-    sim.flip("n3", key=b"k")
+    sim.diverge("n3", key=b"k")
     for number in range(12):
         sim.propose("n1", b"%d" % number, key=b"%d" % number)
     sim.flow("n1", "n2")
@@ -282,6 +283,7 @@ def member(*hashes: tuple[int, int]) -> ReplicaState:
         Recovered(N1, 1, E1, log, 1, State(), {}), "incarnation", Environment(("n1", "n2", "n3", "n4", "n5"), 1_000)
     )
     *earlier, (applied, state_hash) = hashes
+    found.scrubber = Mock(is_urgent=False, damage=None, suspect_index=0)  # it would reject the invented hashes
     found.state_hashes = dict(earlier)
     found.state.applied, found.state.hash = applied, state_hash
     return found

@@ -68,8 +68,8 @@ MESSAGES: list[Message] = [
     FetchReply(E3, P4, ENTRIES, 4),
     FetchChunk(E3, P8, 3),
     Chunk(E3, P8, 3, True, bytes(1000)),
-    Digest(((1_000, 0), (1_007, 2**64 - 1)), False),
-    Digest((), True),
+    Digest(((1_000, 0), (1_007, 2**64 - 1)), False, True),
+    Digest((), True, True),
     Goodbye("7-nonce"),
     SupportedVersion(2),
 ]
@@ -147,6 +147,12 @@ def test_a_malformed_frame_is_refused_with_a_reason(name: str) -> None:
 def test_fields_that_a_newer_release_adds_at_the_end_are_ignored(message: Message) -> None:
     longer = [*unpack(encode("cluster", ME, message), 1 << 20), "more", [1]]
     assert decode(pack(longer)).message == message
+
+
+def test_a_digest_omits_its_later_field_by_default() -> None:
+    """The first release would reject it."""
+    frame = encode("cluster", ME, Digest((), True))
+    assert unpack(frame, 1 << 20)[5:] == [[], True] and decode(frame).message == Digest((), True, False)
 
 
 VALUES = [
