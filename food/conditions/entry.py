@@ -20,6 +20,7 @@ class Kind(StrEnum):
     WRITES = "writes"  # the primary acknowledges no writes
     MEMBERS = "members"
     DIFFERS = "differs"
+    DAMAGE = "damage"
     QUOTA = "quota"
     IMPORT = "import"
     RESTORE = "restore"

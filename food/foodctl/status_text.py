@@ -44,7 +44,7 @@ def describe(status: Status) -> str:
     if unfinished := unfinished_import(status.best_informed):
         parts.append(f"Import: {unfinished}.")
     parts.append("\n".join(f"{text}." for text in other_conditions(status)))
-    parts.append(_size(status.best_informed))
+    parts.append("\n".join(filter(None, [_size(status.best_informed), _last_checks(status.nodes.values())])))
     parts.append(_failover(status.primary))
     parts.append("\n".join(_unanswered(status)))
     parts.append("\n".join(f"{printable(member.advice)}." for member in members if member.advice))
@@ -199,6 +199,13 @@ def _size(node: NodeStatus | None) -> str:
     if node is None or node.usage is None:
         return ""
     return f"Size: {describe_quota_warning(node.usage) or _format_usage(node.usage)}."
+
+
+def _last_checks(nodes: Iterable[NodeStatus]) -> str:
+    """Return when each node last verified all of its data, leaving out those whose version has no scrubber."""
+    ages = {_name(node.node): node.scrubbed_s_ago for node in nodes if node.damage_findings is not None}
+    texts = [f"{name} {'not yet' if age_s is None else f'{_since(age_s)} ago'}" for name, age_s in sorted(ages.items())]
+    return f"Last check of memory and disk: {', '.join(texts)}." if texts else ""
 
 
 def _format_usage(usage: Usage) -> str:

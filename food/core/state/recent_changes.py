@@ -211,6 +211,12 @@ class RecentChanges:
         jumps = [jump for jump in self.jumps if jump.end > (saved_before or 0)]
         return UnsavedHistory(since, follows=saved_before is not None, changes=changes, jumps=jumps, revision=revision)
 
+    def mark_unsaved(self) -> None:
+        """Have the whole history saved again, in place of the one on disk."""
+        for block in (*self._full_blocks, self._open_block):
+            block.saved = 0
+        self._unsaved, self._saved_revision = deque(self._full_blocks), None
+
     def skip_unsaved(self) -> None:
         """Give up saving the backlog of changes, so that the history on disk restarts after it."""
         if self._unsaved:

@@ -304,12 +304,12 @@ class View:
                     raise RowDamaged(key)
                 yield (key, *row.stored) if row else ()
 
-    def take(self, bytes_max: int, row_bytes: int) -> tuple[list[bytes], list[Row | None], int]:
+    def take(self, bytes_max: int, row_bytes: int, *, verify: bool = True) -> tuple[list[bytes], list[Row | None], int]:
         """Read the next batch of keys as they were when this point-in-time view of the store was opened.
 
         Return the keys, their rows and their total size, counting `row_bytes` extra per row. A row is None for a key
         that was created later. The batch ends at the latest with the key that brings the size to `bytes_max`. Raise
-        RowDamaged if one of its rows is damaged.
+        RowDamaged if one of its rows is damaged, unless the caller turns `verify` off to handle such rows itself.
         """
         assert self._keys_left and not self.aborted, "there is nothing to take"
         assert bytes_max > 0 and row_bytes >= ROW_HEADER_BYTES, "sizes must rise from key to key"
@@ -328,7 +328,7 @@ class View:
         last = min(len(keys) - 1, bisect_left(range(len(keys)), bytes_max, key=size_through))
         del keys[last + 1 :], rows[last + 1 :]
         for key, row in zip(keys, rows, strict=True):
-            if row and not is_intact(key, row):
+            if verify and row and not is_intact(key, row):
                 raise RowDamaged(key)
         released_rows = [self._pop_preserved_row(key) for key in changed_keys if key <= keys[last]]
         self._next_key = keys[last] + b"\0"

@@ -249,6 +249,11 @@ class NodeStatus:
     resident_bytes: int | None = wire("self.memory.resident", optional_int)  # of the daemon's process
     memory_limit_bytes: int | None = wire("self.memory.limit", optional_int)
 
+    # The scrubber
+    damage_findings: int | None = wire("self.damage_findings", optional_int)  # in memory or on disk; survives restarts
+    # The age of the last complete check of memory and disk; None before the first.
+    scrubbed_s_ago: int | None = wire("self.scrubbed_s_ago", optional_int)
+
     # Security
     keys: str | None = wire("self.keys", optional_text)  # names the encryption keys in use
     plaintext: bool | None = wire("self.plaintext", optional_flag)

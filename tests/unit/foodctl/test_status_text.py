@@ -111,6 +111,12 @@ def test_status_names_the_versions_if_they_differ():
     assert "0.1.0" not in describe(Status(None, {"a:1": {"node": "n1", **new}, "b:1": {"node": "n2", **new}}))
 
 
+def test_status_shows_the_last_check_of_each_node_that_has_a_scrubber():
+    own = {"n2": {"damage_findings": 0}, "n1": {"damage_findings": 0, "scrubbed_s_ago": 7200}, "n3": {}}
+    text = describe(Status(None, {f"{name}:1": {"node": name, "self": fields} for name, fields in own.items()}))
+    assert "n1 2 h ago, n2 not yet." in text
+
+
 @pytest.mark.parametrize("running", [__version__, "0.0.1", None])
 @pytest.mark.parametrize("endpoint", ["/run/food/food/client.sock", "10.0.0.1:10001"])
 def test_the_installed_version_is_named_only_if_the_local_daemon_runs_another(endpoint, running):

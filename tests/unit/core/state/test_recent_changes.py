@@ -170,6 +170,18 @@ def test_history_is_rebuilt_from_previous_rows(bytes_max: int, compacted: int) -
     assert again.take_unsaved(state.revision, 1)[1:] == (True, [], [], state.revision)
 
 
+def test_the_whole_history_can_be_saved_again() -> None:
+    machine = Machine(log_version=2)
+    state, recent = machine.state, machine.state.recent
+    recent._block_bytes = 1_000
+    changed_at_random(machine, Random(1), 60)
+    first = saved_parts(recent, state.revision, 5_000)
+    recent.mark_unsaved()
+    assert saved_parts(recent, state.revision, 5_000) == first
+    recent.mark_unsaved()
+    assert not recent.take_unsaved(state.revision, 1).follows
+
+
 @pytest.mark.parametrize("changes", [[(4, b"k", b"")], [(5, b"gone", None)]])
 def test_changes_that_do_not_fit_the_state_are_refused(machine: Machine, changes: list[object]) -> None:
     again = RecentChanges(5)
