@@ -57,6 +57,7 @@ systemd-tmpfiles --create food.conf
 /usr/lib/systemd/system/food@.service
 /usr/lib/systemd/system/food-backup@.service
 /usr/lib/systemd/system/food-backup@.timer
+/usr/lib/systemd/system/food-witness.service
 /usr/lib/systemd/system/pacemaker.service.d/food.conf
 /usr/lib/sysusers.d/food.conf
 /usr/lib/tmpfiles.d/food.conf

@@ -1,4 +1,4 @@
-"""The `food` command, which dispatches to `dev`, `install` or `salvage`, and otherwise runs the guardian."""
+"""The `food` command, which dispatches to `dev`, `install`, `salvage` or `witness`, and otherwise runs the guardian."""
 
 import sys
 
@@ -19,6 +19,10 @@ def main() -> int:
         from food.salvage import main as salvage
 
         return salvage(sys.argv[2:])
+    if sys.argv[1:2] == ["witness"]:
+        from food.witness.command import main as witness
+
+        return witness(sys.argv[2:])
     from food.guardian.__main__ import main as guardian
 
     return guardian()

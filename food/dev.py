@@ -1,14 +1,11 @@
 """`food dev [DIR]`: run a single node for development, without root, Pacemaker or Corosync.
 
-The daemon is the same as in a cluster. This process stands in for the guardian and the agent: it acknowledges the
-daemon's requests, and promotes it as soon as it has a score. There is no replica, so data that this disk loses is lost.
+The daemon is the same as in a cluster (standalone.py). There is no replica, so data that this disk loses is lost.
 """
 
 from __future__ import annotations
 
 import argparse
-import fcntl
-import json
 import os
 import signal
 import socket
@@ -18,20 +15,14 @@ from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
-import zmq
-
+from food import standalone
 from food.client.endpoints import dev_run_dir
-from food.guardian.parameters import BY_NAME, InvalidParameter, Value
+from food.guardian.parameters import BY_NAME, InvalidParameter
 from food.guardian.startup.validation import gateway_options
 from food.shared.security.encryption_keys import derive
-from food.shared.wire.codec import pack, unpack
-from food.shared.wire.guardian_packets import Hello, ToDaemon, ToGuardian
 
 NAME, ADDRESS = "dev", "127.0.0.1"
-PYTHON = (sys.executable, "-P")  # -P: a secrets.py in the current directory must not replace Python's own
 PORTS = 3  # consecutive ports, for log replication, peer requests and clients
-PACKET_BYTES_MAX = 64 * 1024
-PROMOTE_MS = 10_000
 OPTIONS = ("etcd_port", "etcd_hosts", "etcd_progress_s", "metrics_port", "quota_mib", "history_mib")
 
 
@@ -70,9 +61,7 @@ def main(argv: Sequence[str]) -> int:
     except OSError as error:
         return _failed(str(error))
     try:
-        run_dir.mkdir(0o700, parents=True, exist_ok=True)
-        lock = os.open(run_dir / "daemon.lock", os.O_RDWR | os.O_CREAT, 0o600)
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        lock = standalone.lock_run_dir(run_dir)
         (run_dir / "data").unlink(missing_ok=True)
         (run_dir / "data").symlink_to(data_dir)  # tells foodctl which file system a backup must not fill
     except BlockingIOError:
@@ -81,23 +70,23 @@ def main(argv: Sequence[str]) -> int:
         return _failed(f"{error}; set XDG_RUNTIME_DIR to a directory of yours")
     if why := _gateway_error(etcd_port, metrics_port):
         return _failed(why)
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    _send(ours, {"hello": _hello(data_dir, run_dir, settings)})
-    argv = [*PYTHON, "-m", "food.daemon", "--guardian-fd", str(theirs.fileno()), "--lock-fd", str(lock)]
-    root = Path(__file__).resolve().parents[1]
-    environment = {**os.environ, "PYTHONPATH": str(root), "FOOD_LOG_DIRECTORY": str(data_dir)}
-    # In its own session the daemon does not get the terminal's Ctrl-C, so it can be shut down cleanly.
-    children = [subprocess.Popen(argv, pass_fds=(theirs.fileno(), lock), env=environment, start_new_session=True)]
-    theirs.close()
+    settings |= {"id": NAME, "port": _free_ports(), "address": ADDRESS, "dev": True}
+    settings |= {"run_dir": str(run_dir), "data_dir": str(data_dir)}
+    keys = derive(os.urandom(64), NAME, "food dev")  # clients get them through client.sock
+    environment = {**os.environ, "PYTHONPATH": standalone.PYTHON_PATH, "FOOD_LOG_DIRECTORY": str(data_dir)}
+    daemon, pipe = standalone.start_daemon(settings, keys, lock, environment)
+    children = [daemon]
     gateway = None
     if etcd_port or metrics_port:
-        argv = [*PYTHON, "-m", "food.gateway", "--daemons", f"{run_dir}/client.sock", *gateway_options(settings)]
+        options = "--daemons", f"{run_dir}/client.sock", *gateway_options(settings)
+        argv = [*standalone.PYTHON, "-m", "food.gateway", *options]
         gateway, write_end = os.pipe()  # the pipe closes when the gateway exits
         children.append(subprocess.Popen(argv, pass_fds=(write_end,), env=environment, start_new_session=True))
         os.close(write_end)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        reason = serve(ours, gateway, run_dir, f"one node, data in {data_dir}. Try: foodctl put lamp on")
+        welcome = f"one node, data in {data_dir}. Try: foodctl put lamp on"
+        reason = standalone.supervise(pipe, settings, _report, lambda: _report(welcome), gateway)
         return _failed(reason or f"the daemon has exited; {data_dir}/{NAME}.log may say why")
     except KeyboardInterrupt:
         return 0
@@ -126,71 +115,6 @@ def _gateway_error(etcd_port: int, metrics_port: int) -> str:
     return ""
 
 
-def serve(pipe: socket.socket, gateway: int | None, run_dir: Path, welcome: str) -> str:
-    """Act as guardian and agent for the daemon until it or the etcd gateway exits, and return the reason.
-
-    Acknowledge the daemon's requests, promote it once it has a promotion score, and then print `welcome`.
-    """
-    reason, promoted = "", False
-    with zmq.Context() as context, context.socket(zmq.REQ) as agent:
-        agent.setsockopt(zmq.LINGER, 0)
-        agent.connect(f"ipc://{run_dir}/control.sock")
-        poller = zmq.Poller()
-        poller.register(pipe, zmq.POLLIN)
-        poller.register(agent, zmq.POLLIN)
-        if gateway is not None:
-            poller.register(gateway, zmq.POLLIN)
-        while True:
-            ready = dict(poller.poll())
-            if gateway in ready:
-                return "the etcd gateway has exited, so its ports are not served"
-            if agent in ready:
-                reply = unpack(agent.recv(), PACKET_BYTES_MAX)
-                promoted = reply["rc"] == 0
-                print(f"food dev: {welcome if promoted else reply['reason']}", flush=True)
-            if pipe.fileno() not in ready:
-                continue
-            packet = _receive(pipe)
-            if packet is None:
-                return reason
-            reason = packet.get("exiting") or reason
-            if "order" in packet:
-                _send(pipe, {"done": packet["order"], "error": None})
-            if not promoted and (state := packet.get("attributes", {}).get(f"{NAME}-state")):
-                print(f"food dev: {state}", flush=True)  # shows what the daemon is waiting for
-            if packet.get("score") is not None and not promoted:
-                agent.send(pack({"v": 1, "action": "promote", "timeout_ms": PROMOTE_MS}))
-                promoted = True  # unless the reply reports a failure
-
-
-def _send(pipe: socket.socket, packet: ToDaemon) -> None:
-    pipe.send(json.dumps(packet).encode())
-
-
-def _receive(pipe: socket.socket) -> ToGuardian | None:
-    try:
-        data = pipe.recv(PACKET_BYTES_MAX)
-    except ConnectionError:
-        return None
-    packet: ToGuardian | None = json.loads(data) if data else None
-    return packet
-
-
-def _hello(data_dir: Path, run_dir: Path, parameters: dict[str, Value]) -> Hello:
-    """Build the hello packet that configures the daemon, with new random keys that clients get through client.sock."""
-    settings = {
-        **parameters,
-        "id": NAME,
-        "port": _free_ports(),
-        "address": ADDRESS,
-        "run_dir": str(run_dir),
-        "data_dir": str(data_dir),
-        "dev": True,
-    }
-    keys = derive(os.urandom(64), NAME, "food dev").packet()
-    return {"settings": settings, "node": NAME, "nodes": {NAME: ADDRESS}, "keys": keys, "complaints": []}
-
-
 def _free_ports() -> int:
     """Find PORTS consecutive free TCP ports on loopback, and return the first."""
     while True:
@@ -204,6 +128,10 @@ def _free_ports() -> int:
                 return port
             except (OSError, OverflowError):
                 continue
+
+
+def _report(text: str) -> None:
+    print(f"food dev: {text}", flush=True)
 
 
 def _failed(text: str) -> int:

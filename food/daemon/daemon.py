@@ -93,7 +93,9 @@ class Daemon:
         address = self._settings.get("address") or self._addresses[self._node]
         run_dir = Path(self._settings["run_dir"])
         port = self._settings["port"]
-        self._transport = Transport(address, port, run_dir, keys=_parse_keys(hello["keys"]), budget=self._store.budget)
+        is_witness, tcp_keys = bool(self._settings.get("is_witness")), _parse_keys(hello["keys"])
+        budget = self._store.budget
+        self._transport = Transport(address, port, run_dir, keys=tcp_keys, budget=budget, has_peers=not is_witness)
         self._connect_to_peers()
         self._transport.add_to_wait_set(pipe.fileno())
         self._clock = Clock()
@@ -121,6 +123,7 @@ class Daemon:
         self._agent_requests = AgentRequests(self.replica, pipe, self._guardian, log, external=external)
         self._client_requests = ClientRequests(self._health, self._transport, self._store, self._dropped)
         self._client_requests.failure_count = hello.get("failures", 0)
+        self._client_requests.is_witness = is_witness
         self._apply_settings()
         keys, last = len(local.state.rows), local.log.last.index
         self._logger.notice(

@@ -24,7 +24,7 @@ from food.shared.logger import escape_control_chars
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.wire.guardian_packets import Addresses, Hello, Keys, Settings, ToDaemon, ToGuardian
+    from food.shared.wire.guardian_packets import Addresses, Hello, Keys, Settings, ToDaemon, ToGuardian, Witness
 
 TEXT_CHARS_MAX = 200  # length limit for a tool's error, which the daemon passes on to the other nodes
 
@@ -57,6 +57,7 @@ class DaemonLink:
         # The values last sent to the daemon:
         self.addresses: Addresses = {}  # of all nodes; empty until the hello packet is sent
         self.keys: Keys = None  # the encryption keys
+        self._witness: Witness | None = None
         self._conditions: list[Condition] = []  # health problems
         self._cert_expiries: object = None
         self._is_gateway_starting = False
@@ -175,8 +176,9 @@ class DaemonLink:
 
     # Packets to the daemon
 
-    def send_hello(self, settings: Settings, keys: Keys, conditions: list[Condition]) -> None:
+    def send_hello(self, settings: Settings, keys: Keys, witness: Witness | None, conditions: list[Condition]) -> None:
         self.addresses, self.keys, self._conditions = self._reconciler.nodes.addresses, keys, conditions
+        self._witness = witness
         hello: Hello = {
             "settings": settings,
             "node": self._instance.node,
@@ -187,6 +189,7 @@ class DaemonLink:
             "failures": self._files.failures,
             "had_store": self._bootstrap_record.had_store,
             "orphaned_stores": self._bootstrap_record.orphaned_stores,
+            "witness": witness,
         }
         self._daemon.send({"hello": hello})
 
@@ -196,6 +199,11 @@ class DaemonLink:
             self._log("notice", f"Corosync's node list changed: {addresses}")
             self.addresses = addresses
             self._daemon.send({"nodes": addresses})
+
+    def send_witness(self, witness: Witness | None) -> None:
+        if self.addresses and witness != self._witness:
+            self._witness = witness
+            self._daemon.send({"witness": witness})
 
     def send_health_changes(self, conditions: list[Condition], expiries: object, is_gateway_starting: bool) -> None:
         """Send the daemon any changed health conditions, state of the gateway and CIB error, to show to operators."""

@@ -62,6 +62,7 @@ from food.guardian.startup.preflight import (
 from food.guardian.startup.start_check import StartCheck
 from food.guardian.startup.store_location import location_file, record_location
 from food.guardian.startup.validation import check_start_and_find_owner, gateway_options
+from food.guardian.witness_watch import WitnessWatch
 from food.shared.logger import error_location
 from food.shared.security.encryption_keys import INSECURE
 
@@ -90,6 +91,7 @@ class Guardian:
         self.foreground = foreground
         self.instance_id = str(self.parameters["id"])  # names the instance's directories, log and keys
         self.external = bool(self.parameters["external"])  # systemd started this guardian, not Pacemaker
+        self.has_resource_parameters = not self.external  # in `arguments`; systemd starts food without them
         self.owner = check_start_and_find_owner(self.parameters)
         self.daemon_lock: os.stat_result | None = None  # the daemon's lock file, until it is found missing
         self.stop_requested = False
@@ -123,6 +125,8 @@ class Guardian:
         self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log)
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
         self.reloader = Reload(self.last_good, self.instance_id)
+        self.witness_watch = WitnessWatch()
+        self.witness_watch.configure(self.parameters["witness"], may_be_incomplete=not self.has_resource_parameters)
         self.daemon_link = self.new_daemon_link()
 
     def new_daemon_link(self) -> DaemonLink:
@@ -215,6 +219,7 @@ class Guardian:
             raise StartRefused(EXIT_GENERIC, text) from None
         finally:
             self.reloader.cancel()
+            self.witness_watch.cancel()
             self.cli_runner.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
         for name in ("moving", *SOCKETS):  # "moving" marks a failover in progress
             self.files.remove(name)
@@ -351,7 +356,11 @@ class Guardian:
             self.set_parameter_conditions(conditions)
         elif reload_result := self.reloader.on_child_exit(pid):
             self.apply_reload(reload_result)
-        elif self.bootstrap_record.on_child_exit(pid, now) or (self.logger and self.logger.on_child_exit(pid)):
+        elif (
+            self.witness_watch.on_child_exit(pid)
+            or self.bootstrap_record.on_child_exit(pid, now)
+            or (self.logger and self.logger.on_child_exit(pid))
+        ):
             pass  # they have handled it
         elif pid == self.crash_reporter.pid:
             self.crash_reporter.on_exit()
@@ -363,6 +372,9 @@ class Guardian:
         """Carry out the reconciler's decisions: update the daemon, supervise the children and run the due jobs."""
         self.send_hello()  # only once: the daemon's initial settings
         self.daemon_link.send_addresses()
+        if self.daemon.pid:
+            self.witness_watch.begin_if_due(now)
+        self.daemon_link.send_witness(self.witness_watch.witness)
         self.gateway.reconcile(self.gateway_command(), now)
         self.bootstrap_record.persist_if_due(now)
         if self.reconciler.attributes.must_retry_persist(now):
@@ -540,18 +552,18 @@ class Guardian:
         if self.external:  # the daemon now loads its store, within the unit's start timeout
             self.reconciler.watchdog.set_start_timeout(UNIT_START_S)
         keys, self.secret = keys_packet(self.secret, self.instance_id), None  # while the daemon imports its modules
-        self.daemon_link.send_hello(self.parameters, keys, self.conditions())
+        self.daemon_link.send_hello(self.parameters, keys, self.witness_watch.witness, self.conditions())
 
     def conditions(self) -> list[Condition]:
         """Return the health problems that the guardian has found, for the daemon to show to operators.
 
-        They concern the parameters, scheduled backups, the etcd gateway, Corosync's node list, and the file which
-        records that this node has had data.
+        They concern the parameters, the witness file, scheduled backups, the etcd gateway, Corosync's node list, and
+        the file which records that this node has had data.
         """
         nodes = self.reconciler.nodes
         node_list_error = Code.START_WOULD_FAIL(detail=nodes.address_error) if nodes.address_error else None
         others = self.reloader.condition, self.gateway.condition, node_list_error, self.bootstrap_record.condition
-        return [*self.parameter_conditions, *filter(None, others)]
+        return [*self.parameter_conditions, *filter(None, (*others, self.witness_watch.condition))]
 
     def reloadable_arguments(self, agent_parameters: dict[str, object]) -> dict[str, str]:
         """Return a value for every reloadable parameter: the agent's from `agent_parameters`, or "" if it is unset.
@@ -573,6 +585,7 @@ class Guardian:
         value is replaced by the last good one (last_good.py).
         """
         self.arguments = {**self.initial_arguments, **self.reloadable_arguments(agent_parameters)}
+        self.has_resource_parameters = "witness" in agent_parameters  # not after a release, nor from an older agent
         self.start_check.expedite()
         self.reloader.request(self.arguments)
 
@@ -583,6 +596,7 @@ class Guardian:
         before, self.parameters = self.parameters, parameters
         self.reconciler.watchdog.heartbeat_limit_ms = int(parameters["watchdog_ms"] or 0)
         self.reconciler.watchdog.isolation_ms = int(parameters["isolation_ms"] or 0)
+        self.witness_watch.configure(parameters["witness"], may_be_incomplete=not self.has_resource_parameters)
         if self.logger:
             self.logger.set_level(str(parameters["log_level"]))
         changes = [f"{name}={parameters[name]}" for name in RELOADABLE if before[name] != parameters[name]]

@@ -25,6 +25,7 @@ PREFIXES_MAX, PREFIX_BYTES_MAX = 16, 256
 IN_HOST_NAMES = str.maketrans("", "", ".-_")  # besides letters and digits
 MIB_MAX = 16 * 1024 * 1024
 HISTORY_MIB_MIN = 8  # even a watch that keeps up is served from the history
+UNKNOWN_PATH = "?"  # stands in for an invalid `witness`, which must not count as unset
 UNSPECIFIED = ("0.0.0.0", "::")
 LOG_LEVELS = ("debug", "info", "notice", "warning", "error")
 YES = ("true", "yes", "on", "1")
@@ -300,6 +301,11 @@ PARAMETERS = (
         " device reports success while the node runs, a lock then has two holders for up to its TTL. Setting it"
         " prevents a downgrade below 0.6.0.",
         if_unset="off", reloadable=True),
+    Parameter("witness", path, "Witness file of a two-node cluster",
+        "The file from `food witness add`, identical on both nodes and readable only by root. With a"
+        " [witness](guides/third-machine.md#add-a-witness), no acknowledged write depends on fencing. Setting it"
+        " prevents a downgrade below 0.6.0.",
+        if_unset="none", reloadable=True),
     Parameter("quota_mib", Integer(1, MIB_MAX, "MiB"), "Size quota of the store",
         "Writes that would grow the store beyond this [quota](concepts/memory.md#the-quota) are rejected. Lower it if"
         " other"
@@ -457,5 +463,6 @@ def usage() -> str:
         "food dev [DIR]          run one node for development, without root and Pacemaker; the data is in DIR",
         "food install            install the agent, the unit and the man pages on this node; --remove removes them",
         "food salvage DIR FILE   write the keys of a stopped node to a backup file, with little memory",
+        "food witness COMMAND    run a witness for two-node clusters (serve), or add, list and remove its clusters",
     ]
     return "\n".join(lines)

@@ -19,6 +19,7 @@ ROOT = Path("/")
 USER = "food"
 DATA = Path("/var/lib/food")
 RUN = Path("/run/food")
+WITNESS_LOCK = Path("/var/lib/food-witness/run/daemon.lock")  # of food-witness.service
 DEFAULT_PORTS = (9999, 10000, 10001)
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"  # after `su`, root's PATH may lack useradd
 
@@ -44,9 +45,11 @@ def install(interpreter: str) -> Iterator[str]:
     yield from warnings
     yield from hardening_warnings(interpreter)
     if not _find_command("crm_attribute"):
-        yield "Pacemaker's commands are missing here: install Pacemaker and Corosync"
+        yield "Pacemaker's commands are missing here: install Pacemaker and Corosync, unless this host is a witness"
     for name in _running():
         yield f"{name} runs here, and keeps its version until it restarts: upgrade all nodes, then run foodctl restart"
+    if _is_held(WITNESS_LOCK):
+        yield "a witness runs here, and keeps its version until it restarts: run systemctl restart food-witness"
     commands = ", ".join(f"{files.LOCAL.prefix}/bin/{name}" for name in files.COMMANDS)
     yield f"food is installed: ocf:food:food, {commands} (version {version}, for {interpreter})"
 
@@ -67,6 +70,8 @@ def remove() -> Iterator[str]:
             f"cannot uninstall, {name} still runs here: disable or delete that resource first, and run"
             f" systemctl disable --now food@{name} if systemd started it"
         )
+    if _is_held(WITNESS_LOCK):
+        raise Refused("cannot uninstall, a witness still runs here: run systemctl disable --now food-witness first")
     purge = (files.SOURCE / "deploy/debian/food.postrm").read_text("utf-8")  # before it is removed with the library
     files.remove(ROOT, shared_with_package=True)
     # Run the package's purge script, which also reloads systemd. Drop its last line, which says that the user is kept.

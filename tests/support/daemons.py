@@ -67,6 +67,7 @@ class Node:
         self.store_attribute = ""  # the node attribute food-store
         self.settings: dict[str, Any] = {}
         self.more_settings: dict[str, Any] = {}  # for the next start
+        self.witness: dict[str, Any] | None = None  # the guardian's packet about the witness file, for the next start
         self.on_packet: Callable[[dict[str, Any]], None] | None = None
         self._pipe: socket.socket | None = None
         self._thread: threading.Thread | None = None
@@ -98,6 +99,7 @@ class Node:
             "nodes": self.cluster.addresses,
             "keys": self.cluster.keys.packet() if self.cluster.keys else None,
             "complaints": [],
+            "witness": self.witness,
             "refused": [],  # their name in the version that test_older_version.py runs
         }
         ours.send(json.dumps({"hello": hello}).encode())

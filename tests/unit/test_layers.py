@@ -42,6 +42,7 @@ MAY_IMPORT = {
     "client": {"client", "conditions", "shared"},
     "aio": {"aio", "client", "conditions", "shared"},
     "etcd_snapshot": {"etcd_snapshot"},
+    "witness": {"witness", "standalone", "client", "conditions", "shared", "guardian.parameters", "guardian.processes"},
     "foodctl": {"foodctl", "etcd_snapshot", "client", "conditions", "shared"},
     "install": {
         "install",

@@ -47,6 +47,7 @@ from food.shared.wire.roles import Role
 from food.shared.wire.schema import to_wire
 from food.shared.wire.token_expiry import TokenExpiries
 from food.shared.wire.unpack import new
+from food.shared.wire.witness_requests import is_witness_call
 
 WRONG_FORM = (
     "malformed request: a request's kind and body are w and bytes, r or s and [op, args…],"
@@ -60,6 +61,7 @@ SMALL_BYTES = 1_024  # replies up to this size are never refused, and requests n
 SEEKING, SEEKING_MS, PRIMARY_WAITERS_MAX = 1, 150, 1_000
 READ_ONLY_KINDS = frozenset("rse")
 BACKLOG_FULL = Result("busy", {"text": "this node has too many replies that clients have not read yet: try again"})
+ONLY_WITNESS_CALLS = Result("refused", {"text": "this is a witness: it only reads and replaces its clusters' records"})
 NO_MEMORY = Result("busy", {"text": "this node has no memory for another large write while others run: try again"})
 
 
@@ -102,6 +104,8 @@ class ClientRequests:
         self.certificate_expiries: Mapping[str, tuple[int, int]] = {}  # of the etcd port, from the gateway
         self.failure_count = 0  # food's failures on this node, as counted by the guardian
         self.failover_s: int | None = None  # the resource parameter, only for the status
+        # On a witness, roles alone would let a cluster take what all share: the quota, sessions, leases and exports.
+        self.is_witness = False
         self._cached_status: Result | None = None
         # Bytes of log entries that were appended and already applied, cached per iteration.
         self._applied_bytes: int | None = None
@@ -148,6 +152,9 @@ class ClientRequests:
         received_s, size = self._received_s, sum(map(len, frames))
         # `new` builds the tuple faster than its constructor. The last fields are `reserved`, `batch` and `boot`.
         request = new(ClientRequest, (socket, route, request_id, kind, received_s, reader, caller, 0, None, b""))
+        if self.is_witness and socket is self._transport.clients and not is_witness_call(kind, body):
+            self.reply(request, ONLY_WITNESS_CALLS)
+            return 1
         is_batch = kind == "b" and type(body) is list and 0 < len(body) <= BATCH_PARTS_MAX
         if not (is_batch and all(map(_is_request, body))):
             self._dispatch(request, self._handlers, body, size, now_ms)  # this also refuses a malformed batch

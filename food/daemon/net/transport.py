@@ -111,12 +111,19 @@ class Transport:
     """Owns the daemon's sockets to peers, clients, the gateway and the agent, and waits for input on them."""
 
     def __init__(
-        self, address: str, port: int, run_dir: Path, *, keys: DaemonKeys | None, budget: MemoryBudget = LARGE
+        self,
+        address: str,
+        port: int,
+        run_dir: Path,
+        *,
+        keys: DaemonKeys | None,
+        budget: MemoryBudget = LARGE,
+        has_peers: bool = True,
     ):
         """Open and bind all sockets.
 
         `address` is this node's address, or a comma-separated list with one per link. Without `keys`, all traffic is
-        plaintext.
+        plaintext. Without `has_peers`, only the clients' port is opened, and `address` may be a wildcard.
 
         Raises CannotListen.
         """
@@ -138,7 +145,9 @@ class Transport:
         self._links = address.split(",")  # this node's address on each Corosync link
         self._base_port = port  # for broadcasts of the log; + 1 is for messages from peers, + 2 for clients
         self.endpoint = f"{_bracketed(self._links[0])}:{port + 2}"  # where clients reach this node
-        self._own_addresses = [*self._links] if address.startswith("127.") else [*self._links, "127.0.0.1"]
+        self._has_peers = has_peers
+        adds_loopback = has_peers and not address.startswith("127.")
+        self._own_addresses = [*self._links, "127.0.0.1"] if adds_loopback else [*self._links]
         self._client_addresses: set[str] = set()  # additional addresses, for clients only
         self._peer_links: dict[str, list[str]] = {}  # by node: its address on each link
         self._address_in_use: dict[str, str] = {}  # by node: the link on which messages are sent to it
@@ -192,13 +201,17 @@ class Transport:
             admits = self._admits if socket is self.clients else None
             listener = Listener(port_name, keys is not None, admits, self._base_port + 2)
             self._add_to_epoll(self.authenticator.watch(socket, listener))
-        for address in self._links:
+        for address in self._links if self._has_peers else ():
             self._bind_tcp(self._publisher, address, self._base_port)
             self._bind_tcp(self.peers, address, self._base_port + 1)
         for address in self._own_addresses:
             self._bind_tcp(self.clients, address, self._base_port + 2)
         for socket in (self.published, self.peers, self.clients):
             self._add_to_epoll(socket)
+
+    @property
+    def context(self) -> zmq.Context[zmq.Socket[bytes]]:
+        return self._context
 
     def set_budget(self, budget: MemoryBudget) -> None:
         """Apply a new budget to replies and connections. The sockets' queue lengths stay until the next start."""

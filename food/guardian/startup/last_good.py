@@ -9,9 +9,9 @@ the food-state node attribute says after `pcs resource update` also applies afte
   not start empty in another directory, for which the file may have been changed. So this needs a data_dir with data.
 - **All other parameters** are refused.
 
-Two parameters are special. `plaintext` is never taken from the file of last good values: unless it is asked for,
+Three parameters are special. `plaintext` is never taken from the file of last good values: unless it is asked for,
 traffic is encrypted. `key_file` has no default here, because outsiders may know a secret other than the chosen one. The
-file has its path only.
+file has its path only. An invalid `witness` never counts as unset, because the pair would then drop its witness.
 """
 
 import contextlib
@@ -24,6 +24,7 @@ from food.guardian.parameters import (
     BY_NAME,
     CONFIG_PARAMETERS,
     RELOADABLE,
+    UNKNOWN_PATH,
     InvalidParameter,
     Parameter,
     Value,
@@ -110,7 +111,8 @@ class LastGoodParameters:
             if not parameter.reloadable or (parameter.name == "key_file" and "key_file" not in self._last_good_values):
                 raise error
             errors[parameter.name] = error
-            return self._last_good_values.get(parameter.name, parameter.default)
+            value = self._last_good_values.get(parameter.name, parameter.default)
+            return value or UNKNOWN_PATH if parameter.name == "witness" else value
 
         parameters = resolve_with_config(given, self._config, on_invalid)
         try:
@@ -134,6 +136,8 @@ class LastGoodParameters:
         values = self._last_good_values | {
             name: parameters[name] for name in PERSISTED_PARAMETERS if encrypted or name != "key_file"
         }
+        if values["witness"] in (None, UNKNOWN_PATH):
+            del values["witness"]
         config = valid_values(self._config, PERSISTED_CONFIG)
         if self._writer.is_running or now < self._retry_at or (values, config) == self._last_saved:
             return
@@ -177,6 +181,8 @@ def format_setting(name: str, parameters: Mapping[str, Value]) -> str:
     value = parameters[name]
     if value is None:
         return f"the default {name}"
+    if name == "witness" and value == UNKNOWN_PATH:
+        return "no witness file"
     return f"{name}={str(value).lower() if isinstance(value, bool) else value}"
 
 

@@ -140,7 +140,7 @@ def _read(path: str) -> bytes:
         state = os.fstat(descriptor)
         if not stat.S_ISREG(state.st_mode):
             raise KeyUnusable(f"key file {path} is not a regular file")
-        _check_access(path, state)
+        check_access(path, state)
         secret = os.read(descriptor, SECRET_BYTES_MAX + 1)
     except OSError as error:
         raise KeyUnusable(f"key file {path} cannot be read: {error.strerror}") from None
@@ -154,12 +154,13 @@ def _read(path: str) -> bytes:
     return secret
 
 
-def _check_access(path: str, state: os.stat_result) -> None:
+def check_access(path: str, state: os.stat_result, what: str = "key file") -> None:
+    """Raise KeyUnusable if an untrusted user owns this file with a secret, or may use it."""
     if state.st_uid not in (0, os.geteuid(), _id_of("passwd", TRUSTED_USER)):
-        raise KeyUnusable(f"key file {path} belongs to another user: run chown root {path}")
+        raise KeyUnusable(f"{what} {path} belongs to another user: run chown root {path}")
     if state.st_mode & 0o027 or (state.st_mode & 0o040 and state.st_gid not in (0, _id_of("group", TRUSTED_GROUP))):
         mode = stat.S_IMODE(state.st_mode)
-        raise KeyUnusable(f"key file {path} has mode {mode:04o}, open to others: run chmod 0400 {path}")
+        raise KeyUnusable(f"{what} {path} has mode {mode:04o}, open to others: run chmod 0400 {path}")
 
 
 def _id_of(kind: str, name: str) -> int | None:

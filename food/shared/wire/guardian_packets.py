@@ -56,6 +56,13 @@ class ToGuardian(Report, GuardianRequest, total=False):
 # --- To the daemon ---
 
 
+class Witness(TypedDict):
+    """The witness that this node's parameter names. None in its place means that the parameter is unset."""
+
+    file: str  # the text of its file, with the secret key; "" while that, or the parameter itself, is unknown
+    addresses: list[str]  # numeric; empty if the host name cannot be resolved
+
+
 class Hello(TypedDict):
     settings: Settings
     node: str
@@ -66,6 +73,7 @@ class Hello(TypedDict):
     failures: NotRequired[int]
     had_store: NotRequired[bool]
     orphaned_stores: NotRequired[dict[str, str]]  # the data directory, or "", of each resource that no longer exists
+    witness: NotRequired[Witness | None]
 
 
 class PeerCheck(TypedDict):
@@ -115,6 +123,7 @@ class ToDaemon(TypedDict, total=False):
     paused_s: float  # how long the machine was paused
     settings: Settings
     keys: Keys
+    witness: Witness | None
     nodes: Addresses
     adopted: str | None  # the resource that now manages the daemon
     complaints: list[str]  # the texts of the guardian's conditions, for the food-state node attribute

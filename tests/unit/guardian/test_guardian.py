@@ -119,3 +119,9 @@ def test_a_full_socket_only_delays_the_notification_of_systemd(tmp_path, monkeyp
                     received.append(systemd.recv(100))
             notify_systemd_ready_once()
     assert received.count(b"READY=1") == 1
+
+
+def test_an_instance_that_systemd_started_does_not_know_whether_its_resource_has_a_witness(tmp_path: Path) -> None:
+    assert new(tmp_path).witness_watch.witness is None
+    external = Guardian({**new(tmp_path).arguments, "external": "true"}, foreground=True)
+    assert external.witness_watch.witness == {"file": "", "addresses": []}

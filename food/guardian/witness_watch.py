@@ -1,0 +1,74 @@
+"""Read the witness file and resolve its host name periodically, in a child process, which may wait for a disk or DNS.
+
+Invariant: the daemon is told that there is no witness only if the parameter is known to be unset. A pair drops its
+witness when both nodes say so.
+"""
+
+from __future__ import annotations
+
+import json
+
+from food.conditions.catalog import Code, Condition
+from food.guardian.child_task import ChildTask
+from food.guardian.parameters import UNKNOWN_PATH, Value
+from food.guardian.startup.last_good import shortened
+from food.shared.security.witness_file import read_witness_file
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from food.shared.wire.guardian_packets import Witness
+
+EVERY_S = 10.0
+RETRY_S = 1.0  # while the file or its host name has never been usable
+
+
+class WitnessWatch:
+    """Keeps `witness`, the value for the daemon, up to date. An unusable file's last good content stays in use."""
+
+    def __init__(self) -> None:
+        self.witness: Witness | None = {"file": "", "addresses": []}
+        self.condition: Condition | None = None
+        self._path = UNKNOWN_PATH
+        self._task = ChildTask()
+        self._read_at = 0.0
+
+    def configure(self, parameter: Value, *, may_be_incomplete: bool) -> None:
+        """Follow the parameter `witness`. With `may_be_incomplete`, an unset parameter may be one that is not known."""
+        path = str(parameter or (UNKNOWN_PATH if may_be_incomplete else ""))
+        if path == self._path:
+            return
+        self._task.cancel()
+        self._path, self._read_at, self.condition = path, 0.0, None
+        self.witness = (self.witness or {"file": "", "addresses": []}) if path else None
+
+    def begin_if_due(self, now: float) -> None:
+        if self._path not in ("", UNKNOWN_PATH) and now >= self._read_at and not self._task.is_running:
+            self._read_at = now + (EVERY_S if self.witness and self.witness["addresses"] else RETRY_S)
+            self._task.start(lambda: json.dumps(_read(self._path)))
+
+    def cancel(self) -> None:
+        self._task.cancel()
+
+    def on_child_exit(self, pid: int) -> bool:
+        """Take the result of a reading. Return False if `pid` is another process."""
+        result = self._task.on_child_exit(pid)
+        if result and self.witness:
+            text, addresses, error = json.loads(result)
+            if text and (addresses or text != self.witness["file"]):  # an outage of DNS must not cut off the witness
+                self.witness = {"file": text, "addresses": addresses}
+            if error and self.witness["file"]:
+                error += "; using its last good content"
+            self.condition = Code.SETTING_REPLACED(detail=error) if error else None
+        return result is not None
+
+
+def _read(path: str) -> tuple[str, list[str], str]:
+    """Return the file's normalized text, its host's addresses, and why the file is unusable. Each may be empty."""
+    try:
+        file = read_witness_file(path)
+    except ValueError as error:
+        return "", [], shortened(error)
+    try:
+        return file.format(), file.resolve(), ""
+    except OSError:  # the daemon reports it when it calls the witness
+        return file.format(), [], ""

@@ -1,0 +1,105 @@
+"""The witness file, with which a cluster reaches its record: `food witness add` writes it, and every node reads it.
+
+Each line is a name and a value, as in a client's key file. The guardian imports this module, so it uses only the
+standard library.
+"""
+
+import socket
+
+from food.shared.files.text_file import UnreadableFile, decode_text, read_bytes
+from food.shared.net.addresses import is_numeric_address
+from food.shared.security.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable, check_access
+
+FILE_BYTES_MAX = 64 * 1024
+ID_BYTES = 8
+HOST_CHARS_MAX = 254
+ADDRESSES_MAX = 8  # of one host name
+HINT = "create it with `food witness add` on the witness's host, and copy it to every node"
+
+
+class WitnessFile:
+    """A witness's ID and address, and one cluster's keys. Deliberately no tuple: printing one shows the secret key."""
+
+    __slots__ = ("host", "id", "keys", "port")
+
+    def __init__(self, witness_id: str, host: str, port: int, keys: ClientKeys) -> None:
+        self.id = witness_id
+        self.host = host
+        self.port = port
+        self.keys = keys
+
+    @property
+    def address(self) -> str:
+        return join_address(self.host, self.port)
+
+    def format(self) -> str:
+        """Return the file's text, which contains the secret key."""
+        return (
+            "# food, a cluster's access to its witness. Keep it secret, and identical on the cluster's nodes.\n"
+            f"witness-id {self.id}\n"
+            f"address {self.address}\n"
+            f"server-public {self.keys.server.hex()}\n"
+            f"client-secret {self.keys.secret.hex()}\n"
+        )
+
+    @staticmethod
+    def parse(text: str) -> "WitnessFile":
+        """Parse the file's text, ignoring lines that a newer release has added. Raise ValueError if it is malformed."""
+        found = {words[0]: words[1] for words in map(str.split, text.splitlines()) if len(words) == 2}
+        witness_id = _hex_value(found, "witness-id", ID_BYTES).hex()
+        keys = ClientKeys(_hex_value(found, "server-public", KEY_BYTES), _hex_value(found, "client-secret", KEY_BYTES))
+        host, port = split_address(found.get("address", ""))
+        if port is None:
+            raise ValueError("its address has no port")
+        return WitnessFile(witness_id, host, port, keys)
+
+    def resolve(self) -> list[str]:
+        """Return the witness's numeric addresses, IPv4 first. This may wait for DNS, and raises OSError."""
+        try:
+            # As bytes, the name needs no codec, which would have to be imported.
+            found = socket.getaddrinfo(self.host.encode(), None, type=socket.SOCK_STREAM)
+        except OSError as error:
+            raise OSError(f"cannot resolve the witness's host name {self.host}: {error.strerror}") from None
+        addresses = {str(entry[4][0]) for entry in found}
+        return sorted(addresses, key=lambda address: (":" in address, address))[:ADDRESSES_MAX]
+
+
+def _hex_value(found: dict[str, str], name: str, size: int) -> bytes:
+    try:
+        value = bytes.fromhex(found.get(name, ""))
+    except ValueError:
+        value = b""
+    if len(value) != size:
+        raise ValueError(f"it needs a line {name} with {2 * size} hexadecimal digits")
+    return value
+
+
+def read_witness_file(path: str) -> WitnessFile:
+    """Read a witness file. Raise KeyUnusable if it is unreadable, malformed, or open to other users."""
+    try:
+        data, status = read_bytes(path, FILE_BYTES_MAX)
+    except UnreadableFile as error:
+        raise KeyUnusable(f"witness file {path} cannot be read: {error}; {HINT}") from None
+    try:
+        parsed = WitnessFile.parse(decode_text(data, strict=False))
+    except ValueError as error:
+        raise KeyUnusable(f"witness file {path} is invalid: {error if data else 'it is empty'}; {HINT}") from None
+    check_access(path, status, "witness file")
+    return parsed
+
+
+def split_address(text: str) -> tuple[str, int | None]:
+    """Parse HOST, HOST:PORT or [IPV6]:PORT into (host, port or None). Raise ValueError if it is malformed."""
+    if is_numeric_address(bare := text.removeprefix("[").removesuffix("]")):
+        return bare, None
+    host, colon, port = text.rpartition(":") if ":" in text else (text, "", "")
+    is_bracketed = host.startswith("[") and host.endswith("]")
+    is_name = host.isascii() and host[:1].isalnum() and all(char.isalnum() or char in "-._" for char in host)
+    is_host = is_numeric_address(host[1:-1]) if is_bracketed else is_name and len(host) <= HOST_CHARS_MAX
+    if not is_host or (colon and not (port.isascii() and port.isdigit() and 0 < int(port[:6]) < 65536)):
+        raise ValueError(f"the address {text!r:.80} is not a host name or IP address, with an optional :PORT")
+    return host.strip("[]"), int(port) if colon else None
+
+
+def join_address(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

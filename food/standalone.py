@@ -1,0 +1,114 @@
+"""Run a single daemon without Pacemaker or Corosync, for `food dev` and `food witness serve`.
+
+The calling process stands in for the guardian and the agent: it acknowledges the daemon's requests, and promotes it as
+soon as it has a score.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+import zmq
+
+from food.shared.security.encryption_keys import DaemonKeys
+from food.shared.wire.codec import pack, unpack
+from food.shared.wire.guardian_packets import Hello, Settings, ToDaemon, ToGuardian
+
+PYTHON = (sys.executable, "-P")  # -P: a secrets.py in the current directory must not replace Python's own
+PYTHON_PATH = str(Path(__file__).resolve().parents[1])
+PACKET_BYTES_MAX = 64 * 1024
+PROMOTE_MS = 10_000
+
+
+def lock_run_dir(run_dir: Path) -> int:
+    """Create the run directory, and return the descriptor of its lock. Raise BlockingIOError if another has that."""
+    run_dir.mkdir(0o700, parents=True, exist_ok=True)
+    lock = os.open(run_dir / "daemon.lock", os.O_RDWR | os.O_CREAT, 0o600)
+    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    return lock
+
+
+def start_daemon(
+    settings: Settings, keys: DaemonKeys, lock: int, environment: Mapping[str, str]
+) -> tuple[subprocess.Popen[bytes], socket.socket]:
+    """Start the daemon of a cluster whose only node is named like its ID. Return the process and the pipe to it."""
+    name = settings["id"]
+    hello: Hello = {
+        "settings": settings,
+        "node": name,
+        "nodes": {name: settings["address"]},
+        "keys": keys.packet(),
+        "complaints": [],
+        "witness": None,
+    }
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    _send(ours, {"hello": hello})
+    argv = [*PYTHON, "-m", "food.daemon", "--guardian-fd", str(theirs.fileno()), "--lock-fd", str(lock)]
+    with theirs:
+        # In its own session the daemon does not get the terminal's Ctrl-C, so it can be shut down cleanly.
+        return subprocess.Popen(argv, pass_fds=(theirs.fileno(), lock), env=environment, start_new_session=True), ours
+
+
+def supervise(
+    pipe: socket.socket,
+    settings: Settings,
+    report: Callable[[str], None],
+    on_promoted: Callable[[], None],
+    gateway: int | None = None,
+) -> str:
+    """Act as guardian and agent for the daemon until it or the etcd gateway exits, and return the reason.
+
+    Until the daemon is promoted, `report` gets what it is waiting for. `gateway` becomes readable when that exits.
+    """
+    reason, promoted = "", False
+    with zmq.Context() as context, context.socket(zmq.REQ) as agent:
+        agent.setsockopt(zmq.LINGER, 0)
+        agent.connect(f"ipc://{settings['run_dir']}/control.sock")
+        poller = zmq.Poller()
+        poller.register(pipe, zmq.POLLIN)
+        poller.register(agent, zmq.POLLIN)
+        if gateway is not None:
+            poller.register(gateway, zmq.POLLIN)
+        while True:
+            ready = dict(poller.poll())
+            if gateway in ready:
+                return "the etcd gateway has exited, so its ports are not served"
+            if agent in ready:
+                reply = unpack(agent.recv(), PACKET_BYTES_MAX)
+                if promoted := reply["rc"] == 0:
+                    on_promoted()
+                else:
+                    report(reply["reason"])
+            if pipe.fileno() not in ready:
+                continue
+            packet = _receive(pipe)
+            if packet is None:
+                return reason
+            reason = packet.get("exiting") or reason
+            if "order" in packet:
+                _send(pipe, {"done": packet["order"], "error": None})
+            if not promoted and (state := packet.get("attributes", {}).get(f"{settings['id']}-state")):
+                report(state)
+            if packet.get("score") is not None and not promoted:
+                agent.send(pack({"v": 1, "action": "promote", "timeout_ms": PROMOTE_MS}))
+                promoted = True  # unless the reply reports a failure
+
+
+def _send(pipe: socket.socket, packet: ToDaemon) -> None:
+    pipe.send(json.dumps(packet).encode())
+
+
+def _receive(pipe: socket.socket) -> ToGuardian | None:
+    try:
+        data = pipe.recv(PACKET_BYTES_MAX)
+    except ConnectionError:
+        return None
+    packet: ToGuardian | None = json.loads(data) if data else None
+    return packet

@@ -1,0 +1,119 @@
+"""The command line of `food witness`."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import stat
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from food.client.client import Client
+from food.client.endpoints import is_listening
+from food.client.errors import FoodError, Unavailable
+from food.guardian.parameters import Integer, numeric_address
+from food.shared.logger import escape_control_chars
+from food.shared.security.witness_file import WitnessFile, split_address
+from food.witness import clusters, server
+from food.witness.directory import Directory
+
+PORT = 10_001  # the port of food's clients, which the firewalld service food-client opens
+PORTS = Integer(server.CLIENT_PORT_OFFSET + 1, 65_535)
+TIMEOUT_S = 30.0
+COLUMNS = ("NAME", "WITNESS ID", "CLUSTER ID", "MEMBERSHIP", "COMMIT INDEX", "CLAIMED BY")
+
+
+def parser() -> argparse.ArgumentParser:
+    result = argparse.ArgumentParser(
+        prog="food witness",
+        description="Run a witness for two-node clusters, and manage its clusters (handbook/guides/third-machine.md).",
+        epilog="Example: food witness add /var/lib/food-witness shop1 --address witness.example > shop1.witness",
+        allow_abbrev=False,
+    )
+    commands = result.add_subparsers(required=True, metavar="COMMAND")
+    for name, run, text in (
+        ("serve", _serve, "Run the witness. DIR is created if it does not exist."),
+        ("add", _add, "Add a cluster, and print its witness file. For an existing cluster, only print the file again."),
+        ("list", _list, "Show each cluster's record."),
+        ("remove", _remove, "Remove a cluster. If it still uses this witness, it can no longer fail over."),
+    ):
+        command = commands.add_parser(name, help=text, description=text, allow_abbrev=False)
+        command.set_defaults(run=run)
+        command.add_argument("directory", metavar="DIR", type=Path, help="the witness's directory")
+        if name in ("add", "remove"):
+            command.add_argument("name", metavar="NAME", help="your name for the cluster")
+        if name == "add":
+            text = "where the cluster's nodes reach this witness (default port: the one that it listens on)"
+            command.add_argument("--address", metavar="HOST[:PORT]", required=True, help=text)
+        if name == "serve":
+            command.add_argument("--port", default=str(PORT), help="the TCP port (default: %(default)s)")
+            command.add_argument("--listen", metavar="ADDRESS", help="listen only on this IP address (default: all)")
+    return result
+
+
+def main(argv: Sequence[str]) -> int:
+    args = parser().parse_args(argv)
+    os.environ.pop("FOOD_KEY_FILE", None)  # with a key file, the client would act as that key's user
+    try:
+        args.run(Directory(args.directory), args)
+    except (FoodError, OSError, ValueError) as error:
+        print(f"food witness: {error}", file=sys.stderr)
+        return 1
+    return 0
+
+
+def _serve(directory: Directory, args: argparse.Namespace) -> None:
+    address = None if args.listen is None else str(numeric_address("--listen", args.listen))
+    server.serve(directory, address, int(PORTS("--port", args.port) or 0))
+
+
+def _add(directory: Directory, args: argparse.Namespace) -> None:
+    host, port = split_address(args.address)
+    with _connect(directory) as client:
+        added = clusters.add(client, directory, args.name)
+        port = port or _listening_port(client)
+    if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
+        os.fchmod(sys.stdout.fileno(), 0o600)  # the shell has created the file, usually readable by everyone
+    print(WitnessFile(added.witness, host, port, added.keys).format(), end="", flush=True)
+    if not added.is_new:
+        print(f"food witness: {args.name} exists already: this is its file, and its record stays", file=sys.stderr)
+
+
+def _list(directory: Directory, args: argparse.Namespace) -> None:
+    with _connect(directory) as client:
+        rows = [COLUMNS, *map(_row, clusters.list_all(client))]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+
+
+def _row(cluster: clusters.Cluster) -> tuple[str, ...]:
+    record = cluster.record
+    if record is None or not record.cluster:
+        return cluster.name, cluster.witness, "(unreadable)" if record is None else "(unused)", "-", "-", "-"
+    claimant = f"{record.claimant_node} (store {record.claimant})" if record.claimant else "-"
+    cells = cluster.name, cluster.witness, record.cluster, str(record.number), str(record.commit), claimant
+    return tuple(map(escape_control_chars, cells))  # the cluster wrote them
+
+
+def _remove(directory: Directory, args: argparse.Namespace) -> None:
+    with _connect(directory) as client:
+        cluster = clusters.remove(client, args.name)
+    print(f"removed {cluster.name} (witness ID {cluster.witness})")
+
+
+def _connect(directory: Directory) -> Client:
+    if directory.path.is_dir() and not os.access(directory.path, os.X_OK):
+        raise PermissionError(f"{directory.path} belongs to another user: run this command as that user, or as root")
+    if not is_listening(str(directory.client_socket)):
+        remedy = f"start it with `systemctl start food-witness`, or with `food witness serve {directory.path}`"
+        raise Unavailable(f"no witness is running in {directory.path}: {remedy}")
+    return Client([str(directory.client_socket)], timeout_s=TIMEOUT_S)
+
+
+def _listening_port(client: Client) -> int:
+    primary = client.status().primary
+    if primary is None or not primary.primary_endpoint:
+        raise Unavailable("the witness does not report its port: run this command again")
+    return int(primary.primary_endpoint.rpartition(":")[2])
