@@ -1,4 +1,4 @@
-"""`food salvage`: write a backup file from a store that is too large for the daemon to load into memory."""
+"""`food salvage`: write a backup file from a store that is damaged, or too large for the daemon to load."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ from food.client.text import display_text
 from food.client.users import parse_users
 from food.core.raft.replica_state import LogTooNew
 from food.core.state.growth import KEY_BYTES
-from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.damaged_salvage import DamagedSalvage
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.salvage import DiskRows, Salvage, ScratchFailed
 from food.foodctl.backups.save import atomic_create, write
 from food.shared.plurals import pluralize
@@ -39,9 +40,17 @@ def main(argv: Sequence[str]) -> int:
     )
     parser.add_argument("data_dir", type=Path, help="the directory with food.db")
     parser.add_argument("file", help="the backup file to create; must not exist yet")
+    parser.add_argument(
+        "--allow-damage",
+        action="store_true",
+        help="save what can be read from a damaged store, and list the keys that may be wrong; needs space for a copy"
+        " of the store, too",
+    )
     args = parser.parse_args(argv)
     try:
-        print("\n".join(_salvage(args.data_dir, args.file)))
+        print("\n".join(_salvage(args.data_dir, args.file, allow_damage=args.allow_damage)))
+    except StoreCorrupt as error:
+        return _failed(f"{error}" if args.allow_damage else f"{error}; with --allow-damage, the rest can be saved")
     except (StoreBroken, LogTooNew, FoodError, OSError) as error:
         return _failed(str(error))
     except (ScratchFailed, sqlite3.Error) as error:
@@ -51,7 +60,7 @@ def main(argv: Sequence[str]) -> int:
     return 0
 
 
-def _salvage(data_dir: Path, path: str) -> list[str]:
+def _salvage(data_dir: Path, path: str, *, allow_damage: bool) -> list[str]:
     """Write the store in `data_dir` to the backup file `path`, and return the summary lines to print."""
     sizes: dict[bytes, int] = {}
     with (
@@ -59,7 +68,7 @@ def _salvage(data_dir: Path, path: str) -> list[str]:
         tempfile.TemporaryDirectory(prefix="food-salvage-", dir=Path(path).parent) as scratch,
         contextlib.closing(DiskRows(Path(scratch) / "keys.db")) as rows,
     ):
-        store = Salvage(data_dir, rows)
+        store = DamagedSalvage(data_dir, rows, Path(scratch)) if allow_damage else Salvage(data_dir, rows)
         keys = ChunkedExport(store.revision, len(rows) - store.leased_keys, _chunks(rows, sizes))
         users = parse_users(store.users)
         header = write(keys, file, _warn, users.with_shared_as_root(False) if store.has_temporary_root else users)
@@ -68,7 +77,15 @@ def _salvage(data_dir: Path, path: str) -> list[str]:
         f"EPOCH {store.last.epoch.number}, POSITION {store.last.index}: of several nodes' files, restore the highest",
         "the largest prefixes, as the quota counts them:",
         *(f"{sizes[prefix] / MIB:10,.1f} MiB  {display_text(prefix)}" for prefix in _largest(sizes, PREFIXES_SHOWN)),
+        *(_describe_damage(store) if isinstance(store, DamagedSalvage) else ()),
     ]
+
+
+def _describe_damage(store: DamagedSalvage) -> Iterator[str]:
+    yield from (f"DAMAGE: {loss}" for loss in store.losses)
+    if store.suspect_keys:
+        yield "DAMAGE: these keys were saved as they were read, and at least one of them is probably wrong:"
+        yield from (f"  {display_text(key)}" for key in sorted(store.suspect_keys))
 
 
 def _chunks(rows: DiskRows, sizes: dict[bytes, int]) -> Iterator[list[list[Any]]]:

@@ -745,10 +745,10 @@ class State:
         self.views.append(view)
         return view
 
-    def restore(self, applied: int, metadata: StateMetadata, builder: StateBuilder) -> None:
+    def restore(self, applied: int, metadata: StateMetadata, builder: StateBuilder, *, verify: bool = True) -> None:
         """Replace the whole state with the builder's contents, taking ownership of its rows.
 
-        Raise ValueError if the contents are inconsistent or do not match the expected hash.
+        Raise ValueError if the contents are inconsistent or, with `verify`, do not match the expected hash.
         """
         records = sorted(builder.records.items())
         leases = {
@@ -763,7 +763,7 @@ class State:
         access_control = AccessControl(table, packed_users)
         actual_hash = builder.hash ^ access_control.hash ^ imported.hash
         actual_hash = reduce(xor, (lease.hash(number) for number, lease in leases.items()), actual_hash)
-        if not is_same_hash(actual_hash, metadata.hash):
+        if verify and not is_same_hash(actual_hash, metadata.hash):
             raise ValueError(
                 f"state hash {actual_hash:016x} of {builder.added} keys, expected {metadata.hash:016x}: "
                 "this node's database or a received snapshot is damaged, and was not loaded"

@@ -7,7 +7,11 @@ history_files.py     the history, beside the database
 defragmenter.py      returns unused space to the file system
 first_format.py      upgrades the earliest on-disk format
 low_memory_start.py  detects that the previous start ran out of memory
+checks.py            verifies the files of a running daemon, from another process
+trial_start.py       the most thorough of those checks
+rewrite.py           replaces a damaged database with one written from memory
 salvage.py           reads a store offline, for `food salvage`
+damaged_salvage.py   the same for a damaged store
 __main__.py          identifies and compares stores, for the guardian
 errors.py            storage exceptions and their messages
 """

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from food.daemon.storage import sqlite_wal
-from food.daemon.storage.errors import StoreBroken, StoreCorrupt, describe, is_damage
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreUnreadable, describe, is_damage, is_read_error
 
 FILES = ("food.db", "food.db-wal", "food.db-shm", "food.db-journal")
 READ_BYTES = 1024 * 1024  # bytes read from a file between two watchdog heartbeats
@@ -34,11 +34,16 @@ class Database:
     def __init__(self, path: Path):
         self.path = path
         self.uncheckpointed_bytes = 0
+        self.checkpoints = 0  # only they change the database file, so another process can read it between two
+        self.checkpoint_delay_bytes = 0  # how much longer the write-ahead log may grow, while such a process reads
         self.low_on_space = False  # whether the disk is nearly full: then space is reclaimed sooner
         self.feed_watchdog: Callable[[], None] = lambda: None  # called during long work, for the watchdog
-        self._wal_path = path.with_name("food.db-wal")
         self._connection: sqlite3.Connection | None = None
         self._opened: dict[Path, os.stat_result] = {}  # the files that SQLite writes to
+
+    @property
+    def _wal_path(self) -> Path:
+        return self.path.with_name("food.db-wal")
 
     # --- Opening ---
 
@@ -49,6 +54,14 @@ class Database:
         self._check_wal()
         self._connection = sqlite3.connect(self.path, isolation_level=None, timeout=1)
         self._configure()
+
+    def open_checkpointed(self) -> None:
+        """Open the database file alone and read-only, in a process other than the one that has locked it.
+
+        This ignores the write-ahead log, and so shows the last checkpoint. What is read during the next one is invalid.
+        """
+        self._check_header()
+        self._connection = sqlite3.connect(f"{self.path.absolute().as_uri()}?immutable=1", uri=True)
 
     def open_in_memory(self) -> None:
         """Open an empty in-memory database instead of the file."""
@@ -138,8 +151,13 @@ class Database:
 
         Raises StoreBroken.
         """
-        if self.uncheckpointed_bytes < (CHECKPOINT_LOW_SPACE_BYTES if self.low_on_space else CHECKPOINT_BYTES):
-            return
+        due_bytes = CHECKPOINT_LOW_SPACE_BYTES if self.low_on_space else CHECKPOINT_BYTES + self.checkpoint_delay_bytes
+        if self.uncheckpointed_bytes >= due_bytes:
+            self.checkpoint()
+
+    def checkpoint(self) -> None:
+        """Copy the whole write-ahead log into the database file. Raises StoreBroken."""
+        self.checkpoints += 1
         try:
             self.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
         except sqlite3.Error as error:
@@ -169,7 +187,9 @@ class Database:
             )
 
     def check_readable(self) -> None:
-        """Read every file of the store, and raise StoreBroken if that fails.
+        """Read every file of the store from the device, and raise StoreBroken if that fails.
+
+        That also replaces the kernel's cached copy, which may be the only thing that is damaged.
 
         This releases SQLite's locks, because closing a file drops all of the process's POSIX locks on it.
         """
@@ -177,27 +197,32 @@ class Database:
             path = self.path.with_name(name)
             try:
                 with contextlib.suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
+                    if name == FILES[0]:  # the cache may have the only copy of a write-ahead log whose sync failed
+                        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
                     while file.read(READ_BYTES):
                         self.feed_watchdog()
             except OSError as error:
-                raise StoreBroken(describe(path, error)) from error
+                raise (StoreUnreadable if is_read_error(error) else StoreBroken)(describe(path, error)) from error
 
     def fatal_error(self, what: str, error: Exception) -> StoreBroken:
         """Return the fatal exception for a failed operation: StoreCorrupt if damage is confirmed, else StoreBroken.
 
         `what` names the operation. If SQLite reported corruption, this rolls back and runs an integrity check: some
-        damage, such as a broken index, shows only when a save reaches it. StoreCorrupt gets the store moved aside;
-        without that, the next process would open it and fail in the same way.
+        damage, such as a broken index, shows only when a save reaches it. StoreCorrupt and StoreUnreadable get
+        the store written again from memory; otherwise, the next process would open it and fail in the same way.
         """
         text = f"{what} failed: {describe(self.path, error)}"
         if not getattr(error, "sqlite_errorname", "").startswith("SQLITE_CORRUPT"):
-            return StoreBroken(text)
+            is_unreadable = isinstance(error, sqlite3.Error) and is_read_error(error)
+            return StoreUnreadable(text) if is_unreadable else StoreBroken(text)
         try:
             self.check_readable()  # SQLite reports a failed read as corruption, too
             if self._connection and self._connection.in_transaction:
                 self.execute("ROLLBACK")
             finding = self.execute("PRAGMA integrity_check(1)").fetchone()[0]
             damaged = is_damage(self.path, finding)
+        except StoreUnreadable as check_error:
+            return StoreUnreadable(f"{text}; {check_error}")
         except (StoreBroken, sqlite3.Error) as check_error:
             return StoreBroken(f"{text}; {check_error}")
         return StoreCorrupt(f"{text}: {finding}") if damaged else StoreBroken(text)

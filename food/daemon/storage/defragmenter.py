@@ -41,6 +41,7 @@ def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
             db.run_script(f"PRAGMA incremental_vacuum({STEP_PAGES})")
             db.uncheckpointed_bytes += 2 * page_bytes * min(unused_pages, STEP_PAGES)
             return False
+        db.checkpoints += 1
         if auto_vacuum != INCREMENTAL and unused_pages > max(pages // UNUSED_DIVISOR, UNUSED_BYTES_MIN // page_bytes):
             _full_vacuum(db, (pages - unused_pages) * page_bytes, disk_free_bytes)
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()  # only this shrinks the files
@@ -64,7 +65,7 @@ def _full_vacuum(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
             f"cannot defragment: it needs {2 * used_bytes // MIB + 1} MiB of free disk: free some space, or {remedy}"
         )
     try:
-        with _feeding_watchdog(db):
+        with feeding_watchdog(db):
             db.run_script("PRAGMA auto_vacuum=INCREMENTAL; VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
     except sqlite3.OperationalError as error:
         if error.sqlite_errorname not in ("SQLITE_FULL", "SQLITE_CANTOPEN"):
@@ -75,7 +76,7 @@ def _full_vacuum(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
 
 
 @contextmanager
-def _feeding_watchdog(db: Database) -> Iterator[None]:
+def feeding_watchdog(db: Database) -> Iterator[None]:
     """Feed the watchdog from a thread while the block runs, at most HEARTBEATS_MAX times."""
     finished = threading.Event()
 

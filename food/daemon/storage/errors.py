@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import errno
 import re
+import shlex
 import sqlite3
+from collections.abc import Sequence
 from pathlib import Path
 
 DIRECTORY_REMEDY = "the directory must exist and be writable by the daemon"
@@ -35,6 +37,8 @@ NO_MEMORY = f"out of memory: {MEMORY_REMEDY}; the store is not damaged"
 # The only SQLite errors that indicate damaged content. SQLITE_ERROR means that a statement does not fit the schema, for
 # example because a table is missing, so the file is no longer food's.
 DAMAGE = ("SQLITE_CONSTRAINT", "SQLITE_CORRUPT", "SQLITE_ERROR", "SQLITE_MISMATCH", "SQLITE_NOTADB", "SQLITE_TOOBIG")
+READ_ERRNOS = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)  # file systems report their own checksums with the last two
+KEYS_NAMED_MAX, KEY_CHARS_MAX = 10, 60
 # SQLite's checks list a page that they could not load among their findings. 7 is SQLITE_NOMEM, 3082 SQLITE_IOERR_NOMEM.
 NOT_LOADED = re.compile(r"error code=(7|3082)\b|failed to get page|out of memory", re.IGNORECASE)
 
@@ -51,6 +55,17 @@ class StoreCorrupt(StoreBroken):
     """The disk returned data that food did not write. This node must not vote with it."""
 
 
+class StoreUnreadable(StoreBroken):
+    """The disk failed to read a part of the store. That may be a bad sector, or may pass."""
+
+
+def is_read_error(error: BaseException) -> bool:
+    """Return whether an OS or SQLite error says that the device could not return the data."""
+    if isinstance(error, OSError):
+        return error.errno in READ_ERRNOS
+    return getattr(error, "sqlite_errorname", "") in ("SQLITE_IOERR_READ", "SQLITE_IOERR_CORRUPTFS")
+
+
 def describe(path: Path, error: Exception) -> str:
     """Format an OS or SQLite error as "path: error: remedy"."""
     if isinstance(error, OSError):
@@ -59,6 +74,17 @@ def describe(path: Path, error: Exception) -> str:
         name, what = getattr(error, "sqlite_errorname", ""), str(error)
     remedy = REMEDIES.get(name) or REMEDIES.get("_".join(name.split("_")[:2]))
     return f"{path}: {what}" + (f": {remedy}" if remedy else "")
+
+
+def describe_keys(keys: Sequence[bytes]) -> str:
+    """Name the first few of the keys, and count the others."""
+    named = ", ".join(repr(key[:KEY_CHARS_MAX])[1:] for key in keys[:KEYS_NAMED_MAX])
+    more = f" and {len(keys) - KEYS_NAMED_MAX:,} more" if len(keys) > KEYS_NAMED_MAX else ""
+    return f"the key{'s' * (len(keys) > 1)} {named}{more}"
+
+
+def salvage_advice(directory: Path) -> str:
+    return f"`food salvage --allow-damage {shlex.quote(str(directory))} FILE` saves what is left as a backup"
 
 
 def classify(path: Path, error: Exception) -> Exception:

@@ -52,6 +52,7 @@ class File:
     path: Path
     since: int  # this file and the later ones contain every change after this revision
     size: int
+    checksum: int = 0  # CRC of those `size` bytes
 
 
 class HistoryFiles:
@@ -75,6 +76,11 @@ class HistoryFiles:
     @property
     def size(self) -> int:
         return sum(file.size for file in self._files)
+
+    @property
+    def files(self) -> list[File]:
+        """The files that a restart would read, oldest first."""
+        return [*self._files]
 
     # --- Recovery at startup ---
 
@@ -124,12 +130,13 @@ class HistoryFiles:
                     return
                 data = data[: mark_end + CHECKSUM.size]
                 os.truncate(path, len(data))
-                self._checksum = crc32(data)
+                self._checksum = expected_checksum = crc32(data)
             elif not data or crc32(data) != expected_checksum:
                 self.unlogged_warning = f"{path} is damaged, or the file after it is missing"
                 return
-            _, _, follows, expected_checksum, since = HEADER.unpack_from(data)
-            self._files.appendleft(File(path, since, len(data)))
+            _, _, follows, earlier_checksum, since = HEADER.unpack_from(data)
+            self._files.appendleft(File(path, since, len(data), expected_checksum))
+            expected_checksum = earlier_checksum
             yield _unpacked(since, data)
             if not follows:
                 return
@@ -209,7 +216,7 @@ class HistoryFiles:
         return descriptor
 
     def _write(self, descriptor: int, data: bytes | memoryview) -> None:
-        self._checksum = crc32(data, self._checksum)
+        self._checksum = self._files[-1].checksum = crc32(data, self._checksum)
         self._files[-1].size += len(data)
         left = memoryview(data)
         while left:

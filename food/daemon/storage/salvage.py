@@ -22,7 +22,7 @@ from food.core.state.machine import State
 from food.core.state.rows import Row, StateBuilder
 from food.daemon.storage.database import Database
 from food.daemon.storage.errors import StoreBroken, classify
-from food.daemon.storage.segments import Segments
+from food.daemon.storage.segments import Segments, StateRow
 from food.daemon.storage.store import FORMAT, FORMATS_READ, Store
 
 
@@ -53,6 +53,9 @@ class DiskRows(MutableMapping[bytes, Row]):
     def add_if_absent(self, key: bytes, row: Row | None) -> bool:
         """Insert a row unless its key was already added, and return whether it was inserted."""
         return bool(self._execute("INSERT OR IGNORE INTO rows VALUES (?, ?)", (key, row)).rowcount)
+
+    def has_row_or_deletion(self, key: bytes) -> bool:
+        return self._execute("SELECT 1 FROM rows WHERE key = ?", (key,)).fetchone() is not None
 
     def drop_deleted(self) -> None:
         for (key,) in self._execute("SELECT key FROM rows WHERE typeof(row) = 'null'"):
@@ -146,7 +149,7 @@ class Salvage(Store):
             raise StoreBroken(
                 f"{self.path} does not exist: the path must be food's data directory, such as /var/lib/food/food"
             )
-        self._db = Database(self.path)
+        self._db = self._database()
         self._state = _DiskState()
         self._members: MemberList | None = None
         with contextlib.closing(self._db):
@@ -175,6 +178,12 @@ class Salvage(Store):
         self.has_temporary_root = has_temporary_root(self._state)  # an unfinished restore made the shared key root
         self.leased_keys = count_leased_keys(self._state.leases)
 
+    def _database(self) -> Database:
+        return Database(self.path)
+
+    def _segment_rows(self) -> Iterator[StateRow]:
+        return Segments(self._db).newest_first()
+
     def _read_state(self) -> None:
         """Copy each key's newest row to the scratch database, and restore the rest of the state in memory."""
         stored_format = self._get_meta("format")
@@ -185,7 +194,7 @@ class Salvage(Store):
         self._run_sqlite_quick_check()
         builder = StateBuilder()
         has_segments = stored_format >= FORMAT
-        stored_rows = Segments(self._db).newest_first() if has_segments else self._db.execute("SELECT * FROM state")
+        stored_rows = self._segment_rows() if has_segments else self._db.execute("SELECT * FROM state")
         for key, value, *numbers in stored_rows:
             row = None if value is None else Row.of(key, value, *numbers)
             is_newest = self.rows.add_if_absent(key, row)

@@ -7,15 +7,18 @@ would rewrite a page (Rosenblum and Ousterhout, The Design and Implementation of
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import sqlite3
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any
 
 import msgpack
 
 from food.core.state.machine import Changes
-from food.core.state.rows import StateBuilder, stored_rows
+from food.core.state.rows import Row, StateBuilder, is_intact, stored_rows
 from food.daemon.storage.database import Database, checksum, verify
+from food.daemon.storage.errors import describe_keys
+from food.shared.wire.unpack import is_int64, is_uint63
 
 SEGMENT_ROWS_MAX = 1_000
 SEGMENT_BYTES_MAX = 1024 * 1024
@@ -42,9 +45,17 @@ class Segments:
     def __init__(self, db: Database, table: str = "segments"):
         self._db = db
         self._table = table
-        self._last_segment_number = 0
+        self._first_segment_number, self._last_segment_number = 1, 0  # the numbers between them have no gap
         self.stored_bytes = 0
         self._live_bytes = 0  # what the state itself took at the last flush
+        # What the sweep has found. It then stops for good, because either copy may be the last good one of a row.
+        self.disk_damage = ""
+        self.keys_damaged_in_memory: list[bytes] = []
+
+    @property
+    def numbers(self) -> range:
+        """The numbers of the segments that the table must hold."""
+        return range(self._first_segment_number, self._last_segment_number + 1)
 
     def recover(self) -> StateBuilder:
         """Read all stored keys, and return a state builder with the newest row of each key that is not deleted.
@@ -54,7 +65,7 @@ class Segments:
         builder, deleted = StateBuilder(), set[bytes]()
         self.stored_bytes = 0
         for number, data, stored_sum in self._newest_segments():
-            self._last_segment_number = max(self._last_segment_number, number)
+            self._first_segment_number, self._last_segment_number = number, max(self._last_segment_number, number)
             self.stored_bytes += len(data)
             rows = reversed(_unpack(number, data, stored_sum))  # so that a repeated key keeps its first row
             newest = {row[KEY]: row for row in rows if row[KEY] not in builder.rows and row[KEY] not in deleted}
@@ -71,6 +82,31 @@ class Segments:
         """
         for segment in self._newest_segments():
             yield from _unpack(*segment)
+
+    def unverified_newest_first(self) -> Iterator[tuple[int, bool, list[StateRow] | None]]:
+        """Yield each segment's number, whether its checksum matches, and its rows, or None if it cannot be decoded.
+
+        Segments that SQLite cannot read are yielded with None, too.
+        """
+        query = f"SELECT (SELECT min(number) FROM {self._table}), (SELECT max(number) FROM {self._table})"
+        first, number = self._db.execute(query).fetchone()
+        while first is not None and number >= first:
+            yield number, *self._read_unverified(number)
+            self._db.feed_watchdog()
+            try:
+                query = f"SELECT max(number) FROM {self._table} WHERE number < ?"
+                earlier = self._db.execute(query, number).fetchone()[0]
+            except sqlite3.DatabaseError:
+                earlier = None
+            number = earlier if earlier is not None and earlier < number else number - 1
+
+    def _read_unverified(self, number: int) -> tuple[bool, list[StateRow] | None]:
+        try:
+            query = f"SELECT data, sum FROM {self._table} WHERE number = ?"
+            data, stored_sum = self._db.execute(query, number).fetchone()
+            return stored_sum == checksum(number, data), _decode_unverified(data)
+        except (sqlite3.DatabaseError, TypeError):
+            return False, None
 
     def _newest_segments(self) -> Iterator[tuple[int, bytes, bytes]]:
         return self._db.execute(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC")
@@ -102,11 +138,17 @@ class Segments:
         collection.
         """
         self._db.execute(f"ALTER TABLE {self._table} RENAME TO {table}")
-        self._table, self._live_bytes = table, self.stored_bytes
+        self._table = table
+        self.mark_all_live()
+
+    def mark_all_live(self) -> None:
+        self._live_bytes = self.stored_bytes
 
     # --- Sweeping ---
 
     def needs_sweep(self, thorough: bool) -> bool:
+        if self.disk_damage or self.keys_damaged_in_memory:
+            return False
         low = thorough or self._db.low_on_space
         multiple, slack = (STORED_LOW_SPACE_MAX, SLACK_LOW_SPACE_BYTES) if low else (STORED_MAX, SLACK_BYTES)
         return self.stored_bytes > multiple * self._live_bytes + slack
@@ -119,6 +161,8 @@ class Segments:
 
         A row is current if its revision is that of the key in the state. Then no other segment has it, and the key is
         not among the changes. A deletion in the oldest segment hides nothing older, so it is dropped.
+
+        A segment is kept if it is damaged, or if the row in memory that supersedes one of its rows is.
         """
         current = changes.live
         self._live_bytes = changes.live_bytes + ROW_BYTES * len(current)
@@ -128,14 +172,25 @@ class Segments:
         drop_budget_bytes = DROP_BYTES_MAX if thorough else 0  # extra, for segments without current rows
         while self.needs_sweep(thorough) and budget_bytes > 0:
             query = f"SELECT number, data, sum FROM {self._table} ORDER BY number LIMIT 1"
-            number, data, stored_sum = self._db.execute(query).fetchone()
-            current_rows = [
-                row
-                for row in _unpack(number, data, stored_sum)
-                if (live := current.get(row[KEY])) and live.revision == row[REVISION] and row[KEY] not in changes.rows
-            ]
+            try:
+                number, data, stored_sum = self._db.execute(query).fetchone()
+                rows = _unpack(number, data, stored_sum)
+            except (ValueError, TypeError) as error:  # a damaged column may have another type
+                self.disk_damage = str(error)
+                break
+            current_rows, superseded_keys = [], set[bytes]()
+            for row in rows:
+                if (key := row[KEY]) not in changes.rows:  # the core has verified those
+                    if (live := current.get(key)) and live.revision == row[REVISION]:
+                        current_rows.append(row)
+                    else:
+                        superseded_keys.add(key)
+            self.keys_damaged_in_memory = sorted(key for key in superseded_keys if _is_damaged(key, current))
+            if self.keys_damaged_in_memory:
+                break
             kept += current_rows
             self._db.execute(f"DELETE FROM {self._table} WHERE number = ?", number)
+            self._first_segment_number = number + 1
             self.stored_bytes -= len(data)
             if not current_rows and drop_budget_bytes > 0:
                 drop_budget_bytes -= len(data)
@@ -143,6 +198,41 @@ class Segments:
                 budget_bytes -= len(data)
             self._db.feed_watchdog()
         return kept
+
+
+class _AnyKeyWithHashOf(bytes):
+    """A key that finds a dictionary's entry even if the entry's own key has changed since it was inserted."""
+
+    __slots__ = ()
+    __hash__ = bytes.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        return True
+
+
+def _is_damaged(key: bytes, rows: Mapping[bytes, Row]) -> bool:
+    """Return whether the row of `key` in memory is damaged, or only seems deleted because its key is damaged."""
+    if row := rows.get(key):
+        return not is_intact(key, row)
+    row = rows.get(_AnyKeyWithHashOf(key))
+    return row is not None and is_intact(key, row)
+
+
+def _decode_unverified(data: bytes) -> list[StateRow] | None:
+    """Return the well-formed rows of a segment that may be damaged, or None if it cannot be decoded."""
+    try:
+        return [row for row in msgpack.unpackb(data, use_list=False) if _is_well_formed(row)]
+    except (ValueError, TypeError):
+        return None
+
+
+def _is_well_formed(row: object) -> bool:
+    match row:
+        case (bytes(), None, 0):
+            return True
+        case (bytes(), bytes(), *numbers) if len(numbers) in (1, 4):
+            return all(map(is_uint63, numbers[:3])) and all(map(is_int64, numbers[3:]))
+    return False
 
 
 def _pack(rows: Iterable[StateRow]) -> Iterator[bytes]:
@@ -160,6 +250,11 @@ def _pack(rows: Iterable[StateRow]) -> Iterator[bytes]:
 
 
 def _unpack(number: int, data: bytes, stored_sum: bytes) -> tuple[StateRow, ...]:
-    verify(number, data, stored_sum, f"segment {number} of the state")
+    try:
+        verify(number, data, stored_sum, f"segment {number} of the state")
+    except ValueError as error:
+        if keys := [row[KEY] for row in _decode_unverified(data) or ()]:
+            raise ValueError(f"{error}; it holds {describe_keys(keys)}") from None
+        raise
     rows: tuple[StateRow, ...] = msgpack.unpackb(data, use_list=False)
     return rows

@@ -31,6 +31,15 @@ def find_damage(path: Path) -> int | None:
     return _Wal(wal).find_damage() if len(wal) > _HEADER.size else None
 
 
+def find_bad_committed_frame(wal: bytes) -> tuple[int, list[int]] | None:
+    """Return the offset of the first bad frame up to the last commit, and the log's salts; None if there is none.
+
+    This is for the log of a running process, so unlike `find_damage` it includes the last transaction. A frame that is
+    being written looks bad, too: only the same result after the writer's current transaction proves damage.
+    """
+    return _Wal(wal).find_bad_committed_frame() if len(wal) > _HEADER.size else None
+
+
 def rewrite(path: Path) -> None:
     """Rewrite the write-ahead log with its own content, and sync it.
 
@@ -69,6 +78,13 @@ class _Wal:
                 return next((early for early in frames if early <= offset and not self.is_good(early)), None)
             valid_frame_follows = valid_frame_follows or self.is_good(offset)
         return None
+
+    def find_bad_committed_frame(self) -> tuple[int, list[int]] | None:
+        if not self._header_good:
+            return 0, self._salts
+        frames = self.frames()
+        end = next((offset for offset in reversed(frames) if self._is_commit(offset)), 0)
+        return next(((offset, self._salts) for offset in frames if offset <= end and not self.is_good(offset)), None)
 
     def frames(self) -> range:
         """Return the offsets of all complete frames."""

@@ -7,6 +7,7 @@ discarded, because the sender starts over.
 
 from __future__ import annotations
 
+from food.core.raft.messages import START
 from food.core.raft.snapshot import SnapshotHeader, StagedChunk
 from food.daemon.storage.database import Database
 from food.daemon.storage.segments import Segments
@@ -28,10 +29,12 @@ class Staging:
         self._segments = Segments(db, "staged_segments")
         self._records = self._keys = 0
         self._discarded: list[str] = []
+        self.is_receiving = False  # a part of a snapshot is staged
 
     def add(self, chunk: StagedChunk) -> None:
         if chunk.number == 0:
             self._begin()
+            self.is_receiving = chunk.at != START  # that position only discards the staged chunks
         self._segments.append(chunk.rows)
         self._db.replace_rows("staged_sessions", chunk.records)
         self._records += len(chunk.records)
@@ -50,6 +53,7 @@ class Staging:
         assert staged == announced, f"snapshot has {staged} (sessions and leases, keys), but announced {announced}"
         self._discard_table("segments")
         self._db.execute("DROP TABLE sessions")
+        self.is_receiving = False
         self._segments.rename("segments")
         self._db.execute("ALTER TABLE staged_sessions RENAME TO sessions")
         installed, self._segments = self._segments, Segments(self._db, "staged_segments")

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import sqlite3
 import sys
 import time
@@ -74,6 +75,8 @@ KIND = itemgetter(Entry._fields.index("kind"))
 PROMOTION_HISTORY = "promotions"  # in `meta`: the most recent promotions, for operators
 QUARANTINE_PREFIX = "set-aside-"  # prefix of the directories of quarantined stores
 WAS_EMPTY_FILE = "was-empty"  # marker file in such a directory: the store held no log
+REWRITE_DIRECTORY = "rewriting"  # holds the unfinished result of food/daemon/storage/rewrite.py
+REWRITTEN_FILE = "food.db.new"  # the finished result, for the moment in which it replaces the database
 KNOWN_START_PREFIX = "seen "  # prefix in `meta`, followed by another store's ID: its known (starts, incarnation)
 
 
@@ -116,7 +119,11 @@ class Store:
         self.defragment_error = ""  # why the last defragmentation failed
         self._flushed_bytes = 0  # the part of `written_bytes` that the state's tables reflect
         self._format = FORMAT
+        self._base_index = 0  # the log on disk begins after it. After a rewrite, the log in memory begins earlier
+        self._finish_replacement()
         self.recovered = self._open(node)
+        self.flushed_index = self.recovered.state.applied  # the state's tables reflect the log up to here
+        self._discard_rewrite()  # only now that this process holds the lock
         self.history = HistoryFiles(directory, self.recovered.member.store)
         self.recovered.state.recent.resize(self.budget.history)
         # An import has no history. Files from before it may have outlived a snapshot, and would not fit its rows.
@@ -125,6 +132,24 @@ class Store:
         self._db.feed_watchdog = feed_watchdog
 
     # --- Opening ---
+
+    def _discard_rewrite(self) -> None:
+        shutil.rmtree(self.path.with_name(REWRITE_DIRECTORY), ignore_errors=True)
+        with contextlib.suppress(OSError):
+            self.path.with_name(REWRITTEN_FILE).unlink()
+
+    def _finish_replacement(self) -> None:
+        """Move a rewritten database into place if the damaged one has been deleted. Raises StoreBroken."""
+        directory = self.path.parent
+        try:
+            if (directory / REWRITTEN_FILE).exists() and not self.path.exists():
+                for name in FILES[1:]:  # SQLite would apply the old write-ahead log to the new database
+                    (directory / name).unlink(missing_ok=True)
+                sync_path(directory)
+                os.rename(directory / REWRITTEN_FILE, self.path)
+                sync_path(directory)
+        except OSError as error:
+            raise StoreBroken(describe(self.path, error)) from error
 
     def _open(self, node: str) -> Recovered:
         try:
@@ -365,7 +390,7 @@ class Store:
             self._put_meta(PROMOTION_HISTORY, save.promotions)
         if changes := save.changes:
             self._flush_state(changes)
-        if save.compact:
+        if save.compact and save.compact[0].index >= self._base_index:
             position, members = save.compact
             # The condition on `last` would suffice, but only `first` is indexed. Rows do not overlap.
             self._db.execute("DELETE FROM log WHERE first <= ?1 AND last <= ?1", position.index)
@@ -387,7 +412,9 @@ class Store:
         A row that also holds earlier entries is rewritten with only those.
         """
         self._db.execute("DELETE FROM log WHERE first >= ?", index)
-        for first, data in self._db.execute("SELECT first, data FROM log WHERE last >= ?", index).fetchall():
+        straddling = self._db.execute("SELECT first, data, sum FROM log WHERE last >= ?", index).fetchall()
+        for first, data, stored_sum in straddling:
+            verify(first, data, stored_sum, f"the log entries from {first} on")  # or damage would get a valid checksum
             self._db.execute("DELETE FROM log WHERE first = ?", first)
             self._append([entry for entry in unpack_log_row(first, data)[1] if entry.index < index], commit)
 
@@ -418,10 +445,12 @@ class Store:
             self._raise_format_for_version(metadata.log_version)
             fields += [metadata.log_version, metadata.compacted]
         self._put_meta("state", fields)
+        self.flushed_index = applied
 
     def _put_base(self, position: Position, members: MemberList) -> None:
         self._raise_format_for_members(members)
         self._put_meta("base", [position, pack_members(members)])
+        self._base_index = position.index
 
     def _get_meta(self, name: str) -> Any:
         row = self._db.execute("SELECT value, sum FROM meta WHERE name = ?", name).fetchone()
@@ -496,6 +525,49 @@ class Store:
         self._db.low_on_space = low
         few_inodes = file_system.f_files > 0 and file_system.f_favail < INODES_MIN  # btrfs has 0 of 0
         return Space(left, reserve, low, few_inodes, free)
+
+    # --- For the scrubber (food/daemon/scrub) ---
+
+    @property
+    def database(self) -> Database:
+        return self._db
+
+    @property
+    def segments(self) -> Segments:
+        return self._segments
+
+    @property
+    def is_receiving_snapshot(self) -> bool:
+        return self._staging.is_receiving
+
+    def replace_database(self, rewritten: Store) -> None:
+        """Delete this store's damaged database, and continue with that of `rewritten`, which must be closed.
+
+        Nothing is read from the damaged files. After a crash, the next start finds either them or the new database.
+        Raises StoreBroken, after which the process must exit.
+        """
+        try:
+            os.rename(rewritten.path, self.path.with_name(REWRITTEN_FILE))
+            sync_path(self.path.parent)
+            self.path.unlink()
+            sync_path(self.path.parent)
+            with defragmenter.feeding_watchdog(self._db):  # the file system now frees a file of any size
+                self._db.close()
+            self._finish_replacement()
+            rewritten._db.path, rewritten._db.feed_watchdog = self.path, self._db.feed_watchdog
+            rewritten._db.checkpoints = self._db.checkpoints + 1
+            self._db, self._segments, self._staging = rewritten._db, rewritten._segments, rewritten._staging
+            self._db.open()
+            self._db.execute("BEGIN EXCLUSIVE")
+            self._put_meta("format", rewritten._format)  # any write creates the write-ahead log
+            self._db.execute("COMMIT")
+            sync_path(self.path.parent)
+            self._db.record_file_identities()
+        except (sqlite3.Error, OSError) as error:
+            raise StoreBroken(f"replacing the damaged database failed: {describe(self.path, error)}") from error
+        self._format, self._base_index = rewritten._format, rewritten._base_index
+        self.flushed_index = rewritten.flushed_index
+        self._discard_rewrite()
 
     def close(self) -> None:
         self._db.close()

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgpack
 import pytest
+from support.bit_flips import flip_bit
 from support.commands import command, put
 from support.long import size
 from support.stores import ONE, applied
@@ -17,7 +18,6 @@ from food.core.raft.messages import Entry, Kind
 from food.core.raft.ready import Save
 from food.core.state.machine import State
 from food.daemon.storage import segments
-from food.daemon.storage.errors import StoreCorrupt
 from food.daemon.storage.store import Store
 
 
@@ -111,7 +111,26 @@ def test_damage_to_a_segment_is_noticed_when_it_is_swept(tmp_path: Path, monkeyp
     with closing(Store(tmp_path, "n1")) as store:
         store.save(save)
         store._db.execute("UPDATE segments SET data = x'90' WHERE number = 1")
-        with pytest.raises(StoreCorrupt, match="segment 1"):
-            for index in range(301, 3_000):
-                state.apply(index, put(b"k7", b"%d" % index))
-                store.save(Save(changes=state.take_changes(), commit=300))
+        overwrite_until_swept(store, state)
+        assert "segment 1" in store.segments.disk_damage and store.segments.numbers[0] == 1 and not store.sweep_due
+
+
+@pytest.mark.parametrize("part", ["revision", "key"])
+def test_the_sweep_keeps_a_row_that_only_seems_obsolete(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, part: str
+) -> None:
+    monkeypatch.setattr(segments, "SLACK_BYTES", 0)
+    state, save = applied(300)
+    with closing(Store(tmp_path, "n1")) as store:
+        store.save(save)
+        key = next(key for key in state.rows if key == b"k42")
+        flip_bit(*((key, -1) if part == "key" else (state.rows[key], 8 * 15)))
+        overwrite_until_swept(store, state)
+        assert store.segments.keys_damaged_in_memory == [b"k42"] and not store.segments.disk_damage
+        assert store.segments.recover().rows[b"k42"].value == b"v42"
+
+
+def overwrite_until_swept(store: Store, state: State) -> None:
+    for index in range(301, 320):
+        state.apply(index, put(b"k7", b"%d" % index * 500))
+        store.save(Save(changes=state.take_changes(), commit=300))

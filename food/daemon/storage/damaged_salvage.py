@@ -1,0 +1,138 @@
+"""Reads what is left of a damaged store, for `food salvage --allow-damage`, and records what cannot be trusted."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import sqlite3
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import msgpack
+
+from food.core.raft.messages import Entry, Epoch, Position
+from food.core.state.leases import unpack_record
+from food.core.state.machine import IMPORT, USERS, State
+from food.core.state.rows import StateBuilder, StateMetadata, is_same_hash
+from food.daemon.storage import sqlite_wal
+from food.daemon.storage.database import FILES, Database, checksum
+from food.daemon.storage.errors import StoreCorrupt
+from food.daemon.storage.salvage import DiskRows, Salvage, ScratchFailed
+from food.daemon.storage.segments import KEY, Segments, StateRow
+from food.daemon.storage.store import unpack_log_row
+
+# The start of every store's file: SQLite's signature, and at offset 18 the versions that select a write-ahead log.
+SIGNATURE, WAL_VERSIONS, WAL_VERSIONS_OFFSET = b"SQLite format 3\0", b"\2\2", 18
+
+
+class _UncheckedDatabase(Database):
+    def _check_wal(self) -> None:
+        pass
+
+
+class DamagedSalvage(Salvage):
+    """A `Salvage` that continues after damage. It works on a copy, because SQLite drops a damaged write-ahead log.
+
+    Afterward, `suspect_keys` has the keys that were read from a damaged segment, and `losses` describes other damage.
+    Both are empty if the damage did not affect the result.
+    """
+
+    def __init__(self, directory: Path, rows: DiskRows, scratch: Path):
+        self.suspect_keys: set[bytes] = set()
+        self.losses: list[str] = []
+        self._copy = scratch / FILES[0]
+        super().__init__(directory, rows)
+
+    def _database(self) -> Database:
+        try:
+            for name in FILES[:2]:
+                with contextlib.suppress(FileNotFoundError):
+                    shutil.copyfile(self.path.with_name(name), self._copy.with_name(name))
+            with self._copy.open("r+b") as file:
+                file.write(SIGNATURE)
+                file.seek(WAL_VERSIONS_OFFSET)
+                file.write(WAL_VERSIONS)
+        except OSError as error:
+            raise ScratchFailed(str(error)) from error
+        if sqlite_wal.find_damage(self._copy.with_name(FILES[1])) is not None:
+            self.losses.append("the write-ahead log is damaged, so the latest writes are missing")
+        return _UncheckedDatabase(self._copy)
+
+    def _run_sqlite_quick_check(self) -> None:
+        try:
+            super()._run_sqlite_quick_check()
+        except (ValueError, sqlite3.DatabaseError):
+            self.losses.append("SQLite's own pages are damaged, so the latest writes may be missing")
+
+    def _get_meta(self, name: str) -> Any:
+        try:
+            return super()._get_meta(name)
+        except ValueError as error:
+            row = self._db.execute("SELECT value FROM meta WHERE name = ?", name).fetchone()
+            if row is None:
+                raise StoreCorrupt(f"{self.path}: {error}") from None
+            self.losses.append(f"{error}, so the revision and the position may be wrong")
+            return msgpack.unpackb(row[0])
+
+    def _segment_rows(self) -> Iterator[StateRow]:
+        for _, is_intact, rows in Segments(self._db).unverified_newest_first():
+            if not is_intact:
+                self.suspect_keys |= {row[KEY] for row in rows or () if not self.rows.has_row_or_deletion(row[KEY])}
+            yield from rows or ()
+
+    def _restore_state(self, state: State, builder: StateBuilder) -> None:
+        """Restore the state from the intact records. If it has the stored hash, no key is suspect after all."""
+        with contextlib.suppress(sqlite3.DatabaseError, TypeError):  # the quick check has reported that
+            for number, data, stored_sum in self._db.execute("SELECT id, data, sum FROM sessions"):
+                if stored_sum == checksum(number, data):
+                    builder.records[number] = data
+                elif number == USERS:
+                    self.losses.append("the users and roles are lost, so a restore leaves authentication disabled")
+                elif number != IMPORT:
+                    self.losses.append("a client session or lease is lost, so its latest writes may be missing")
+        self._drop_keys_of_lost_leases(builder)
+        applied, revision, state_hash, *version_2_fields = self._get_meta("state")
+        metadata = StateMetadata(revision, int(state_hash, 16), *version_2_fields)
+        state.restore(applied, metadata, builder, verify=False)
+        if is_same_hash(state.hash, metadata.hash):
+            self.suspect_keys.clear()
+        else:
+            self.losses.append("the checksum over all keys does not match, so some are wrong, outdated or missing")
+
+    def _drop_keys_of_lost_leases(self, builder: StateBuilder) -> None:
+        """Remove the keys whose lease has no intact record. No key with a lease is saved anyway."""
+        leases = {
+            lease for number, data in builder.records.items() if number < 0 for lease in unpack_record(number, data)
+        }
+        for lease_id in builder.leased.keys() - leases:
+            for key in builder.leased.pop(lease_id):
+                del self.rows[key]
+
+    def _saved_entries(self) -> Iterator[tuple[int, tuple[Entry, ...]]]:
+        """Yield the rows of the log that the keys do not reflect yet, up to the first damaged one."""
+        next_index = self._state.applied + 1
+        start = "SELECT coalesce(max(first), 0) FROM log WHERE first <= ?"
+        query = f"SELECT first, data, sum FROM log WHERE first >= ({start}) ORDER BY first"
+        try:
+            for first, data, stored_sum in self._db.execute(query, next_index):
+                if stored_sum != checksum(first, data):
+                    continue  # if its entries are needed, the next row or the log's end shows that
+                if first > next_index:
+                    break
+                commit, entries = unpack_log_row(first, data)
+                next_index = max(next_index, entries[-1].index + 1)
+                yield commit, entries
+            is_complete = next_index > (self._db.execute("SELECT max(last) FROM log").fetchone()[0] or 0)
+        except (sqlite3.DatabaseError, TypeError):
+            is_complete = False
+        if not is_complete:
+            self.losses.append(f"the log is damaged, so the writes from entry {next_index} on are missing")
+
+    def _apply_log(self) -> Position:
+        (epoch, _), _ = self._get_meta("base")
+        for _, entries in self._saved_entries():
+            for entry in entries:
+                epoch = entry.epoch
+                self._apply(entry)
+        return Position(Epoch(*epoch), self._state.applied)
