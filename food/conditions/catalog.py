@@ -117,6 +117,24 @@ class Code(Enum):
         "{node} was reported as stopped by Pacemaker while food still ran there",
         "{restart}see the system log there", doc="Pacemaker showed food as stopped on a node where it still answered.")
 
+    # --- The witness. These also block a failover. ---
+
+    WITNESS_UNREACHABLE = Entry(Kind.WITNESS, WARNING, "{node} cannot reach its witness ({detail})",
+        "check the witness and the network", doc="A healthy pair and a node that is ALONE keep serving.")
+    WITNESS_RECORD_LOST = Entry(Kind.WITNESS, WARNING, "the witness of {node} has no record of this cluster",
+        "replace the witness, see handbook/guides/third-machine.md",
+        doc="The record is missing or damaged, or another cluster uses the same file.")
+    WITNESS_DIFFERS = Entry(Kind.WITNESS, WARNING, "the parameter witness on {node} is not in effect",
+        "start food on both nodes, with the same witness file",
+        doc="A pair adds, replaces or removes its witness only when both nodes agree.")
+    WITNESS_REFUSES = Entry(Kind.WITNESS, WARNING,
+        "the witness does not let {here} continue alone, because {node} may have newer writes",
+        "start food on {node}, or check the network",
+        doc="If you cannot start the peer, see"
+            " [two nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).")
+    WITNESS_RECORD_OPEN = Entry(Kind.WITNESS, WARNING, "the witness may still let an abandoned node continue alone",
+        "keep that node off", doc="After `foodctl member survive`, this lasts until the witness has answered.")
+
     # --- A node that cannot be promoted ---
 
     STARTING = Entry(Kind.ROLE, WARNING, "starting", doc="The daemon has just started.")

@@ -30,6 +30,7 @@ class Kind(StrEnum):
     INODES = "inodes"
     LINKS = "links"
     FENCING = "fencing"
+    WITNESS = "witness"
     RESOURCE = "resource"
     PACEMAKER = "pacemaker"
     GUARDIAN = "guardian"  # parameters, files and the gateway

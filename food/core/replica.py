@@ -75,7 +75,7 @@ from food.core.requests.watches import NOT_FOLLOWING, Watches
 from food.core.roles import two_members
 from food.core.roles.backup import Backup
 from food.core.roles.candidate import Candidate
-from food.core.roles.primary import Primary
+from food.core.roles.primary import HEARTBEAT_MS, Primary
 from food.core.state.callers import ROOT
 from food.core.state.commands import NeedsVersion
 from food.core.state.machine import Result
@@ -96,6 +96,7 @@ class Replica:
         self.local = local
         self.peers = Peers(local)  # polls the other nodes
         self.pair = Pair(local, self.peers)  # decides when one of two members may continue alone
+        self.witness = self.pair.witness
         self.divergence = Divergence(local, now_ms)  # compares state hashes with the peers
         self.quota = Quota(local)
         self.donor = Donor(local, self.peers)  # sends entries and snapshots to lagging nodes
@@ -436,6 +437,8 @@ class Replica:
             refused_bytes=self.quota.refused_bytes,  # the last write refused for the quota, so backups show "full" too
             independent=local.is_quorum(reached_stores - {sender.store}),  # could we replace a stalled primary?
             boot=self.environment.boot,
+            witness=self.witness.offered_id,
+            renounced=self.witness.renounced_number,
         )
         local.outbox.send(sender.node, self.add_health(reply))
         accepts_new_fields = poll.incarnation.endswith(ACCEPTS_NEW_FIELDS)
@@ -635,8 +638,14 @@ class Replica:
         if self.primary:
             self._tick_primary(self.primary, now_ms)
         self.commit_stall.tick(self.primary, now_ms)
+        self._tick_witness(now_ms)
         self._record_serving_primary(now_ms)
         self._update_score(now_ms, role_changed=self._log_role_change(now_ms))
+
+    def _tick_witness(self, now_ms: int) -> None:
+        leads = self.primary is not None and not self.primary.draining
+        wants_claim = (leads or self.candidate is not None) and self.pair.is_peer_gone(now_ms)
+        self.witness.tick(now_ms, wants_claim=wants_claim, is_serving=self.role == Role.PRIMARY)
 
     def _record_serving_primary(self, now_ms: int) -> None:
         if self.primary and self.primary.serving:
@@ -695,6 +704,15 @@ class Replica:
             last_chunk, self._deferred_final_chunk = self._deferred_final_chunk, None
             self._on_fetched(*last_chunk, now_ms)
         return self.local.take_ready(now_ms)
+
+    def prepare_exit(self, now_ms: int) -> bool:
+        """Prepare for a clean stop, and return whether something must be saved before the goodbye is sent."""
+        follows_primary = self.backup is not None and now_ms - self.backup.received_ms <= 2 * HEARTBEAT_MS
+        return self.pair.renounce_before_exit(follows_primary=follows_primary)
+
+    def goodbye(self) -> Goodbye:
+        """Return the last message of this process. Call this only when nothing waits to be saved."""
+        return Goodbye(self.local.incarnation, self.witness.renounced_number)
 
     def saved(self, now_ms: int) -> None:
         """Tell the candidate or primary that the last disk write is durable, so that it counts its own vote or log."""

@@ -21,7 +21,7 @@ from food.conditions.quota import DiskSpace
 from food.core import iteration
 from food.core.environment import Environment
 from food.core.memory_budget import MIB
-from food.core.raft.messages import Ack, Goodbye, Message
+from food.core.raft.messages import Ack, Message
 from food.core.raft.ready import Save, Severity
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
@@ -210,6 +210,8 @@ class Daemon:
                 if agent_requests.has_pending_action:
                     ticks.wake()
                 ticks.on_tick()
+        if replica.prepare_exit(now_ms := self._clock.read()):
+            self._save_send_and_reply(now_ms)
         self.send_goodbye()
 
     def _sleep_s(self) -> float:
@@ -229,7 +231,7 @@ class Daemon:
     def send_goodbye(self) -> None:
         """Tell the peer of a two-node cluster that this process is exiting, so that it may continue alone."""
         for node in self.replica.pair.goodbye_recipients():
-            self.send(node, Goodbye(self.replica.local.incarnation))
+            self.send(node, self.replica.goodbye())
 
     def _receive(self, ready: set[Any], now_ms: int) -> None:
         """Handle the input of each socket in `ready`: first the guardian's, then the peers', clients' and agent's."""

@@ -53,8 +53,12 @@ class NodeHealth:
 
     def conditions(self, now_ms: int) -> list[Condition]:
         """Return the node's role and all of its health conditions, in the order of food-state."""
+        core, witness_problem = core_conditions(self, now_ms), self.replica.witness.problem()
+        if witness_problem and any(condition.code is witness_problem.code for condition in core):
+            witness_problem = None  # it is the reason why writes wait
         conditions = [
-            *core_conditions(self, now_ms),
+            *core,
+            witness_problem,
             false_proof_warning(self.replica, now_ms),
             self.misconfigured,
             self.agent_fault,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
+from food.conditions.entry import Kind
 from food.core.failover.promotion_score import Blocked, Obstacle, ScoreInputs, backup_score
 from food.core.raft import quorum
 from food.core.raft.bootstrap import HAD_STORE
@@ -168,6 +169,9 @@ def _explain_lost_stores(inputs: ScoreInputs, members: MemberList) -> Condition 
 
 
 def _explain_silent_peer(inputs: ScoreInputs) -> Condition:
+    if inputs.members and (refusal := inputs.witness_refusal):
+        text = f"writes wait: {inputs.silent_peer} is silent, and {refusal}"
+        return _explain_lost_stores(inputs, inputs.members) or Condition(refusal.code, text, Kind.ROLE)
     return PEER_SILENT[inputs.fencing](node=inputs.silent_peer)
 
 

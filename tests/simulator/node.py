@@ -11,7 +11,7 @@ from food.core.failover.promotion_score import DesiredScore
 from food.core.iteration import finish_iteration
 from food.core.memory_budget import LARGE
 from food.core.raft.membership import MembershipChange
-from food.core.raft.messages import Goodbye, Member, Message, PollReply
+from food.core.raft.messages import Member, Message, PollReply
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import LogTooNew, ReplicaState
 from food.core.replica import Replica, StoreUnusable
@@ -128,8 +128,11 @@ class Node:
     def stop(self) -> None:
         """Stop the process cleanly, sending its goodbye messages."""
         if self.replica and not self.frozen:
+            if self.replica.prepare_exit(self.now):
+                self.armed = None
+                finish_iteration(self.replica, self, self.now)
             for name in self.replica.pair.goodbye_recipients():
-                self.sim.carry(self, name, Goodbye(self.replica.local.incarnation))
+                self.sim.carry(self, name, self.replica.goodbye())
         self.crash()
 
     def crash(self) -> None:

@@ -179,7 +179,9 @@ class Simulation:
                 expected = isinstance(error, Violation)
                 self.note(self.invariants.at, broken if expected else "".join(traceback.format_exception(error)))
         history = self.clients.history.rows()
-        if broken is None and (why := linear.check(history, whole=self.versions is None)):
+        # Applications write too, and log version 2 gives an empty store a revision.
+        is_whole = self.versions is None and all(node.log_version == 1 for node in self.nodes)
+        if broken is None and (why := linear.check(history, whole=is_whole)):
             broken = f"Violation: what clients saw is not linearizable: {why}"
             self.note("", broken)
         network = self.network

@@ -93,6 +93,7 @@ class ScoreInputs(NamedTuple):
     refuses_bootstrap: bool = False  # this node had a store, and no operator has requested a bootstrap
     yield_reason: Condition | None = None  # why this primary offers its role although not isolated (commit_stall.py)
     has_yielded: bool = False  # it gave up the role after a commit stall, and no other node has taken it yet
+    witness_refusal: Condition | None = None  # why the witness would not let this member continue alone
 
     @property
     def responsive_nodes(self) -> set[str]:
@@ -223,6 +224,7 @@ class ScoreKeeper:
         if self._peers.awaits_peer_process_id:
             # No score yet: if the peer stopped now, Pacemaker would promote this node, and the promotion would fail.
             peers = {store: peer for store, peer in peers.items() if store not in local.voters}
+        silent_member = silent.member if (silent := pair.silent_peer(now_ms)) else pair.missing_peer()
         return ScoreInputs(
             role=role,
             lost_role=lost_role,
@@ -230,7 +232,7 @@ class ScoreKeeper:
             isolated=isolated,
             indispensable=needs_all or local.store in local.extra_quorum_stores,
             reaches_majority=local.is_quorum({local.store, *peers}),
-            silent_peer=silent.member.node if (silent := pair.silent_peer(now_ms)) else "",
+            silent_peer=silent_member.node if silent_member else "",
             fencing=pair.fencing,
             can_take_over=pair.can_take_over(),
             survive_requested=pair.forced_membership is not None,
@@ -248,6 +250,7 @@ class ScoreKeeper:
             unpaired_reason=pair.unpaired_reason,
             yield_reason=self._stall.why if self._stall.offers_primary_role else None,
             has_yielded=backup is None and self._stall.has_yielded(now_ms),
+            witness_refusal=pair.witness_refusal(),
         )
 
     def store_conflict(self, now_ms: int) -> Condition | None:

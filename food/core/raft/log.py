@@ -23,8 +23,10 @@ ENTRY_BYTES = 160  # memory overhead per entry
 def pack_members(members: MemberList) -> bytes:
     """Encode a member list as the data of a MEMBERS entry."""
     fields = [members.number, members.cluster, [list(member) for member in members.members]]
-    if members.away or members.replaces:  # omitted otherwise, because older versions reject these fields
+    if members.away or members.replaces or members.witness:  # omitted otherwise, because older versions reject them
         fields += [list(members.away), list(members.replaces)]
+    if members.witness:
+        fields.append(members.witness)
     packed: bytes = msgpack.packb(fields)
     return packed
 
@@ -34,10 +36,10 @@ def unpack_members(data: bytes) -> MemberList:
     match unpack_one(data, MEMBERS_MAX):
         case [number, str(cluster), [*members]] if is_uint63(number):
             return MemberList(number, cluster, tuple(map(_member, members)))
-        case [number, str(cluster), [*members], [*away], [*replaces]] if is_uint63(number) and all(
-            type(name) is str for name in away + replaces
+        case [number, str(cluster), [*members], [*away], [*replaces], *witness] if (
+            is_uint63(number) and len(witness) <= 1 and all(type(name) is str for name in away + replaces + witness)
         ):
-            return MemberList(number, cluster, tuple(map(_member, members)), tuple(away), tuple(replaces))
+            return MemberList(number, cluster, tuple(map(_member, members)), tuple(away), tuple(replaces), *witness)
     raise ValueError("malformed membership entry in the log: expected [version, cluster ID, members]")
 
 

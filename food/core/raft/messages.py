@@ -57,6 +57,7 @@ class MemberList(NamedTuple):
     members: tuple[Member, ...]
     away: tuple[str, ...] = ()  # nodes dropped when their peer continued alone; they rejoin automatically
     replaces: tuple[str, ...] = ()  # former cluster IDs, abandoned by `foodctl member survive`
+    witness: str = ""  # the ID of the witness that decides between two members: food/core/two_nodes/witness.py
 
     @property
     def stores(self) -> tuple[str, ...]:
@@ -163,6 +164,8 @@ class PollReply(NamedTuple):
     failover_blocker_code: str = ""
     condition_codes: tuple[str, ...] = ()
     boot: bytes = b""  # the boot token of the sender's node, if the parameter fenced_leases is set there
+    witness: str = ""  # the ID of the witness that the sender's parameter names: `Witness.offered_id`
+    renounced: int = 0  # the number of the last membership that the sender's store has renounced
 
 
 class Digest(NamedTuple):
@@ -185,6 +188,7 @@ class Goodbye(NamedTuple):
     """The last message of a process that shuts down cleanly; it proves that the process has terminated."""
 
     incarnation: str
+    renounced: int = 0  # as in PollReply
 
 
 # --- Promotion ---

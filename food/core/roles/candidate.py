@@ -304,7 +304,8 @@ class Candidate:
         )
         silent = ", ".join(sorted(expected_nodes - answered_nodes))
         step = "vote" if self.epoch else "pre-vote"
-        no_proof = NO_PROOF.get(self._pair.fencing, "")
+        refusal = self._pair.witness_refusal()
+        no_proof = f"; {refusal}" if refusal else NO_PROOF.get(self._pair.fencing, "")
         return f"no answer from {silent} ({step}){no_proof}" if silent else f"waiting for a majority ({step})"
 
     def _debug(self, text: str) -> None:

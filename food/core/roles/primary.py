@@ -266,6 +266,14 @@ class Primary:
         assert members.stores == (self._local.store,) and members.away
         self._append(Kind.MEMBERS, pack_members(members))
 
+    def renew_membership(self, witness: str) -> MemberList:
+        """Append and return a membership with the same members, the next number, and this witness."""
+        local, current = self._local, self._local.log.members
+        assert current is not None and self.serving and not local.members_pending
+        members = current._replace(number=current.number + 1, witness=witness)
+        self._append(Kind.MEMBERS, pack_members(members))
+        return members
+
     def negotiate_log_version(self, peer_versions: Mapping[str, int], demanded: int = 0) -> None:
         """Raise the log's format version to the newest that all members support; `peer_versions` is by store ID.
 

@@ -6,12 +6,17 @@ from food.core.raft.membership import RESPONSIVE_MS
 from food.core.raft.messages import Member, MemberList
 from food.core.raft.peers import Peers
 from food.core.raft.replica_state import ReplicaState
-from food.core.roles.primary import Primary
+from food.core.roles.primary import HEARTBEAT_MS, Primary
+from food.core.state.commands import WITNESS_VERSION
 from food.core.two_nodes.pair import Pair
+from food.shared.wire.witness import UNKNOWN_WITNESS
+
+# Neither member can continue alone until a renewed membership is committed, so the peer must have answered just before.
+RENEWAL_SILENCE_MS_MAX = 2 * HEARTBEAT_MS
 
 
 def update_membership(primary: Primary, local: ReplicaState, peers: Peers, pair: Pair, now_ms: int) -> None:
-    """Drop a peer that has terminated, add back one that has returned, or undo a rejoin that does not commit."""
+    """Drop a peer that has terminated, add back one that has returned, undo a rejoin, or update the witness."""
     if alone := pair.membership_without_peer(now_ms):
         pair.on_continue_alone(alone)
         primary.force_membership(alone)
@@ -27,6 +32,33 @@ def update_membership(primary: Primary, local: ReplicaState, peers: Peers, pair:
         text = f"{', '.join(alone.away)} failed to rejoin in time, continuing ALONE"
         local.outbox.log("warning", f"member list version {alone.number}: {text}")
         primary.force_membership(alone)
+    elif (witness := _next_witness(primary, local, pair, now_ms)) is not None:
+        _renew_membership(primary, local, peers, witness)
+
+
+def _next_witness(primary: Primary, local: ReplicaState, pair: Pair, now_ms: int) -> str | None:
+    """Return the witness of the next membership if the pair needs a new one, else None (protocol.md, T19).
+
+    It does if both members' parameters name another witness, or if only one of them could go on alone from this one.
+    """
+    members, peer = local.log.members, pair.paired_peer()
+    if members is None or peer is None or local.members_pending or not primary.serving:
+        return None
+    if now_ms - primary.last_ack_ms(peer.member.store) > RENEWAL_SILENCE_MS_MAX:
+        return None
+    offered = pair.witness.offered_id
+    if offered == peer.reply.witness and offered not in (UNKNOWN_WITNESS, members.witness):
+        return offered
+    return members.witness if pair.witness.is_decided(members) else None
+
+
+def _renew_membership(primary: Primary, local: ReplicaState, peers: Peers, witness: str) -> None:
+    if witness and primary.log_version < WITNESS_VERSION:
+        primary.negotiate_log_version(peers.log_versions, WITNESS_VERSION)
+        return
+    members = primary.renew_membership(witness)
+    change = f"uses the witness {witness}" if witness else "no longer uses a witness"
+    local.outbox.log("notice", f"member list version {members.number}: the pair {change}")
 
 
 def _rejoining_member(primary: Primary, local: ReplicaState, peers: Peers, pair: Pair, now_ms: int) -> Member | None:

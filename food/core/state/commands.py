@@ -28,14 +28,15 @@ BATCHED_QUERIES_MAX = 4  # queries in one request, which all see the same state
 
 # The newest log version that this release can apply. Any change to a command's effect needs a new version, even a
 # new value of a limit that `State.apply` checks. Otherwise nodes of different releases would diverge.
-LOG_VERSION = 6
+LOG_VERSION = 7
 # The primary raises the log to these versions only when they are needed. Until then, nodes can be downgraded.
-ON_DEMAND_VERSION, REPLACE_VERSION, LEASE_OWNERS_VERSION = 4, 5, 6
+ON_DEMAND_VERSION, REPLACE_VERSION, LEASE_OWNERS_VERSION, WITNESS_VERSION = 4, 5, 6, 7
 # The first release that supports each of them.
 ON_DEMAND_RELEASES = {
     ON_DEMAND_VERSION: "food 0.2.0",
     REPLACE_VERSION: "food 0.5.0",
     LEASE_OWNERS_VERSION: "food 0.6.0",
+    WITNESS_VERSION: "food 0.6.0",
 }
 RENEWED = "renewed"  # a renewal that changes a lease's owner. It is not in OPS, because only the primary creates it
 CLUSTER_SESSIONS_VERSION = 3  # from this version on, session IDs also depend on the cluster ID

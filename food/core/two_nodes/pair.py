@@ -14,6 +14,9 @@ rules prevents lost writes (protocol.md, "Two members"):
 - **Declared dead**: a process that may have been reported as fenced is unpaired until the peer replies again. If the
   peer has continued without it, the reply says so, and the process must restart.
 
+With a witness, a member also needs its permission (witness.py), and that permission alone keeps the writes safe. So a
+member that is not paired may then continue alone too, once its peer seems to be gone.
+
 A process that starts as the only member first checks that no node has a newer membership (`leadership_blocker`).
 
 A peer check is one reading of what Pacemaker and Corosync report about another node. This module schedules peer
@@ -32,6 +35,7 @@ from food.core.raft.peers import Peer, Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.two_nodes.fenced_leases import FencedBoot
 from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId, Termination, TerminationProofs
+from food.core.two_nodes.witness import Witness
 
 SILENT_MS = 600  # the peer counts as silent after this long, which is two polls without a reply
 # Intervals between peer checks:
@@ -77,6 +81,7 @@ class Pair:
     def __init__(self, local: ReplicaState, peers: Peers):
         self._local = local
         self._peers = peers
+        self.witness = Witness(local)
         self._startup_check_membership = local.log.members_number  # see `leadership_blocker`; 0 after it led
         self._paired: tuple[int, ProcessId] | None = None  # (membership number, peer's process) that has committed it
         self._unpaired_round = 0  # only a reply to a later poll round restores the pairing
@@ -200,6 +205,7 @@ class Pair:
         A fenced node cannot send anything. So if the peer's process had already been reported as fenced, the report was
         false: that is recorded, and logged as FALSE PROOF.
         """
+        self.witness.on_renunciation(sender, goodbye.renounced)
         process = _process_id(sender, goodbye.incarnation)
         if self._proofs.termination_cause(sender.node, process) == "fenced":
             self._record_false_proof(sender.node, process, "fenced", now_ms)
@@ -263,14 +269,60 @@ class Pair:
         """Return whether this member could continue alone if its only peer were lost.
 
         Both must have committed the same membership, and the peer's termination must be proven already or provable by
-        fencing. Otherwise a promotion without the peer would fail.
+        fencing. Otherwise a promotion without the peer would fail. A witness must also be ready to permit it.
         """
+        if self.witness_refusal():
+            return False
         peer = self.paired_peer()
         if peer is None:
-            return False
+            return self.missing_peer() is not None and not self._local.members_pending
         return bool(self.termination_cause(peer)) or (
             self._seen_running(peer) and self.fencing != FencingOutlook.DISABLED
         )
+
+    # --- With a witness ---
+
+    def _witnessed_peer(self) -> Member | None:
+        """Return the other of two members if their committed membership names a witness, else None."""
+        own, members = self._local.member, self._local.committed_members
+        if members is None or not members.witness or len(members.members) != 2 or own not in members.members:
+            return None
+        return next(member for member in members.members if member != own)
+
+    def _unpaired_peer(self) -> Member | None:
+        peer = self._witnessed_peer()
+        return peer if peer and not self.paired_peer() else None
+
+    def missing_peer(self) -> Member | None:
+        """Return the peer of a member that has a witness and is not paired, if that peer seems to be gone (T20).
+
+        That is the case if Pacemaker has shown no daemon on its node, or if another store replies from there. This is
+        no proof. It only keeps food and Pacemaker from choosing different survivors.
+        """
+        if (peer := self._unpaired_peer()) is None:
+            return None
+        others = (known.member for known in self._peers.known.values() if known.member != peer)
+        return peer if peer.node in self._absent_at_ms or any(other.node == peer.node for other in others) else None
+
+    def witness_refusal(self) -> Condition | None:
+        """Return why the witness would not let this one of two members continue alone, or None."""
+        members = self._local.committed_members
+        return self.witness.refusal(members) if members and self._witnessed_peer() else None
+
+    def renounce_before_exit(self, *, follows_primary: bool) -> bool:
+        """Let the peer continue without the witness, because this process stops cleanly; return whether it may (T18).
+
+        If no node is primary, the whole cluster may be stopping, and either node should be able to start alone later.
+        So this member then keeps its right, unless one of the two cannot use the witness.
+        """
+        members, member = self._local.committed_members, self._witnessed_peer()
+        peer = self._peers.known.get(member.store) if member else None
+        if members is None or peer is None or self._local.members_pending or self.witness.has_peer_renounced(members):
+            return False
+        if not follows_primary and peer.reply.witness == self.witness.offered_id == members.witness:
+            return False
+        self.witness.renounce(members)
+        return True
 
     # --- Declared dead ---
 
@@ -382,9 +434,18 @@ class Pair:
             return Code.BLOCKED_PEER_NOT_SHOWN(node=own.node, peer=node)
         if check.left:  # Pacemaker was shut down there, so nobody would fence the node
             return Code.BLOCKED_PACEMAKER_STOPPED(peer=node)
-        return Code.BLOCKED_MAINTENANCE() if check.maintenance else None
+        return Code.BLOCKED_MAINTENANCE() if check.maintenance else self.witness_refusal()
 
     # --- Alone ---
+
+    def is_peer_gone(self, now_ms: int) -> bool:
+        """Return whether this member would continue without its peer now, if a witness permitted that."""
+        return bool(self._terminated_peer(now_ms) or self.missing_peer())
+
+    def _dispensable_peer(self, now_ms: int) -> Member | None:
+        """Return the other of two members if this member may commit without it, else None (protocol.md, T14)."""
+        peer, members = self._terminated_peer(now_ms) or self.missing_peer(), self._local.committed_members
+        return peer if members and self.witness.permits(members) else None
 
     def _terminated_peer(self, now_ms: int) -> Member | None:
         """Return the other of two members if its process has provably terminated, else None.
@@ -404,7 +465,7 @@ class Pair:
 
         That requires proof that the peer's process has terminated, and no uncommitted membership change.
         """
-        terminated, members = self._terminated_peer(now_ms), self._local.log.members
+        terminated, members = self._dispensable_peer(now_ms), self._local.log.members
         if terminated is None or members is None or self._local.members_pending:
             return None
         away = tuple(sorted({*members.away, terminated.node}))
@@ -436,7 +497,7 @@ class Pair:
         A change from a two-member cluster normally needs both members (`ReplicaState.extra_quorum_stores`). The peer's
         process is also marked as evicted, so that it must exit if it turns out to be alive.
         """
-        terminated, members = self._terminated_peer(now_ms), self._local.committed_members
+        terminated, members = self._dispensable_peer(now_ms), self._local.committed_members
         if terminated is None or members is None or not self._local.members_pending:
             return False
         self._mark_peer_evicted()
@@ -461,6 +522,7 @@ class Pair:
             (local.member,),
             tuple(sorted(abandoned - {local.member.node})),
             (members.cluster, *members.replaces),  # the abandoned cluster IDs
+            members.witness,  # its record must be closed to the abandoned members (protocol.md, T17)
         )
         nodes = ", ".join(self.forced_membership.away) or "the other nodes"
         local.outbox.log("warning", advice.SURVIVE_ACCEPTED.format(nodes=nodes))
@@ -473,6 +535,7 @@ class Pair:
         pending `foodctl member survive`.
         """
         self.on_boot_seen(reply.boot)
+        self.witness.on_renunciation(sender, reply.renounced)
         if reply.incarnation == self._local.incarnation:
             self._refute(sender, reply, now_ms)
             self._on_verdict(sender, reply)
@@ -570,6 +633,8 @@ class Pair:
             nodes.append(peer.member.node)
         elif returning := self._returning_peer(now_ms):
             return returning.member.node
+        elif unpaired := self._unpaired_peer():
+            nodes.append(unpaired.node)
         return min(nodes, key=lambda node: self._checked_at_ms.get(node, -1), default=None)
 
     def _unanswered_nodes(self) -> list[str]:
@@ -582,7 +647,8 @@ class Pair:
 
     def _is_check_urgent(self, now_ms: int) -> bool:
         # A member whose single-member list is uncommitted is still paired, but also waits for the other nodes.
-        return bool(self._unanswered_nodes() or self.silent_peer(now_ms))
+        awaits_absence = self._unpaired_peer() and not self.missing_peer()
+        return bool(self._unanswered_nodes() or self.silent_peer(now_ms) or awaits_absence)
 
     def _check_interval_ms(self, now_ms: int) -> int:
         """Return the time between peer checks: short while a failover waits for one, long while all is well."""

@@ -244,7 +244,10 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
             _int,
             _text,
             _incarnation,
-            later=(_int, _bool, _text, _int, _optional_int, _int, _bool, _conditions, _text, _texts, _bytes),
+            later=(
+                *(_int, _bool, _text, _int, _optional_int, _int, _bool, _conditions, _text, _texts, _bytes),
+                *(_text, _int),
+            ),
         ),
     ),
     (3, Seal, _decoder(Seal, _epoch)),
@@ -258,7 +261,7 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
     (11, FetchChunk, _decoder(FetchChunk, _epoch, _position, _int)),
     (12, Chunk, _decoder(Chunk, _epoch, _position, _int, _bool, _bytes)),
     (13, Digest, _decoder(Digest, _marks, _bool, later=(_bool,))),
-    (14, Goodbye, _decoder(Goodbye, _text)),
+    (14, Goodbye, _decoder(Goodbye, _text, later=(_int,))),
     (15, SupportedVersion, _decoder(SupportedVersion, _int)),
 )
 _CODES = {message: code for code, message, _ in _FORMATS}

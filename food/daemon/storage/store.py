@@ -29,7 +29,13 @@ from food.core.raft.ready import Save
 from food.core.raft.replica_state import Recovered
 from food.core.raft.snapshot import SnapshotHeader
 from food.core.state import growth
-from food.core.state.commands import LEASE_OWNERS_VERSION, LOG_VERSION, ON_DEMAND_VERSION, REPLACE_VERSION
+from food.core.state.commands import (
+    LEASE_OWNERS_VERSION,
+    LOG_VERSION,
+    ON_DEMAND_VERSION,
+    REPLACE_VERSION,
+    WITNESS_VERSION,
+)
 from food.core.state.machine import IMPORT, Changes, State
 from food.core.state.rows import StateBuilder, StateMetadata
 from food.daemon.latency import Latency
@@ -50,9 +56,11 @@ FORMAT = 3
 # newer (food/core/state/commands.py); a daemon that does not know the log version changes nothing. Format 6 has log
 # version 4 or newer; older versions would find the state's hash wrong before seeing the version. Format 7 has log
 # version 5 or newer; older versions would take the record of a replacement for damage. Format 8 has log version 6 or
-# newer; older versions would take a lease's owner for damage.
+# newer; older versions would take a lease's owner for damage. Format 9 has log version 7 or newer; older versions would
+# take a membership's witness for damage.
 FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS, FORMAT_REPLACEMENT, FORMAT_LEASE_OWNERS = 4, 5, 6, 7, 8
-FORMATS_READ = (1, 2, FORMAT, FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS, FORMAT_REPLACEMENT, FORMAT_LEASE_OWNERS)
+FORMAT_WITNESS = 9
+FORMATS_READ = tuple(range(1, FORMAT_WITNESS + 1))
 ROW_ENTRIES_MAX = 1_000  # log entries in one row
 ROW_BYTES_MAX = 1024 * 1024  # writing a row makes three copies of it in memory
 SAVE_BYTES_MIN = 8 * 1024  # even the smallest save adds a page or two to the write-ahead log
@@ -301,7 +309,9 @@ class Store:
                 self._raise_format_for_members(unpack_members(entry.data))
 
     def _raise_format_for_version(self, version: int) -> None:
-        if version >= LEASE_OWNERS_VERSION:
+        if version >= WITNESS_VERSION:
+            self._raise_format(FORMAT_WITNESS)
+        elif version >= LEASE_OWNERS_VERSION:
             self._raise_format(FORMAT_LEASE_OWNERS)
         elif version >= REPLACE_VERSION:
             self._raise_format(FORMAT_REPLACEMENT)

@@ -1,0 +1,205 @@
+"""The rules with which a witness decides which of two members may go on without the other (protocol.md, T14 to T19).
+
+Invariant: for each membership of two, at most one store ever commits without its peer. That store has claimed the
+membership at the witness, or its peer has renounced it. Neither depends on fencing or on a clock.
+
+The witness is one register with compare-and-set, and knows none of these rules. This module schedules the calls to it,
+and the daemon carries them out. pair.py decides when a member wants to go on alone.
+"""
+
+from __future__ import annotations
+
+from food.conditions.catalog import Code, Condition
+from food.core.raft.messages import Member, MemberList
+from food.core.raft.replica_state import ReplicaState
+from food.shared.wire.witness import (
+    NO_WITNESS,
+    UNKNOWN_WITNESS,
+    Record,
+    WitnessCall,
+    WitnessReply,
+    pack_record,
+    unpack_record,
+)
+
+CALL_INTERVAL_MS = 3_000  # a primary records its commit index this often, and a backup reads the record
+CALL_TIMEOUT_MS = 3_000
+RETRY_MS = 250  # after a failed call, while a claim is wanted
+
+
+class Witness:
+    """This member's knowledge of its cluster's record at the witness, and of renunciations."""
+
+    def __init__(self, local: ReplicaState):
+        self._local = local
+        self._id = NO_WITNESS  # the witness that the next five attributes describe
+        self._record: Record | None = None  # as last seen; None until then, and if it is missing or malformed
+        self._revision = 0
+        self._error: str | None = None  # why the last call failed; "" if it succeeded, None before the first
+        self._call: WitnessCall | None = None  # the call in progress
+        self._called_ms: int | None = None  # when the last call began
+        self._call_count = 0
+        self._wants_claim = self._is_serving = False
+        self._renunciations: dict[str, int] = {}  # by store: the last membership that a peer has renounced
+
+    # --- Permission ---
+
+    def permits(self, members: MemberList) -> bool:
+        """Return whether this member may commit without its peer after `members`, a committed membership (T14)."""
+        if not members.witness:
+            return True
+        if self.renounced_number == members.number:
+            return False
+        if self.has_peer_renounced(members):
+            return True
+        return self._claimant(members) == self._local.store and not self._is_outdated(members)
+
+    def refusal(self, members: MemberList) -> Condition | None:
+        """Return why this member would not get permission to go on alone from `members`, or None if it would."""
+        if self.permits(members):
+            return None
+        is_superseded = self.renounced_number == members.number or self._is_outdated(members)
+        if is_superseded or self._claimant(members):
+            node = next(member.node for member in members.members if member.store != self._local.store)
+            return Code.WITNESS_REFUSES(here=self._local.member.node, node=node)
+        if self._local.environment.witness != members.witness:
+            return Code.WITNESS_DIFFERS(node=self._local.member.node)
+        return self._fault(members)
+
+    def _own_record(self, members: MemberList) -> Record | None:
+        """Return the last record seen, if it is from the witness of `members` and belongs to that cluster."""
+        record = self._record
+        return record if record and self._id == members.witness and record.cluster == members.cluster else None
+
+    def _claimant(self, members: MemberList) -> str:
+        record = self._own_record(members)
+        return record.claimant if record and record.number == members.number else ""
+
+    def _is_outdated(self, members: MemberList) -> bool:
+        """Return whether the record shows a membership or a committed entry that this member lacks (T15, T16)."""
+        record = self._own_record(members)
+        return record is not None and (record.number > members.number or record.commit > self._local.log.last.index)
+
+    def _fault(self, members: MemberList) -> Condition | None:
+        """Return why the witness that this node's parameter names cannot be used, or None if it can (T17)."""
+        node = self._local.member.node
+        if self._error != "" or self._id != self._local.environment.witness:
+            return Code.WITNESS_UNREACHABLE(node=node, detail=self._error or "no reply yet")
+        if self._record is None or self._record.cluster not in ("", members.cluster, *members.replaces):
+            return Code.WITNESS_RECORD_LOST(node=node)
+        return None
+
+    # --- Renunciation (T18) ---
+
+    @property
+    def renounced_number(self) -> int:
+        """The number of the last membership that this store has renounced, or 0."""
+        return self._local.known_starts.get(f"{self._local.store} renounced", (0, ""))[0]
+
+    def renounce(self, members: MemberList) -> None:
+        """Give up the right to go on alone from `members`. The peer may learn of that only after the next save."""
+        self._local.persist_metadata(f"{self._local.store} renounced", members.number, members.cluster)
+
+    def on_renunciation(self, sender: Member, number: int) -> None:
+        if number > self._renunciations.get(sender.store, 0):
+            self._renunciations[sender.store] = number
+
+    def has_peer_renounced(self, members: MemberList) -> bool:
+        return any(self._renunciations.get(store) == members.number for store in members.stores)
+
+    # --- Changes of the membership (T19) ---
+
+    @property
+    def offered_id(self) -> str:
+        """The ID of the witness that this node's parameter names, or UNKNOWN_WITNESS while that cannot be used."""
+        configured, members = self._local.environment.witness, self._local.committed_members
+        if configured == NO_WITNESS:
+            return NO_WITNESS
+        return UNKNOWN_WITNESS if members is None or self._fault(members) else configured
+
+    def is_decided(self, members: MemberList) -> bool:
+        """Return whether a member has claimed or renounced `members`, so that only one of them could go on alone."""
+        has_renounced = self.renounced_number == members.number or self.has_peer_renounced(members)
+        return has_renounced or bool(self._claimant(members))
+
+    # --- Health ---
+
+    def problem(self) -> Condition | None:
+        """Return what an operator must repair about the witness, or None."""
+        members, configured = self._consulting_members(), self._local.environment.witness
+        if members is None or (not members.witness and configured in (NO_WITNESS, UNKNOWN_WITNESS)):
+            return None
+        fault = self._fault(members) if self._error is not None else None
+        if len(members.members) == 1 and members.replaces and members.witness and not self._own_record(members):
+            return Code.WITNESS_RECORD_OPEN().followed_by(fault)
+        return fault or (Code.WITNESS_DIFFERS(node=self._local.member.node) if configured != members.witness else None)
+
+    # --- Calls ---
+
+    def _consulting_members(self) -> MemberList | None:
+        """Return the committed membership if a witness can apply to it. With three members or more, none does."""
+        members = self._local.committed_members
+        if members is None or len(members.members) > 2:
+            return None
+        return members if len(members.members) == 2 or members.witness else None
+
+    def tick(self, now_ms: int, *, wants_claim: bool, is_serving: bool) -> None:
+        """Record what this member needs from the witness, and give up a call that is overdue.
+
+        `wants_claim` says that it leads or is being promoted, and that its peer seems to have terminated.
+        """
+        self._wants_claim, self._is_serving = wants_claim, is_serving
+        if (configured := self._local.environment.witness) != self._id:
+            self._id, self._record, self._error, self._call, self._called_ms = configured, None, None, None, None
+        if self._call and self._called_ms is not None and now_ms - self._called_ms >= CALL_TIMEOUT_MS:
+            self._call, self._error = None, f"no reply within {CALL_TIMEOUT_MS // 1000} s"
+
+    def start_due_call(self, now_ms: int) -> WitnessCall | None:
+        """Return the call to make now, or None. The caller carries it out, and passes the result to `on_reply`."""
+        if self._id in (NO_WITNESS, UNKNOWN_WITNESS) or self._call or not (members := self._consulting_members()):
+            return None
+        record = self._next_record(members)
+        if self._called_ms is not None and now_ms - self._called_ms < self._interval_ms(members, record):
+            return None
+        self._call_count, self._called_ms = self._call_count + 1, now_ms
+        self._call = WitnessCall(self._call_count, self._id, record and pack_record(record), self._revision)
+        return self._call
+
+    def _interval_ms(self, members: MemberList, record: Record | None) -> int:
+        if record and record.claimant and not self._error:
+            return 0  # a failover waits for this call
+        is_new_cluster = record is not None and not self._error and not self._own_record(members)
+        return RETRY_MS if is_new_cluster or self._wants_claim else CALL_INTERVAL_MS
+
+    def _next_record(self, members: MemberList) -> Record | None:
+        """Return what this member should write over the last record that it has seen, or None if it only reads."""
+        local, seen = self._local, self._record
+        if seen is None or self._id != members.witness or seen.cluster not in ("", members.cluster, *members.replaces):
+            return None
+        if self._claimant(members) or self._is_outdated(members):
+            return None  # T15: only a higher number overwrites a claim
+        recorded_commit = seen.commit if self._own_record(members) else 0
+        record = Record(members.cluster, members.number, max(local.commit, recorded_commit))
+        if self._wants_claim and self.renounced_number != members.number and not self.permits(members):
+            return record._replace(claimant=local.store, claimant_node=local.member.node)
+        return record if self._is_serving and record != seen else None
+
+    def on_reply(self, reply: WitnessReply, now_ms: int) -> None:
+        """Record the result of the call in progress, and ignore a reply to any other call."""
+        if self._call is None or reply.number != self._call.number:
+            return
+        self._call, self._error = None, reply.error
+        if reply.error:
+            return
+        former, self._revision = self._record, reply.revision
+        self._record = record = _parse(reply.record)
+        if record and record.claimant and record != former:
+            text = f"witness: member list version {record.number} is claimed by {record.claimant_node}"
+            self._local.outbox.log("notice", text)
+
+
+def _parse(data: bytes | None) -> Record | None:
+    try:
+        return None if data is None else unpack_record(data)
+    except ValueError:
+        return None

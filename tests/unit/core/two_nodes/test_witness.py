@@ -1,0 +1,278 @@
+"""Scripted tests of the witness's rules (protocol.md, T14 to T20)."""
+
+import pytest
+from simulator.scripted import paired
+from simulator.witness import witnessed_pair
+
+from food.conditions.catalog import Code
+from food.core.raft.log import pack_members, unpack_members
+from food.core.state.commands import ON_DEMAND_VERSION, WITNESS_VERSION
+from food.core.two_nodes.witness import CALL_INTERVAL_MS, CALL_TIMEOUT_MS
+from food.daemon.failover import failover_blockers
+from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, Record, WitnessReply, pack_record
+
+pytestmark = pytest.mark.quick
+
+NOTICE_MS = CALL_INTERVAL_MS + CALL_TIMEOUT_MS + 500  # by then both members know the state of the witness
+
+
+def codes(sim, name):
+    return {condition.code for condition in sim.node(name).health.conditions(sim.now)}
+
+
+def blockers(sim, name="n1"):
+    return {blocker and blocker.code for blocker in failover_blockers(sim.node(name).health, sim.now).values()}
+
+
+def try_to_write_alone(sim, name, peer):
+    """Tell a node that its silent peer was fenced, promote it, and return whether it acknowledges a write."""
+    sim.run(1_000, name)
+    sim.show_terminated(name, peer)
+    sim.run(200, name)
+    sim.promote(name, name)
+    sim.run(300, name)
+    sim.propose(name, value := f"{name} at {sim.now}".encode())
+    sim.run(100, name)
+    return sim.write_status(value) == 0
+
+
+def cut_power(sim, first):
+    for node in sim.nodes:
+        node.crash()
+    sim.drop()
+    sim.start(first)
+
+
+@pytest.mark.parametrize(("first", "second"), [("n1", "n2"), ("n2", "n1")])
+def test_only_one_node_writes_when_each_is_told_that_the_other_was_fenced(first, second):
+    sim = witnessed_pair()
+    assert try_to_write_alone(sim, first, second)
+    assert not try_to_write_alone(sim, second, first)
+    sim.run(2_000, second)
+    if sim.replica(second).deposed:
+        sim.demote(second)
+    assert Code.WITNESS_REFUSES in codes(sim, second)
+
+
+def test_a_paired_member_claims_nothing_without_proof():
+    sim = witnessed_pair()
+    sim.run(NOTICE_MS, "n1")
+    assert not sim.record().claimant
+
+
+@pytest.mark.parametrize(("first", "second"), [("n1", "n2"), ("n2", "n1")])
+def test_either_node_serves_alone_after_a_power_cut(first, second):
+    sim = witnessed_pair()
+    cut_power(sim, first)
+    sim.run(1_000, first)
+    assert sim.replica(first).desired_score.score is None
+    assert sim.replica(first).pair.start_due_peer_check(sim.now + 10_000) == second
+    sim.show_terminated(first, second)
+    sim.run(1_500, first)
+    assert sim.replica(first).desired_score.score and not sim.record().claimant
+    assert try_to_write_alone(sim, first, second)
+    sim.power_on(second, first)
+    assert len(sim.invariants.members.members) == 2 and sim.invariants.members.witness == "w1"
+
+
+def test_a_restarted_node_serves_alone_when_its_peer_returns_with_an_empty_disk():
+    sim = witnessed_pair()
+    cut_power(sim, "n2")
+    sim.node("n1").wipe()
+    sim.start("n1")
+    sim.run(2_000)
+    sim.promote("n2")
+    sim.run(300)
+    assert sim.role("n2") == "primary"
+
+
+def test_a_node_that_missed_writes_is_refused():
+    sim = witnessed_pair()
+    sim.node("n2").crash()
+    assert try_to_write_alone(sim, "n1", "n2")
+    cut_power(sim, "n2")
+    assert not try_to_write_alone(sim, "n2", "n1")
+    sim.demote("n2")
+    sim.run(200, "n2")
+    assert sim.score_code("n2") is Code.WITNESS_REFUSES and sim.replica("n2").desired_score.score is None
+
+
+def test_a_disk_that_was_restored_from_a_copy_is_refused():
+    sim = witnessed_pair()
+    sim.node("n2").image = sim.node("n2").disk.copy()
+    sim.propose("n1", b"newer")
+    sim.run(NOTICE_MS)
+    sim.node("n2").roll_back()
+    cut_power(sim, "n2")
+    assert not try_to_write_alone(sim, "n2", "n1")
+
+
+def test_a_claim_whose_reply_was_lost_counts_after_a_restart():
+    sim = witnessed_pair()
+    sim.cut_from_witness = {"n1"}
+    assert not try_to_write_alone(sim, "n1", "n2")
+    sim.run(NOTICE_MS, "n1")
+    late_reply = sim.witnesses.execute(sim.calls[-1][1])
+    assert sim.record().claimant_node == "n1"
+    sim.replica("n1").witness.on_reply(late_reply._replace(number=1), sim.now)
+    sim.run(100, "n1")
+    assert len(sim.replica("n1").local.voters) == 2
+    sim.cut_from_witness = set()
+    cut_power(sim, "n1")
+    assert try_to_write_alone(sim, "n1", "n2")
+
+
+def test_a_pair_that_goes_on_after_a_claim_is_ready_again_under_a_new_number():
+    sim = witnessed_pair()
+    record = sim.record()._replace(claimant="n2.1", claimant_node="n2")
+    sim.witnesses.records["w1"] = pack_record(record), 1_000
+    sim.run(NOTICE_MS)
+    assert sim.invariants.members.number == record.number + 1
+    assert try_to_write_alone(sim, "n1", "n2")
+
+
+def test_a_removal_commits_without_the_peer_only_after_a_claim():
+    sim = witnessed_pair()
+    sim.cut_from_witness = {"n1"}
+    sim.command("n1", "remove", "n2.1")
+    assert not try_to_write_alone(sim, "n1", "n2")
+    sim.cut_from_witness = set()
+    sim.run(NOTICE_MS, "n1")
+    assert sim.invariants.members.stores == ("n1.1",)
+    assert not try_to_write_alone(sim, "n2", "n1")
+
+
+@pytest.mark.parametrize("stored", [None, b"\xc1", pack_record(Record("another cluster", 1, 1))], ids=repr)
+def test_a_missing_damaged_or_foreign_record_is_a_refusal(stored):
+    sim = witnessed_pair()
+    sim.witnesses.records = {"w1": (stored, 1_000)} if stored else {}
+    sim.run(NOTICE_MS)
+    assert blockers(sim) == {Code.WITNESS_RECORD_LOST} and Code.WITNESS_RECORD_LOST in codes(sim, "n2")
+    assert not try_to_write_alone(sim, "n1", "n2")
+
+
+def test_an_unreachable_witness_blocks_a_failover_but_no_healthy_pair():
+    sim = witnessed_pair()
+    assert blockers(sim) == {None}
+    sim.cut_from_witness = {"n1", "n2"}
+    sim.run(NOTICE_MS)
+    sim.propose("n1", b"new")
+    sim.run(100)
+    assert sim.write_status(b"new") == 0
+    assert blockers(sim) == {Code.WITNESS_UNREACHABLE} and Code.WITNESS_UNREACHABLE in codes(sim, "n1")
+    sim.power_off("n1", "n2")
+    sim.run(2_000, "n2")
+    assert sim.replica("n2").desired_score.score is None and sim.score_code("n2") is Code.WITNESS_UNREACHABLE
+    sim.cut_from_witness = set()
+    sim.run(NOTICE_MS + 1_000, "n2")
+    assert sim.replica("n2").desired_score.score
+    assert try_to_write_alone(sim, "n2", "n1")
+
+
+def test_a_failed_call_names_its_cause():
+    sim = witnessed_pair()
+    witness = sim.replica("n1").witness
+    call = witness.start_due_call(sim.now + CALL_INTERVAL_MS)
+    witness.on_reply(WitnessReply(call.number, error="credentials refused"), sim.now)
+    assert witness.problem() == Code.WITNESS_UNREACHABLE(node="n1", detail="credentials refused")
+
+
+@pytest.mark.parametrize(("stopped", "survivor"), [("n1", "n2"), ("n2", "n1")])
+def test_a_clean_stop_needs_no_witness_and_ends_the_right_to_claim(stopped, survivor):
+    sim = witnessed_pair()
+    sim.cut_from_witness = {"n1", "n2"}
+    sim.run(NOTICE_MS)
+    sim.node(stopped).stop()
+    sim.flow()
+    assert try_to_write_alone(sim, survivor, stopped)
+    sim.cut_from_witness = set()
+    cut_power(sim, stopped)
+    assert not try_to_write_alone(sim, stopped, survivor) and not sim.record().claimant
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_reachable"), [("n1", "n2", True), ("n2", "n1", True), ("n2", "n1", False)]
+)
+def test_after_a_clean_stop_of_both_a_node_can_start_alone(first, second, is_reachable):
+    """If the witness was unreachable at the time, only the node that stopped last can."""
+    sim = witnessed_pair()
+    sim.cut_from_witness = set() if is_reachable else {"n1", "n2"}
+    sim.demote("n1")
+    sim.run(NOTICE_MS)
+    for node in sim.nodes:
+        node.stop()
+        sim.flow()
+    sim.cut_from_witness = set()
+    cut_power(sim, first)
+    assert try_to_write_alone(sim, first, second)
+
+
+def test_a_pair_that_goes_on_after_a_renunciation_is_ready_again():
+    sim = witnessed_pair()
+    sim.node("n2").stop()
+    sim.drop()
+    sim.power_on("n2", "n1")
+    sim.run(1_000)
+    assert blockers(sim) == {None}
+    assert try_to_write_alone(sim, "n2", "n1")
+
+
+@pytest.mark.parametrize("is_removal", [False, True])
+def test_the_witness_changes_only_when_both_members_agree_even_if_it_is_gone(is_removal):
+    sim = witnessed_pair()
+    sim.witnesses.records.clear()
+    new = NO_WITNESS if is_removal else sim.witnesses.add()
+    for others in ("w1", UNKNOWN_WITNESS):
+        sim.set_parameter(new, "n1")
+        sim.set_parameter(others, "n2")
+        sim.run(1_000)
+        assert sim.invariants.members.witness == "w1"
+        assert Code.WITNESS_DIFFERS in codes(sim, "n1") & {*blockers(sim)}
+    sim.set_parameter(new)
+    sim.run(1_500)
+    assert sim.invariants.members.witness == new and blockers(sim) == {None}
+    assert sim.replica("n1").witness.problem() is None
+
+
+def test_an_outdated_parameter_does_not_bypass_the_witness():
+    sim = witnessed_pair()
+    sim.set_parameter(NO_WITNESS, "n2")
+    assert not try_to_write_alone(sim, "n2", "n1")
+
+
+def test_three_members_do_not_consult_the_witness_until_they_are_two_again():
+    sim = witnessed_pair(3)
+    sim.command("n1", "add", "n3.1")
+    sim.run(500)
+    sim.calls.clear()
+    sim.run(NOTICE_MS)
+    assert len(sim.invariants.members.members) == 3 and not sim.calls and sim.replica("n1").witness.problem() is None
+    sim.command("n1", "remove", "n3.1")
+    sim.run(NOTICE_MS)
+    assert sim.record().number == sim.invariants.members.number
+
+
+def test_survive_warns_until_it_has_closed_the_record():
+    sim = witnessed_pair()
+    sim.cut_from_witness = {"n2"}
+    cut_power(sim, "n2")
+    sim.replica("n2").survive("request", sim.now)
+    sim.promote("n2", "n2")
+    sim.run(NOTICE_MS, "n2")
+    assert sim.role("n2") == "primary" and Code.WITNESS_RECORD_OPEN in codes(sim, "n2")
+    sim.cut_from_witness = set()
+    sim.run(NOTICE_MS, "n2")
+    assert sim.replica("n2").witness.problem() is None
+    cut_power(sim, "n1")
+    assert not try_to_write_alone(sim, "n1", "n2")
+
+
+def test_only_a_pair_with_a_witness_calls_it_and_raises_the_log_version():
+    assert witnessed_pair().replica("n2").local.state.log_version == WITNESS_VERSION
+    sim = paired()
+    local, witness = sim.replica("n1").local, sim.replica("n1").witness
+    assert local.state.log_version < ON_DEMAND_VERSION
+    assert witness.start_due_call(sim.now) is None and witness.problem() is None
+    assert not sim.replica("n2").prepare_exit(sim.now)
+    with_witness = local.log.members._replace(witness="w1")
+    assert unpack_members(pack_members(with_witness)) == with_witness
