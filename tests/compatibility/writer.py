@@ -30,6 +30,21 @@ PORT = 21_340
 FLUSH_S = 1.5  # then the state's tables hold what was written before, and what follows is only in the log
 PAIRING_S = 5.0  # for one of two members to see the other one run, without which it never goes on alone
 CONFIG = 'log_level = "notice"\nisolation_ms = 2500\nclient_addresses = "127.0.0.7"\n'
+# The commit that introduced the format had no connection to a witness yet. This one accepts every write.
+DAEMON_WITH_WITNESS = """
+import runpy
+from food.core.replica import Replica
+from food.shared.wire.witness import WitnessReply
+
+def tick(self, now_ms, original=Replica.tick):
+    self.environment = self.environment._replace(witness="sample")
+    original(self, now_ms)
+    if call := self.witness.start_due_call(now_ms):
+        self.witness.on_reply(WitnessReply(call.number, call.record or b"", 1), now_ms)
+
+Replica.tick = tick
+runpy.run_module("food.daemon", run_name="__main__")
+"""
 
 
 # --- Stores ---
@@ -86,7 +101,7 @@ def freeze(sample, directories, expected):
     (sample / "expected.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
-def store(sample, size=1, history=False, users=False, replaced=False, owners=False):
+def store(sample, size=1, history=False, users=False, replaced=False, owners=False, witness=False):
     try:
         from support.daemons import Cluster
     except ImportError:
@@ -95,10 +110,11 @@ def store(sample, size=1, history=False, users=False, replaced=False, owners=Fal
         from food.core.commands import LOG_VERSION
     except ImportError:
         # The first release has no such constant, and later ones moved it.
-        LOG_VERSION = 6 if owners else 5 if replaced else 1  # noqa: N806
+        LOG_VERSION = 7 if witness else 6 if owners else 5 if replaced else 1  # noqa: N806
 
     log_version = LOG_VERSION if users or replaced or owners else min(LOG_VERSION, 3)  # the later ones are on demand
-    with Cluster(size, PORT) as cluster, zmq.Context() as context, context.socket(zmq.REQ) as socket:
+    options = {"program": ("-c", DAEMON_WITH_WITNESS)} if witness else {}
+    with Cluster(size, PORT, **options) as cluster, zmq.Context() as context, context.socket(zmq.REQ) as socket:
         cluster.promote("n1", 60)
         socket.connect(f"ipc://{cluster['n1'].run_dir}/client.sock")
 
@@ -202,6 +218,10 @@ def store_with_users(sample):
 
 def store_with_lease_owners(sample):
     store(sample, 2, owners=True)
+
+
+def store_with_witness(sample):
+    store(sample, 2, owners=True, witness=True)
 
 
 def store_with_replacement(sample):
