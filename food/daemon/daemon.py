@@ -45,6 +45,7 @@ from food.daemon.status import keys_text
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.store import Store, quarantine
 from food.daemon.ticks import LIMIT_MS_MIN, TICK_MS, TickScheduler
+from food.daemon.witness_client import UNKNOWN, WitnessClient
 from food.shared.files.boot_token import ensure_boot_token, remove_boot_token
 from food.shared.logger import Logger
 from food.shared.plurals import pluralize
@@ -124,6 +125,8 @@ class Daemon:
         self._client_requests = ClientRequests(self._health, self._transport, self._store, self._dropped)
         self._client_requests.failure_count = hello.get("failures", 0)
         self._client_requests.is_witness = is_witness
+        self._witness = WitnessClient(self.replica, self._transport, self._logger.notice)
+        self._witness.configure(hello.get("witness", UNKNOWN))  # an older guardian cannot tell
         self._apply_settings()
         keys, last = len(local.state.rows), local.log.last.index
         self._logger.notice(
@@ -180,8 +183,10 @@ class Daemon:
                 self._feed_watchdog()
             self._client_requests.begin_iteration()
             self._receive(ready, now_ms)
+            has_witness_replied = self._witness.receive(ready, now_ms)
             # Under load there are a thousand iterations a second, and most need no tick. Agent actions always get one.
             ticking = ticks.is_due() or agent_requests.has_pending_action or not ready.isdisjoint(urgent_sources)
+            ticking = ticking or has_witness_replied
             if ticking:
                 replica.tick(now_ms)
                 transport.retry_failed_handshakes(now_ms)
@@ -192,6 +197,7 @@ class Daemon:
                         " look for a suspended process that is connected to client.sock"
                     )
             self._save_send_and_reply(now_ms)
+            self._witness.start_due_call(now_ms)
             if replica.local.log.members is not self._members:
                 self._update_addresses()
             if ticking or self._guardian.reported_role != replica.role:
@@ -276,6 +282,7 @@ class Daemon:
 
     def close(self) -> None:
         self._store.close()
+        self._witness.close()
         self._transport.close()
         self._logger.notice("stopped")
 
@@ -357,6 +364,8 @@ class Daemon:
                 for error in self._transport.change_keys(_parse_keys(packet["keys"])):
                     self._logger.error(error)
                 self._apply_and_log_encryption_state()
+            if "witness" in packet:
+                self._witness.configure(packet["witness"])
             if nodes := packet.get("nodes"):
                 self._on_corosync_nodes(nodes)
 

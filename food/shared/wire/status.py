@@ -222,6 +222,8 @@ class NodeStatus:
     member_list: int = wire("self.member_list", count)  # the list's number; 0 before the bootstrap
     member_list_pending: bool = wire("self.member_list_pending", flag)  # it is not committed, and may never be
     witness: str | None = wire("witness", optional_text, IfEmpty.OMIT)  # its ID, in the committed membership
+    # The ID in this node's witness file: "" without the parameter, "?" while that witness cannot be used.
+    witness_offered: str | None = wire("self.witness_offered", optional_text)
     had_store: bool | None = wire("had_store", optional_flag, IfEmpty.OMIT)  # sent only by an empty node
     members: tuple[MemberStatus, ...] = wire("members", _members)
 

@@ -1,0 +1,55 @@
+"""Carries out the core's calls to the cluster's witness, and tells the core which witness this node's file names."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Set
+
+from food.core.replica import Replica
+from food.daemon.net.transport import Transport
+from food.shared.security.witness_file import WitnessFile
+from food.shared.wire.guardian_packets import Witness
+from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, WitnessReply
+from food.shared.witness_link import WitnessLink
+
+UNKNOWN: Witness = {"file": "", "addresses": []}
+
+
+class WitnessClient:
+    """The daemon's link to its witness. Without a witness, it opens nothing."""
+
+    def __init__(self, replica: Replica, transport: Transport, log: Callable[[str], None]):
+        self._replica, self._transport, self._log = replica, transport, log
+        self._link: WitnessLink | None = None
+
+    def configure(self, witness: Witness | None) -> None:
+        """Apply the guardian's description of the witness file. None means that the parameter is unset."""
+        self.close()
+        witness_id = NO_WITNESS if witness is None else UNKNOWN_WITNESS
+        if witness and witness["file"]:
+            file = WitnessFile.parse(witness["file"])
+            witness_id, self._link = file.id, WitnessLink(self._transport.context, file, witness["addresses"])
+            self._transport.add_to_wait_set(self._link.fileno())
+            self._log(f"witness file loaded: witness {witness_id} at {file.address}")
+        self._replica.environment = self._replica.environment._replace(witness=witness_id)
+
+    def receive(self, ready: Set[object], now_ms: int) -> bool:
+        """Pass the core the reply to its call, or the reason why that has failed. Return whether there was one."""
+        if (link := self._link) is None:
+            return False
+        is_overdue = link.deadline_ms is not None and now_ms >= link.deadline_ms
+        return (is_overdue or link.fileno() in ready) and self._deliver(link.receive(now_ms), now_ms)
+
+    def start_due_call(self, now_ms: int) -> None:
+        """Send the core's next call. Call this after the iteration's tick, in which the core sees a new witness."""
+        if self._link and (call := self._replica.witness.start_due_call(now_ms)):
+            self._deliver(self._link.start(call, now_ms), now_ms)
+
+    def close(self) -> None:
+        if self._link:
+            self._link.close()  # which also removes its descriptor from the wait set
+            self._link = None
+
+    def _deliver(self, reply: WitnessReply | None, now_ms: int) -> bool:
+        if reply:
+            self._replica.witness.on_reply(reply, now_ms)
+        return reply is not None
