@@ -27,7 +27,10 @@
         members: "{{ status.members | map(attribute='node') | sort }}"
         nodes: "{{ ansible_play_hosts_all | map('extract', hostvars, 'food_before') | map(attribute='stdout_lines.0') | sort }}"
       ansible.builtin.assert:
-        that: [nodes == members, status.failover.ready is true]
+        that:
+          - nodes == members
+          - status.failover.ready is not none
+          - status.failover.obstacles | rejectattr('code', 'match', 'witness_') | list | length == 0
         fail_msg: >-
           This run covers {{ nodes | join(', ') }}, and food runs on {{ members | join(', ') }} ({{ status.text }}).
           A rolling upgrade needs all of these nodes in the group food, at least two, and no --limit.

@@ -38,8 +38,11 @@ LINES_MAX = 3_000  # journal lines to include
 FILE_BYTES_MAX = 2_000_000  # read from the end of each file; about 7,000 lines of Pacemaker's log
 FOOD_LOGS = "/var/log/food/*.log"
 PACEMAKER_LOG = "/var/log/pacemaker/pacemaker.log"
-# Matches XML and CIB diffs in Pacemaker's log, `key: …` in corosync.conf, and any mention of a password.
-MAY_HAVE_SECRET = re.compile(r'<\w[^>]*="|nvpair|cib_perform_op|stderr: \[|executing: /|passw|^\s*key\s*[:=]', re.I)
+# Matches XML and CIB diffs in Pacemaker's log, `key: …` in corosync.conf, any mention of a password, and the secret
+# of a key file or witness file that the parameter `config` names by mistake.
+MAY_HAVE_SECRET = re.compile(
+    r'<\w[^>]*="|nvpair|cib_perform_op|stderr: \[|executing: /|passw|^\s*key\s*[:=]|client-secret', re.I
+)
 
 COMMANDS = (
     "cat /etc/os-release",

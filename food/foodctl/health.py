@@ -29,6 +29,8 @@ READ_KEY = b"foodctl check"  # the key need not exist
 # Performance data in output order. Append new names, because some monitoring systems store them by position.
 PERFDATA_NAMES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size", "quota", "certificate_days")
 READY = (Code.IN_SYNC, Code.CATCHING_UP)
+# These block a failover, but no restart: a member that stops cleanly lets its peer continue (protocol.md, T18).
+WITNESS_OUTAGES = (Code.WITNESS_UNREACHABLE, Code.WITNESS_RECORD_LOST, Code.WITNESS_DIFFERS)
 NO_PROMOTION_HINT = "Pacemaker has not promoted a node yet: crm_mon -A1 shows what it is doing"
 
 
@@ -40,6 +42,7 @@ class Health(NamedTuple):
     perfdata: Mapping[str, float] = MappingProxyType({})
     status: Status | None = None  # the status that `probe` evaluated
     serves: bool = False  # whether a primary answered `probe` and acknowledges writes
+    only_witness: bool = False  # a warning has no other cause than an unusable witness
 
     def line(self) -> str:
         """Format the result as a Nagios plugin line: the text, then `|` and the performance data."""
@@ -78,7 +81,7 @@ def probe(connect: Callable[[], Client], *, everybody: bool = False) -> Health:
     if not unserved:
         return health._replace(perfdata={**health.perfdata, "read_s": read_s})
     if health.level < CRITICAL:
-        return health._replace(level=CRITICAL, text=f"{health.text}; but {unserved}")
+        return health._replace(level=CRITICAL, text=f"{health.text}; but {unserved}", only_witness=False)
     return health
 
 
@@ -120,8 +123,11 @@ def evaluate_status(status: Status) -> Health:
     critical = any(one.severity is Severity.CRITICAL for one in primary.conditions.get(primary.node or "", ()))
     if critical or primary.no_space or primary.full or primary.importing:
         return Health(CRITICAL, text, perfdata_fields)
-    is_degraded = lagging or away or full or blockers or quota_warning or status.conditions
-    return Health(max(WARNING if is_degraded else OK, certificates.level), text, perfdata_fields)
+    is_degraded = lagging or away or full or quota_warning
+    level = max(WARNING if is_degraded or blockers or status.conditions else OK, certificates.level)
+    codes = {one.code for conditions in status.conditions.values() for one in conditions} - {*WITNESS_OUTAGES}
+    has_other_cause = is_degraded or codes or certificates.level or describe_failover_blockers(primary, WITNESS_OUTAGES)
+    return Health(level, text, perfdata_fields, only_witness=level == WARNING and not has_other_cause)
 
 
 def _certificates(status: Status, now: float) -> Health:

@@ -126,6 +126,7 @@ def do_check(options: argparse.Namespace) -> int:
     elif health.level == CRITICAL and health.status and not health.status.nodes:
         health = health._replace(text=f"{health.text}; {DOCTOR_HINT}")
     fields = {"level": LEVEL_NAMES[health.level], "text": health.text, **health.perfdata}
+    fields |= {"only_witness": True} if health.only_witness else {}
     print_result(options, health.line(), fields | ({"causes": [str(cause.code) for cause in causes]} if causes else {}))
     return health.level
 

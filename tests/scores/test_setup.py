@@ -20,7 +20,7 @@ from food.foodctl.facts import fence_delays
 from food.foodctl.facts.model import FoodResource
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, UNAVAILABLE, USAGE
 from food.foodctl.pacemaker import cli
-from food.foodctl.setup import command, draft
+from food.foodctl.setup import command, draft, witness
 
 DEVICE = initial_files.FENCE_DEVICE
 
@@ -334,3 +334,18 @@ def test_setup_says_when_fenced_leases_has_no_effect(cluster, nodes):
     cluster.load(new_cib(nodes))
     notes = cluster.setup("--yes", "fenced_leases=/service/").json()["notes"]
     assert (f"{fenced_leases.NO_EFFECT.format(name='food')}." in notes) == (nodes == 3)
+
+
+@only_long
+def test_a_witness_is_tried_first_and_makes_unverified_fencing_acceptable(cluster, monkeypatch):
+    def check(path, food):
+        if path == "/down":
+            raise Unavailable("nothing was changed")
+        return "ab"
+
+    monkeypatch.setattr(witness, "check", check)
+    cluster.load(new_cib(device={"method": "cycle"}))
+    cluster.setup("--yes", code=REFUSED)
+    cluster.setup("--yes", "witness=/down", code=UNAVAILABLE)
+    assert cluster.setup("--yes", "witness=/up").json()["changed"]
+    assert cluster.setup("--yes", "witness=", code=REFUSED).json()["findings"][0]["name"] == "method-cycle"

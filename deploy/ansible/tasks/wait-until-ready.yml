@@ -1,7 +1,8 @@
 ---
 # The check exits with 0 only if a read succeeds, every member is in sync and the status says "Failover: ready".
-- name: Wait until a failover would work
-  ansible.builtin.command: foodctl --id food check
+# An unusable witness is tolerated, because a restart does not need it.
+- name: Wait until a failover would work  # noqa: risky-shell-pipe
+  ansible.builtin.shell: foodctl --id food check || foodctl --id food --output json check | grep -q '"only_witness"'
   register: food_check
   until: food_check.rc == 0
   retries: "{{ [food_timeout | int // 2, 1] | max }}"

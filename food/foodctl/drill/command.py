@@ -43,6 +43,7 @@ from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.pacemaker.temporary_constraints import Purpose, delete_leftovers
 from food.foodctl.promoted_role import choose_target, move, read_clone
 from food.foodctl.restart.command import RollingRestart
+from food.foodctl.status_text import describe_failover_blockers
 
 READY_S = 30.0  # for the cluster to settle, before and after the switchover
 LAST_CHECK_S = 15.0  # a peer forgets an earlier drill at its next poll of Pacemaker
@@ -134,6 +135,8 @@ def _inspect(client: Client, resource: Resource) -> Cluster:
     view = RollingRestart(client, facts, resource, READY_S).wait_until_ready()
     primary = view.status.primary
     assert primary
+    if blockers := describe_failover_blockers(primary):  # an unusable witness, which a restart can do without
+        raise Refused(f"a failover would not work, so fix this first: {blockers[0]}")
     if primary.node != node:
         try:
             choose_target(replace(view.facts, foods=[view.food]), resource, primary, node)

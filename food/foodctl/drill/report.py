@@ -28,6 +28,7 @@ from food.foodctl.facts.drill_result import (
     stored_result,
     unread_drill,
 )
+from food.foodctl.facts.locations import has_witnesses
 from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.interface import OperatorClient, print_result
 from food.foodctl.messages import warn
@@ -198,7 +199,8 @@ def _describe(facts: Facts, node: str) -> Iterator[str]:
     outcome = "passed" if result.verdict is Verdict.PASSED else "did not pass"
     yield f"{node}: the drill of {when} {outcome}: {result.verdict.text}."
     if result.lied:
-        yield "  Until a drill passes, a failover can lose writes. Repair the fence device, and repeat the drill."
+        harm = "resources can run twice" if has_witnesses(facts) else "a failover can lose writes"
+        yield f"  Until a drill passes, {harm}. Repair the fence device, and repeat the drill."
     elif result.verdict is Verdict.PASSED and drill_times.current_result(facts, node) is None:
         yield "  It no longer counts, because the fence devices or Corosync's timeouts have changed. Repeat the drill."
     elif result.verdict in REMEDIES:

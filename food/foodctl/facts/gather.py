@@ -200,6 +200,13 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
         with_data=nodes_with_data(status),
         outdated=sorted(one.node for one in status.nodes.values() if one.node and _has_old_pause_threshold(one)),
         failover_s=max((daemon.failover_s or 0 for daemon in status.nodes.values()), default=0),
+        cluster=(status.best_informed and status.best_informed.cluster) or "",
+        witness=(status.best_informed and status.best_informed.witness) or "",
+        witness_offers={
+            one.node: one.witness_offered
+            for one in status.nodes.values()
+            if one.node and one.witness_offered is not None
+        },
     )
 
 

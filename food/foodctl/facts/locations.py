@@ -89,11 +89,17 @@ def size(facts: Facts, food: FoodResource) -> int:
 
 
 def is_pair(facts: Facts, food: FoodResource) -> bool:
-    """Return whether the resource has exactly two members, so that its writes are only as safe as the fencing.
+    """Return whether the resource has exactly two members, so that a failover needs fencing.
 
     If no daemon has reported its members, the nodes that are expected to run the resource are counted instead.
     """
     return size(facts, food) == 2
+
+
+def has_witnesses(facts: Facts) -> bool:
+    """Return whether there are food resources of two members, and each of them is known to use a witness."""
+    pairs = [food for food in facts.foods if is_pair(facts, food)]
+    return bool(pairs) and all(food.witness for food in pairs)
 
 
 def followers(facts: Facts, food: Resource) -> list[Resource]:

@@ -49,6 +49,9 @@ class FoodResource(NamedTuple):
     failover_s: int = 0  # the largest value of that parameter that a daemon reports
     shared_is_root: bool = False  # authentication is enabled, and the user "shared" has the role root
     promotions: Sequence[Promotion] = ()  # oldest first; empty if they could not be queried
+    cluster: str = ""  # the cluster ID; empty if unknown
+    witness: str = ""  # the ID of the witness in the committed membership; empty without one, or if unknown
+    witness_offers: Mapping[str, str] = {}  # by node: its status field `witness_offered`, which older versions lack
 
 
 class Location(NamedTuple):

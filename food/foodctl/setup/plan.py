@@ -41,6 +41,7 @@ class Plan(NamedTuple):
     notes: list[str]  # what the operator should know about the settings that result
     # By resource: the nodes on which the scheduler stops, restarts or moves it. None if the simulation failed.
     stops: Mapping[str, Sequence[str]] | None
+    witness: str | None = None  # the ID of the requested witness; "" for none; None if the command does not set it
 
     @property
     def restarts(self) -> list[str]:

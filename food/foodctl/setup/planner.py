@@ -9,7 +9,7 @@ from food.client.errors import Refused
 from food.foodctl.facts import gather, scheduler
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.pacemaker.cib import Resource, score
-from food.foodctl.setup import fencing_delay, measured, plan, refusals
+from food.foodctl.setup import fencing_delay, measured, plan, refusals, witness
 from food.foodctl.setup.draft import Draft
 from food.foodctl.setup.plan import Change, Plan
 from food.foodctl.setup.request import Request, validate
@@ -31,7 +31,8 @@ class Planner:
         self._request, self._draft = request, draft
         self._changes: list[Change] = []
         existing = self._resource()
-        self._members = gather.ask_daemons(existing, gather.DAEMONS_S).members if existing else ()
+        self._running = gather.ask_daemons(existing, gather.DAEMONS_S) if existing else None
+        self._witness: str | None = None  # as in `Plan`
         self._facts = facts
         self._read_draft()
 
@@ -41,6 +42,8 @@ class Planner:
         self._apply(plan.clone)
         if creates or self._request.parameters:
             validate(self._facts.cib, self._facts.foods[0].resource)
+        if witness.PARAMETER in self._request.parameters:
+            self._check_witness()
         self._facts = gather.add_surroundings(self._facts)
         self._request = self._request._replace(fence_times=measured.fence_times(self._facts, self._request.fence_times))
         examined = self._draft.cib
@@ -52,7 +55,9 @@ class Planner:
         facts, request = self._facts, self._request
         notes = [*measured.notes(facts, request.fence_times), *fencing_delay.notes(facts, request)]
         notes += [*plan.failover_notes(facts, request), *plan.fenced_leases_notes(facts, request)]
-        result = Plan(facts, self._changes, notes, scheduler.stops_of_change(before, facts) if self._changes else {})
+        notes += witness.notes(facts, request)
+        stops = scheduler.stops_of_change(before, facts) if self._changes else {}
+        result = Plan(facts, self._changes, notes, stops, self._witness)
         refusals.check_plan(result, creates=creates)
         for step in (plan.clone, *SETTINGS, plan.failover_s):
             for change in step(facts, request):
@@ -61,6 +66,17 @@ class Planner:
                     "it. Remove that setting, and run this command again"
                 )
         return result
+
+    def _check_witness(self) -> None:
+        """Try the requested witness, and let the facts show the pair with it, or without one."""
+        given = self._request.parameters[witness.PARAMETER]
+        if (path := gather.parameters_of(self._facts.foods[0].resource).get(witness.PARAMETER, "")) != given:
+            raise Refused(
+                f"nothing was changed: `args`, the configuration file or the systemd unit sets the witness {path}. "
+                "Remove that setting, and run this command again"
+            )
+        self._witness = given and witness.check(given, self._running)
+        self._read_draft()
 
     def _apply(self, step: Step) -> None:
         """Run a step's changes on the draft with Pacemaker's own tools, and record them in the operator's."""
@@ -82,6 +98,9 @@ class Planner:
         foods = []
         if resource := self._resource():
             failover_s = score(gather.parameters_of(resource).get("failover_s"))
+            running = self._running or FoodResource(resource, {})
+            witness_id = running.witness if self._witness is None else self._witness
             # No check or estimate that the plan uses depends on which node is the primary.
-            foods.append(FoodResource(resource, {}, self._members, primary=self._facts.local, failover_s=failover_s))
+            food = FoodResource(resource, {}, running.members, primary=self._facts.local, failover_s=failover_s)
+            foods.append(food._replace(witness=witness_id))
         self._facts = replace(self._facts, cib=self._draft.cib, foods=foods)

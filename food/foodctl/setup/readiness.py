@@ -20,6 +20,7 @@ from food.foodctl.health import OK, Health, probe
 from food.foodctl.interface import OperatorClient
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli
+from food.foodctl.setup import witness
 
 POLL_S = 0.5
 REPORT_EVERY_S = 10.0  # how often the wait prints its reason
@@ -45,10 +46,13 @@ class Reading(NamedTuple):
 
 
 class Readiness:
-    """An observer of one food resource, which is given with the parameters that it should have."""
+    """An observer of one food resource, which is given with the parameters that it should have.
 
-    def __init__(self, food: FoodResource, baseline: Baseline, directory: str) -> None:
-        self._food, self._baseline, self._directory = food, baseline, directory
+    `witness_id` is the witness that it must use, "" for none, or None if that is not to change.
+    """
+
+    def __init__(self, food: FoodResource, baseline: Baseline, directory: str, witness_id: str | None = None) -> None:
+        self._food, self._baseline, self._directory, self._witness_id = food, baseline, directory, witness_id
 
     def wait(self, timeout_s: float) -> Health:
         """Return food's health once a failover would work, its parameters are in effect, and nothing has regressed.
@@ -83,6 +87,7 @@ class Readiness:
         food, primary = gather.from_status(self._food.resource, health.status), health.status.primary
         silent = sorted({*food.unheard, *(node for node in food.members if node not in food.versions)})
         faults = [*map(str, causes.of_running_nodes(facts, food, silent))]
+        faults += witness.faults(food, self._witness_id) if health.serves and not silent else ()
         if not (health.serves and primary and primary.failover_ready is not False):
             self._check_failures(facts)
             faults += [f"{node}: {one}" for node, one in food.conditions if one.code in AWAITING_OPERATOR][:1]

@@ -168,3 +168,17 @@ def test_pacemaker_is_not_blamed_when_a_broken_agent_withholds_the_score():
 
     assert text().endswith(NO_PROMOTION_HINT)
     assert text(troubles=[["resource", "no zmq"]], trouble_codes=["agent_broken"]).endswith("n2: no zmq")
+
+
+@pytest.mark.parametrize(
+    ("codes", "state", "only_witness"),
+    [
+        ([], "in sync", False),
+        (["witness_unreachable"], "in sync", True),
+        (["witness_unreachable"], "catching up", False),
+        (["witness_unreachable", "gateway_down"], "in sync", False),
+    ],
+)
+def test_a_warning_says_whether_the_witness_is_its_only_cause(codes: list[str], state: str, only_witness: bool) -> None:
+    peer = member("n2", state=state, troubles=[["witness", code] for code in codes], trouble_codes=codes)
+    assert evaluate_status(primary(ITSELF, peer)).only_witness is only_witness

@@ -85,9 +85,9 @@ def _not_loaded(facts: Facts, totem: Totem) -> Iterator[Finding]:
 def _pause_unnoticed(facts: Facts, totem: Totem) -> Iterator[Finding]:
     """Yield a warning if Corosync's timeouts are so short that a paused node can be fenced without food noticing.
 
-    This concerns clusters of two members, which can lose writes if that node then resumes (protocol.md, T9).
+    This concerns two members without a witness, which can lose writes if that node then resumes (protocol.md, T9).
     """
-    pairs = [food for food in facts.foods if locations.is_pair(facts, food)]
+    pairs = [food for food in facts.foods if locations.is_pair(facts, food) and not food.witness]
     if not pairs:
         return
     earliest_ms = earliest_fencing_ms(facts.corosync)

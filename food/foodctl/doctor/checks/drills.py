@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from food.client.defaults import FAILOVER_S_MAX
+from food.foodctl.doctor.checks import false_fencing
 from food.foodctl.doctor.estimate.failover_time import MARGIN_S, failover_s_in_effect, is_in_args
-from food.foodctl.doctor.finding import DANGER, LOSS, WARNING, Finding
+from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import drill_times
 from food.foodctl.facts.drill_result import JOURNAL_FILE, Verdict, stored_result, unread_drill
 from food.foodctl.facts.model import Facts, FoodResource
@@ -42,7 +43,7 @@ def examine_host(facts: Facts) -> Iterator[Finding]:
 
 
 def _lied(facts: Facts, node: str, remedy: str, command: str) -> Finding:
-    harm = LOSS if len(facts.nodes) == 2 else "so resources can run twice"
+    harm = false_fencing.harm(facts)[1] if len(facts.nodes) == 2 else "so resources can run twice"
     text = f"in a drill, the fence device reported {node} as off while it was still running, {harm}"
     return Finding(DANGER, "fence-device-lied", text, remedy, command)
 

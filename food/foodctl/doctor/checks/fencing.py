@@ -1,16 +1,17 @@
 """Findings about fencing: whether every node can be fenced, and whether a reported fencing has really stopped food.
 
 With three or more members, a majority protects the writes whatever a fence agent reports. With two, the survivor
-continues alone on the strength of that report.
+continues alone on the strength of that report, unless a witness protects the writes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from food.foodctl.doctor.checks import false_fencing
 from food.foodctl.doctor.finding import DANGER, LOSS, NOTE, Finding
 from food.foodctl.facts import fence_agents, fence_devices
-from food.foodctl.facts.locations import locations, removal_command
+from food.foodctl.facts.locations import has_witnesses, locations, removal_command
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Resource, is_false
 from food.foodctl.pacemaker.commands import join_commands
@@ -26,7 +27,7 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
         )
         # With fencing and no device, Pacemaker stops managing every resource. With an unsafe one, writes can be lost.
         can_fence = fence_devices.devices(facts.cib) or fence_devices.trusts_watchdog(facts.cib)
-        is_ready = can_fence and all(finding.level != DANGER for finding in device_findings)
+        is_ready = can_fence and all(finding.level == NOTE for finding in device_findings)
         yield Finding(
             DANGER,
             "fencing-off",
@@ -49,12 +50,13 @@ def _device_findings(facts: Facts, pair: bool) -> Iterator[Finding]:
     for device in in_use.values():
         yield from _unchecked(facts, device, pair)
     if virtual := [device for device in in_use.values() if device.agent in fence_agents.VIRTUAL]:
+        needs_true_fencing = pair and not has_witnesses(facts)
         harm = (
             "a suspended machine can count as fenced"
-            if pair
+            if needs_true_fencing
             else "a disk reverted to a snapshot lacks writes that the node acknowledged"
         )
-        never = "suspend, save or revert one of the two nodes" if pair else "revert a node to a snapshot"
+        never = "suspend, save or revert one of the two nodes" if needs_true_fencing else "revert a node to a snapshot"
         text = f"the nodes are virtual machines ({_listed(virtual)}): {harm}, {LOSS}"
         yield Finding(NOTE, "virtual-machines", text, f"Never {never}")
 
@@ -72,7 +74,7 @@ def _no_device_finding(facts: Facts, node: str, pair: bool) -> Finding:
     def is_unsafe(device: Resource) -> bool:
         """Return whether using the device would replace a missing failover with a risk of losing writes."""
         is_weak = fence_agents.leaves_running(device, fence_devices.requested_action(facts.cib))
-        return pair and (is_weak or any(finding.level == DANGER for finding in _unchecked(facts, device, pair)))
+        return pair and (is_weak or any(finding.level != NOTE for finding in _unchecked(facts, device, pair)))
 
     candidates = [
         device
@@ -146,7 +148,8 @@ def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
     else:
         added = [device.id for device in strong if not fence_agents.leaves_running(device, requested)]
         remedy, command = f"Let {', '.join(added)} turn it off as well", _with_devices(facts, node, [*weak], added)
-    yield Finding(DANGER, "node-left-running", f"{text}, {LOSS}", remedy, command)
+    level, harm = false_fencing.harm(facts)
+    yield Finding(level, "node-left-running", f"{text}, {harm}", remedy, command)
 
 
 def _with_devices(facts: Facts, node: str, indexes: list[str], added: list[str]) -> str:
@@ -166,7 +169,7 @@ def _with_devices(facts: Facts, node: str, indexes: list[str], added: list[str])
 
 def _unchecked(facts: Facts, device: Resource, pair: bool) -> Iterator[Finding]:
     """Yield findings for device settings that report success without verifying that the node is off."""
-    level, harm = (DANGER, LOSS) if pair else (NOTE, HARMLESS)
+    level, harm = false_fencing.harm(facts) if pair else (NOTE, HARMLESS)
     requested = fence_devices.requested_action(facts.cib)
     if fence_agents.cycles(device, requested) and not fence_agents.leaves_running(device, requested):
         text = f"the fence device {device.id} uses method=cycle and does not check that the node has gone off, {harm}"

@@ -6,8 +6,8 @@ import shlex
 from collections.abc import Iterator
 
 from food.conditions.catalog import Code
-from food.foodctl.doctor.checks import failover
-from food.foodctl.doctor.finding import DANGER, LOSS, WARNING, Finding
+from food.foodctl.doctor.checks import failover, false_fencing
+from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import causes, fence_devices
 from food.foodctl.facts.locations import hosts, is_pair
 from food.foodctl.facts.model import Facts, FoodResource
@@ -146,13 +146,14 @@ def _external(facts: Facts, resource: Resource) -> Finding:
 
     Such a daemon keeps running after Pacemaker stops on its node, and fencing then no longer covers it.
     """
-    sbd = fence_devices.has_sbd(facts.cib)
-    if sbd:
-        harm = f"sbd stops with the cluster while food keeps running, and then fencing resets nothing, {LOSS}"
+    if fence_devices.has_sbd(facts.cib):
+        level, consequence = false_fencing.harm(facts)
+        harm = f"sbd stops with the cluster while food keeps running, and then fencing resets nothing, {consequence}"
     else:
+        level = WARNING
         harm = "Pacemaker does not fence a node whose cluster is stopped, so writes wait if that node dies"
     return Finding(
-        DANGER if sbd else WARNING,
+        level,
         "external",
         f"{resource.id} is started by systemd (external=true), which is risky with two members: {harm}",
         "Let Pacemaker start it instead, which needs a stop of food on both nodes: see "

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from food.foodctl.doctor.checks import sbd_quorum
-from food.foodctl.doctor.finding import DANGER, LOSS, NOTE, WARNING, Finding
+from food.foodctl.doctor.checks import false_fencing, sbd_quorum
+from food.foodctl.doctor.finding import DANGER, NOTE, WARNING, Finding
 from food.foodctl.facts import fence_delays, fence_devices
 from food.foodctl.facts.fence_delays import POWER_OFF_S, PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
 from food.foodctl.facts.locations import is_pair
@@ -48,7 +48,8 @@ def examine(facts: Facts) -> Iterator[Finding]:
         name = facts.cib.options.name_in_effect("stonith-watchdog-timeout")
         text = f"with {name}, a node that is cut off counts as fenced although sbd's disk keeps it running"
         command = facts.commands.option("stonith-watchdog-timeout", "")
-        yield Finding(DANGER, "watchdog-trusted", f"{text}, {LOSS}", "Unset it", command)
+        level, harm = false_fencing.harm(facts)
+        yield Finding(level, "watchdog-trusted", f"{text}, {harm}", "Unset it", command)
 
 
 def _depends_on_ignoring_quorum(facts: Facts) -> bool:

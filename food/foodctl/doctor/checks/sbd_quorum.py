@@ -10,7 +10,8 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from food.foodctl.doctor.finding import DANGER, LOSS, WARNING, Finding
+from food.foodctl.doctor.checks import false_fencing
+from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import fence_devices
 from food.foodctl.facts.model import Facts
 from food.foodctl.facts.sbd_config import SYNC_TIMEOUT_MS, describe_mismatch, sync_timeout_s
@@ -61,12 +62,13 @@ def examine_diskless(facts: Facts, watchdog_s: int) -> Iterator[Finding]:
     # A node that is cut off can keep its quorum for sync_timeout, and only then does its watchdog start to run out.
     elif sync_s and 0 < seconds(facts.cib.option("stonith-watchdog-timeout")) < sync_s + watchdog_s:
         name = facts.cib.options.name_in_effect("stonith-watchdog-timeout")
+        level, harm = false_fencing.harm(facts)
         yield Finding(
-            DANGER,
+            level,
             "sbd-sync-timeout",
             f"{name} is below the sum of the quorum device's sync_timeout"
             f" ({sync_s} s) and sbd's watchdog timeout ({watchdog_s} s): a node that is cut off can count as fenced"
-            f" while it still runs, {LOSS}",
+            f" while it still runs, {harm}",
             "Raise it to twice the watchdog timeout",
             join_commands(*_longer_fencing_commands(facts, watchdog_s)),
         )

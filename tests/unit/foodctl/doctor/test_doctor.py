@@ -25,7 +25,7 @@ from support.misconfigurations import CASES, PASSWORD, VERSION, facts_of, record
 from food.conditions.catalog import Code, Condition
 from food.foodctl.doctor import command
 from food.foodctl.doctor.checks.run import run_checks as with_remark
-from food.foodctl.doctor.finding import MEANINGS, Finding
+from food.foodctl.doctor.finding import LOSS, MEANINGS, Finding
 from food.foodctl.facts import gather, scheduler
 from food.foodctl.facts.model import Certificates, Facts, FoodResource, Forecast
 from food.foodctl.pacemaker import cli
@@ -34,6 +34,7 @@ from food.shared.security import x509
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
 DAY_S = 86_400
+UNRELIABLE = re.compile("node-left-running|method-cycle|missing-as-off|watchdog-|external|virtual-machines")
 
 
 def judge(facts: Facts) -> list[Finding]:
@@ -460,3 +461,18 @@ def test_deliberate_ban_is_no_finding_while_every_failover_works(name, constrain
     ban = f'<rsc_location id="{constraint}" rsc="food-clone" role="Promoted" node="{node}" score="-INFINITY"/>'
     facts = changed(name, "<constraints />", f"<constraints>{ban}</constraints>")
     assert names(scheduler.add_forecast(facts)) == found
+
+
+@pytest.mark.parametrize(
+    "name", [name for name, one in CASES.items() if one.nodes == 2 and UNRELIABLE.search(one.found)]
+)
+def test_with_a_witness_no_finding_says_that_fencing_can_lose_writes(name: str) -> None:
+    facts = case(name)
+    witnessed = dataclasses.replace(facts, foods=[food._replace(witness="ab") for food in facts.foods])
+    before, after = judge(facts), judge(witnessed)
+    assert sorted(finding.name for finding in before) == sorted(finding.name for finding in after)
+    assert all("snapshot" in finding.text for finding in after if LOSS in finding.text)
+    eased = {finding.name for finding in before if LOSS in finding.text}
+    assert [finding for finding in after if finding.level == "danger"] == [
+        finding for finding in before if finding.level == "danger" and finding.name not in eased
+    ]

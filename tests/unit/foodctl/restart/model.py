@@ -61,6 +61,7 @@ class Model:
         self.primary, self.epoch, self.clone, self.options = "n1", 1, CLONE, {}
         self.constraints, self.stops, self.action_points = {}, [], ACTION_POINTS
         self.point, self.faults, self.holder_dies = 0, {}, False
+        self.blocker = None  # the code of what keeps every failover from working
         self.invalid = ""  # the error of the agent's validate-all on n1, where foodctl runs
         self.application = lambda: "start"  # the last operation of another resource, which runs on n1
         self._action, self._action_ends, self._disturbed = None, 0, False
@@ -226,7 +227,7 @@ class Model:
         for lost in members if len(members) > 1 else ():
             left = sum(node.in_sync for name, node in members.items() if name != lost)
             is_ready = 2 * left > len(members) or (len(members) == 2 and all(one.in_sync for one in members.values()))
-            failover[lost] = "" if is_ready else "too few"
+            failover[lost] = str(self.blocker or "") if is_ready else "too few"
         answers = {}
         for name, node in self.nodes.items():
             own = {
@@ -235,6 +236,7 @@ class Model:
                 "gateway_starting": node.starts > 1 and node.gateway_points > 0,
                 "expiries": {"etcd_cert": (2**33, 2**33)} if node.serves_tls else {},
                 "failover": failover if name == self.primary else {},
+                "failover_codes": {lost: self.blocker for lost, why in failover.items() if why == str(self.blocker)},
             }
             answers[name] = to_wire(NodeStatus(node=name, members=rows, version="1.0", **own)) if node.runs else None
         return Status(self.primary or None, answers)

@@ -178,3 +178,11 @@ def test_bad_arguments_and_a_missing_confirmation_change_nothing(monkeypatch):
     monkeypatch.setattr("sys.stdin", None)
     Foodctl()("restart", code=REFUSED)
     assert not model.stops
+
+
+def test_an_unreachable_witness_blocks_no_restart_but_its_refusal_does(monkeypatch):
+    model = Model(monkeypatch, 2)
+    model.blocker = Code.WITNESS_REFUSES
+    restart(code=REFUSED)
+    model.blocker = Code.WITNESS_UNREACHABLE
+    assert_finishes(model)

@@ -6,8 +6,8 @@ import os
 import shlex
 from collections.abc import Iterator
 
-from food.foodctl.doctor.checks import sbd_quorum
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+from food.foodctl.doctor.checks import false_fencing, sbd_quorum
+from food.foodctl.doctor.finding import WARNING, Finding
 from food.foodctl.facts import fence_devices
 from food.foodctl.facts.locations import is_pair
 from food.foodctl.facts.model import Facts, SbdConfig
@@ -58,7 +58,7 @@ def _start_delay(facts: Facts, config: SbdConfig, needed_s: int) -> Iterator[Fin
     has_lines = os.path.isfile(path) and os.path.getsize(path)  # sed appends nothing to an empty file
     commands.append(shlex.join(edit) if has_lines else f"echo {DELAY_START}=yes >>{shlex.quote(path)}")
     yield Finding(
-        DANGER,
+        false_fencing.harm(facts)[0],
         "sbd-no-start-delay",
         f"{DELAY_START} is {f'below {needed_s} s' if seconds(delay) else 'off'} in {path}, so {facts.local} can reboot"
         " and run food again before its fencing is reported",

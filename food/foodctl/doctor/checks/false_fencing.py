@@ -1,0 +1,19 @@
+"""What it costs a two-node cluster if a node counts as fenced while it still runs."""
+
+from __future__ import annotations
+
+from food.foodctl.doctor.finding import DANGER, LOSS, WARNING
+from food.foodctl.facts.gather import parameters_of
+from food.foodctl.facts.locations import has_witnesses
+from food.foodctl.facts.model import Facts
+
+PROTECTED = "although the witness protects food's writes"
+
+
+def harm(facts: Facts) -> tuple[str, str]:
+    """Return the level of a finding about such fencing, and the end of its text."""
+    if not has_witnesses(facts):
+        return DANGER, LOSS
+    if any(parameters_of(food.resource).get("fenced_leases") for food in facts.foods):
+        return DANGER, f"so with fenced_leases a lock can have two holders, {PROTECTED}"
+    return WARNING, f"so other resources can run twice, {PROTECTED}"

@@ -1,0 +1,108 @@
+"""The parameter `witness` in `foodctl setup`: try the witness before anything changes, and verify that it is in use."""
+
+from __future__ import annotations
+
+import select
+import time
+from collections.abc import Iterator
+from contextlib import closing
+
+import zmq
+
+from food.client.errors import Refused, Unavailable
+from food.conditions.catalog import Code
+from food.conditions.entry import Kind
+from food.foodctl.facts.locations import is_pair
+from food.foodctl.facts.model import Facts, FoodResource
+from food.foodctl.setup.request import Request
+from food.shared.security.witness_file import WitnessFile, read_witness_file
+from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, WitnessCall, WitnessReply, unpack_record
+from food.shared.witness_link import HANDSHAKE_FAILED, KEY_REFUSED, WitnessLink
+
+PARAMETER = "witness"
+ATTEMPTS_MIN = 2  # over a slow link, the first one may end during the handshake
+NEW_FILE = "On the witness's host, run `food witness add` with a new name, and copy its file to both nodes"
+
+
+def check(path: str, food: FoodResource | None) -> str:
+    """Return the ID of the witness in the file `path`, after reading the cluster's record from it.
+
+    `food` is None if the resource does not exist yet. Raises ValueError for an unusable file, Unavailable or Refused.
+    """
+    file = read_witness_file(path)
+    if food and (silent := [node for node in food.members or ["its nodes"] if node not in food.versions]):
+        names = ", ".join(silent)
+        raise Unavailable(f"nothing was changed: a witness needs food running on {names}: see foodctl status")
+    if food and (older := [node for node in food.members if node not in food.witness_offers]):
+        raise Refused(f"nothing was changed: a witness needs food 0.6.0 or newer: upgrade {', '.join(older)} first")
+    reply = _read_record(file)
+    if reply.error.endswith((KEY_REFUSED, HANDSHAKE_FAILED)):
+        raise Refused(f"nothing was changed: {reply.error}. Check the address in {path}, or get a new file")
+    if reply.error:
+        raise Unavailable(f"nothing was changed: {reply.error}")
+    try:
+        record = None if reply.record is None else unpack_record(reply.record)
+    except ValueError:
+        record = None
+    if record is None:
+        raise Refused(f"nothing was changed: the witness at {file.address} has lost the record of {path}. {NEW_FILE}")
+    if record.cluster not in ("", food and food.cluster):
+        raise Refused(f"nothing was changed: {path} belongs to another cluster, {record.cluster!r:.70}. {NEW_FILE}")
+    return file.id
+
+
+def _read_record(file: WitnessFile) -> WitnessReply:
+    try:
+        addresses = file.resolve()
+    except OSError as error:
+        raise Unavailable(f"nothing was changed: {error}; check DNS, or use an IP address") from None
+    with zmq.Context() as context, closing(WitnessLink(context, file, addresses)) as link:
+        for number in range(max(ATTEMPTS_MIN, len(addresses))):
+            reply = link.start(WitnessCall(number, file.id), _now_ms())
+            while reply is None:
+                select.select([link], [], [], max(0, (link.deadline_ms or 0) - _now_ms()) / 1000)
+                reply = link.receive(_now_ms())
+            if not reply.error:
+                break
+    assert reply
+    return reply
+
+
+def _now_ms() -> int:
+    return int(time.monotonic() * 1000)
+
+
+def notes(facts: Facts, request: Request) -> Iterator[str]:
+    """Yield what the witness does on this cluster, if the command sets one."""
+    if not request.parameters.get(PARAMETER):
+        return
+    if is_pair(facts, facts.foods[0]):
+        yield (
+            f"The witness takes effect once both nodes have the same file at {request.parameters[PARAMETER]}. No node "
+            "can then go back to a version older than 0.6.0."
+        )
+    else:
+        yield f"The witness has no effect until {request.name} has exactly two members."
+
+
+def faults(food: FoodResource, wanted: str | None) -> Iterator[str]:
+    """Yield why a pair does not use the witness with the ID `wanted`, or none if that is NO_WITNESS.
+
+    With None, yield only the nodes' own reports about their witness.
+    """
+    file_faults = {node: str(one) for node, one in food.conditions if one.code is Code.SETTING_REPLACED}
+    reported = [f"{node}: {one}" for node, one in food.conditions if one.kind is Kind.WITNESS]
+    if wanted is None or len(food.members) != 2:
+        yield from reported
+        return
+    for node in food.members:
+        offered = food.witness_offers.get(node, NO_WITNESS)
+        if offered != wanted and node in file_faults:
+            yield f"{node}: {file_faults[node]}"
+        elif offered not in (wanted, NO_WITNESS, UNKNOWN_WITNESS) and wanted:
+            yield f"{node} has another witness file, with the ID {offered} instead of {wanted}: copy this node's to it"
+        elif offered != wanted and not (offered == UNKNOWN_WITNESS and reported):
+            yield f"{node} has not applied the parameter {PARAMETER}: see crm_mon -A1f"
+    yield from reported
+    if food.witness != wanted:
+        yield f"the pair {'still uses' if food.witness else 'does not use'} the witness {food.witness or wanted}"
