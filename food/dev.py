@@ -74,8 +74,8 @@ def main(argv: Sequence[str]) -> int:
     settings |= {"run_dir": str(run_dir), "data_dir": str(data_dir)}
     keys = derive(os.urandom(64), NAME, "food dev")  # clients get them through client.sock
     environment = {**os.environ, "PYTHONPATH": standalone.PYTHON_PATH, "FOOD_LOG_DIRECTORY": str(data_dir)}
-    daemon, pipe = standalone.start_daemon(settings, keys, lock, environment)
-    children = [daemon]
+    daemon = standalone.StandaloneDaemon(settings, keys, lock, environment)
+    children = []
     gateway = None
     if etcd_port or metrics_port:
         options = "--daemons", f"{run_dir}/client.sock", *gateway_options(settings)
@@ -86,14 +86,15 @@ def main(argv: Sequence[str]) -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         welcome = f"one node, data in {data_dir}. Try: foodctl put lamp on"
-        reason = standalone.supervise(pipe, settings, _report, lambda: _report(welcome), gateway)
+        reason = daemon.supervise(_report, lambda: _report(welcome), gateway)
         return _failed(reason or f"the daemon has exited; {data_dir}/{NAME}.log may say why")
     except KeyboardInterrupt:
         return 0
     finally:
-        for child in reversed(children):
+        for child in children:
             child.terminate()
             child.wait()
+        daemon.stop()
         for name in ("client.sock", "gateway.sock", "data"):
             (run_dir / name).unlink(missing_ok=True)
 

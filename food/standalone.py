@@ -13,13 +13,14 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 import zmq
 
 from food.shared.security.encryption_keys import DaemonKeys
 from food.shared.wire.codec import pack, unpack
-from food.shared.wire.guardian_packets import Hello, Settings, ToDaemon, ToGuardian
+from food.shared.wire.guardian_packets import EXIT_RESTART, Hello, Settings, ToDaemon, ToGuardian
 
 PYTHON = (sys.executable, "-P")  # -P: a secrets.py in the current directory must not replace Python's own
 PYTHON_PATH = str(Path(__file__).resolve().parents[1])
@@ -35,10 +36,41 @@ def lock_run_dir(run_dir: Path) -> int:
     return lock
 
 
-def start_daemon(
+class StandaloneDaemon:
+    """The daemon of a cluster whose only node is named like its ID. It is started at once."""
+
+    def __init__(self, settings: Settings, keys: DaemonKeys, lock: int, environment: Mapping[str, str]):
+        self._settings = settings
+        self._start = partial(_start_daemon, settings, keys, lock, environment)
+        self.process, self._pipe = self._start()
+
+    def supervise(
+        self, report: Callable[[str], None], on_promoted: Callable[[], None], gateway: int | None = None
+    ) -> str:
+        """Act as guardian and agent until the daemon or the etcd gateway exits for good, and return the reason.
+
+        A daemon that exits in order to load its data again is restarted. Until the daemon is promoted, `report` gets
+        what it is waiting for. `gateway` becomes readable when that exits.
+        """
+        while True:
+            reason = _supervise(self._pipe, self._settings, report, on_promoted, gateway)
+            if reason is None:
+                return "the etcd gateway has exited, so its ports are not served"
+            if self.process.wait() != EXIT_RESTART:
+                return reason
+            report(reason)
+            self._pipe.close()
+            self.process, self._pipe = self._start()
+
+    def stop(self) -> None:
+        self.process.terminate()
+        self.process.wait()
+
+
+def _start_daemon(
     settings: Settings, keys: DaemonKeys, lock: int, environment: Mapping[str, str]
 ) -> tuple[subprocess.Popen[bytes], socket.socket]:
-    """Start the daemon of a cluster whose only node is named like its ID. Return the process and the pipe to it."""
+    """Start the daemon, and return the process and the pipe to it."""
     name = settings["id"]
     hello: Hello = {
         "settings": settings,
@@ -56,17 +88,14 @@ def start_daemon(
         return subprocess.Popen(argv, pass_fds=(theirs.fileno(), lock), env=environment, start_new_session=True), ours
 
 
-def supervise(
+def _supervise(
     pipe: socket.socket,
     settings: Settings,
     report: Callable[[str], None],
     on_promoted: Callable[[], None],
-    gateway: int | None = None,
-) -> str:
-    """Act as guardian and agent for the daemon until it or the etcd gateway exits, and return the reason.
-
-    Until the daemon is promoted, `report` gets what it is waiting for. `gateway` becomes readable when that exits.
-    """
+    gateway: int | None,
+) -> str | None:
+    """Serve one daemon process until it exits, and return its reason. Return None if the gateway exits first."""
     reason, promoted = "", False
     with zmq.Context() as context, context.socket(zmq.REQ) as agent:
         agent.setsockopt(zmq.LINGER, 0)
@@ -79,7 +108,7 @@ def supervise(
         while True:
             ready = dict(poller.poll())
             if gateway in ready:
-                return "the etcd gateway has exited, so its ports are not served"
+                return None
             if agent in ready:
                 reply = unpack(agent.recv(), PACKET_BYTES_MAX)
                 if promoted := reply["rc"] == 0:

@@ -257,6 +257,15 @@ class Code(Enum):
         "{first}foodctl member remove {former}, then foodctl member add {node}",
         doc="The node was [renamed](guides/members.md#rename-a-node).")
 
+    # --- Damaged data ---
+
+    DAMAGE_FOUND = Entry(Kind.DAMAGE, WARNING, "this node has found damaged data {place} in the last 24 hours",
+        "its hardware may be failing, so test it; the node's log has the details after `damage found`",
+        doc="See [damaged data](guides/recovery.md#damaged-data).")
+    DISK_DAMAGED = Entry(Kind.DAMAGE, CRITICAL, "the store on disk is damaged, and its repair fails ({detail})",
+        "correct that, and run foodctl backup before you stop food here",
+        doc="The copy in memory is intact. food tries again every minute.")
+
     # --- Capacity, restores and backups ---
 
     QUOTA_REACHED = Entry(Kind.QUOTA, WARNING, "the store is at its quota",

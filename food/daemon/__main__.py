@@ -7,6 +7,7 @@ the exit reason, which the guardian reports to Pacemaker.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import ctypes
 import gc
 import os
@@ -31,10 +32,12 @@ try:
     from food.daemon.guardian_pipe import GuardianExited, GuardianPipe
     from food.daemon.memory import hugepages
     from food.daemon.net.transport import CannotListen
+    from food.daemon.scrub.scrubber import MustRestart
     from food.daemon.storage.errors import NO_MEMORY, StoreBroken, StoreCorrupt
     from food.daemon.storage.low_memory_start import start_marker
     from food.shared.host.blake2b_check import blake2b_error
     from food.shared.logger import error_location
+    from food.shared.wire.guardian_packets import EXIT_RESTART
 except ImportError as error:
     # The guardian reports this line as the exit reason.
     print(f"ImportError: {error}: reinstall the package that provides it", file=sys.stderr)
@@ -69,6 +72,10 @@ def main() -> int:
         exit_reason = dependency_error or serve(pipe)
         if exit_reason is not None:
             pipe.send_exit_reason(exit_reason)
+    except MustRestart as error:
+        with contextlib.suppress(GuardianExited):
+            pipe.send_exit_reason(str(error))
+        return EXIT_RESTART
     except GuardianExited:
         return 1
     return OCF_ERR_INSTALLED if dependency_error else int(exit_reason is not None)
@@ -105,8 +112,8 @@ def outdated_package() -> str | None:
 def serve(pipe: GuardianPipe) -> str | None:
     """Run the daemon. Return None after a clean shutdown, or the exit reason after a failure.
 
-    A store that turns out to be corrupt or unusable is first moved aside. Raises GuardianExited if the guardian (the
-    daemon's supervisor) is gone.
+    A store that is unusable, or corrupt beyond repair, is first moved aside. Raises MustRestart if only a restart is
+    needed, and GuardianExited if the guardian (the daemon's supervisor) is gone.
     """
     daemon: Daemon | None = None
     try:
@@ -126,6 +133,11 @@ def serve(pipe: GuardianPipe) -> str | None:
         daemon.send_goodbye()  # the peer may not know yet that its proof of our termination was false
         daemon.close()
         return str(error)
+    except MustRestart:
+        assert daemon is not None
+        daemon.send_goodbye()
+        daemon.close()
+        raise
     except (StoreUnusable, StoreCorrupt) as error:
         return daemon.quarantine_store(str(error)) if daemon else str(error)
     except (StoreBroken, CannotListen, LogTooNew) as error:

@@ -41,8 +41,10 @@ from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.interfaces import NetworkCheck
 from food.daemon.net.transport import BATCH_MAX, Transport
 from food.daemon.net.wire import ACCEPTS_NEW_FIELDS, decode, encode
+from food.daemon.scrub.record import DISK, ScrubRecord
+from food.daemon.scrub.scrubber import Scrubber
 from food.daemon.status import keys_text
-from food.daemon.storage.errors import StoreBroken, StoreCorrupt
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreUnreadable, salvage_advice
 from food.daemon.storage.store import Store, quarantine
 from food.daemon.ticks import LIMIT_MS_MIN, TICK_MS, TickScheduler
 from food.daemon.witness_client import UNKNOWN, WitnessClient
@@ -89,6 +91,7 @@ class Daemon:
                 " so watches on this node cannot resume from revisions before this start;"
                 " if this start fails too, see handbook/guides/recovery.md"
             )
+        self._scrub_record = ScrubRecord(self._data_dir, self._logger.error)
         self._store = self._open_store(low_memory)
         self._former_store = FormerStore(self._settings, bool(hello.get("had_store")), hello.get("orphaned_stores", {}))
         address = self._settings.get("address") or self._addresses[self._node]
@@ -113,6 +116,8 @@ class Daemon:
         self._members = local.log.members  # the membership that `_addresses` was last updated for
         self.replica = Replica(local, now_ms)
         self._health = NodeHealth(self.replica, recovery, self._former_store.orphan_commands)
+        self._scrubber = Scrubber(self.replica, self._store, self._scrub_record, self._logger, now_ms)
+        self._health.scrub_record, self._health.damage = self._scrub_record, self._scrubber.conditions()
         self._ticks = TickScheduler(self.replica, now_ms)
         self._heartbeat_router = HeartbeatRouter(local)
         local.feed_watchdog = self._feed_watchdog  # set after the log replay, which is part of startup
@@ -145,6 +150,7 @@ class Daemon:
         try:
             return Store(self._data_dir, self._node, self._feed_watchdog, budget, low_memory=low_memory)
         except StoreCorrupt as error:
+            self._scrub_record.add_finding(DISK, str(error))
             self._quarantine(str(error))
             return Store(self._data_dir, self._node, self._feed_watchdog, budget)
 
@@ -152,7 +158,8 @@ class Daemon:
         location = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
         self._logger.error(
             f"{why}; the store was moved to {location}; this node restarts as an empty learner,"
-            " and can copy the data only if another node is primary: see handbook/guides/recovery.md"
+            f" and can copy the data only if another node is primary; if none has the data, {salvage_advice(location)}:"
+            " see handbook/guides/recovery.md"
         )
 
     def _feed_watchdog(self) -> None:
@@ -172,6 +179,14 @@ class Daemon:
 
     def run(self) -> None:
         """Run the event loop until SIGTERM, then tell the peer of a two-node cluster that this process exits."""
+        try:
+            self._loop()
+        except (StoreCorrupt, StoreUnreadable) as error:
+            raise self._scrubber.rescue_after_failed_save(error) from error
+        self.send_goodbye()
+        self._scrubber.check_before_stop()
+
+    def _loop(self) -> None:
         transport, replica, agent_requests, ticks = self._transport, self.replica, self._agent_requests, self._ticks
         signal.signal(signal.SIGTERM, self._stop)
         urgent_sources = {transport.agent, transport.monitor.descriptor, self._pipe.fileno()}
@@ -197,6 +212,8 @@ class Daemon:
                         " look for a suspended process that is connected to client.sock"
                     )
             self._save_send_and_reply(now_ms)
+            if ticking or self._scrubber.is_busy:
+                self._scrub(now_ms)
             self._witness.start_due_call(now_ms)
             if replica.local.log.members is not self._members:
                 self._update_addresses()
@@ -218,11 +235,20 @@ class Daemon:
                 ticks.on_tick()
         if replica.prepare_exit(now_ms := self._clock.read()):
             self._save_send_and_reply(now_ms)
-        self.send_goodbye()
+
+    def _scrub(self, now_ms: int) -> None:
+        self._scrubber.step(now_ms, may_exit=not self._agent_requests.has_pending_action)
+        self._health.damage = self._scrubber.conditions()
+        if self._scrubber.is_urgent:
+            self._ticks.wake()
 
     def _sleep_s(self) -> float:
         """Return how long the loop may sleep: not at all if work was deferred, otherwise until the next timer."""
-        if self.replica.local.iteration.budget_exhausted or self.replica.watches.budget_exhausted:
+        if (
+            self.replica.local.iteration.budget_exhausted
+            or self.replica.watches.budget_exhausted
+            or self._scrubber.is_busy
+        ):
             return 0
         if self._heartbeat_router.held:
             return min(self._ticks.sleep_s, max(0, self._heartbeat_router.due_ms - self._clock.now_ms) / 1000)
@@ -281,6 +307,7 @@ class Daemon:
         self._stopping = True
 
     def close(self) -> None:
+        self._scrubber.close()
         self._store.close()
         self._witness.close()
         self._transport.close()
@@ -505,6 +532,8 @@ class Daemon:
 
     def save(self, save: Save) -> None:
         self._store.save(save)
+        if save.changes:
+            self._scrubber.on_flush(save.changes)
         self._feed_watchdog()  # an iteration may save several times, and each save may be slow
 
     def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:

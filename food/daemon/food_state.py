@@ -14,6 +14,7 @@ from food.conditions.entry import Kind, Severity
 from food.core.raft.messages import Member, PollReply
 from food.core.replica import Replica
 from food.daemon.score_reason import explain
+from food.daemon.scrub.record import ScrubRecord
 from food.shared.wire.restore_leases import RESTORE_LEASES
 
 CONDITIONS_MAX, TEXT_CHARS_MAX = 16, 1_000  # limits on the conditions sent in every poll reply
@@ -39,6 +40,8 @@ class NodeHealth:
         self.low_memory = False  # memory is low, or was recently
         self.cib_update_error: Condition | None = None  # why Pacemaker lacks this node's score or attributes
         self.guardian_conditions: list[Condition] = []  # about parameters, files, backups and the gateway
+        self.scrub_record: ScrubRecord | None = None
+        self.damage: list[Condition] = []  # what the scrubber has found recently, or cannot repair
         self.is_gateway_starting = False
         self.promotion_blocker: Condition | None = None  # why Pacemaker would not promote this backup
         self.unpromoted: Condition | None = None  # set if Pacemaker promotes no node although this one is ready
@@ -60,6 +63,7 @@ class NodeHealth:
             *core,
             witness_problem,
             false_proof_warning(self.replica, now_ms),
+            *self.damage,
             self.misconfigured,
             self.agent_fault,
             *self.link_problems,

@@ -15,6 +15,7 @@ from typing import Any
 from food.conditions.catalog import Code
 from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.storage.errors import salvage_advice
 from food.daemon.storage.store import latest_quarantined
 from food.shared.unit_options import PATH as OPTIONS_PATH
 from food.shared.unit_options import VARIABLE
@@ -69,7 +70,9 @@ def recovery_commands(settings: Mapping[str, Any], quarantined: Path | None) -> 
         # crm_resource also returns if a stop has failed, and the files of a running daemon must not be moved.
         stop = f"`pcs resource disable {name} && crm_resource --wait`, check crm_mon -r1 for Stopped"
         steps = f"{stop}, on each node `{move}`, `pcs resource enable {name}`"
-    return steps + (f" (read {quarantined}/why first)" if quarantined else "")
+    if quarantined:
+        steps += f" (read {quarantined}/why first: if the store is damaged, {salvage_advice(quarantined)})"
+    return steps
 
 
 def orphan_commands(settings: Mapping[str, Any], orphaned_stores: Mapping[str, str]) -> str:

@@ -102,6 +102,8 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         no_space=environment.no_space.describe() if environment.no_space else None,
         resident_bytes=memory.current_usage().resident,
         memory_limit_bytes=local.budget.memory,
+        damage_findings=health.scrub_record.findings if health.scrub_record else None,
+        scrubbed_s_ago=health.scrub_record.completed_s_ago if health.scrub_record else None,
         keys=keys_text(transport.keys),
         plaintext=transport.keys is None,
         refused=dict(transport.authenticator.recent_refusals),

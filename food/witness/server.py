@@ -10,7 +10,7 @@ from food.guardian.parameters import BY_NAME, HISTORY_MIB_MIN
 from food.guardian.processes import notify_systemd_ready_once
 from food.shared.files.durable import sync_parent
 from food.shared.security.witness_file import join_address
-from food.standalone import PYTHON_PATH, lock_run_dir, start_daemon, supervise
+from food.standalone import PYTHON_PATH, StandaloneDaemon, lock_run_dir
 from food.witness.directory import NAME, Directory
 
 CLIENT_PORT_OFFSET = 2  # from the daemon's parameter `port`
@@ -45,15 +45,14 @@ def serve(directory: Directory, address: str | None, port: int) -> None:
         notify_systemd_ready_once()
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    daemon, pipe = start_daemon(settings, keys, lock, {**os.environ, "PYTHONPATH": PYTHON_PATH})
+    daemon = StandaloneDaemon(settings, keys, lock, {**os.environ, "PYTHONPATH": PYTHON_PATH})
     try:
-        reason = supervise(pipe, settings, _report, on_promoted)
+        reason = daemon.supervise(_report, on_promoted)
     except KeyboardInterrupt:
         return
     finally:
-        daemon.terminate()
-        daemon.wait()
-    raise OSError(reason or f"the daemon has exited with status {daemon.returncode}")
+        daemon.stop()
+    raise OSError(reason or f"the daemon has exited with status {daemon.process.returncode}")
 
 
 def _check_port(address: str, port: int) -> None:

@@ -1,6 +1,9 @@
 """Real bit flips: they change a bytes object in place, so that every reference to it sees the damage."""
 
+import contextlib
 import ctypes
+import os
+import re
 
 
 def flip_bit(data, bit=-1):
@@ -9,3 +12,31 @@ def flip_bit(data, bit=-1):
     offset, shift = divmod(bit % (8 * len(data)), 8)
     address = ctypes.cast(ctypes.c_char_p(data), ctypes.c_void_p).value
     ctypes.c_ubyte.from_address(address + offset).value ^= 0x80 >> shift
+
+
+def flip_in_process(pid, pattern):
+    """Flip the last bit of each copy of `pattern` in another process's heap, and return how many there were."""
+    count = 0
+    with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory, open(f"/proc/{pid}/maps") as maps:
+        for start, end in re.findall(r"^(\w+)-(\w+) rw-p \S+ \S+ 0\b", maps.read(), re.MULTILINE):
+            address = int(start, 16)
+            with contextlib.suppress(OSError):  # the region has been unmapped meanwhile
+                for found in re.finditer(
+                    re.escape(pattern), os.pread(memory.fileno(), int(end, 16) - address, address)
+                ):
+                    count += os.pwrite(memory.fileno(), bytes([pattern[-1] ^ 1]), address + found.end() - 1)
+    return count
+
+
+def flip_in_file(path, pattern):
+    """Flip the last bit of each copy of `pattern` in a file, and return how many there were."""
+    ends = [found.end() for found in re.finditer(re.escape(pattern), path.read_bytes())]
+    for end in ends:
+        flip_at(path, 8 * end - 1)
+    return len(ends)
+
+
+def flip_at(path, bit):
+    with path.open("r+b", buffering=0) as file:
+        (byte,) = os.pread(file.fileno(), 1, bit // 8)
+        os.pwrite(file.fileno(), bytes([byte ^ 0x80 >> bit % 8]), bit // 8)

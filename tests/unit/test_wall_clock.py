@@ -29,6 +29,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("logger.py", "time.time"),
         ("logger.py", "time.strftime"),
         ("daemon.py", "time.strftime"),
+        ("record.py", "time.time"),  # how long a warning of damaged data lasts across a restart
         ("status_commands.py", "time.strftime"),  # above `foodctl status --watch`
         ("agent_requests.py", "time.time_ns"),  # for `foodctl history`, like the next two
         ("status_text.py", "time.localtime"),

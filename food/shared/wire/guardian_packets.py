@@ -14,6 +14,8 @@ Keys = dict[str, str] | None  # `DaemonKeys.packet`; None means plaintext
 Process = tuple[str, int]  # a store ID and its start count, which identify one daemon process
 Moment = tuple[int, int]  # the daemon's clock in ms, and the number of its latest poll of the peers
 
+EXIT_RESTART = 75  # the daemon's exit status if its store is intact, and it needs only to be started again
+
 
 # --- To the guardian ---
 

@@ -1,0 +1,6 @@
+"""Finds and repairs damage to the node's two copies of the data, in memory and on disk. Start with scrubber.py.
+
+disk_scrubber.py  directs the process that reads the disk
+pace.py           how often, and how fast
+record.py         what has been checked and found, across restarts
+"""

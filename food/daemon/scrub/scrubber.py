@@ -1,0 +1,336 @@
+"""Paces the checks of memory and disk, reports what they find, and carries out the repair that the core decides on.
+
+food/core/integrity/repair.py has that decision and its invariant.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+
+from food.conditions.catalog import Code, Condition
+from food.core.integrity.memory_scrubber import URGENT_STEP_BYTES
+from food.core.integrity.repair import Action, Verdict, decide
+from food.core.memory_budget import MIB
+from food.core.replica import Replica, StoreUnusable
+from food.core.state.machine import Changes
+from food.daemon.scrub.disk_scrubber import BEFORE_RESTART, BEFORE_STOP, DiskScrubber, Outcome
+from food.daemon.scrub.pace import DISK_SHARE, Pace, is_small, memory_share
+from food.daemon.scrub.record import DISK, MEMORY, ScrubRecord
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt, describe_keys, salvage_advice
+from food.daemon.storage.rewrite import CannotRewrite, Rewrite
+from food.daemon.storage.store import Store
+from food.shared.logger import Logger
+
+MEMORY_BURST_S, DISK_BURST_S = 0.003, 0.1  # of processor time. The former delays the loop, by at most one more step
+PROGRESS_SAVE_MS = 60_000
+HISTORY_STEP_BYTES = 4 * MIB
+# Pacemaker never repeats a failed start, so the process must not exit before its start has been recorded as successful.
+RESTART_AFTER_MS = 5_000
+REPAIR_RETRY_MS = 60_000
+REWRITE_ATTEMPTS_MAX = 2  # if clients outpace that many, the next one makes them wait
+CHECK_ATTEMPTS_MAX = 3  # before a restart. If the disk cannot be checked that often, the next start has to do it
+# A stop must end within 3 s, and may need a repair after this check.
+STOP_CHECK_MS, STOP_CHECK_BYTES_MAX = 1_000, 128 * MIB
+
+
+class MustRestart(Exception):
+    """The process must exit, so that the next one loads the store, which is intact."""
+
+
+class Scrubber:
+    """The node's scrubber. Call `step` after every tick, and after every loop iteration while `is_busy` is set."""
+
+    def __init__(self, replica: Replica, store: Store, record: ScrubRecord, logger: Logger, now_ms: int):
+        self.is_busy = False
+        self._replica, self._local, self._store = replica, replica.local, store
+        self._record, self._logger = record, logger
+        self._memory, self._disk = replica.local.scrubber, DiskScrubber(store, replica.local)
+        self._memory_pace, self._disk_pace = Pace(MEMORY_BURST_S, now_ms), Pace(DISK_BURST_S, now_ms)
+        self._now_ms = self._started_ms = self._progress_saved_ms = now_ms
+        self._memory_checked_s = time.monotonic()  # loading the state has hashed every row
+        self._disk_checked_s: float | None = None
+        self._is_memory_intact = False  # verified since the disk was found damaged
+        self._disk_verdict = Verdict.UNCHECKED
+        self._check_attempts = 0  # of the check before a restart
+        self._rewrite: Rewrite | None = None
+        self._rewrite_attempts = 0
+        self._awaits_flush = False  # a rewrite begins right after the next one
+        self._is_rewritten_for_restart = False
+        self._repair_failure: CannotRewrite | None = None
+        self._retry_ms = 0
+        self._is_rewriting_history = False
+
+    def conditions(self) -> list[Condition]:
+        found = [Code.DAMAGE_FOUND(place=self._record.place)] if self._record.has_recent_finding else []
+        return found + ([Code.DISK_DAMAGED(detail=self._repair_failure)] if self._repair_failure else [])
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether the node waits for a check or a restart, and so needs frequent ticks."""
+        return self._memory.damage is not None
+
+    def step(self, now_ms: int, *, may_exit: bool) -> None:
+        """Do a bounded amount of checking or repairing. Call this only when everything in memory has been saved.
+
+        `may_exit` is False while an action of Pacemaker is running. Raises MustRestart, StoreUnusable or StoreBroken.
+        """
+        self._now_ms = now_ms
+        self._collect_findings()
+        action = self._next_action(now_ms)
+        self.is_busy = action in (Action.VERIFY_MEMORY, Action.REPAIR_DISK) and not self._awaits_flush
+        match action:
+            case Action.NOTHING:
+                self._scrub(now_ms)
+            case Action.VERIFY_MEMORY:
+                self._is_memory_intact = self._memory.step(URGENT_STEP_BYTES)
+            case Action.VERIFY_DISK:
+                self._verify_disk_before_restart()
+            case Action.REPAIR_DISK:
+                self._repair_disk()
+            case _ if may_exit and self._is_safe_to_exit(now_ms):
+                raise self._exit_reason(action)
+
+    def _next_action(self, now_ms: int) -> Action:
+        if self._memory.damage:
+            return decide(Verdict.DAMAGED, self._disk_verdict, self._replica.peer_has_copy(now_ms))
+        if self._disk_verdict is Verdict.UNREPAIRABLE and now_ms >= self._retry_ms:
+            self._disk_verdict = Verdict.DAMAGED
+        return decide(Verdict.INTACT if self._is_memory_intact else Verdict.UNCHECKED, self._disk_verdict, False)
+
+    # --- Findings ---
+
+    def _collect_findings(self) -> None:
+        segments = self._store.segments
+        if segments.keys_damaged_in_memory:
+            self._memory.report(*segments.keys_damaged_in_memory)
+        for text in self._memory.take_findings():
+            self._record.add_finding(MEMORY, text)
+        if self._disk.is_waiting and (outcome := self._disk.poll()):
+            self._on_disk_outcome(outcome)
+        if segments.disk_damage:
+            self._on_disk_damage(f"{self._store.path} is corrupt: {segments.disk_damage}")
+
+    def _on_disk_outcome(self, outcome: Outcome) -> None:
+        if self._record.position:
+            self._record.position = None
+            self._record.save()
+        if outcome.error:
+            self._logger.warning(f"the scrubber could not check the disk, and will try again: {outcome.error}")
+        elif outcome.damage and outcome.is_history_only:
+            self._record.add_finding(DISK, outcome.damage)
+            self._local.state.recent.mark_unsaved()
+            self._is_rewriting_history = True
+        elif outcome.damage:
+            self._on_disk_damage(outcome.damage)
+        elif self._check_attempts:
+            self._disk_verdict = Verdict.INTACT
+        else:
+            self._disk_checked_s = time.monotonic()
+            self._on_pass_completed()
+
+    def _on_disk_damage(self, text: str) -> None:
+        if self._disk_verdict in (Verdict.DAMAGED, Verdict.UNREPAIRABLE):
+            return
+        self._record.add_finding(DISK, text)
+        self._disk.close()
+        self._memory.restart()
+        self._disk_verdict, self._is_memory_intact = Verdict.DAMAGED, False
+        if self._is_rewritten_for_restart:
+            self._disk_verdict, self._repair_failure = Verdict.UNREPAIRABLE, CannotRewrite(text)
+
+    def _on_pass_completed(self) -> None:
+        if self._disk_checked_s is not None:
+            self._record.completed_s = min(self._memory_checked_s, self._disk_checked_s)
+
+    # --- Regular checks ---
+
+    def _scrub(self, now_ms: int) -> None:
+        self._scrub_memory(now_ms)
+        if self._is_rewriting_history:
+            self._rewrite_history()
+        elif self._disk_verdict is Verdict.UNCHECKED:
+            self._scrub_disk(now_ms)
+
+    def _scrub_memory(self, now_ms: int) -> None:
+        pace, state = self._memory_pace, self._local.state
+        pace.earn(memory_share(state.bytes), now_ms)
+        pace.begin_pass_if_due(state.bytes, now_ms)
+        while pace.is_in_pass and pace.credit_s > 0 and not self._memory.damage:
+            started_s = time.thread_time()
+            if self._memory.step():
+                pace.is_in_pass, self._memory_checked_s = False, time.monotonic()
+                self._on_pass_completed()
+            pace.credit_s -= time.thread_time() - started_s
+
+    def _scrub_disk(self, now_ms: int) -> None:
+        pace, disk, state_bytes = self._disk_pace, self._disk, self._local.state.bytes
+        pace.earn(DISK_SHARE, now_ms)
+        pace.credit_s, disk.cpu_s = pace.credit_s - disk.cpu_s, 0.0
+        pace.is_in_pass = disk.is_running
+        if pace.begin_pass_if_due(state_bytes, now_ms):
+            disk.begin(position=None if is_small(state_bytes) else self._record.position)
+            self._progress_saved_ms = now_ms
+        if not disk.is_running or disk.is_waiting or pace.credit_s <= 0:
+            return
+        if now_ms - self._progress_saved_ms >= PROGRESS_SAVE_MS:
+            self._progress_saved_ms, self._record.position = now_ms, disk.position
+            self._record.save()
+        if outcome := disk.request_step():
+            self._on_disk_outcome(outcome)
+
+    # --- Repairs ---
+
+    def _rewrite_history(self) -> None:
+        state = self._local.state
+        unsaved = state.recent.take_unsaved(state.revision, HISTORY_STEP_BYTES)
+        self._store.history.save(unsaved, self._store.budget.history)
+        self._is_rewriting_history = unsaved.revision is None
+
+    def _verify_disk_before_restart(self) -> None:
+        disk = self._disk
+        if not self._check_attempts or not disk.is_running:
+            if self._check_attempts >= CHECK_ATTEMPTS_MAX:
+                self._disk_verdict = Verdict.INTACT
+                return
+            self._check_attempts += 1
+            disk.begin(BEFORE_RESTART)
+        if not disk.is_waiting and (outcome := disk.request_step()):
+            self._on_disk_outcome(outcome)
+
+    def on_flush(self, changes: Changes) -> None:
+        """Pass a saved flush to the running rewrite, or begin one that has waited for it."""
+        if self._rewrite:
+            self._rewrite.on_flush(changes)
+        elif self._awaits_flush:
+            self._begin_rewrite()
+
+    def _begin_rewrite(self) -> None:
+        self._awaits_flush = bool(self._local.state.changed_keys) and not self._memory.damage
+        if self._awaits_flush:
+            return
+        self._rewrite_attempts += 1
+        try:
+            self._rewrite = Rewrite(self._store, self._local)
+        except CannotRewrite as failure:
+            self._on_repair_failed(failure)
+
+    def _repair_disk(self) -> None:
+        if self._rewrite and self._rewrite.is_outdated:
+            self._abandon_rewrite()
+        if not self._rewrite:
+            self._begin_rewrite()
+        if not (rewrite := self._rewrite):
+            return
+        was_receiving = self._store.is_receiving_snapshot
+        try:
+            is_done = self._finish(rewrite) if self._rewrite_attempts > REWRITE_ATTEMPTS_MAX else rewrite.step()
+        except CannotRewrite as failure:
+            self._on_repair_failed(failure)
+            return
+        if is_done:
+            self._on_repaired()
+            if was_receiving:  # the chunks that had arrived are gone, and saving the next one would fail
+                raise MustRestart("the store was damaged, and has been written again from memory")
+
+    def _finish(self, rewrite: Rewrite) -> bool:
+        while not rewrite.step():
+            self._store.database.feed_watchdog()
+        return True
+
+    def _abandon_rewrite(self) -> None:
+        if self._rewrite:
+            self._rewrite.abandon()
+        self._rewrite = None
+
+    def _on_repaired(self) -> None:
+        self._logger.notice(f"damage repaired: {self._store.path} has been written again from memory")
+        self._rewrite = self._repair_failure = self._record.position = None
+        self._disk_verdict, self._is_memory_intact = Verdict.UNCHECKED, False
+        self._rewrite_attempts = self._check_attempts = 0
+        self._is_rewritten_for_restart = bool(self._memory.damage)
+        self._disk_pace.begin_again(self._now_ms)  # read the new file back
+
+    def _on_repair_failed(self, failure: CannotRewrite) -> None:
+        if str(failure) != str(self._repair_failure):
+            self._logger.error(f"damage not repaired: {self._store.path} cannot be written again: {failure}")
+        self._rewrite, self._repair_failure, self._disk_verdict = None, failure, Verdict.UNREPAIRABLE
+        self._rewrite_attempts, self._retry_ms = 0, self._now_ms + REPAIR_RETRY_MS
+
+    # --- Exits ---
+
+    def _is_safe_to_exit(self, now_ms: int) -> bool:
+        """Return whether the next process would get on without an operator.
+
+        Of two members, only the process that is paired with a silent peer can continue alone once that is fenced.
+        """
+        awaits_fencing = self._replica.primary and self._replica.pair.silent_peer(now_ms)
+        return now_ms - self._started_ms >= RESTART_AFTER_MS and not awaits_fencing
+
+    def _exit_reason(self, action: Action) -> Exception:
+        assert self._memory.damage
+        damage = f"the data in memory is damaged ({self._memory.damage.text})"
+        if action is Action.RELOAD:
+            return MustRestart(f"{damage}: restarting, to load it from the disk")
+        damage += f", and so is {self._store.path}"
+        if action is Action.FETCH_FROM_PEER:
+            return StoreUnusable(damage)
+        assert self._repair_failure
+        return StoreBroken(f"{damage}; {self._describe_loss(self._repair_failure)}")
+
+    def _describe_loss(self, failure: CannotRewrite) -> str:
+        lost = f"this node has no good copy of {describe_keys(failure.keys)}" if failure.keys else str(failure)
+        return f"{lost}; if no other node has the data, {salvage_advice(failure.rescued or self._store.path.parent)}"
+
+    def rescue_after_failed_save(self, error: StoreBroken) -> Exception:
+        """Write the store again from memory, because damage has made a save fail. Return the reason for the exit.
+
+        Memory has everything that the save was to write, unless a snapshot was being loaded from the disk.
+        """
+        self._record.add_finding(DISK, str(error))
+        if self._local.needs_state_load:
+            return error
+        self._abandon_rewrite()  # it lacks the failed save's flush
+        has_copy = self._replica.peer_has_copy(self._now_ms)
+        try:
+            self._rewrite_at_once()
+        except CannotRewrite as failure:
+            text = f"{error}; writing the store again from memory failed"
+            if has_copy and isinstance(error, StoreCorrupt):
+                return StoreUnusable(f"{text}: {failure}")
+            return StoreBroken(f"{text}: {self._describe_loss(failure)}")
+        return MustRestart(f"{error}; the store has been written again from memory")
+
+    def _rewrite_at_once(self) -> None:
+        """Repair the disk for a process that is about to exit. Raises CannotRewrite or StoreBroken."""
+        self._disk.close()
+        if self._rewrite and self._rewrite.is_outdated:
+            self._abandon_rewrite()
+        self._finish(self._rewrite or Rewrite(self._store, self._local))
+        self._on_repaired()
+
+    def check_before_stop(self) -> None:
+        """Repair the disk if it is damaged, because a stop discards the copy in memory. Raises StoreBroken.
+
+        The only member also checks a small store once more. No other node could supply the data afterward.
+        """
+        self._collect_findings()
+        if self._disk.is_running and not self._check_attempts:
+            self._record.position = self._disk.position
+        is_last_copy = self._local.voters == (self._local.store,)
+        with contextlib.suppress(OSError):
+            is_quick = self._store.path.stat().st_size <= STOP_CHECK_BYTES_MAX
+            if self._disk_verdict is Verdict.UNCHECKED and is_last_copy and is_quick:
+                outcome = self._disk.run(BEFORE_STOP, STOP_CHECK_MS)
+                if outcome and outcome.damage:
+                    self._on_disk_damage(outcome.damage)
+        if self._disk_verdict in (Verdict.DAMAGED, Verdict.UNREPAIRABLE):
+            try:
+                self._rewrite_at_once()
+            except CannotRewrite as failure:
+                self._on_repair_failed(failure)
+
+    def close(self) -> None:
+        self._disk.close()
+        self._abandon_rewrite()
+        self._record.save()

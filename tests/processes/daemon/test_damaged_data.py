@@ -1,0 +1,113 @@
+"""Real daemons whose memory or disk has a flipped bit. tests/unit/daemon/scrub has the variants."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+from support.agent_node import launcher
+from support.bit_flips import flip_in_file, flip_in_process
+from support.daemons import Cluster, client, on_disk, promote_best, report, wait_for_failover_readiness
+from support.marks import only_long
+from support.waiting import eventually
+
+from food.client.errors import FoodError
+from food.conditions.catalog import Code
+from food.shared.wire.guardian_packets import EXIT_RESTART
+
+PORT = 19_330
+KEY, VALUE = b"precious", b"a value that must not change " * 3
+EAGER = {
+    "food.daemon.scrub.pace.FIRST_PASS_MS": 0,
+    "food.daemon.scrub.pace.PERIOD_MS": 200,
+    "food.daemon.scrub.scrubber.DISK_SHARE": 1,
+    "food.daemon.scrub.scrubber.RESTART_AFTER_MS": 0,
+}
+NEVER = EAGER | {"food.daemon.scrub.pace.FIRST_PASS_MS": 10**9}
+
+
+def cluster_of(size, constants):
+    return Cluster(size, PORT, ["-c", launcher("food.daemon", constants)])
+
+
+def store_value(cluster):
+    """Write the key, and restart the daemons, which moves it into their database files."""
+    cluster.promote("n1")
+    with client(cluster) as writer:
+        writer.put(KEY, VALUE)
+    for node in cluster:
+        on_disk(node.data_dir, lambda recovered: KEY in recovered.state.rows)
+    for node in cluster:
+        node.kill()
+    for node in cluster:
+        node.start()
+    return promote_best(cluster)
+
+
+def read(cluster):
+    with client(cluster) as reader:
+        return reader.get(KEY).value
+
+
+def findings(node):
+    return report(node, is_local=True)["self"]["damage_findings"]
+
+
+def warns(cluster, node):
+    with client(cluster) as asker:
+        conditions = asker.status().conditions.get(node.name, ())
+    return Code.DAMAGE_FOUND in [condition.code for condition in conditions]
+
+
+def test_a_damaged_disk_is_repaired_while_the_only_member_keeps_serving():
+    with cluster_of(1, EAGER) as cluster:
+        node = store_value(cluster)
+        database = node.data_dir / "food.db"
+        eventually("a complete check", lambda: report(node, is_local=True)["self"]["scrubbed_s_ago"] is not None)
+        inode = database.stat().st_ino
+        assert findings(node) == 0 and flip_in_file(database, VALUE)
+        eventually("the repair", lambda: database.exists() and database.stat().st_ino != inode)
+        assert read(cluster) == VALUE and findings(node) == 1
+        node.kill()
+        node.start()
+        cluster.promote("n1")
+        assert read(cluster) == VALUE and not [*node.data_dir.glob("set-aside-*")]
+        eventually("the warning", lambda: warns(cluster, node))
+
+
+def test_a_primary_with_damaged_memory_restarts_and_rejoins():
+    with cluster_of(2, EAGER) as cluster:
+        primary = store_value(cluster)
+        wait_for_failover_readiness(cluster)
+        assert flip_in_process(primary.process.pid, VALUE)
+        eventually("its exit", lambda: not primary.alive)
+        assert primary.process.returncode == EXIT_RESTART
+        assert promote_best(cluster) is not primary and read(cluster) == VALUE
+        primary.start()
+        wait_for_failover_readiness(cluster)
+        eventually("the warning", lambda: warns(cluster, primary))
+        assert not [*primary.data_dir.glob("set-aside-*")]
+
+
+@only_long
+@pytest.mark.parametrize("kind", ["food", "etcd"])
+def test_no_backup_holds_a_value_that_was_damaged_in_memory(tmp_path, kind):
+    with cluster_of(1, NEVER | {"food.daemon.scrub.scrubber.RESTART_AFTER_MS": 10**9}) as cluster:
+        node = store_value(cluster)
+        assert flip_in_process(node.process.pid, VALUE)
+        assert read(cluster) != VALUE
+        done = cluster.foodctl.run("--timeout", "3", "backup", "--format", kind, tmp_path / "file")
+        assert done.code and "precious" in done.err and not [*tmp_path.iterdir()]
+        with client(cluster, timeout_s=1) as reader, pytest.raises(FoodError):
+            reader.get(KEY)
+
+
+@only_long
+def test_the_only_member_repairs_its_disk_when_it_is_stopped():
+    with cluster_of(1, NEVER | {"food.daemon.scrub.scrubber.STOP_CHECK_MS": 10**6}) as cluster:
+        node = store_value(cluster)
+        assert flip_in_file(node.data_dir / "food.db", VALUE)
+        node.kill(signal.SIGTERM)
+        node.start()
+        cluster.promote("n1")
+        assert read(cluster) == VALUE and findings(node) == 1

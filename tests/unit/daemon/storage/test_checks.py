@@ -1,0 +1,176 @@
+"""Tests the checks of a running daemon's files, the replacement of a database, and the salvage of a damaged one."""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import shutil
+from contextlib import closing
+from random import Random
+
+import pytest
+from support.bit_flips import flip_at, flip_in_file
+from support.long import SEED, size
+from support.scrubbed_node import ScrubbedNode
+from support.stores import entries_of, reopen
+
+from food import salvage
+from food.daemon.scrub.disk_scrubber import BEFORE_RESTART, BEFORE_STOP
+from food.daemon.storage import checks, store
+from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.rewrite import Rewrite
+from food.scrubber import run_check
+
+VALUES = {b"key %d" % number: b"the value of %d." % number * (1 + number % 5 * 70) for number in range(12)}
+
+
+@pytest.fixture
+def node(tmp_path):
+    """Provide a running node with several segments, whose database file holds everything."""
+    with ScrubbedNode(tmp_path) as running:
+        running.write("open")
+        running.write("grant", 7, 10**9)
+        for number, (key, value) in enumerate(VALUES.items()):
+            running.write("put", key, value)
+            if number % 3 == 2:
+                running.flush()
+        yield running
+
+
+def damage_found(directory, names, expected):
+    for name in names:
+        reply = {"cursor": None}
+        while (reply := run_check(directory, name, reply["cursor"], *expected * (name == "tables"))).get("cursor"):
+            pass
+        assert "error" not in reply, reply
+        if "damage" in reply:
+            return reply["damage"]
+    return ""
+
+
+def content(directory):
+    try:
+        found = reopen(directory)
+    except StoreBroken:
+        return None
+    state = found.state
+    return found[:3], found.commit, found.known_starts, entries_of(found.log), state.rows, state.pack_records()
+
+
+@pytest.mark.parametrize("names", [BEFORE_STOP, BEFORE_RESTART], ids=["a pass", "before a restart"])
+def test_every_flip_that_a_start_would_suffer_from_is_found(node, tmp_path, monkeypatch, names):
+    monkeypatch.setattr(checks, "STEP_BYTES", checks.READ_BYTES if names is BEFORE_RESTART else 10_000)
+    names = [name for name in names if name not in ("wal", "blocks")]
+    expected, original, copy = node.scrubber._disk._prepare("tables"), node.store.path.read_bytes(), tmp_path / "copy"
+    dice, harmful = Random(SEED), 0
+
+    def copy_with_flip(bit):
+        shutil.rmtree(copy, ignore_errors=True)
+        copy.mkdir()
+        (copy / "food.db").write_bytes(original)
+        if bit is not None:
+            flip_at(copy / "food.db", bit)
+
+    copy_with_flip(None)
+    assert not damage_found(copy, names, expected)
+    intact = content(copy)
+    for _ in range(size(25, 1_500, 20_000)):
+        page = 8 * 4096 * dice.randrange(len(original) // 4096)
+        bit = page + dice.choice([dice.randrange(8 * 24), dice.randrange(8 * 4096), 8 * 4096 - dice.randrange(1, 800)])
+        copy_with_flip(bit)
+        found = damage_found(copy, names, expected)
+        if content(copy) != intact:
+            harmful += 1
+            assert found, f"bit {bit} (byte {bit // 8 % 4096} of page {bit // 8 // 4096 + 1}) was not found"
+    assert harmful
+
+
+def test_the_device_is_read_and_not_the_cache(node, tmp_path, monkeypatch):
+    preadv = os.preadv
+
+    def damaged_device(descriptor, buffers, offset):
+        count = preadv(descriptor, buffers, offset)
+        buffers[0][100] ^= 1
+        return count
+
+    assert not damage_found(tmp_path, ["blocks", "wal"], [])
+    monkeypatch.setattr(os, "preadv", damaged_device)
+    assert damage_found(tmp_path, ["blocks"], []) and damage_found(tmp_path, ["wal"], [])
+
+
+@pytest.mark.parametrize(
+    ("number", "verdict"), [(errno.EIO, "damage"), (errno.ENOMEM, "error"), (errno.EMFILE, "error")]
+)
+def test_only_a_read_error_of_the_device_counts_as_damage(node, tmp_path, monkeypatch, number, verdict):
+    def fail(*_):
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(os, "preadv", fail)
+    assert [*run_check(tmp_path, "blocks", None)] == [verdict]
+
+
+def test_a_write_that_the_disk_has_lost_is_found(node, tmp_path):
+    older = node.store.path.read_bytes()
+    node.write("put", b"newer", b"v")
+    expected = node.scrubber._disk._prepare("tables")
+    node.store.path.write_bytes(older)
+    assert damage_found(tmp_path, ["tables"], expected)
+
+
+def test_a_crash_at_any_point_of_a_replacement_leaves_a_whole_store(node, tmp_path, monkeypatch):
+    node.write("put", b"only in the write-ahead log", b"v")
+    node.iterate(1_000)
+    crashes, sync_path = [], store.sync_path
+
+    def crash_and_sync(path):
+        if path == tmp_path:
+            crashes.append(shutil.copytree(tmp_path, tmp_path.with_name(f"crash {len(crashes)}")))
+        sync_path(path)
+
+    rewrite = Rewrite(node.store, node.local)
+    with monkeypatch.context() as patches:
+        patches.setattr(store, "sync_path", crash_and_sync)
+        while not rewrite.step():
+            crash_and_sync(tmp_path)
+    assert len(crashes) >= 5
+    for directory in crashes:
+        found = reopen(directory)
+        assert (found.member.store, found.state.rows) == (node.local.store, node.local.state.rows)
+        assert not {"rewriting", "food.db.new"} & {path.name for path in directory.iterdir()}
+
+
+def salvaged(directory, capsys):
+    """Return the keys and values that `food salvage --allow-damage` saves, or None, and what it says of damage."""
+    backup = directory / "backup"
+    backup.unlink(missing_ok=True)
+    if salvage.main(["--allow-damage", str(directory), str(backup)]):
+        return None, capsys.readouterr().err
+    rows = map(json.loads, backup.read_bytes().splitlines()[1:-1])
+    values = {str(row.get("key")).encode(): str(row.get("value")).encode() for row in rows}
+    return values, capsys.readouterr().out.partition("DAMAGE")[2]
+
+
+def test_salvage_names_the_keys_of_a_damaged_segment_and_keeps_the_rest(node, tmp_path, capsys):
+    with closing(node.store):
+        flip_in_file(node.store.path, VALUES[b"key 5"])
+    before = node.store.path.read_bytes()
+    assert salvage.main([str(tmp_path), str(tmp_path / "backup")]) == 1
+    assert "--allow-damage" in capsys.readouterr().err
+    values, damage = salvaged(tmp_path, capsys)
+    assert values.keys() == VALUES.keys() and [key for key in VALUES if values[key] != VALUES[key]] == [b"key 5"]
+    assert "key 5\n" in damage and "key 9" not in damage and node.store.path.read_bytes() == before
+
+
+def test_salvage_never_passes_off_wrong_data_as_right(node, tmp_path, capsys):
+    node.write("put", b"only in the log", b"v")
+    node.store.close()
+    original, dice, saved = node.store.path.read_bytes(), Random(SEED), 0
+    for _ in range(rounds := size(10, 500, 5_000)):
+        node.store.path.write_bytes(original)
+        page = 8 * 4096 * dice.randrange(len(original) // 4096)
+        flip_at(node.store.path, bit := page + dice.randrange(8 * dice.choice([24, 4096])))
+        values, damage = salvaged(tmp_path, capsys)
+        assert damage or values == VALUES | {b"only in the log": b"v"}, bit
+        saved += values is not None
+    assert saved > rounds // 2
