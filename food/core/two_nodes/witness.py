@@ -180,7 +180,8 @@ class Witness:
             return None  # T15: only a higher number overwrites a claim
         recorded_commit = seen.commit if self._own_record(members) else 0
         record = Record(members.cluster, members.number, max(local.commit, recorded_commit))
-        if self._wants_claim and self.renounced_number != members.number and not self.permits(members):
+        may_claim = len(members.members) == 2 and self.renounced_number != members.number
+        if self._wants_claim and may_claim and not self.permits(members):
             return record._replace(claimant=local.store, claimant_node=local.member.node)
         return record if self._is_serving and record != seen else None
 
