@@ -106,6 +106,7 @@ class Scrubber:
             self._memory.report(*segments.keys_damaged_in_memory)
         for text in self._memory.take_findings():
             self._record.add_finding(MEMORY, text)
+            self._begin_rewriting_history()  # a damaged old value may have been saved there
         if self._disk.is_waiting and (outcome := self._disk.poll()):
             self._on_disk_outcome(outcome)
         if segments.disk_damage:
@@ -119,8 +120,7 @@ class Scrubber:
             self._logger.warning(f"the scrubber could not check the disk, and will try again: {outcome.error}")
         elif outcome.damage and outcome.is_history_only:
             self._record.add_finding(DISK, outcome.damage)
-            self._local.state.recent.mark_unsaved()
-            self._is_rewriting_history = True
+            self._begin_rewriting_history()
         elif outcome.damage:
             self._on_disk_damage(outcome.damage)
         elif self._check_attempts:
@@ -180,6 +180,11 @@ class Scrubber:
             self._on_disk_outcome(outcome)
 
     # --- Repairs ---
+
+    def _begin_rewriting_history(self) -> None:
+        if not self._memory.damage:
+            self._local.state.recent.mark_unsaved()
+            self._is_rewriting_history = True
 
     def _rewrite_history(self) -> None:
         state = self._local.state

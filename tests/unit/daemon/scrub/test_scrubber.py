@@ -214,6 +214,19 @@ def test_a_damaged_history_file_is_written_again(tmp_path):
         assert history and [*node.local.state.recent.after(node.local.state.recent.since)] == history
 
 
+@only_long
+def test_a_damaged_old_value_is_not_loaded_again(tmp_path):
+    with filled(tmp_path) as node:
+        flip_bit(node.local.state.rows[b"key 3"])
+        node.write("put", b"key 3", b"new")
+        node.flush()
+        node.run_until(lambda: node.record.findings)
+        node.scrub()
+    with ScrubbedNode(tmp_path) as node:
+        node.scrub()
+        assert (node.record.findings, node.errors) == (1, [])
+
+
 def test_a_large_stores_pass_continues_after_a_restart(tmp_path, monkeypatch):
     monkeypatch.setattr(pace, "SMALL_STORE_BYTES", 100)
     with filled(tmp_path) as node:
