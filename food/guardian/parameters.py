@@ -462,7 +462,7 @@ def usage() -> str:
         "",
         "food dev [DIR]          run one node for development, without root and Pacemaker; the data is in DIR",
         "food install            install the agent, the unit and the man pages on this node; --remove removes them",
-        "food salvage DIR FILE   write the keys of a stopped node to a backup file, with little memory",
+        "food salvage DIR FILE   write the keys of a stopped node to a backup file; --allow-damage if it is damaged",
         "food witness COMMAND    run a witness for two-node clusters (serve), or add, list and remove its clusters",
     ]
     return "\n".join(lines)
