@@ -19,6 +19,7 @@ OK, WARNING, CRITICAL = Severity
 _SILENT = "writes wait: {node} is silent, not known to be down"
 _CONFIRM = "make sure it is off, then pcs stonith confirm {node}, which can lose writes if it still runs"
 _TWO_NODES = "[Two nodes: when writes wait](guides/two-node-recovery.md#when-writes-wait)."
+_NO_PEER = "See [a peer that cannot be started](guides/two-node-recovery.md#if-the-other-node-cannot-be-started)."
 _DIVERGED = "See [states that differ](guides/recovery.md#states-that-differ)."
 _NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
 _DETAIL = "{detail}"  # the reporting process supplies the text, which names the value and the remedy
@@ -128,10 +129,11 @@ class Code(Enum):
         "start food on both nodes, with the same witness file",
         doc="A pair adds, replaces or removes its witness only when both nodes agree.")
     WITNESS_REFUSES = Entry(Kind.WITNESS, WARNING,
-        "the witness does not let {here} continue alone, because {node} may have newer writes",
+        "{here} may not continue alone, because {node} may have newer writes",
         "start food on {node}, or check the network",
-        doc="If you cannot start the peer, see"
-            " [two nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).")
+        doc=f"The witness says so, or this node stopped while its peer was running. {_NO_PEER}")
+    WITNESS_CHANGE_PENDING = Entry(Kind.WITNESS, WARNING, "a new member list for the witness waits for both nodes",
+        "start food on both", doc=_NO_PEER)
     WITNESS_RECORD_OPEN = Entry(Kind.WITNESS, WARNING, "the witness may still let an abandoned node continue alone",
         "keep that node off", doc="After `foodctl member survive`, this lasts until the witness has answered.")
 

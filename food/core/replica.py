@@ -83,6 +83,7 @@ from food.core.two_nodes.pair import Pair
 from food.shared.wire.roles import Role
 
 REELECTION_TIMEOUT_MS = 2_000  # for an election that a primary starts by itself
+FOLLOWING_MS = HEARTBEAT_MS + 20  # after this long without a heartbeat, the primary may just have been demoted
 
 
 class StoreUnusable(Exception):
@@ -707,8 +708,8 @@ class Replica:
 
     def prepare_exit(self, now_ms: int) -> bool:
         """Prepare for a clean stop, and return whether something must be saved before the goodbye is sent."""
-        follows_primary = self.backup is not None and now_ms - self.backup.received_ms <= 2 * HEARTBEAT_MS
-        return self.pair.renounce_before_exit(follows_primary=follows_primary)
+        follows_primary = self.backup is not None and now_ms - self.backup.received_ms <= FOLLOWING_MS
+        return self.pair.renounce_before_exit(now_ms, follows_primary=follows_primary)
 
     def goodbye(self) -> Goodbye:
         """Return the last message of this process. Call this only when nothing waits to be saved."""

@@ -42,12 +42,15 @@ def _next_witness(primary: Primary, local: ReplicaState, pair: Pair, now_ms: int
     It does if both members' parameters name another witness, or if only one of them could go on alone from this one.
     """
     members, peer = local.log.members, pair.paired_peer()
-    if members is None or peer is None or local.members_pending or not primary.serving:
-        return None
-    if now_ms - primary.last_ack_ms(peer.member.store) > RENEWAL_SILENCE_MS_MAX:
+    if members is None or local.members_pending or not primary.serving:
         return None
     offered = pair.witness.offered_id
-    if offered == peer.reply.witness and offered not in (UNKNOWN_WITNESS, members.witness):
+    is_change = offered not in (UNKNOWN_WITNESS, members.witness)
+    if len(members.members) == 1 and not members.away:  # the peer was removed, so nobody else has to agree
+        return offered if is_change else None
+    if peer is None or now_ms - primary.last_ack_ms(peer.member.store) > RENEWAL_SILENCE_MS_MAX:
+        return None
+    if is_change and offered == peer.reply.witness:
         return offered
     return members.witness if pair.witness.is_decided(members) else None
 

@@ -299,17 +299,21 @@ class Pair:
         That is the case if Pacemaker has shown no daemon on its node, or if another store replies from there. This is
         no proof. It only keeps food and Pacemaker from choosing different survivors.
         """
-        if (peer := self._unpaired_peer()) is None:
-            return None
+        if (peer := self._unpaired_peer()) is None or peer.node not in self._local.nodes:
+            return None  # it may run under another name
         others = (known.member for known in self._peers.known.values() if known.member != peer)
         return peer if peer.node in self._absent_at_ms or any(other.node == peer.node for other in others) else None
 
     def witness_refusal(self) -> Condition | None:
         """Return why the witness would not let this one of two members continue alone, or None."""
-        members = self._local.committed_members
-        return self.witness.refusal(members) if members and self._witnessed_peer() else None
+        members, latest = self._local.committed_members, self._local.log.members
+        if members is None or latest is None or not (members.witness or latest.witness):
+            return None
+        if latest is not members and latest.members == members.members:
+            return Code.WITNESS_CHANGE_PENDING()
+        return self.witness.refusal(members) if self._witnessed_peer() else None
 
-    def renounce_before_exit(self, *, follows_primary: bool) -> bool:
+    def renounce_before_exit(self, now_ms: int, *, follows_primary: bool) -> bool:
         """Let the peer continue without the witness, because this process stops cleanly; return whether it may (T18).
 
         If no node is primary, the whole cluster may be stopping, and either node should be able to start alone later.
@@ -319,6 +323,8 @@ class Pair:
         peer = self._peers.known.get(member.store) if member else None
         if members is None or peer is None or self._local.members_pending or self.witness.has_peer_renounced(members):
             return False
+        if now_ms - peer.polled_ms >= SILENT_MS or self.termination_cause(peer):
+            return False  # nobody would hear it, and this member may be the only one left
         if not follows_primary and peer.reply.witness == self.witness.offered_id == members.witness:
             return False
         self.witness.renounce(members)
@@ -563,7 +569,7 @@ class Pair:
                     return Code.PEER_IS_NEWER(node=node)
             elif node not in self._absent_at_ms or self._absent_at_ms[node] < since_ms:
                 return Code.PEER_MAY_BE_NEWER(node=node)
-        return None
+        return self.witness.startup_blocker(members)
 
     def absence_cutoff_ms(self, now_ms: int) -> int:
         """Return the time before which a Pacemaker report that a node runs no daemon is too old to rely on.

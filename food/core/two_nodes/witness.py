@@ -60,11 +60,25 @@ class Witness:
             return None
         is_superseded = self.renounced_number == members.number or self._is_outdated(members)
         if is_superseded or self._claimant(members):
-            node = next(member.node for member in members.members if member.store != self._local.store)
-            return Code.WITNESS_REFUSES(here=self._local.member.node, node=node)
+            return self._peer_may_be_newer(members)
         if self._local.environment.witness != members.witness:
             return Code.WITNESS_DIFFERS(node=self._local.member.node)
         return self._fault(members)
+
+    def startup_blocker(self, members: MemberList) -> Condition | None:
+        """Return why a process that started as the only member of `members` must not lead, or None (T16).
+
+        Its disk may be an older copy, or a survivor may have abandoned it. An unreachable witness is no obstacle.
+        """
+        if not members.away or not members.witness or self._id != members.witness:
+            return None
+        if self._error is None or (self._record and _is_foreign(self._record, members)):
+            return self._fault(members)
+        return self._peer_may_be_newer(members) if self._is_outdated(members) else None
+
+    def _peer_may_be_newer(self, members: MemberList) -> Condition:
+        others = [member.node for member in members.members if member.store != self._local.store] or members.away
+        return Code.WITNESS_REFUSES(here=self._local.member.node, node=", ".join(others))
 
     def _own_record(self, members: MemberList) -> Record | None:
         """Return the last record seen, if it is from the witness of `members` and belongs to that cluster."""
@@ -85,7 +99,7 @@ class Witness:
         node = self._local.member.node
         if self._error != "" or self._id != self._local.environment.witness:
             return Code.WITNESS_UNREACHABLE(node=node, detail=self._error or "no reply yet")
-        if self._record is None or self._record.cluster not in ("", members.cluster, *members.replaces):
+        if self._record is None or _is_foreign(self._record, members):
             return Code.WITNESS_RECORD_LOST(node=node)
         return None
 
@@ -130,9 +144,14 @@ class Witness:
         if members is None or (not members.witness and configured in (NO_WITNESS, UNKNOWN_WITNESS)):
             return None
         fault = self._fault(members) if self._error is not None else None
-        if len(members.members) == 1 and members.replaces and members.witness and not self._own_record(members):
+        if members.witness and members.replaces and len(members.members) == 1 and not self._has_closed(members):
             return Code.WITNESS_RECORD_OPEN().followed_by(fault)
-        return fault or (Code.WITNESS_DIFFERS(node=self._local.member.node) if configured != members.witness else None)
+        is_in_effect = configured == members.witness or self._local.members_pending
+        return fault or (None if is_in_effect else Code.WITNESS_DIFFERS(node=self._local.member.node))
+
+    def _has_closed(self, members: MemberList) -> bool:
+        """Return whether this store has ever seen the record belong to the cluster that `survive` created."""
+        return self._local.known_starts.get(f"{self._local.store} closed") == (0, members.cluster)
 
     # --- Calls ---
 
@@ -174,7 +193,7 @@ class Witness:
     def _next_record(self, members: MemberList) -> Record | None:
         """Return what this member should write over the last record that it has seen, or None if it only reads."""
         local, seen = self._local, self._record
-        if seen is None or self._id != members.witness or seen.cluster not in ("", members.cluster, *members.replaces):
+        if seen is None or self._id != members.witness or _is_foreign(seen, members):
             return None
         if self._claimant(members) or self._is_outdated(members):
             return None  # T15: only a higher number overwrites a claim
@@ -183,7 +202,8 @@ class Witness:
         may_claim = len(members.members) == 2 and self.renounced_number != members.number
         if self._wants_claim and may_claim and not self.permits(members):
             return record._replace(claimant=local.store, claimant_node=local.member.node)
-        return record if self._is_serving and record != seen else None
+        # An unchanged record is written too, because only a write shows that the witness could store a claim.
+        return record if self._is_serving else None
 
     def on_reply(self, reply: WitnessReply, now_ms: int) -> None:
         """Record the result of the call in progress, and ignore a reply to any other call."""
@@ -194,9 +214,16 @@ class Witness:
             return
         former, self._revision = self._record, reply.revision
         self._record = record = _parse(reply.record)
+        members = self._local.committed_members
+        if members and members.replaces and self._own_record(members) and not self._has_closed(members):
+            self._local.persist_metadata(f"{self._local.store} closed", 0, members.cluster)
         if record and record.claimant and record != former:
             text = f"witness: member list version {record.number} is claimed by {record.claimant_node}"
             self._local.outbox.log("notice", text)
+
+
+def _is_foreign(record: Record, members: MemberList) -> bool:
+    return record.cluster not in ("", members.cluster, *members.replaces)
 
 
 def _parse(data: bytes | None) -> Record | None:

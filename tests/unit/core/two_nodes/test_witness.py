@@ -263,6 +263,9 @@ def test_survive_warns_until_it_has_closed_the_record():
     sim.cut_from_witness = set()
     sim.run(NOTICE_MS, "n2")
     assert sim.replica("n2").witness.problem() is None
+    sim.cut_from_witness = {"n2"}
+    cut_power(sim, "n2")
+    assert Code.WITNESS_RECORD_OPEN not in codes(sim, "n2")
     cut_power(sim, "n1")
     assert not try_to_write_alone(sim, "n1", "n2")
 
@@ -276,3 +279,81 @@ def test_only_a_pair_with_a_witness_calls_it_and_raises_the_log_version():
     assert not sim.replica("n2").prepare_exit(sim.now)
     with_witness = local.log.members._replace(witness="w1")
     assert unpack_members(pack_members(with_witness)) == with_witness
+
+
+@pytest.mark.parametrize("how", ["silent", "stopped"])
+def test_a_node_does_not_renounce_to_a_dead_peer(how):
+    sim = witnessed_pair()
+    sim.cut_from_witness = {"n1", "n2"}
+    sim.run(NOTICE_MS)
+    sim.node("n1").crash()
+    sim.run(1_000, "n2") if how == "silent" else sim.show_terminated("n2", "n1", how)
+    sim.node("n2").stop()
+    sim.cut_from_witness = set()
+    cut_power(sim, "n2")
+    assert try_to_write_alone(sim, "n2", "n1")
+
+
+def pair_with_a_copy_of_n1_alone():
+    sim = witnessed_pair()
+    sim.power_off("n2", "n1")
+    sim.run(200, "n1")
+    sim.node("n1").image = sim.node("n1").disk.copy()
+    sim.power_on("n2", "n1")
+    sim.propose("n1", b"newer")
+    sim.run(NOTICE_MS)
+    return sim
+
+
+def test_a_copy_from_the_time_alone_does_not_lead():
+    sim = pair_with_a_copy_of_n1_alone()
+    sim.node("n1").roll_back()
+    cut_power(sim, "n1")
+    sim.show_terminated("n1", "n2")
+    sim.run(500, "n1")
+    assert sim.score_code("n1") is Code.WITNESS_REFUSES and not try_to_write_alone(sim, "n1", "n2")
+
+
+@pytest.mark.parametrize("witness", ["reachable", "unreachable", "closed"])
+def test_a_node_that_was_alone_leads_again_unless_its_record_was_closed(witness):
+    sim = witnessed_pair()
+    sim.power_off("n2", "n1")
+    sim.run(200, "n1")
+    sim.cut_from_witness = {"n1"} if witness == "unreachable" else set()
+    if witness == "closed":
+        sim.witnesses.records["w1"] = pack_record(Record("the survivor's cluster", 3, 1)), 1_000
+    cut_power(sim, "n1")
+    sim.run(NOTICE_MS, "n1")
+    sim.begin_promotion("n1")
+    sim.tick("n1")
+    sim.show_terminated("n1", "n2")
+    sim.run(300, "n1")
+    assert (sim.role("n1") == "primary") == (witness != "closed")
+
+
+def test_an_idle_primary_keeps_writing_its_record():
+    sim = witnessed_pair()
+    sim.run(NOTICE_MS)
+    sim.calls.clear()
+    sim.run(NOTICE_MS)
+    assert {(name, call.record is not None) for name, call in sim.calls} == {("n1", True), ("n2", False)}
+
+
+def test_a_peer_that_dies_during_a_change_of_witness_is_needed():
+    sim = witnessed_pair()
+    sim.set_parameter(NO_WITNESS)
+    while not sim.replica("n1").local.members_pending:
+        sim.flow()
+        sim.tick()
+    sim.node("n2").crash()
+    assert not try_to_write_alone(sim, "n1", "n2")
+    assert codes(sim, "n1") & {Code.WITNESS_CHANGE_PENDING, Code.WITNESS_DIFFERS} == {Code.WITNESS_CHANGE_PENDING}
+
+
+def test_a_sole_member_can_drop_its_witness():
+    sim = witnessed_pair()
+    sim.command("n1", "remove", "n2.1")
+    sim.run(500)
+    sim.set_parameter(NO_WITNESS, "n1")
+    sim.run(500)
+    assert not sim.invariants.members.witness and sim.replica("n1").witness.problem() is None
