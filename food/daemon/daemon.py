@@ -6,6 +6,7 @@ violated invariant: the process exits with a reason, and the next one starts fro
 
 from __future__ import annotations
 
+import contextlib
 import secrets
 import signal
 import time
@@ -45,6 +46,7 @@ from food.daemon.scrub.record import DISK, ScrubRecord
 from food.daemon.scrub.scrubber import Scrubber
 from food.daemon.status import keys_text
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreUnreadable, salvage_advice
+from food.daemon.storage.mending import MendedStore
 from food.daemon.storage.store import Store, quarantine
 from food.daemon.ticks import LIMIT_MS_MIN, TICK_MS, TickScheduler
 from food.daemon.witness_client import UNKNOWN, WitnessClient
@@ -142,7 +144,7 @@ class Daemon:
         self._apply_and_log_encryption_state()
 
     def _open_store(self, low_memory: bool) -> Store:
-        """Open the on-disk store. If it is corrupt, move it aside and create an empty one, which cannot vote yet.
+        """Open the on-disk store. If it is beyond repair, move it aside and create an empty one, which cannot vote.
 
         With `low_memory`, the watch history is deleted instead of loaded.
         """
@@ -150,9 +152,14 @@ class Daemon:
         try:
             return Store(self._data_dir, self._node, self._feed_watchdog, budget, low_memory=low_memory)
         except StoreCorrupt as error:
-            self._scrub_record.add_finding(DISK, str(error))
-            self._quarantine(str(error))
-            return Store(self._data_dir, self._node, self._feed_watchdog, budget)
+            damage = str(error)  # leave the handler first: the exception's frames hold a part of the state
+        self._scrub_record.add_finding(DISK, damage)
+        with contextlib.suppress(StoreCorrupt):
+            store = MendedStore(self._data_dir, self._node, self._feed_watchdog, budget, low_memory=low_memory)
+            self._logger.notice("damage repaired: it affected only obsolete data, which has been dropped")
+            return store
+        self._quarantine(damage)
+        return Store(self._data_dir, self._node, self._feed_watchdog, budget)
 
     def _quarantine(self, why: str, empty: bool = False) -> None:
         location = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)

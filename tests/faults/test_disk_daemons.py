@@ -118,4 +118,5 @@ def test_a_damaged_store_is_quarantined_and_replaced_from_the_others(cluster: Cl
         assert "saving failed" in str(n3.exiting) and "malformed" in str(n3.exiting), n3.exiting
         n3.kill()
         n3.start()
-        wait_until_replaced(cluster, n3, len(places) + 1)
+        wait_for_same_state(cluster)  # it has written its store again from memory
+        assert len(list(n3.data_dir.glob("set-aside-*"))) == len(places)

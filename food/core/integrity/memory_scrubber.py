@@ -122,15 +122,20 @@ class MemoryScrubber:
         self.restart()
         return self._finish_pass(row_hashes)
 
+    def verify_users(self) -> bool:
+        """Return whether the table of users and roles still matches its packed form, which the state hash covers."""
+        access = self._local.state.access
+        if is_damaged := bool(access.packed) and access.table.pack() != access.packed:
+            self.report(cause="the checksum of the users and roles does not match")
+        return not is_damaged
+
     def _finish_pass(self, row_hashes: int) -> bool:
         """Check the state hash, given the XOR of the hashes of all rows, and return whether the state is intact."""
         state = self._local.state
-        packed_users = state.access.packed
-        if packed_users and state.access.table.pack() != packed_users:
-            self.report(cause="the checksum of the users and roles does not match")
+        if not self.verify_users():
             return False
         lease_hashes = (lease.hash(lease_id) for lease_id, lease in state.leases.items())
-        actual = reduce(xor, lease_hashes, row_hashes ^ users.hash_of(packed_users) ^ state.imported.hash)
+        actual = reduce(xor, lease_hashes, row_hashes ^ users.hash_of(state.access.packed) ^ state.imported.hash)
         if not is_same_hash(actual, state.hash):
             self.report(cause="the checksum over all keys, leases and users does not match")
             return False

@@ -347,6 +347,8 @@ class ReplicaState:
             except RowDamaged as error:
                 self.scrubber.report(error.key)
                 return self.damage_refusal("refused")
+        if op == "auth" and not args and not self.scrubber.verify_users():  # a backup holds that table
+            return self.damage_refusal("refused")
         if op == "history" and not args:
             return Result(0, [list(promotion) for promotion in self.promotion_history])
         bytes_before = self.state.read_bytes

@@ -9,6 +9,7 @@ first_format.py      upgrades the earliest on-disk format
 low_memory_start.py  detects that the previous start ran out of memory
 checks.py            verifies the files of a running daemon, from another process
 trial_start.py       the most thorough of those checks
+mending.py           opens a store whose damage is only in obsolete data
 rewrite.py           replaces a damaged database with one written from memory
 salvage.py           reads a store offline, for `food salvage`
 damaged_salvage.py   the same for a damaged store

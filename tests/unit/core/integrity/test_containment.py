@@ -43,6 +43,14 @@ def test_an_export_fails_with_the_cause(kind):
     assert result.status == "refused" and "'key'" in result.value["text"]
 
 
+def test_damaged_users_do_not_get_into_a_backup():
+    _, local = written()
+    local.state.change_users(local.state.applied, "add_role", ["reader"])
+    assert local.query("auth", []).status == 0
+    local.state.access.table.roles.popitem()
+    assert local.query("auth", []).status == "refused" and local.scrubber.damage
+
+
 def test_a_damaged_primary_serves_nothing():
     sim, local = written()
     local.scrubber.report(b"key")

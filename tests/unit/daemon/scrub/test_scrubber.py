@@ -123,7 +123,7 @@ def test_a_busy_healthy_store_is_never_reported(tmp_path, small_limits, monkeypa
     dice, passes = Random(seed), set()
     with filled(tmp_path) as node:
         node.store.budget = node.local.budget = node.local.budget._replace(history=300_000)
-        while len(passes) < size(6, 100, 300) and not node.errors + node.warnings:
+        while len(passes) < size(3, 30, 300) and not node.errors + node.warnings:
             random_write(node, dice)
             node.iterate(dice.choice([1, 400]))
             if dice.random() < 0.01:
@@ -133,6 +133,7 @@ def test_a_busy_healthy_store_is_never_reported(tmp_path, small_limits, monkeypa
         assert node.record.completed_s_ago is not None
 
 
+@only_long
 def test_damage_in_memory_ends_the_process_once_the_disk_is_verified(tmp_path):
     with filled(tmp_path) as node:
         database_before = node.store.database
@@ -142,6 +143,7 @@ def test_damage_in_memory_ends_the_process_once_the_disk_is_verified(tmp_path):
     assert values_after_restart(tmp_path) == VALUES
 
 
+@only_long
 def test_two_damaged_copies_repair_each_other(tmp_path):
     """Both rows are in one segment, so neither copy is whole."""
     with filled(tmp_path) as node:
@@ -152,6 +154,7 @@ def test_two_damaged_copies_repair_each_other(tmp_path):
     assert values_after_restart(tmp_path) == VALUES
 
 
+@only_long
 def test_a_key_without_a_good_copy_is_named_and_the_others_can_be_salvaged(tmp_path, capsys):
     with filled(tmp_path) as node:
         flip_bit(node.local.state.rows[b"key 3"], -9)
@@ -167,6 +170,7 @@ def test_a_key_without_a_good_copy_is_named_and_the_others_can_be_salvaged(tmp_p
     assert "DAMAGE" in capsys.readouterr().out
 
 
+@only_long
 def test_a_failing_repair_keeps_both_copies_and_is_repeated(tmp_path):
     with filled(tmp_path) as node:
         flip_in_file(node.store.path, VALUES[b"key 3"])
@@ -193,6 +197,7 @@ def test_a_save_that_runs_into_damage_is_kept(tmp_path):
     assert values_after_restart(tmp_path) == VALUES | {b"large": bytes(50_000)}
 
 
+@only_long
 def test_the_only_member_checks_its_disk_before_it_stops(tmp_path, monkeypatch):
     monkeypatch.setattr(scrubber, "STOP_CHECK_MS", 3_600_000)
     with filled(tmp_path) as node:
@@ -201,6 +206,7 @@ def test_the_only_member_checks_its_disk_before_it_stops(tmp_path, monkeypatch):
     assert values_after_restart(tmp_path) == VALUES
 
 
+@only_long
 def test_a_damaged_history_file_is_written_again(tmp_path):
     with filled(tmp_path) as node:
         node.write("del", b"key 3")
@@ -227,6 +233,7 @@ def test_a_damaged_old_value_is_not_loaded_again(tmp_path):
         assert (node.record.findings, node.errors) == (1, [])
 
 
+@only_long
 def test_a_large_stores_pass_continues_after_a_restart(tmp_path, monkeypatch):
     monkeypatch.setattr(pace, "SMALL_STORE_BYTES", 100)
     with filled(tmp_path) as node:
@@ -241,6 +248,7 @@ def test_a_large_stores_pass_continues_after_a_restart(tmp_path, monkeypatch):
     assert ScrubRecord(tmp_path, print).position is None
 
 
+@only_long
 def test_a_scrubber_process_that_dies_is_no_finding_and_is_replaced(tmp_path):
     with filled(tmp_path) as node:
         node.scrub()

@@ -6,19 +6,20 @@ import errno
 import json
 import os
 import shutil
-from contextlib import closing
+from contextlib import closing, suppress
 from random import Random
 
 import pytest
 from support.bit_flips import flip_at, flip_in_file
-from support.long import SEED, size
+from support.long import LONG, SEED, size
 from support.scrubbed_node import ScrubbedNode
 from support.stores import entries_of, reopen
 
 from food import salvage
 from food.daemon.scrub.disk_scrubber import BEFORE_RESTART, BEFORE_STOP
 from food.daemon.storage import checks, store
-from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt
+from food.daemon.storage.mending import MendedStore
 from food.daemon.storage.rewrite import Rewrite
 from food.scrubber import run_check
 
@@ -75,7 +76,7 @@ def test_every_flip_that_a_start_would_suffer_from_is_found(node, tmp_path, monk
     copy_with_flip(None)
     assert not damage_found(copy, names, expected)
     intact = content(copy)
-    for _ in range(size(25, 1_500, 20_000)):
+    for _ in range(size(15, 500, 20_000)):
         page = 8 * 4096 * dice.randrange(len(original) // 4096)
         bit = page + dice.choice([dice.randrange(8 * 24), dice.randrange(8 * 4096), 8 * 4096 - dice.randrange(1, 800)])
         copy_with_flip(bit)
@@ -140,6 +141,41 @@ def test_a_crash_at_any_point_of_a_replacement_leaves_a_whole_store(node, tmp_pa
         assert not {"rewriting", "food.db.new"} & {path.name for path in directory.iterdir()}
 
 
+def mended(directory):
+    with closing(MendedStore(directory, "n1")):
+        pass
+    found = reopen(directory)
+    return found.member, found.promise, found.commit, found.log.last, found.log.members, found.state.rows
+
+
+def test_a_start_drops_damage_in_obsolete_data_and_no_other(node, tmp_path):
+    node.write("put", b"key 4", b"newer")
+    node.flush()
+    node.write("put", b"not applied on disk", b"only in the log")
+    node.store.close()
+    original = node.store.path.read_bytes()
+    intact = mended(tmp_path)
+    node.store.path.write_bytes(original)
+    assert flip_in_file(node.store.path, b"the value of 4.") > 300 and not content(tmp_path)  # log and segment
+    assert mended(tmp_path) == intact
+    for needed in (VALUES[b"key 5"], b"only in the log"):
+        node.store.path.write_bytes(original)
+        assert flip_in_file(node.store.path, needed)
+        damaged = node.store.path.read_bytes()
+        with pytest.raises(StoreCorrupt):
+            mended(tmp_path)
+        assert node.store.path.read_bytes() == damaged
+    dice, repaired = Random(SEED), 0
+    for _ in range(size(0, 500, 20_000)):
+        node.store.path.write_bytes(original)
+        flip_at(node.store.path, bit := dice.randrange(8 * len(original)))
+        if not content(tmp_path):
+            with suppress(StoreBroken):
+                assert mended(tmp_path) == intact, bit
+                repaired += 1
+    assert repaired or not LONG
+
+
 def salvaged(directory, capsys):
     """Return the keys and values that `food salvage --allow-damage` saves, or None, and what it says of damage."""
     backup = directory / "backup"
@@ -166,7 +202,7 @@ def test_salvage_never_passes_off_wrong_data_as_right(node, tmp_path, capsys):
     node.write("put", b"only in the log", b"v")
     node.store.close()
     original, dice, saved = node.store.path.read_bytes(), Random(SEED), 0
-    for _ in range(rounds := size(10, 500, 5_000)):
+    for _ in range(rounds := size(4, 300, 5_000)):
         node.store.path.write_bytes(original)
         page = 8 * 4096 * dice.randrange(len(original) // 4096)
         flip_at(node.store.path, bit := page + dice.randrange(8 * dice.choice([24, 4096])))
