@@ -84,10 +84,12 @@ class MemoryScrubber:
 
     def verify_soon(self) -> None:
         """Verify the state and the whole history at a faster pace, because something suggests damage."""
-        if not self.is_urgent:
+        if not self._are_rows_urgent:  # repeated calls must not keep a pass from ending
             self.restart()
-            self._history_position, self._history_end = (0, 0), self._local.state.revision
-            self._are_rows_urgent = self._is_history_urgent = True
+        if not self._is_history_urgent:
+            self._history_position = 0, 0
+        self._history_end = self._local.state.revision
+        self._are_rows_urgent = self._is_history_urgent = True
 
     def tick(self) -> None:
         if self._are_rows_urgent and not self.damage:

@@ -19,6 +19,7 @@ from food.conditions.catalog import Code, Condition
 from food.core.raft import quorum
 from food.core.raft.messages import Digest, Member
 from food.core.raft.replica_state import ReplicaState
+from food.core.state.rows import is_same_hash
 
 HASHES_SENT = 8  # several recent hashes, so that a slightly lagging receiver shares an index
 RECENT_MS = 1_500  # an older digest does not count
@@ -113,7 +114,11 @@ class Divergence:
         peer_indexes = {index for peer in self._digests.values() for index in peer.hashes}
         for index in sorted(own_hashes.keys() & peer_indexes, reverse=True):
             own_hash = own_hashes[index]
-            peer_hashes = {peer.sender: peer.hashes[index] for peer in self._digests.values() if index in peer.hashes}
+            peer_hashes = {  # a hash with one flipped bit describes the same state, and its node will correct it
+                peer.sender: own_hash if is_same_hash(own_hash, peer.hashes[index]) else peer.hashes[index]
+                for peer in self._digests.values()
+                if index in peer.hashes
+            }
             if self._majority_has(own_hash, {**peer_hashes, self._local.member: own_hash}):
                 self._clear_divergence(index)
                 return None
@@ -140,7 +145,7 @@ class Divergence:
         if index is None:
             return
         difference = Difference(index, own_hashes[index], peer.hashes[index])
-        if difference.here == difference.there:
+        if is_same_hash(difference.here, difference.there):
             self.differing.pop(node, None)
             if index >= scrubber.suspect_index:
                 scrubber.suspect_index = 0  # the damaged row has had no effect

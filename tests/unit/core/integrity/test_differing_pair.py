@@ -58,9 +58,9 @@ def test_the_record_is_cleared_by_agreement_only_from_its_index_on():
     restart_both(sim)
     n1, n2 = (sim.replica(name) for name in sim.names)
     index, _ = n2.local.recorded_divergence
-    n2.local.state_hashes[index - 1] = 7
+    n2.local.state_hashes[index - 1], n2.local.scrubber.suspect_index = 7, index
     n2.step(n1.local.member, Digest(((index - 1, 7),), True), sim.now)
-    assert n2.divergence.reason
+    assert n2.divergence.reason and n2.local.scrubber.suspect_index
     sim.diverge("n2", value=b"old")
     sim.run(500)
     assert not n2.divergence.reason and sim.node("n2").disk.known_starts["n2.1 diverged"] == (0, "")

@@ -13,6 +13,7 @@ from unit.core.sole_node import Node
 from food.core.integrity import memory_scrubber
 from food.core.integrity.memory_scrubber import FINDINGS_MAX, ROW_BYTES, MemoryScrubber
 from food.core.state.rows import HASH_BYTES, is_intact
+from food.core.state.transaction import CREATIONS_MIN
 
 pytestmark = pytest.mark.quick
 
@@ -97,6 +98,13 @@ def test_writes_during_a_pass_are_no_damage():
     assert scrubber.passes > 100 and not scrubber.take_findings()
 
 
+def test_keys_created_in_bulk_during_a_pass_are_no_damage():
+    machine, scrubber = filled()
+    scrubber.step(3 * ROW_BYTES)
+    machine("txn", [], [["put", b"key %d new" % number, b"", 0] for number in range(CREATIONS_MIN + 8)], [])
+    assert scrubber.step() and not machine.state.damaged_changes()
+
+
 @pytest.mark.parametrize("ending", [content(1).end(), ("import_give_up",)])
 def test_an_import_during_a_pass_is_no_damage(ending):
     node = Node()
@@ -159,8 +167,10 @@ def test_an_urgent_pass_runs_in_ticks_and_ends_despite_new_writes(monkeypatch):
     machine("put", KEYS[0], b"new")
     scrubber.tick()
     assert not machine.state.scrubbed_below
-    for _ in range(len(KEYS) + 2):
-        scrubber.verify_soon()  # does not start over
+    scrubber.verify_soon()
+    for number in range(len(KEYS) + 4):
+        if number == 2:
+            scrubber.verify_soon()  # does not start over
         assert scrubber.is_urgent
         machine("put", KEYS[0], b"newer")
         scrubber.tick()

@@ -30,7 +30,7 @@ pytestmark = pytest.mark.not_quick
 
 N1, N2, N3, N4, N5 = (Member(f"n{number}", f"n{number}.1") for number in range(1, 6))
 E1 = Epoch(1, "n1.1")
-HERE, THERE, ELSEWHERE = 1, 2, 3
+HERE, THERE, ELSEWHERE = 0x11, 0x22, 0x44
 
 
 def store(sim: ScriptedSimulation, name: str) -> str:
@@ -305,6 +305,13 @@ def test_the_newest_index_that_decides_counts() -> None:
     why = divergence.on_digest(N4, digest((4, HERE), (8, THERE)), None, 0)
     assert all(value in why for value in ("n2, n3, n4", "entry 8", f"{HERE:016x}", f"{THERE:016x}"))
     assert len(why) <= 128, "Pacemaker cuts reasons there"
+
+
+def test_hashes_that_differ_in_one_bit_agree() -> None:
+    divergence = Divergence(member((8, HERE)), -START_MS)
+    for other in (N2, N3, N4):
+        assert divergence.on_digest(other, digest((8, HERE ^ 2**40)), N2, 0) is None
+    assert not divergence.differing
 
 
 def test_a_minority_outvotes_nobody() -> None:
