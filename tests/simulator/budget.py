@@ -9,6 +9,11 @@ limitations apply as well:
   restored only while the peer stays up (`Simulation._restore`), because nobody else can detect that it is stale.
 - The membership does not change between the loss of a disk and the moment when its node counts as unresponsive.
 
+**A pair** may also lose either disk while it is healthy, in the profiles that say so: both disks end in the same
+committed membership of two. An operator helps if the other node cannot continue alone (damage.py).
+
+**Flipped bits** are unlimited, as long as the node can repair them. A disk that it cannot repair is a lost disk.
+
 **Other faults** are unlimited. Any number of nodes may crash, pause, be isolated or run out of space; clocks may drift
 and jump; the cluster manager may do anything. Only safety is guaranteed during that time.
 
@@ -44,9 +49,20 @@ class Budget:
     # --- Disks ---
 
     def may_lose(self, node: Node) -> bool:
+        if self._sim.profile.loses_pair_disks and self._is_healthy_pair():
+            return True
+        return self._majority_remains(node)
+
+    def _majority_remains(self, node: Node) -> bool:
         return (
             not self._may_rejoin(node) and self._tolerates_loss(node.disk.member.store) and self.has_data_without(node)
         )
+
+    def _is_healthy_pair(self) -> bool:
+        members, disks = self._sim.invariants.members, [node.disk for node in self._sim.nodes]
+        if members is None or {*members.members} != {disk.member for disk in disks} or len(disks) != 2:
+            return False
+        return all(disk.members == members and disk.member.store not in self._lost_stores for disk in disks)
 
     def _may_rejoin(self, node: Node) -> bool:
         """Return whether the node is away but responsive, so it could rejoin before anybody notices a lost disk."""
@@ -62,7 +78,7 @@ class Budget:
             return False
         # A sole member leads once the other nodes are down, and then nobody could tell it that it is stale.
         alone = image.members is not None and len(image.members.members) == 1
-        return self._sim.invariants.members is not None and not alone and self.may_lose(node)
+        return self._sim.invariants.members is not None and not alone and self._majority_remains(node)
 
     def has_data_without(self, without: Node) -> bool:
         here = [node for node in self._sim.nodes if node.name in self._sim.corosync and node is not without]

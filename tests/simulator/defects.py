@@ -14,6 +14,7 @@ from food.conditions.catalog import Code
 from food.core import replica
 from food.core.failover import promotion_score
 from food.core.failover.promotion_score import SCORE_IN_SYNC, DesiredScore
+from food.core.integrity import memory_scrubber, repair
 from food.core.iteration import Shell
 from food.core.raft import membership as members
 from food.core.raft import quorum
@@ -754,6 +755,34 @@ def divergence_forgotten_at_a_restart(original: Any, self: ReplicaState, index: 
 @defect(Divergence, "_are_both_verified")
 def unverified_primary_wins(original: Any, self: Divergence, peer: Member) -> bool:
     return True
+
+
+# --- Damaged data ---
+
+
+@defect(memory_scrubber, "is_intact")
+def rows_not_hashed_again(original: Any, key: bytes, row: Row) -> bool:
+    return True
+
+
+@defect(State, "damaged_changes")
+def damaged_row_flushed(original: Any, self: State) -> list[bytes]:
+    return []
+
+
+@defect(repair, "decide")
+def damaged_disk_quarantined(original: Any, memory: repair.Verdict, disk: repair.Verdict, peer_has_copy: bool) -> Any:
+    return repair.Action.FETCH_FROM_PEER if disk is repair.Verdict.DAMAGED else original(memory, disk, peer_has_copy)
+
+
+@defect(repair, "decide")
+def reloaded_from_an_unverified_disk(original: Any, memory: repair.Verdict, *args: Any) -> Any:
+    return repair.Action.RELOAD if memory is repair.Verdict.DAMAGED else original(memory, *args)
+
+
+@defect(ReplicaState, "quorum_value")
+def pair_commits_on_one_disk(original: Any, self: ReplicaState, values: dict[str, int]) -> int:
+    return values.get(self.store, 0) if len(self.voters) == 2 else original(self, values)
 
 
 # --- Transactions ---

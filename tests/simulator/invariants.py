@@ -128,6 +128,8 @@ class Invariants:
         self._checked: dict[str, int] = {}  # by node: the index up to which its committed entries were compared
         self._promise: dict[str, Epoch] = {}
         self.flipped: set[str] = set()  # stores whose state was corrupted on purpose
+        self.has_bit_flips = False  # flips shorten the history, and two of them can make hashes differ for a while
+        self.survived_revision = 0  # after the last `foodctl member survive`, which skips revisions and the history
         self.lost_stores: dict[str, None] = {}  # stores whose disk is lost, damaged or rolled back
         self.at = ""  # the node that is running its loop iteration
         self.promotions = self.snapshots = 0
@@ -182,7 +184,7 @@ class Invariants:
         must(local.state.applied <= local.commit <= last.index, rules.APPLIED_COMMIT)
         if backup := replica.backup:
             must(local.commit <= backup.matched, rules.COMMIT_MATCHED, local.commit)
-        must(bool(self.flipped) or not replica.divergence.differing, rules.STATES_AGREE)
+        must(bool(self.flipped) or self.has_bit_flips or not replica.divergence.differing, rules.STATES_AGREE)
         if primary := replica.primary:
             must(primary.epoch == local.promise, rules.LEADS_PROMISED)
             must(replica.candidate is None and replica.backup is None, rules.ONE_ROLE)
@@ -482,6 +484,8 @@ class Invariants:
                 is_new_cluster = former is not None and former.cluster != self.members.cluster
                 self.model.cluster = self.members.cluster
             self.model.skip(10**9 if is_new_cluster else 0)
+            if is_new_cluster:
+                self.survived_revision = self.model.revision
 
     def _check_sealed(self, node: Node, primary: Primary) -> None:
         """Check that a majority of the adopted membership promised the epoch; at bootstrap, all of its members."""
@@ -654,7 +658,8 @@ class Invariants:
 
     def _history_start(self, node: Node) -> int:
         """Return the revision up to which changes may be missing from the node's history."""
-        return max(self._known_from[node.name], self.model.compacted, self._sim.histories.outgrown())
+        dropped = node.running.local.state.recent.since if self.has_bit_flips else self.survived_revision
+        return max(self._known_from[node.name], self.model.compacted, self._sim.histories.outgrown(), dropped)
 
     def on_membership_reply(self, node: Node, change: MembershipChange, confirmed: MemberList) -> None:
         """Check that a membership change which is confirmed to an operator is committed."""

@@ -8,6 +8,7 @@ from types import ModuleType
 from typing import NamedTuple
 
 from food.core.catch_up import donor, throttle
+from food.core.integrity import memory_scrubber
 from food.core.raft import iteration_budget, replica_state, snapshot
 from food.core.requests import watches
 from food.core.roles import primary
@@ -32,6 +33,7 @@ SMALL = {
     (state, "SESSION_RESULTS_MAX"): 3,
     (watches, "EVENTS_BYTES_MAX"): 200,
     (watches, "SCAN_BACK_MAX"): 4,
+    (memory_scrubber, "URGENT_STEP_BYTES"): 1_500,
 }
 MEDIUM = {
     (replica_state, "FLUSH_ENTRIES"): 30,

@@ -24,6 +24,7 @@ from simulator.disk import Disk
 from simulator.model import LIST_KEYS
 
 if TYPE_CHECKING:
+    from simulator.scrubber import Scrubber
     from simulator.simulation import Simulation
 
 ISOLATION_MS = 1_000
@@ -76,6 +77,7 @@ class Node:
         self._due = False
         self._tick_due_ms = 0
         self.incarnation = 0
+        self.scrubber: Scrubber | None = None  # scripts run without one
         self.budget = LARGE  # `start` overrides the history size
         self.log_version = 1  # the highest log version that its release supports
         self.propose: Callable[..., None] = _propose  # runs with a quota replace this to check each write
@@ -108,6 +110,8 @@ class Node:
             self.sim.count("start: read error")
             self.sim.after(self.unreadable_until_ms - self.sim.now, self.start)
             return
+        if self.scrubber:
+            self.scrubber.before_start()
         if self.disk.damaged:
             self.sim.count("start: damage found")
             self.wipe()  # the daemon quarantines such a store, and starts as an empty learner
@@ -276,6 +280,8 @@ class Node:
             self.sim.after(self.sim.random_duration_ms(2_000), self.start)
             return
         self.sim.invariants.on_iteration_end(self)
+        if self.scrubber:
+            self.scrubber.on_iteration_end()
 
     def _request(self, replica: Replica, request: Frame, now: int) -> None:
         if request.kind == "application":
@@ -331,6 +337,9 @@ class Node:
     def reply(self, request: object, result: Result) -> None:
         if self.armed:
             self._point("reply")
+        if self.scrubber and self.scrubber.may_be_wrong(result):
+            self.sim.count("flipped bit served")  # the clients' checks would reject it, so the reply is lost
+            return
         self.sim.clients.on_reply(self, request, result)
 
     def log_line(self, severity: str, text: str) -> None:

@@ -24,6 +24,8 @@ class Profile(NamedTuple):
     sequences: float = 0.0  # fraction of runs that add fault sequences: tests/simulator/sequences.py
     quiet: float = 0.0  # fraction of runs with few requests: logs are often equal, and the run is faster
     slow_cli: float = 0.05  # fraction of CLI calls in peer checks that are slow
+    flips_ms: int = 0  # longest time between two flipped bits; 0 for none: tests/simulator/damage.py
+    loses_pair_disks: bool = False  # either disk of a healthy pair may be lost: tests/simulator/budget.py
     link_qualities: tuple[LinkQuality, ...] = (
         RELIABLE,
         LinkQuality(loss=0.02, double=0.02, slow=0.05),
@@ -87,7 +89,14 @@ ALONE = Profile(
 )
 # Disks are lost and rolled back all the time.
 DISKS = Profile("disks", (3, 3, 4, 5), hostile=0.5, faults_ms=(100, 200), primary_bias=0.5, wipes=0.5, lists=0.2)
-BY_NAME = {profile.name: profile for profile in (*PROFILES, PAIR, SLOW, LATE, ALONE, DISKS)}
+# A pair loses one of its disks.
+LOSS = PAIR._replace(
+    name="loss", sizes=(2,), faults_ms=(400, 800), wipes=0.5, power=0.1, lists=0.0, sequences=0.0, quiet=0.3,
+    loses_pair_disks=True,
+)  # fmt: skip
+# Bits flip in memory and on disk, also while a node is alone.
+FLIPS = LOSS._replace(name="flips", sizes=(1, 2, 2, 2, 3), faults_ms=(800, 2_000), wipes=0.05, power=0.4, flips_ms=800)
+BY_NAME = {profile.name: profile for profile in (*PROFILES, PAIR, SLOW, LATE, ALONE, DISKS, LOSS, FLIPS)}
 
 
 def profile(rng: Random) -> Profile:

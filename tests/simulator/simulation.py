@@ -20,6 +20,7 @@ from simulator.applications import EVENTS_WITHIN_TICKS, LEASES_EXPIRE_WITHIN_TIC
 from simulator.budget import Budget
 from simulator.clients import Clients, Seen
 from simulator.cluster import Cluster
+from simulator.damage import Damage
 from simulator.false_fencing import UndetectableLoss
 from simulator.faults import Faults
 from simulator.invariants import Invariants, Violation
@@ -30,6 +31,7 @@ from simulator.node import TICK_MS, Node
 from simulator.operators import Operators
 from simulator.profiles import Profile, profile
 from simulator.quotas import Quotas, has_quota
+from simulator.scrubber import Scrubber
 from simulator.trace import Trace
 
 CHAOS_MS = 8_000
@@ -105,6 +107,9 @@ class Simulation:
         self.faults = Faults(self)
         self.operators = Operators(self)
         self.budget = Budget(self)
+        for node in self.nodes:
+            node.scrubber = Scrubber(self, node)
+        self.damage = Damage(self)
         self.served_ticks = 0
         self._framed = self.rng.random() < FRAMED
 
@@ -181,6 +186,7 @@ class Simulation:
         history = self.clients.history.rows()
         # Applications write too, and log version 2 gives an empty store a revision.
         is_whole = self.versions is None and all(node.log_version == 1 for node in self.nodes)
+        is_whole &= not self.invariants.survived_revision
         if broken is None and (why := linear.check(history, whole=is_whole)):
             broken = f"Violation: what clients saw is not linearizable: {why}"
             self.note("", broken)
