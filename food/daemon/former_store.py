@@ -15,7 +15,7 @@ from typing import Any
 from food.conditions.catalog import Code
 from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.storage.errors import salvage_advice
+from food.daemon.storage.errors import StoreBroken, salvage_advice
 from food.daemon.storage.store import latest_quarantined
 from food.shared.unit_options import PATH as OPTIONS_PATH
 from food.shared.unit_options import VARIABLE
@@ -30,8 +30,15 @@ class FormerStore:
         The evidence is a quarantined store in the data directory, or `recorded`, which says that the guardian (the
         daemon's supervisor) has recorded one. `orphaned_stores` has the data directory, or "", of each resource that
         no longer exists. Call this once the current store is open.
+
+        Raises StoreBroken on a witness that has lost its store, because outdated records must never come back.
         """
         quarantined = latest_quarantined(Path(settings["data_dir"]))
+        if quarantined and settings.get("is_witness"):
+            raise StoreBroken(
+                f"the witness has lost its records (see {quarantined}/why). Do not restore them: move the witness's"
+                " directory away, start it again, and give each cluster a new file (handbook/guides/third-machine.md)"
+            )
         self._had_own_store = recorded or bool(quarantined)
         had_any_store = self._had_own_store or orphaned_stores
         self.recovery_commands = recovery_commands(settings, quarantined) if had_any_store else ""

@@ -110,9 +110,10 @@ def test_a_witness_that_lost_data_refuses(host):
             assert host.add("a")[0].id != file.id
             fails_with(call, failure)
     host.stop()
-    host.directory.secret.unlink()
-    refused = host.run("serve", "--port", str(PORT), "--listen", ADDRESS)
-    assert refused.returncode == 1 and str(host.directory.secret) in refused.stderr
+    for damaged, named in ((host.directory.data / "food.db", "/why"), (host.directory.secret, "/secret")):
+        damaged.write_bytes(b"x" * 10_000)
+        refused = host.run("serve", "--port", str(PORT), "--listen", ADDRESS)
+        assert refused.returncode == 1 and named in refused.stderr and "salvage" not in refused.stderr
 
 
 @only_long
