@@ -10,6 +10,7 @@ from food.guardian import cli_runner
 from food.guardian.guardian import Guardian
 from food.guardian.pacemaker import Instance as Names
 from food.guardian.reconciler import Reconciler
+from food.guardian.witness_watch import WitnessWatch
 from food.shared.wire.codec import pack, unpack
 from simulator.shell.cli import VirtualCliProcess
 
@@ -73,6 +74,8 @@ class Instance(Guardian):
         self.arguments = self.parameters = None
         self.gateway_command = self.crash_reporter = self.maintain_crash_reporter = self.adoption = NOTHING
         self.conditions = list
+        self.witness_watch = WitnessWatch()
+        self.witness_watch.configure(None, may_be_incomplete=False)
         self.daemon = Daemon(self)
         self.daemon_link = self.new_daemon_link()
 
