@@ -16,10 +16,10 @@ HOME = units.lives_in("/run/systemd-of-food", "/usr/local/lib/systemd/system")
 
 
 class Units:
-    """Controls one systemd unit on any of the lab's nodes."""
+    """Controls one systemd unit on any of the lab's nodes. `environment` is added to that of systemd."""
 
-    def __init__(self, lab: Lab, unit: str = UNIT) -> None:
-        self.lab, self._unit = lab, unit
+    def __init__(self, lab: Lab, unit: str = UNIT, **environment: str) -> None:
+        self.lab, self._unit, self._environment = lab, unit, HOME | environment
         self.running: dict[str, HostProcess] = {}
 
     def _cgroup(self, node: str) -> str:
@@ -30,7 +30,7 @@ class Units:
 
     def start(self, node: str) -> None:
         if node not in self.running:
-            self.running[node] = self.lab.popen(node, units.boot(self._cgroup(node)), env=HOME)
+            self.running[node] = self.lab.popen(node, units.boot(self._cgroup(node)), env=self._environment)
             eventually("systemd", lambda: self.systemctl(node, *units.READY_PROBE, check=False))
         self.systemctl(node, "start", self._unit)
 

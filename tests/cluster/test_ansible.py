@@ -13,7 +13,7 @@ from cluster.monitoring import wait_check
 from cluster.operations import AGENT, RESOURCE, Cluster, assert_clean
 from cluster.playbooks import NEWEST, OLDEST, PLAYBOOKS, Ansible, programs
 from cluster.upgrading import INSTALL_S, install, versions
-from lab import Lab, layout
+from lab import Lab, layout, witness
 from lab.cluster import ENVIRONMENT
 from lab.initial_files import FENCE_DEVICE
 from support import file_cluster, long, wheel
@@ -185,6 +185,22 @@ def test_two_nodes_are_installed_and_upgraded(tmp_path, bundle, next_bundle):
         assert_clean(load)
         assert_upgraded(cluster, old_daemons, NEXT)
         assert_changes_nothing(cluster, ansible, "upgrade.yml", food_bundle=next_bundle)
+
+
+def test_two_nodes_are_upgraded_while_their_witness_is_down(tmp_path, next_bundle):
+    with Lab("ansible-witness", 2, install=True) as lab:
+        cluster, ansible = Cluster(lab), Ansible(lab, tmp_path, OLDEST)
+        witness.start(lab)
+        witness.add_cluster(lab, "pair")
+        cluster.foodctl("setup", "--yes", f"witness={witness.FILE}", code=0)
+        witness.stop(lab)
+        for node in lab.nodes:
+            cluster.wait_state(node, Code.WITNESS_UNREACHABLE)
+        old_daemons = daemons(cluster)
+        assert ansible.play("upgrade.yml", food_bundle=next_bundle).succeeded
+        witness.start(lab)
+        cluster.settle()
+        assert_upgraded(cluster, old_daemons, NEXT)
 
 
 def test_three_nodes_are_installed(tmp_path, bundle):

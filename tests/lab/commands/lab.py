@@ -9,7 +9,7 @@ from pathlib import Path
 
 sys.path[0] = str(Path(__file__).resolve().parents[2])  # in place of this folder, whose lab.py would hide the package
 
-from lab import Lab, LabError, baselines, faults, layout, packages
+from lab import Lab, LabError, baselines, faults, layout, packages, witness
 
 
 def up(options: argparse.Namespace) -> None:
@@ -61,6 +61,13 @@ def status(options: argparse.Namespace) -> None:
     for name, node in lab.status()["nodes"].items():
         cuts = "; ".join(f"cut {item['links']} {item['direction']} {item['percent']}%" for item in node["cuts"])
         print(f"{name} {lab.address(name)} {'on' if node['on'] else 'off'} boots={node['boots']} {cuts}".rstrip())
+
+
+def start_witness(options: argparse.Namespace) -> None:
+    lab = Lab.attach(options.name)
+    witness.start(lab)
+    witness.add_cluster(lab, options.name)
+    print(f"try: deploy/lab --name {options.name} exec {lab.nodes[0]} -- foodctl setup witness={witness.FILE}")
 
 
 def measure_baselines(options: argparse.Namespace) -> None:
@@ -126,6 +133,7 @@ def parser() -> argparse.ArgumentParser:
 
     for name, call, text in (
         ("status", status, "show each node's address, power state and network cuts"),
+        ("witness", start_witness, "start a witness on the host `client`, and give every node its file"),
         ("down", down, "stop the lab and remove its files"),
         ("packages", install_packages, "install the Debian packages that the lab needs"),
     ):

@@ -9,9 +9,9 @@ import re
 import time
 
 import pytest
-from processes.daemon.throttled_link import ThrottledLink
 from support.daemons import Cluster, client, seen_by, wait_for_same_state
 from support.marks import only_long, only_release
+from support.throttled_link import ThrottledLink
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Put
