@@ -261,6 +261,7 @@ def run(cluster: FakeCluster, path: Path, during: Callable[[Load], None], **more
         writers=3,
         readers=2,
         rate=200.0,
+        probe_every=None,
         timeout=HANG_TIMEOUT_S,
         contenders=12,
         contender_rate=40.0,

@@ -5,7 +5,9 @@ from __future__ import annotations
 import time
 
 from cluster import drills
+from machines.emulator import SLOWDOWN
 from machines.scenarios import FENCED, RESET
+from support.history import write_gap_ms
 
 
 def pass_drill(cluster, figure, *, hangs_up=False):
@@ -22,12 +24,12 @@ def pass_drill(cluster, figure, *, hangs_up=False):
             off = lab.wait_for_journal(RESET, began, node).at
             drills.finish(drill)
         cluster.wait_written(load, lab.wait_for_journal(FENCED, began, peer).at)
-        gap_s = load.gap_ms(frozen) / 1000
+        gap_s = write_gap_ms(load.history(), frozen, SLOWDOWN, off - frozen) / 1000 / SLOWDOWN
     assert {line.node for line in lab.journal_matches(RESET, began)} == {node}
     _, fields = drills.result(cluster, node)
     assert fields["passed"], fields
     figure("off, by the drill", fields["off_s"])
-    figure("off, by the emulator, since the announcement of the freeze", off - frozen)
+    figure("off, by the emulator, since the announcement of the freeze", (off - frozen) / SLOWDOWN)
     figure("the pause, by the drill", fields["pause_s"])
     figure("the pause, by a client", gap_s)
     assert abs(fields["pause_s"] - gap_s) <= gap_s / 10

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import queue
 import re
 import shlex
@@ -14,7 +15,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from lab import LabError, layout
+from lab import LabError, layout, packages
 from machines import image
 from support.waiting import HANG_TIMEOUT_S, eventually
 
@@ -22,6 +23,10 @@ STORE_SIZE = "320M"  # XFS needs at least 300M
 FENCE_PORTS_FROM = 4440  # as in guest/usr/sbin/fence_hypervisor
 # The emulator translates code for each address anew, so random addresses double the time of a boot.
 KERNEL_OPTIONS = "console=ttyS0 quiet nokaslr norandmaps mitigations=off cryptomgr.notests systemd.show_status=false"
+
+# The machines' clocks, timers and watchdogs run this many times slower than the host's, so their CPUs seem faster.
+SLOWDOWN = float(os.environ.get("FOOD_MACHINES_SLOWDOWN", "1"))
+SLOW_CLOCKS = ("env", "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1", f"FAKETIME=+0 x{1 / SLOWDOWN}")
 
 
 class Line(NamedTuple):
@@ -51,6 +56,8 @@ class Machine:
     def launch(self, root_disk: Path, file_system: str, memory_mib: int, shared_disk: Path) -> None:
         """Create the disks and start QEMU. A reset loses the page cache, but nothing that was written to a disk."""
         stem, number = self._stem, self._number
+        if SLOWDOWN != 1:
+            packages.ensure(("libfaketime",))
         image.run("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", root_disk, f"{stem}.root")
         image.run("truncate", f"--size={STORE_SIZE}", f"{stem}.store")
         image.run(f"mkfs.{file_system}", "-q", f"{stem}.store")
@@ -70,7 +77,7 @@ class Machine:
             -qmp tcp:{layout.CLIENT_ADDRESS}:{FENCE_PORTS_FROM + number},server=on,wait=off
         """
         self._process = subprocess.Popen(
-            [*self._enter, *shlex.split(argv)],
+            [*self._enter, *(SLOW_CLOCKS if SLOWDOWN != 1 else ()), *shlex.split(argv)],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -93,6 +100,8 @@ class Machine:
         self._log_out()
         for disk in ("root", "store"):
             Path(f"{self._stem}.{disk}").unlink()
+        for name in ("faketime_shm", "sem.faketime_sem"):  # libfaketime removes these only at a normal exit
+            Path(f"/dev/shm/{name}_{self._process.pid}").unlink(missing_ok=True)
 
     def qmp(self, *commands: str) -> Any:
         """Send commands to QEMU's monitor, and return the last one's result."""

@@ -7,7 +7,10 @@ import time
 from collections.abc import Iterator
 
 from cluster.operations import Cluster, Load, assert_clean
+from machines.emulator import SLOWDOWN
 from machines.vm_lab import VmLab
+
+from food.client.discovery import PROBE_EVERY_S
 
 RESET = "emulator: RESET"
 RESET_OR_SHUTDOWN = "emulator: (RESET|SHUTDOWN)"
@@ -39,7 +42,10 @@ class Machines(Cluster):
     @contextlib.contextmanager
     def writing(self, *options: str, writers: int = 2, rate: int = 2) -> Iterator[Load]:
         """Run a load during the body. Then check that the cluster recovers, accepts writes and has lost none."""
-        with self.load("--timeout=900", *options, writers=writers, readers=1, rate=rate) as load:
+        pace = [f"--timeout={900 * SLOWDOWN}"]  # the clients run by the host's clock
+        if SLOWDOWN > 1:
+            pace.append(f"--probe-every={PROBE_EVERY_S * SLOWDOWN}")
+        with self.load(*pace, *options, writers=writers, readers=1, rate=rate / SLOWDOWN) as load:
             yield load
             self.wait_healthy()
             self.wait_written(load, time.monotonic())

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from lab import Lab, layout, network
-from lab.cluster import ENVIRONMENT
+from lab.cluster import ENVIRONMENT, REQUEST_TIMEOUT_S
 from machines import image
-from machines.emulator import Line, Machine
+from machines.emulator import SLOWDOWN, Line, Machine
 from support.waiting import eventually
 
 TIMEOUT_FACTOR = 4  # multiplies the timeouts of the lab's waits
@@ -75,6 +75,9 @@ class VmLab(Lab):
         given = ["env", *(f"{name}={value}" for name, value in env.items())] if env else []
         return subprocess.Popen(self.argv(node, [*given, *argv]), env=ENVIRONMENT, **keywords)
 
+    def run(self, node: str, argv: Sequence[str], *, timeout_s: float = REQUEST_TIMEOUT_S, **keywords: Any) -> Any:
+        return super().run(node, argv, timeout_s=SLOWDOWN * timeout_s, **keywords)
+
     def sh(self, node: str, script: str, **keywords: Any) -> str:
         return self.run(node, ["sh", "-ec", script], **{"timeout_s": 600, **keywords}).stdout
 
@@ -120,7 +123,7 @@ class VmLab(Lab):
             time.sleep(POLL_SLEEP_S + 2 * (time.monotonic() - began))
             return False
 
-        super().wait(poll, TIMEOUT_FACTOR * timeout_s, what)
+        super().wait(poll, SLOWDOWN * TIMEOUT_FACTOR * timeout_s, what)
 
     def wait_booted(self, *nodes: str) -> None:
         self.wait(lambda: {*nodes} <= {*self._powered()}, what=f"the boot of {', '.join(nodes)}")

@@ -279,7 +279,7 @@ class Load:
         self.contender_pause_s = 1 / options.contender_rate
         clients = options.writers + options.readers + options.contenders
         probe_every_s = discovery.PROBE_EVERY_S if 0 < options.rate < MEASURING_RATE_MIN else PROBE_EVERY_S
-        self.pool = ClientPool(self.endpoints, clients, probe_every_s, self.key_file)
+        self.pool = ClientPool(self.endpoints, clients, options.probe_every or probe_every_s, self.key_file)
         self.writers = [Writer(self, number) for number in range(options.writers)]
         name, count = options.read_counters or (self.name, options.writers)
         counters = [counter_key(name, number) for number in range(count)]
@@ -459,6 +459,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--readers", type=int, default=2)
     parser.add_argument("--rate", type=float, default=10.0, help="requests per second per client; 0: no limit")
     parser.add_argument("--contenders", type=int, default=0, help="clients that share a few keys")
+    parser.add_argument("--probe-every", type=float, help="seconds between the probes for a primary")
     parser.add_argument("--contender-rate", type=float, default=2.0, help="requests per second per contender")
     parser.add_argument("--keys", type=int, default=32, help="how many the contenders share")
     parser.add_argument("--timeout", type=float, default=120.0, help="seconds until a write's outcome is unknown")
