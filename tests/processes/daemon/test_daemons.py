@@ -347,6 +347,14 @@ def test_backup_that_diverges_from_the_primary_of_two_stops_and_is_replaced() ->
             with pytest.raises(FoodError), client(cluster, timeout_s=1.5) as hasty:
                 hasty.put(b"key", b"not acknowledged by two")
             assert query_node(n2, [1, "s", ["get", b"key"]])[1] == "no_quorum"
+        for node in cluster:
+            node.kill()
+        for node in cluster:
+            node.start()
+        eventually("it remembers", lambda: why(n2).code is Code.DIVERGED_EARLIER and n1.score is not None)
+        assert n2.score is None
+        cluster.promote("n1")
+        eventually("it notices again", lambda: why(n2).code is Code.DIVERGED)
         n2.wipe()
         n2.start()
         with client(cluster) as writer:
