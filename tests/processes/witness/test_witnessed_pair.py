@@ -8,6 +8,7 @@ from support.waiting import eventually
 from support.witness import WitnessHost, guardian_packet
 
 from food.conditions.catalog import Code
+from food.witness.directory import Directory
 
 PORT, WITNESS_PORT = 19_474, 19_478
 
@@ -61,3 +62,18 @@ def test_a_failover_waits_for_the_witness_and_a_clean_stop_does_not():
         assert food.get("lamp").text == "on"
         pair["n1"].start()
         use(pair, None)
+
+
+@only_long
+def test_a_witness_that_has_moved_keeps_its_record():
+    with WitnessHost(WITNESS_PORT) as host, serving(2, PORT) as pair, client(pair) as food:
+        use(pair, *host.add("a"))
+        eventually("the record", lambda: host.records()["a"].cluster)
+        host.stop()
+        eventually("no failover", lambda: any(report(pair["n1"], True)["failover"].values()))
+        host.directory, host.port = Directory(host.directory.path.rename(host.root / "moved")), WITNESS_PORT + 1
+        host.start()
+        assert host.records()["a"].cluster
+        use(pair, host.add_by_command("a"))
+        pair["n2"].kill()
+        assert food.put("lamp", "on") and host.records()["a"].claimant_node == "n1"
