@@ -23,11 +23,21 @@ values.
 
 # The gateway omits a metric whose value is unknown, so this status has every value that a metric is made from.
 MEMBER = MemberStatus(
-    node="n1", voting=True, answers=True, lag=0, since_s=1, state_code=Code.PRIMARY, troubles=(Trouble("role", "x"),)
+    node="n1",
+    voting=True,
+    answers=True,
+    last_epoch=1,
+    lag=0,
+    since_s=1,
+    state_code=Code.PRIMARY,
+    troubles=(Trouble("role", "x"),),
 )
 STATUS = NodeStatus(
     node="n1",
     promise=(1, "store"),
+    last=1,
+    commit=1,
+    applied=1,
     revision=1,
     users_on=False,
     members=(MEMBER,),
@@ -51,7 +61,7 @@ def families() -> list[Metric]:
     metrics = Metrics(None, SimpleNamespace(status=STATUS))
     metrics._promotions, metrics._resident_bytes = [Promotion(1, "n1", "n2", "", 1, 1)], 1
     metrics.refusals, metrics.expiries = {"user": 1}, {"etcd_cert": (1, 1)}
-    metrics.counter("Put")(0, 1.0)
+    metrics.counter("KV/Put")(0, 1.0)
     return sorted(metrics.collect(), key=lambda family: family.name)
 
 

@@ -7,7 +7,7 @@ groups:
         # The last part is for a Prometheus that reads several clusters.
         expr: >-
           max by (job, cluster) (food_primary_known) == 0 or absent(food_primary_known)
-          or max by (job, cluster) (up{job="food"}) == 0
+          or max by (job, cluster) (up{job=~"food|food-etcd"}) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -47,7 +47,7 @@ groups:
           remedy: "Run `crm_mon -A1` on each node: `food-state` shows its epoch. Power off the node with the lower epoch. In a two-node cluster, move its data directory away before it starts again, and keep it: it may have writes that its peer lacks."
 
       - alert: FoodNodeDown
-        expr: food_up == 0 or up{job="food"} == 0
+        expr: food_up == 0 or up{job=~"food|food-etcd"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:

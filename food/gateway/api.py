@@ -20,6 +20,7 @@ from food.gateway.memory.request_buffers import RequestBuffers
 from food.gateway.proto.errors import NO_LEADER, UNIMPLEMENTED, EtcdError, refuse_if
 from food.gateway.proto.headers import RequestHeaders
 from food.gateway.proto.messages import SCHEMAS, Message, Schema
+from food.gateway.proto.methods import WAITING, grpc_name
 from food.gateway.reports import Refusals
 from food.gateway.services import health
 from food.gateway.services.auth.logins import Logins
@@ -47,7 +48,6 @@ ALTERNATIVES = {
     "leader": "`foodctl switchover` or `pcs resource move` moves the primary",
     "/member": "`foodctl member` changes the member list",
 }
-PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}  # by service
 # The access that a call requires when authentication is enabled. The daemons authorize most calls themselves, based on
 # the keys and leases in the request.
 BY_DAEMONS, ANYBODY, USER, ROOT = "", "anybody", "log in", "administer"
@@ -59,7 +59,6 @@ REQUIRED_ACCESS = {
     **dict.fromkeys(("Maintenance/HashKV", "Maintenance/Snapshot"), BY_DAEMONS),
 }
 BIDIRECTIONAL = ("Watch/Watch", "Lease/LeaseKeepAlive")  # the requests are a stream too
-WAITING = ("Watch/Watch", "Election/Observe", "Election/Campaign", "Lock/Lock")  # these block until another client acts
 MONITORING_BUFFER_BYTES_MAX = 4 * 1024 * 1024
 
 
@@ -189,7 +188,6 @@ class Api:
         for line, handler in table.items():
             name, json_path, request, response = line.split()
             service = name.partition("/")[0]
-            package = PACKAGES.get(service, "etcdserverpb")
             method = Method(SCHEMAS[request], SCHEMAS[response], waits=name in WAITING, fast_path=starts.get(name))
             need = REQUIRED_ACCESS[name if name in REQUIRED_ACCESS else service]  # a call without a rule fails here
             if isasyncgenfunction(handler):
@@ -202,7 +200,7 @@ class Api:
                 if self.metrics:
                     method.unary, method.count = self.metrics.counted(name, method.unary), self.metrics.counter(name)
             method.leader_variant = _with_leader_check(method, identity.connectivity)
-            self.by_path[f"/{package}.{name}"] = self.by_json_path[json_path] = method
+            self.by_path[f"/{grpc_name(name)}"] = self.by_json_path[json_path] = method
         checks = partial(Method, SCHEMAS["HealthCheckRequest"], SCHEMAS["HealthCheckResponse"])  # for load balancers
         self.by_path["/grpc.health.v1.Health/Check"] = checks(partial(health.check, identity))
         self.by_path["/grpc.health.v1.Health/Watch"] = checks(

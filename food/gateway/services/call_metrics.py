@@ -20,6 +20,11 @@ NAME, TEXT = "food_etcd_call_seconds", "Duration of unary etcd API calls, by met
 BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, INF)
 
 
+def cumulative_buckets(counts: list[int]) -> list[tuple[str, int]]:
+    """Convert the counts of BUCKETS_S to Prometheus's form: each upper bound, with the number of calls up to it."""
+    return [*zip(map(floatToGoString, BUCKETS_S), accumulate(counts), strict=True)]
+
+
 class Series:
     def __init__(self) -> None:
         self.counts, self.seconds, self.created = [0] * len(BUCKETS_S), 0.0, time.time()
@@ -27,11 +32,11 @@ class Series:
 
 class CallMetrics:
     def __init__(self) -> None:
-        self._series: dict[str, defaultdict[int, Series]] = {}  # by call and status code
+        self.series: dict[str, defaultdict[int, Series]] = {}  # by call and status code
 
     def counter(self, name: str) -> Callable[[int, float], None]:
         """Return a function that records the status code and duration of one call of the method `name`."""
-        by_code = self._series.setdefault(name, defaultdict(Series))
+        by_code = self.series.setdefault(name, defaultdict(Series))
 
         def record(code: int, took_s: float) -> None:
             series = by_code[code]
@@ -60,9 +65,8 @@ class CallMetrics:
 
     def histogram(self) -> Metric:
         found = HistogramMetricFamily(NAME, TEXT, labels=("call", "code"))
-        for name, by_code in self._series.items():
+        for name, by_code in self.series.items():
             for code, series in by_code.items():
-                buckets = zip(map(floatToGoString, BUCKETS_S), accumulate(series.counts), strict=True)
-                found.add_metric((name, str(code)), [*buckets], series.seconds)
+                found.add_metric((name, str(code)), cumulative_buckets(series.counts), series.seconds)
                 found.add_sample(f"{NAME}_created", {"call": name, "code": str(code)}, series.created)
         return found

@@ -16,6 +16,7 @@ from food.gateway.backend.caller import GATEWAY, acting_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import FRESH_S, Identity
 from food.gateway.proto.errors import EtcdError
+from food.gateway.services import etcd_metrics
 from food.gateway.services.call_metrics import CallMetrics
 from food.shared.wire import queries
 from food.shared.wire.roles import Role
@@ -70,6 +71,8 @@ class Metrics:
         yield from failover_blockers(self._identity.status)
         yield legacy_conditions(self._identity.status)
         yield conditions(self._identity.status)
+        yield from etcd_metrics.server_metrics(self._identity.status)
+        yield from etcd_metrics.grpc_metrics(self._calls)
 
 
 def admission(refusals: Mapping[str, int], expiries: Mapping[str, tuple[int, int]]) -> Iterator[Metric]:
@@ -163,17 +166,23 @@ def latency_histograms(status: NodeStatus) -> Iterator[Metric]:
     """Yield the histograms of disk syncs and commits, unless the daemon is too old to send them."""
     for name, text, buckets, total in (
         (
-            "disk_sync",
+            "food_disk_sync",
             "Time to write and sync one transaction to this node's disk, in seconds.",
             status.save_buckets,
             status.saves,
         ),
-        ("commit", "Time from receiving a write to acknowledging it, in seconds.", status.write_buckets, status.writes),
+        (
+            "food_commit",
+            "Time from receiving a write to acknowledging it, in seconds.",
+            status.write_buckets,
+            status.writes,
+        ),
+        ("etcd_disk_wal_fsync", "Same as `food_disk_sync_duration_seconds`.", status.save_buckets, status.saves),
     ):
         if buckets and total:
             bounds, counts = zip(*buckets, strict=True)
             cumulative = [*zip(map(str, bounds), accumulate(counts), strict=True), ("+Inf", total[0])]
-            yield HistogramMetricFamily(f"food_{name}_duration_seconds", text, cumulative, total[1])
+            yield HistogramMetricFamily(f"{name}_duration_seconds", text, cumulative, total[1])
 
 
 def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[str, float]]:

@@ -5,26 +5,22 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-import urllib.parse
-import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
+from processes.gateway.prometheus import RULES, ask, prometheus, scraped
 from support.certificates import issue
 from support.daemons import Cluster
 from support.gateways import Gateway, gateways, tls_options
 from support.marks import only_long
 from support.paths import ROOT
-from support.waiting import HANG_TIMEOUT_S, eventually
+from support.waiting import eventually
 
 from food.conditions.catalog import Code
 
-RULES = ROOT / "deploy" / "monitoring" / "alerts.yml"
 DASHBOARD = ROOT / "deploy" / "monitoring" / "dashboard.json"
-PORT, LISTEN = 19_940, "127.0.0.1:23792"
-METRICS_PORT = 23_797
+PORT, METRICS_PORT = 19_940, 23_797
 
 # Metrics of a healthy primary, in the notation of promtool: a first value, its step, and how often.
 HEALTHY = {
@@ -119,37 +115,6 @@ def started(*options: str) -> Iterator[tuple[Cluster, dict[str, Gateway]]]:
         cluster.promote("n2")  # so that there is a failover to report
         with gateways(cluster, *options) as doors:
             yield cluster, doors
-
-
-@contextmanager
-def prometheus(directory: Path, targets: list[str]) -> Iterator[None]:
-    config = {
-        "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-        "rule_files": [str(RULES)],
-        "scrape_configs": [{"job_name": "food", "static_configs": [{"targets": targets}]}],
-    }
-    (directory / "prometheus.yml").write_text(json.dumps(config))
-    options = [f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/data"]
-    with (directory / "log").open("w") as log:
-        process = subprocess.Popen(["prometheus", *options, f"--web.listen-address={LISTEN}"], stderr=log)
-        try:
-            yield
-        finally:
-            process.terminate()
-            process.wait()
-
-
-def ask(path: str, **parameters: str) -> Any:
-    url = f"http://{LISTEN}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
-    with urllib.request.urlopen(url, timeout=HANG_TIMEOUT_S) as answer:
-        return json.load(answer)["data"]
-
-
-def scraped() -> set[str]:
-    try:
-        return set(ask("label/__name__/values"))
-    except OSError:
-        return set()
 
 
 def no_failover() -> list[str]:

@@ -10,13 +10,13 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from prometheus_client import CollectorRegistry, Histogram
+from prometheus_client import CollectorRegistry, Histogram, generate_latest
 from simulator.node import NO_SPACE
 from simulator.scripted import paired
 from support.statuses import report
 from unit.gateway.state_daemons import StateDaemons
 
-from food.client.status import parse
+from food.client.status import MemberStatus, NodeStatus, parse
 from food.conditions.catalog import Code
 from food.conditions.refusals import ConnectionRefusal
 from food.core.environment import Environment
@@ -28,7 +28,7 @@ from food.core.state.machine import State
 from food.daemon.net.transport import Transport
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError, refuse_if
-from food.gateway.services import call_metrics
+from food.gateway.services import call_metrics, etcd_metrics
 from food.gateway.services.call_metrics import CallMetrics
 from food.gateway.services.metrics import Metrics
 from food.shared.wire.codec import pack, unpack
@@ -66,7 +66,11 @@ def page(replica: Replica, transport: Transport, now_ms: int = 0) -> dict[str, f
         identity.status = parse(unpack(pack(report(replica, transport, now_ms)), 1 << 20))
         return await Metrics(daemons, identity).render()
 
-    lines = asyncio.run(read()).decode().splitlines()
+    return samples(asyncio.run(read()))
+
+
+def samples(text: bytes) -> dict[str, float]:
+    lines = text.decode().splitlines()
     return {name: float(value) for name, _, value in (line.rpartition(" ") for line in lines if line[0] != "#")}
 
 
@@ -118,6 +122,59 @@ def test_diverged_member_is_reported(transport: Transport) -> None:
 def test_client_with_wrong_key_is_counted(transport: Transport, reason: str, name: str) -> None:
     transport.authenticator._count_refusal(ConnectionRefusal[reason], "from 10.0.0.7 on the clients' port")
     assert page(one_of_two(BOTH), transport)[name] == 1
+
+
+def test_etcds_series_report_the_leader_the_log_and_the_quota(transport: Transport) -> None:
+    def etcds(name: str, *series: str) -> list[float]:
+        found = page(sim.node(name).running, transport, sim.node(name).now)
+        for theirs, ours in (("mvcc_db_total_size_in", "size"), ("server_quota_backend", "quota")):
+            assert found[f"etcd_{theirs}_bytes"] == found[f"food_{ours}_bytes"]
+        return [found[f"etcd_server_{one}"] for one in series]
+
+    sim = paired()
+    sim.run(500)
+    last = sim.node("n1").running.local.log.last.index
+    names = "has_leader", "leader_changes_seen_total", "proposals_committed_total", "proposals_applied_total"
+    assert etcds("n1", *names) == etcds("n2", *names) == [1, 1, last, last]
+    assert page(one_of_two(BOTH), transport)["etcd_server_has_leader"] == 0
+
+
+def test_etcds_series_are_omitted_rather_than_invented() -> None:
+    def server(**status: object) -> dict[str, float]:
+        families = etcd_metrics.server_metrics(NodeStatus(**status))
+        return {name.removeprefix("etcd_server_"): value for one in families for name, _, value, *_ in one.samples}
+
+    assert server() == {"has_leader": 0}, "the daemon does not reply"
+    assert [server(role=role, last=9, commit=7)["proposals_pending"] for role in ("primary", "backup")] == [2, 0]
+    replaced, own = MemberStatus(store="old", last_epoch=3), MemberStatus(store="a", epoch=8, last_epoch=7)
+    assert server(store="a", members=(replaced, own))["leader_changes_seen_total"] == 7, "nobody leads epoch 8 yet"
+
+
+def test_etcds_call_series_have_its_labels_and_ignore_deliberate_waits() -> None:
+    def call(method: str, service: str = "etcdserverpb.KV") -> str:
+        return f'grpc_method="{method}",grpc_service="{service}",grpc_type="unary"'
+
+    calls = CallMetrics()
+    calls.counter("KV/Range")  # never called
+    for name, code, took_s in (
+        ("KV/Put", 0, 0.25),
+        ("KV/Put", 14, 7),
+        ("Lock/Lock", 1, 9),
+        ("Auth/Authenticate", 3, 1),
+    ):
+        calls.counter(name)(code, took_s)
+    found = samples(generate_latest(SimpleNamespace(collect=lambda: etcd_metrics.grpc_metrics(calls))))
+    assert {name: value for name, value in found.items() if "_bucket" not in name and "Auth" not in name} == {
+        f"grpc_server_started_total{{{call('Put')}}}": 2,
+        f"grpc_server_started_total{{{call('Lock', 'v3lockpb.Lock')}}}": 1,
+        f'grpc_server_handled_total{{grpc_code="OK",{call("Put")}}}': 1,
+        f'grpc_server_handled_total{{grpc_code="Unavailable",{call("Put")}}}': 1,
+        f'grpc_server_handled_total{{grpc_code="Canceled",{call("Lock", "v3lockpb.Lock")}}}': 1,
+        f"grpc_server_handling_seconds_count{{{call('Put')}}}": 2,
+        f"grpc_server_handling_seconds_sum{{{call('Put')}}}": 7.25,
+    }
+    assert found[f'grpc_server_handling_seconds_bucket{{{call("Put")},le="0.5"}}'] == 1
+    assert all("Put" in name for name in found if "_seconds" in name)
 
 
 def test_the_calls_histogram_is_what_the_library_would_make(monkeypatch: pytest.MonkeyPatch) -> None:
