@@ -13,7 +13,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from food.client.status import NodeStatus, Promotion, parse_history
 from food.conditions.refusals import ConnectionRefusal
 from food.gateway.backend.caller import GATEWAY, acting_as
-from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.daemons import STATUS_S, Daemons
 from food.gateway.backend.identity import FRESH_S, Identity
 from food.gateway.proto.errors import EtcdError
 from food.gateway.services import etcd_metrics
@@ -37,8 +37,9 @@ class Metrics:
         self._registry.register(self)
 
     async def render(self) -> bytes:
-        with suppress(EtcdError, ValueError), acting_as(GATEWAY):
-            self._promotions = parse_history(await self._daemons.query(queries.PROMOTIONS, stale=True))
+        with suppress(EtcdError, ValueError, TimeoutError), acting_as(GATEWAY):
+            async with asyncio.timeout(STATUS_S):  # a scrape that times out would lose the metrics that show the outage
+                self._promotions = parse_history(await self._daemons.query(queries.PROMOTIONS, stale=True))
         self._resident_bytes = self._identity.status.resident_bytes
         with suppress(TimeoutError):  # `etcdctl check datascale` reads it right before and after its writes
             async with asyncio.timeout(FRESH_S):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Awaitable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,6 +14,8 @@ from prometheus_client import CollectorRegistry, Histogram, generate_latest
 from simulator.node import NO_SPACE
 from simulator.scripted import paired
 from support.statuses import report
+from support.virtual_time import virtually
+from support.waiting import HOUR_S
 from unit.gateway.state_daemons import StateDaemons
 
 from food.client.status import MemberStatus, NodeStatus, parse
@@ -79,6 +81,17 @@ def test_a_healthy_node_gives_no_alarm(transport: Transport) -> None:
     assert (found["food_up"], found["food_members"]) == (1, 2)
     alarms = ("food_alone", "food_no_space", "food_members_differing", OTHER_KEY, NOT_ADMITTED)
     assert [found[name] for name in alarms] == [0] * 5
+
+
+@virtually
+async def test_scrape_does_not_wait_for_daemons_that_hang() -> None:
+    def hang(*_: object, **__: object) -> Awaitable[None]:
+        return asyncio.sleep(HOUR_S)
+
+    daemons = SimpleNamespace(query=hang, status=hang)
+    async with asyncio.timeout(2):
+        found = samples(await Metrics(daemons, Identity(daemons)).render())
+    assert found["food_up"] == found["etcd_server_has_leader"] == 0
 
 
 def test_continuing_alone_is_reported(transport: Transport) -> None:
