@@ -39,7 +39,7 @@ class StateDaemons:
         local = SimpleNamespace(log=SimpleNamespace(members=members), state=self.state, environment=environment)
         local.outbox = SimpleNamespace(reply=self._reply)
         local.check_read_access = lambda *_: None  # nobody makes users here
-        local.budget = LARGE
+        local.budget, local.scrubber = LARGE, SimpleNamespace(damage=None)
         self._watches = Watches(cast(Any, local))
 
     def as_daemons(self) -> Daemons:
