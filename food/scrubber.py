@@ -26,9 +26,10 @@ def main() -> int:
     directory = Path(sys.argv[1])
     with contextlib.suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, 0, max(NICE, os.getpriority(os.PRIO_PROCESS, 0)))
+    started_s = time.process_time()  # the daemon must not delay the first pass to make up for Python's start
     with contextlib.suppress(BrokenPipeError):
         for line in sys.stdin:
-            reply = run_check(directory, *json.loads(line)) | {"cpu_s": time.process_time()}
+            reply = run_check(directory, *json.loads(line)) | {"cpu_s": time.process_time() - started_s}
             os.write(sys.stdout.fileno(), json.dumps(reply).encode() + b"\n")
     return 0
 

@@ -135,9 +135,8 @@ class Operator:
         return {node: state for node, state in found.items() if node in self.hosts}
 
     def _settled(self, tree: ElementTree.Element | None) -> bool:
-        states = {
-            node: re.sub(", (the store is )?at its quota$", "", state) for node, state in self._states(tree).items()
-        }
+        harmless = ", (the store is )?at its quota$|; this node has found damaged data [^;]*;[^;]*$"
+        states = {node: re.sub(harmless, "", state) for node, state in self._states(tree).items()}
         all_in_sync = f"{len(self.hosts)} of {len(self.hosts)} in sync"
         # Trust Pacemaker: a dead primary's attribute still says "primary" and all in sync until it restarts.
         promoted = None if tree is None else baselines.promoted_in(tree, self.resource)

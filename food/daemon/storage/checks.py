@@ -30,6 +30,8 @@ READ_BYTES = 1024 * 1024  # a multiple of any device's block size, as O_DIRECT r
 ROW_BYTES = 4 * 1024  # the fixed cost of verifying a row, expressed in bytes
 NUMBER_MAX = 2**63 - 1
 
+_last_good_wal_crc: dict[Path, int] = {}  # an idle node's write-ahead log stays the same
+
 
 def _read_device(path: Path, start: int = 0, end: int = NUMBER_MAX) -> Iterator[bytes]:
     """Yield a file's content from `start` to at least `end`, in blocks of READ_BYTES, bypassing the kernel's cache."""
@@ -66,13 +68,14 @@ def check_blocks(directory: Path, cursor: int | None) -> int | None:
 def check_wal(directory: Path, cursor: None) -> None:
     """Verify the committed frames of the write-ahead log, both on the device and in the kernel's cache."""
     path = directory / FILES[1]
-    on_device = b"".join(_read_device(path))
-    found = sqlite_wal.find_bad_committed_frame(on_device)
-    if not found and (cached := path.read_bytes()[: len(on_device)]) != on_device:  # usually just a newer save
-        found = sqlite_wal.find_bad_committed_frame(cached)
-    if found:
-        offset, salts = found
-        raise StoreCorrupt(f"{path}: damaged at byte {offset} of generation {salts[0]:08x}")
+    cached, on_device = path.read_bytes(), b"".join(_read_device(path))
+    is_cache_suspect = cached != on_device and cached == path.read_bytes()  # otherwise a save came in between
+    for wal in (on_device, cached) if is_cache_suspect else (on_device,):
+        if (crc := crc32(wal)) != _last_good_wal_crc.get(path):  # SQLite's checksum is 100 times as slow in Python
+            if found := sqlite_wal.find_bad_committed_frame(wal):
+                offset, salts = found
+                raise StoreCorrupt(f"{path}: damaged at byte {offset} of generation {salts[0]:08x}")
+            _last_good_wal_crc[path] = crc
 
 
 def check_log(directory: Path, cursor: int | None) -> int | None:

@@ -144,6 +144,11 @@ class Database:
         self.execute_many(f"INSERT OR REPLACE INTO {table} VALUES (?, ?, ?)", complete)
         self.uncheckpointed_bytes += sum(len(data) for _, data, _ in complete)
 
+    def empty_cache(self) -> None:
+        """Make SQLite read its pages again, because it would write a bit that has flipped in its cache to the disk."""
+        with contextlib.suppress(sqlite3.Error):
+            self.execute("PRAGMA shrink_memory")
+
     # --- The write-ahead log ---
 
     def checkpoint_if_due(self) -> None:

@@ -162,7 +162,7 @@ class Rewrite(Store):
         """
         found: dict[bytes, Row] = {}
         with contextlib.suppress(sqlite3.Error):
-            self._damaged.database.execute("PRAGMA shrink_memory")  # SQLite's cache is in the same failing memory
+            self._damaged.database.empty_cache()
             for _, _, rows in self._damaged.segments.unverified_newest_first():
                 for fields in rows or ():
                     if fields[VALUE] is not None and (damaged := self._damaged_rows.get(fields[KEY])):

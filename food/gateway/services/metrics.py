@@ -158,6 +158,9 @@ def counters(status: NodeStatus) -> Iterator[Metric]:
     if status.failures is not None:
         text = "Total failures of the food resource on this node since the machine booted."
         yield CounterMetricFamily("food_failures", text, status.failures)
+    if status.damage_findings is not None:
+        text = "Total findings of damaged data in this node's memory or on its disk."
+        yield CounterMetricFamily("food_damage_findings", text, status.damage_findings)
     if status.fenced_leases_ended is not None:
         text = "Total leases that this node ended because their holder's node was fenced. Needs `fenced_leases`."
         yield CounterMetricFamily("food_fenced_leases_ended", text, status.fenced_leases_ended)
@@ -229,6 +232,7 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
             status.importing is not None,
         ),
         "memory_limit_bytes": ("Memory limit of this node's daemon, in bytes.", status.memory_limit_bytes),
+        "scrub_age_seconds": ("Time since this node last verified all of its data, in seconds.", status.scrubbed_s_ago),
         "role_seconds": ("Time since this node took its current role, in seconds.", own.since_s if own else None),
         "promotion_timestamp_seconds": ("Unix time of the last promotion.", last.at_ms / 1000 if last else None),
         "promotion_unserved_seconds": (

@@ -103,6 +103,21 @@ def test_no_backup_holds_a_value_that_was_damaged_in_memory(tmp_path, kind):
 
 
 @only_long
+def test_damage_in_sqlites_cache_does_not_overwrite_the_stored_row():
+    with cluster_of(1, NEVER) as cluster, client(cluster) as writer:
+        node = cluster["n1"]
+        cluster.promote("n1")
+        writer.put(KEY, VALUE)
+        on_disk(node.data_dir, lambda recovered: KEY in recovered.state.rows)
+        assert flip_in_process(node.process.pid, VALUE)
+        writer.put(b"on the same page", b"v")
+        wal = node.data_dir / "food.db-wal"
+        eventually("the next flush", lambda: b"\x96\xc4\x10on the same page" in wal.read_bytes())
+        row_header = b"\x96\xc4\x08%b\xc4%c" % (KEY, len(VALUE))  # as in a segment
+        assert wal.read_bytes().count(row_header + VALUE) == wal.read_bytes().count(row_header) > 1
+
+
+@only_long
 def test_the_only_member_repairs_its_disk_when_it_is_stopped():
     with cluster_of(1, NEVER | {"food.daemon.scrub.scrubber.STOP_CHECK_MS": 10**6}) as cluster:
         node = store_value(cluster)

@@ -131,7 +131,9 @@ def test_food_dev_waits_after_a_damaged_store(tmp_path: Path, monkeypatch: pytes
             assert dev.stdout
             said = dev.stdout.readline()
             assert "not bootstrapping" in said and "/why" in said and "pcs" not in said
-            Foodctl()(*commands(said)[1].split()[1:], "--yes", code=0)
+            _, salvage, begin_empty, *_ = commands(said)
+            assert salvage.startswith("food salvage")
+            Foodctl()(*begin_empty.split()[1:], "--yes", code=0)
             with Client(timeout_s=HANG_TIMEOUT_S) as food:
                 assert food.put("lamp", "on")
         finally:

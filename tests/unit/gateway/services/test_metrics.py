@@ -32,7 +32,7 @@ from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError, refuse_if
 from food.gateway.services import call_metrics, etcd_metrics
 from food.gateway.services.call_metrics import CallMetrics
-from food.gateway.services.metrics import Metrics
+from food.gateway.services.metrics import Metrics, counters, gauges
 from food.shared.wire.codec import pack, unpack
 
 PORT = 19_960
@@ -123,6 +123,12 @@ def test_nearly_full_disk_is_reported(transport: Transport) -> None:
     replica = one_of_two(BOTH)
     replica.environment = replica.environment._replace(no_space=NO_SPACE)
     assert page(replica, transport)["food_no_space"] == 1
+
+
+def test_the_scrubbers_findings_and_last_check_are_reported() -> None:
+    status = NodeStatus(damage_findings=2, scrubbed_s_ago=40)
+    found = {sample.name: sample.value for metric in counters(status) for sample in metric.samples}
+    assert found["food_damage_findings_total"] == 2 and gauges(status, [])["scrub_age_seconds"][1] == 40
 
 
 def test_diverged_member_is_reported(transport: Transport) -> None:
