@@ -7,7 +7,15 @@ import signal
 import pytest
 from support.agent_node import launcher
 from support.bit_flips import flip_in_file, flip_in_process
-from support.daemons import Cluster, client, on_disk, promote_best, report, wait_for_failover_readiness
+from support.daemons import (
+    Cluster,
+    client,
+    on_disk,
+    promote_best,
+    report,
+    wait_for_failover_readiness,
+    wait_for_same_state,
+)
 from support.marks import only_long
 from support.waiting import eventually
 
@@ -115,6 +123,34 @@ def test_damage_in_sqlites_cache_does_not_overwrite_the_stored_row():
         eventually("the next flush", lambda: b"\x96\xc4\x10on the same page" in wal.read_bytes())
         row_header = b"\x96\xc4\x08%b\xc4%c" % (KEY, len(VALUE))  # as in a segment
         assert wal.read_bytes().count(row_header + VALUE) == wal.read_bytes().count(row_header) > 1
+
+
+@only_long
+def test_snapshots_and_replacements_are_not_taken_for_damage(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)  # the replacement saves the former keys there
+    small_limits = {
+        "food.daemon.scrub.pace.PERIOD_MS": 0,
+        "food.core.raft.replica_state.FLUSH_MS": 50,
+        "food.core.raft.replica_state.KEEP_ENTRIES": 10,
+        "food.core.raft.snapshot.CHUNK_BYTES_MAX": 2_000,
+        "food.daemon.storage.database.CHECKPOINT_BYTES": 64 * 1024,
+        "food.daemon.storage.segments.SLACK_BYTES": 0,
+    }
+    with cluster_of(3, EAGER | small_limits) as cluster, client(cluster) as writer:
+        cluster.promote("n1")
+        for round_number in range(2):
+            eventually("a check", lambda: report(cluster["n3"], is_local=True)["self"]["scrubbed_s_ago"] is not None)
+            cluster["n3"].kill()
+            for number in range(150):
+                writer.put(b"%d" % number, bytes([round_number]) * 2_000)
+            cluster["n3"].start()  # it is too far behind for the log
+            cluster.foodctl("backup", tmp_path / f"{round_number}.backup", code=0)
+            wait_for_same_state(cluster)
+        cluster.foodctl("restore", "--replace", "--yes", tmp_path / "0.backup", code=0)
+        wait_for_same_state(cluster)
+        for node in cluster:
+            eventually("a check", lambda node=node: report(node, is_local=True)["self"]["scrubbed_s_ago"] == 0)
+        assert [findings(node) for node in cluster] == [0, 0, 0]
 
 
 @only_long

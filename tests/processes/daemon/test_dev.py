@@ -13,7 +13,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from support.bit_flips import flip_in_process
+from support.daemons import on_disk
 from support.gateways import Endpoint
+from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
@@ -48,6 +51,18 @@ def processor_s(pid: int) -> float:
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     own_s = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
     return own_s + sum(processor_s(int(child)) for child in children)
+
+
+@only_long
+def test_a_daemon_with_damaged_memory_is_restarted(tmp_path: Path) -> None:
+    value = b"a value that must not change"
+    with dev(tmp_path) as process, Client(timeout_s=HANG_TIMEOUT_S) as food:
+        food.put("precious", value)
+        on_disk(tmp_path / "data", lambda recovered: b"precious" in recovered.state.rows)
+        daemon = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()[0]
+        assert flip_in_process(daemon, value)
+        assert "precious" in process.stdout.readline()
+        assert food.get("precious").value == value and process.poll() is None
 
 
 def test_clients_find_the_dev_server_and_a_store_above_its_quota_opens_again(tmp_path: Path) -> None:
