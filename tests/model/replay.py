@@ -1,17 +1,30 @@
 """Run the steps of a counterexample on the real core, and observe what its clients see.
 
 Each step delivers only the messages that the model's step stands for. A node's clock advances only when a step needs a
-timeout. If the core refuses a step, the replay notes that and attempts the remaining ones.
+timeout, and a primary counts its own disk only when the model commits. If the core refuses a step, the replay notes
+that and attempts the remaining ones.
 """
 
 from __future__ import annotations
 
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 from simulator.scripted import InFlight, bootstrapped
 
-from food.core.raft.messages import Ack, Append, Fetch, FetchReply, Heartbeat, Poll, PollReply, Refused, Seal, Sealed
-from food.core.roles.primary import HEARTBEAT_MS
+from food.core.raft.messages import (
+    Ack,
+    Append,
+    Fetch,
+    FetchReply,
+    Heartbeat,
+    Kind,
+    Poll,
+    PollReply,
+    Refused,
+    Seal,
+    Sealed,
+)
+from food.core.roles.primary import HEARTBEAT_MS, Primary
 from food.core.two_nodes.pair import SILENT_MS
 from food.core.two_nodes.proof import ProcessId
 from model.checker import Step
@@ -35,17 +48,25 @@ class Replay:
     """A pair of real nodes that has run `steps`. With `lies`, Pacemaker reports what the model's false proofs say."""
 
     def __init__(self, steps: list[Step], lies: bool = False) -> None:
-        self.sim = bootstrapped(2)
+        self.sim = self._new_pair()
         self.sim.invariants = Mock()  # they would end the run before a client sees the harm
         self.refused: list[Step] = []  # the steps after which the core's state differed from the model's
         self._lies = lies
+        self._parameters = {node.name: node.running.environment.witness for node in self.sim.nodes}
         self._written: list[bytes] = []
         self._late_acks: list[InFlight] = []
         self._terminated: dict[str, list[ProcessId]] = {name: [] for name in NAMES}
-        for step in steps:
-            getattr(self, f"_{step.action}")(NAMES[step.node], step.argument)
-            if self._state(NAMES[step.node]) != (step.leads, step.epoch, names_in(step.voters)):
-                self.refused.append(step)
+        with patch.object(Primary, "on_saved"):
+            for step in steps:
+                getattr(self, f"_{step.action}")(NAMES[step.node], step.argument)
+                if self._state(NAMES[step.node]) != (step.leads, step.epoch, names_in(step.voters)):
+                    self.refused.append(step)
+        for node in self.sim.nodes:
+            node.running.saved(node.now)
+            node.run_iteration()
+
+    def _new_pair(self):
+        return bootstrapped(2)
 
     def _state(self, name):
         replica = self.sim.replica(name)
@@ -55,16 +76,19 @@ class Replay:
     # --- What clients see ---
 
     def missing_writes(self) -> set[bytes]:
-        """Return the acknowledged writes that a linearizable read does not find, on a node that is alone or not."""
+        """Return the acknowledged writes that some linearizable read does not find, with the link cut or intact."""
         missing = set()
         for reachable in ([NAMES[0]], [NAMES[1]], NAMES):
             for name in reachable:
-                for key in [key for key in self._written if self.sim.write_status(key) == 0]:
+                for key in self.acknowledged_writes():
                     request = self.sim.read(name, "get", key)
                     self._deliver(reachable, (*ENTRIES, Ack))
                     if self.sim.status(request) == 0 and self.sim.result(request).value is None:
                         missing.add(key)
         return missing
+
+    def acknowledged_writes(self) -> list[bytes]:
+        return [key for key in self._written if self.sim.write_status(key) == 0]
 
     def nodes_that_write_alone(self) -> list[str]:
         return [name for name in NAMES if self.sim.write_status(self._write(name, 0)) == 0]
@@ -96,7 +120,7 @@ class Replay:
     def _exchange_poll(self, name):
         self._deliver((), ())
         self.sim.replica(name).peers.poll(self.sim.node(name).now)
-        self.sim.run_iteration(name)
+        self.sim.node(name).run_iteration()
         self._deliver(NAMES, POLLS)
         if not self.sim.node(name).up:  # it has learned of its eviction (T10)
             self._restart(name, 0)
@@ -126,15 +150,17 @@ class Replay:
     def _promote(self, name):
         now_ms = self.sim.node(name).now
         self.sim.replica(name).promote(now_ms, now_ms + PROMOTION_MS)
-        self.sim.run_iteration(name)
+        self.sim.node(name).run_iteration()
 
     # --- The model's steps ---
 
     def _restart(self, name, _):
         self._terminated[name].append(self._process(name))
-        self.sim.node(name).crash()
-        self.sim.node(name).start()
-        self.sim.run_iteration(name)
+        node, witness = self.sim.node(name), self._parameters[name]
+        node.crash()
+        node.start()
+        node.change_environment(witness=witness)
+        node.run_iteration()
 
     def _poll(self, name, _):
         self._introduce(peer_of(name))
@@ -168,6 +194,14 @@ class Replay:
     def _commit_next(self, name, holders):
         if peer_of(name) in names_in(holders):
             self._deliver_late_acks(name)
+        replica = self.sim.replica(name)
+        if primary := replica.primary:
+            log, index = replica.local.log, max(replica.local.commit + 1, primary.barrier)
+            if index < log.last.index and log.entry(index + 1).kind == Kind.BARRIER:
+                index += 1  # the model has one entry for an epoch's first membership and its barrier
+            primary._saved_index = min(index, log.last.index)
+            primary.maybe_commit()
+            self.sim.node(name).run_iteration()
 
     def _read(self, name, _):
         """Do nothing: `missing_writes` reads."""

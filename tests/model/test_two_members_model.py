@@ -1,4 +1,7 @@
-"""The model of the rules for two members holds, can fail, and fails where the real core does."""
+"""The model of the rules for two members holds, can fail, and fails where the real core does.
+
+With `-rP`, pytest prints each scope's number of states, and each counterexample.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +11,18 @@ from support.marks import only_long
 
 from model.checker import LOST, SPLIT, STALE, Scope, check
 from model.replay import NAMES, Replay
+from model.witness_defects import WITNESS_DEFECTS
+from model.witness_replay import WitnessReplay
 
+# Every committed entry must survive, so a scope without writes still checks for losses.
 SMALL = Scope(stores=2, entries=3, writes=0, witnesses=2)
 FULL = (
     Scope(stores=2, entries=6),
     Scope(stores=3, entries=4),
-    Scope(stores=2, entries=4, witnesses=1),
-    Scope(stores=2, entries=4, writes=0, witnesses=2),
-    Scope(stores=3, entries=3, witnesses=1),
+    Scope(stores=2, entries=5, witnesses=1),
+    Scope(stores=3, entries=4, writes=0, witnesses=1),
+    Scope(stores=2, entries=4, witnesses=2),
+    Scope(stores=3, entries=3, writes=0, witnesses=2),
 )
 HARM = Scope(stores=2, entries=5, checks=LOST | STALE, harm=True)
 
@@ -74,35 +81,28 @@ def test_the_first_step_of_a_rejoin_is_not_needed_for_safety():
 
 @only_long
 @pytest.mark.parametrize("checks", [LOST, STALE], ids=["lost write", "stale read"])
-def test_one_false_fencing_report_harms_model_and_core(checks):
+def test_one_false_fencing_report_harms_model_and_core_unless_there_is_a_witness(checks):
     """The falsely reported node may be frozen or cut off: either way, it takes no step."""
-    replay = Replay(counterexample_of(HARM._replace(lies=1, checks=checks)), lies=True)
+    steps = counterexample_of(HARM._replace(lies=1, checks=checks))
+    replay = Replay(steps, lies=True)
     assert not replay.refused and replay.missing_writes()
+    witnessed = WitnessReplay(steps)
+    assert witnessed.acknowledged_writes() and not witnessed.missing_writes()
 
 
 @only_long
-def test_two_false_fencing_reports_split_model_and_core():
-    replay = Replay(counterexample_of(HARM._replace(lies=2, checks=SPLIT)), lies=True)
+def test_two_false_fencing_reports_split_model_and_core_unless_there_is_a_witness():
+    steps = counterexample_of(HARM._replace(lies=2, checks=SPLIT))
+    replay = Replay(steps, lies=True)
     assert not replay.refused and replay.nodes_that_write_alone() == list(NAMES)
+    assert len(WitnessReplay(steps).nodes_that_write_alone()) == 1
 
 
 @only_long
-@pytest.mark.parametrize(
-    "rule",
-    [
-        "T14",
-        "T14_EXEMPTION",
-        "T15",
-        "T15_COMMITTED",
-        "T15_NEWER",
-        "T16",
-        "T17",
-        "T17_ID",
-        "T18",
-        "T18_SAVED",
-        "T18_PENDING",
-        "T19",
-    ],
-)
-def test_model_loses_a_write_without_the_witness_rule(rule):
-    counterexample_of(HARM._replace(entries=4, witnesses=2 if rule == "T17_ID" else 1, without=rule))
+@pytest.mark.parametrize("rule", WITNESS_DEFECTS)
+def test_model_and_core_lose_a_write_without_the_rule_of_the_witness(rule):
+    steps = counterexample_of(HARM._replace(entries=4, witnesses=2 if rule == "T17_ID" else 1, without=rule))
+    with WITNESS_DEFECTS[rule]():
+        broken = WitnessReplay(steps)
+        assert not broken.refused and broken.missing_writes()
+    assert not WitnessReplay(steps).missing_writes()

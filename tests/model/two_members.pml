@@ -4,8 +4,9 @@
  * that never takes another step, and the third store may rejoin in its place. Restarts and polls are not bounded.
  *
  * A message or a proof only ever permits a step. It is therefore kept from the moment at which it is sent, and may be
- * used at any later time or never. That covers loss, delay and reordering. Elections are atomic: Raft is taken as given.
- * T5 and T8 to T13 only forbid steps after a false report or a restored disk, and no property here relies on them.
+ * used at any later time or never. That covers loss, delay and reordering. Elections are atomic, and a node receives a
+ * whole log at once: Raft itself is taken as given. T5 and T8 to T13 are left out, because they only forbid steps after
+ * a false report or a restored disk. Restored disks and `foodctl member survive` are not modeled.
  *
  * If a membership names a witness, fencing may report anything about it (T20). A call to the witness is atomic too: a
  * late compare-and-set succeeds only if the record has not changed, and is then as good as a prompt one. An emptied
@@ -18,7 +19,7 @@
  *   LIES      how often fencing may report a running process as terminated if there is no witness
  *   WITNESSES 0; 1 for a pair that keeps its witness; or 2 for one that may add, replace and remove witnesses
  *   CHECKS    the properties to check
- *   HARM      1 to protect only acknowledged writes instead of every committed entry, which a client cannot see
+ *   HARM      1 to protect only acknowledged writes, whose loss a client can see; 0 to protect every committed entry
  *   NO_T1...  1 to remove that rule
  * replay.py runs the printed steps on the real core.
  */
@@ -33,10 +34,10 @@ typedef Entry {
     unsigned epoch : 8;    /* 4 * number + candidate */
     unsigned list : 3;     /* the entry with the membership that applies here (M2) */
     unsigned former : 3;   /* the entry with the membership before that */
-    unsigned number : 4;
+    unsigned number : 4;   /* this and the next three fields describe the membership that applies here */
     unsigned voters : 3;
     unsigned witness : 2;  /* 0 for none */
-    unsigned away : 1;     /* that membership drops a member without its consent */
+    unsigned away : 1;     /* it drops a member without that member's consent */
     unsigned is_write : 1
 };
 
@@ -86,8 +87,9 @@ byte i, best, promised;  /* scratch, zero between steps */
     && (!NEEDS_BOTH(x, log) || (entry[entry[log].former].voters & ~(set)) == 0))
 #define SERVES_ALONE(x) (SERVES(x) && IS_QUORUM(x, node[x].last, BIT(x)))
 
-/* T1, T2: this node is paired, and has proof that the peer's process has terminated. */
-#define PROTECTED    (!HARM && entry[safe].witness)  /* a witness was added, even if this node does not know that yet */
+/* T1, T2: this node is paired, and has proof that the peer's process has terminated. As soon as the addition of a
+ * witness is committed anywhere, fencing may lie even to a node that does not know of it yet. */
+#define PROTECTED    (!HARM && entry[safe].witness)
 #define TRUE_PROOF   (me.orphaned & BIT(COMMITTED(n)))
 #define HAS_PROOF    (TRUE_PROOF || me.confirmed & BIT(COMMITTED(n)) && (NO_T2 || lies < LIES || PROTECTED))
 
@@ -97,17 +99,20 @@ byte i, best, promised;  /* scratch, zero between steps */
 #define WITNESSED    (WITNESS && IS_PAIR(BASE, n))
 #define PERMITTED    (me.granted & BIT(BASE) && (!me.renounced || NO_T18))
 #define MAY_DROP(unchecked) (WITNESSED -> (PERMITTED || unchecked) : HAS_PROOF)
-#define MAY_GO_ALONE (MAY_DROP(NO_T14) && HAS_ROOM && (!PENDING(n) || NO_T15_COMMITTED || NO_T19 && IS_PAIR(me.last, n)))
+#define IS_SETTLED   (!PENDING(n) || NO_T15_COMMITTED || NO_T19 && IS_PAIR(me.last, n))  /* T19 */
+#define MAY_GO_ALONE (MAY_DROP(NO_T14) && IS_SETTLED && HAS_ROOM)
 
 #define STORES_WITH(test) (test(0) | test(1) << 1 | (STORES > 2 && test(STORES - 1)) << 2)
 #define HOLDS_NEXT(x)     (x == n || me.matched[x] >= i)
 #define FOLLOWS(x)        (node[x].promise == me.promise)
 
+mtype = { elect, write, replicate, commit_next, read, split, add, remove,
+          restart, poll, continue_alone, elect_alone, exempt_peer, undo,
+          claim, record_number, lose_record, renounce, renew };
+
 inline report(step, other) {
     printf("STEP %e %d %d %d %d %d\n", step, n, other, me.leads, me.promise / 4, TIP(n).voters)
 }
-mtype = { restart, poll, elect, write, replicate, commit_next, read, split,
-          continue_alone, elect_alone, exempt_peer, add, remove, undo, claim, record_number, renounce, renew, lose_record };
 
 inline append() {
     appended++;
@@ -202,7 +207,7 @@ inline Replicate(q) {  /* L1 to L3: q receives the log and the commit index, and
     report(replicate, q)
 }
 
-inline Commit() {  /* L4 */
+inline Commit() {  /* L4: one entry at a time, because later acknowledgments may be delayed */
     me.leads && me.commit != me.last ->
     i = me.commit + 1;
     do
@@ -226,7 +231,7 @@ inline Read() {  /* C3; only a stale read is a step */
     assert(HAS(me.commit, safe))
 }
 
-inline Split(q) {
+inline Split(q) {  /* either could acknowledge a write now */
     CHECKS & SPLIT && q < STORES && SERVES_ALONE(n) && SERVES_ALONE(q) ->
     report(split, q);
     assert(false)
@@ -329,8 +334,9 @@ inline Renounce(q) {  /* T18 */
     report(renounce, q)
 }
 
-inline Renew(w) {  /* T19: the same two members under a new number, with any witness or none */
-    SERVES(n) && HAS_ROOM && !PENDING(n) && IS_PAIR(me.last, n) && (WITNESSES == 2 || w == 1 && WITNESSES) ->
+inline Renew(w) {  /* T19: the same members under a new number. A sole member does this only to change its witness. */
+    SERVES(n) && HAS_ROOM && !PENDING(n) && (WITNESSES == 2 || w == 1) &&
+    (IS_PAIR(me.last, n) || TIP(n).voters == BIT(n) && w != TIP(n).witness) ->
     append_membership(TIP(n).voters, 0);
     TIP(n).witness = w;
     report(renew, w)
