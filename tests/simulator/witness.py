@@ -6,6 +6,7 @@ The oracle is the usual one for committed entries and reads. It makes no excepti
 from __future__ import annotations
 
 from food.core.raft.log import unpack_members
+from food.core.raft.membership import MembershipChange
 from food.core.raft.messages import Entry, Member, MemberList, Position
 from food.core.state.commands import LOG_VERSION
 from food.shared.wire.witness import NO_WITNESS, Record, WitnessCall, WitnessReply, unpack_record
@@ -202,11 +203,11 @@ class Witnessed(Simulation):
         self.after(cut_ms, self.faults.heal, one.name)
 
     def _split_during_change(self, one: Node, other: Node) -> None:
-        if self.rng.random() < 0.7:
-            self.operators.remove_any(self.invariants.members)
-        else:
-            self.operators.change()
-        self.after(self.rng.randrange(8), self._split, one, other)
+        """Split the pair, and let an operator remove the backup, or add a learner, before the primary notices."""
+        self._split(one, other)
+        number, learners = self.invariants.members.number, [node for node in self.nodes if node not in (one, other)]
+        for op, node in [*(("add", node) for node in learners), ("remove", one), ("remove", other)]:
+            self.operators.send(MembershipChange(number, op, node.disk.member, False), self.rng.randrange(100))
 
     def _suspend(self, one: Node, other: Node) -> None:
         """Freeze a node with its clocks, and report it as fenced. It resumes when its peer has just died."""
