@@ -19,6 +19,7 @@ OK, WARNING, CRITICAL = Severity
 _SILENT = "writes wait: {node} is silent, not known to be down"
 _CONFIRM = "make sure it is off, then pcs stonith confirm {node}, which can lose writes if it still runs"
 _TWO_NODES = "[Two nodes: when writes wait](guides/two-node-recovery.md#when-writes-wait)."
+_NEW_WITNESS_FILE = "add this cluster to the witness under a new name, see handbook/guides/third-machine.md"
 _NO_PEER = "See [a peer that cannot be started](guides/two-node-recovery.md#if-the-other-node-cannot-be-started)."
 _DIVERGED = "See [states that differ](guides/recovery.md#states-that-differ)."
 _NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
@@ -123,8 +124,10 @@ class Code(Enum):
     WITNESS_UNREACHABLE = Entry(Kind.WITNESS, WARNING, "{node} cannot reach its witness ({detail})",
         "check the witness and the network", doc="A healthy pair and a node that is ALONE keep serving.")
     WITNESS_RECORD_LOST = Entry(Kind.WITNESS, WARNING, "the witness of {node} has no record of this cluster",
-        "replace the witness, see handbook/guides/third-machine.md",
-        doc="The record is missing or damaged, or another cluster uses the same file.")
+        _NEW_WITNESS_FILE, doc="The record is missing or damaged, or another cluster uses the same file.")
+    WITNESS_RECORD_AHEAD = Entry(Kind.WITNESS, WARNING,
+        "the witness knows of writes that both nodes lack, as after restoring or cloning them", _NEW_WITNESS_FILE,
+        doc="The pair keeps serving, but cannot fail over. A clone of a cluster must not keep its witness file.")
     WITNESS_DIFFERS = Entry(Kind.WITNESS, WARNING, "the parameter witness on {node} is not in effect",
         "start food on both nodes, with the same witness file",
         doc="A pair adds, replaces or removes its witness only when both nodes agree.")

@@ -541,7 +541,7 @@ class Pair:
         pending `foodctl member survive`.
         """
         self.on_boot_seen(reply.boot)
-        self.witness.on_renunciation(sender, reply.renounced)
+        self.witness.on_poll_reply(sender, reply)
         if reply.incarnation == self._local.incarnation:
             self._refute(sender, reply, now_ms)
             self._on_verdict(sender, reply)

@@ -10,7 +10,7 @@ and the daemon carries them out. pair.py decides when a member wants to go on al
 from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
-from food.core.raft.messages import Member, MemberList
+from food.core.raft.messages import Member, MemberList, PollReply
 from food.core.raft.replica_state import ReplicaState
 from food.shared.wire.witness import (
     NO_WITNESS,
@@ -40,6 +40,7 @@ class Witness:
         self._called_ms: int | None = None  # when the last call began
         self._call_count = 0
         self._wants_claim = self._is_serving = False
+        self._is_ahead_of_both = False  # the peer's last poll reply showed that it also lacks what the record shows
         self._renunciations: dict[str, int] = {}  # by store: the last membership that a peer has renounced
 
     # --- Permission ---
@@ -58,6 +59,8 @@ class Witness:
         """Return why this member would not get permission to go on alone from `members`, or None if it would."""
         if self.permits(members):
             return None
+        if fault := self._record_ahead(members):
+            return fault
         is_superseded = self.renounced_number == members.number or self._is_outdated(members)
         if is_superseded or self._claimant(members):
             return self._peer_may_be_newer(members)
@@ -91,8 +94,18 @@ class Witness:
 
     def _is_outdated(self, members: MemberList) -> bool:
         """Return whether the record shows a membership or a committed entry that this member lacks (T15, T16)."""
-        record = self._own_record(members)
-        return record is not None and (record.number > members.number or record.commit > self._local.log.last.index)
+        return _is_ahead(self._own_record(members), members.number, self._local.log.last.index)
+
+    def on_poll_reply(self, sender: Member, reply: PollReply) -> None:
+        """Record what a peer has renounced, and whether the record is ahead of both members."""
+        self.on_renunciation(sender, reply.renounced)
+        if (members := self._local.committed_members) and sender.store in members.stores:
+            is_peer_outdated = _is_ahead(self._own_record(members), reply.membership_number, reply.last.index)
+            self._is_ahead_of_both = is_peer_outdated and self._is_outdated(members)
+
+    def _record_ahead(self, members: MemberList) -> Condition | None:
+        """Return a condition if neither member has what the record shows, so that waiting for the peer cannot help."""
+        return Code.WITNESS_RECORD_AHEAD() if self._is_ahead_of_both and self._is_outdated(members) else None
 
     def _fault(self, members: MemberList) -> Condition | None:
         """Return why the witness that this node's parameter names cannot be used, or None if it can (T17)."""
@@ -101,7 +114,7 @@ class Witness:
             return Code.WITNESS_UNREACHABLE(node=node, detail=self._error or "no reply yet")
         if self._record is None or _is_foreign(self._record, members):
             return Code.WITNESS_RECORD_LOST(node=node)
-        return None
+        return self._record_ahead(members)
 
     # --- Renunciation (T18) ---
 
@@ -220,6 +233,10 @@ class Witness:
         if record and record.claimant and record != former:
             text = f"witness: member list version {record.number} is claimed by {record.claimant_node}"
             self._local.outbox.log("notice", text)
+
+
+def _is_ahead(record: Record | None, membership_number: int, last_index: int) -> bool:
+    return record is not None and (record.number > membership_number or record.commit > last_index)
 
 
 def _is_foreign(record: Record, members: MemberList) -> bool:

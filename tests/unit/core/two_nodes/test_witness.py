@@ -357,3 +357,31 @@ def test_a_sole_member_can_drop_its_witness():
     sim.set_parameter(NO_WITNESS, "n1")
     sim.run(500)
     assert not sim.invariants.members.witness and sim.replica("n1").witness.problem() is None
+
+
+@pytest.mark.parametrize("field", ["number", "commit"])
+def test_a_record_that_is_ahead_of_both_members_is_reported_until_the_witness_is_replaced(field):
+    """Both disks were restored, or a clone of the cluster uses the same file. Starting the peer would not help."""
+    sim = witnessed_pair()
+    sim.run(NOTICE_MS)
+    sim.witnesses.records["w1"] = pack_record(sim.record()._replace(**{field: 1_000})), 1_000
+    sim.run(NOTICE_MS)
+    assert blockers(sim) == {Code.WITNESS_RECORD_AHEAD}
+    assert all(Code.WITNESS_RECORD_AHEAD in codes(sim, name) for name in sim.names)
+    assert not any(sim.replica(name).pair.can_take_over() for name in sim.names)
+    sim.set_parameter(sim.witnesses.add())
+    sim.run(NOTICE_MS)
+    assert blockers(sim) == {None} and Code.WITNESS_RECORD_AHEAD not in codes(sim, "n1")
+    assert try_to_write_alone(sim, "n1", "n2")
+
+
+def test_a_record_that_is_ahead_of_one_member_is_not_blamed():
+    sim = witnessed_pair()
+    sim.node("n2").crash()
+    assert try_to_write_alone(sim, "n1", "n2")
+    sim.run(NOTICE_MS, "n1")
+    cut_power(sim, "n2")
+    sim.start("n1")
+    sim.run(1_000)
+    assert sim.replica("n2").pair.witness_refusal().code is Code.WITNESS_REFUSES
+    assert Code.WITNESS_RECORD_AHEAD not in codes(sim, "n1") | codes(sim, "n2")
