@@ -94,6 +94,9 @@ class DiskScrubber:
         """Have the scrubber process run the next step. Return an outcome only if it cannot be started."""
         assert self._checks and not self.is_waiting
         name, db = self._checks[0], self._store.database
+        if name == "tables" and not db.has_room_for_checkpoint():  # a failed checkpoint would end the daemon
+            self._checks = []
+            return Outcome(error=f"there is too little free space in {db.path.parent}: free disk space")
         request = json.dumps([name, self._cursor, *self._prepare(name)]).encode() + b"\n"
         try:
             self._process = self._process or self._start_process()

@@ -5,7 +5,6 @@ food/core/integrity/repair.py has that decision and its invariant.
 
 from __future__ import annotations
 
-import contextlib
 import time
 
 from food.conditions.catalog import Code, Condition
@@ -17,7 +16,7 @@ from food.core.state.machine import Changes
 from food.daemon.scrub.disk_scrubber import BEFORE_RESTART, BEFORE_STOP, DiskScrubber, Outcome
 from food.daemon.scrub.pace import DISK_SHARE, Pace, is_small, memory_share
 from food.daemon.scrub.record import DISK, MEMORY, ScrubRecord
-from food.daemon.storage.errors import StoreBroken, StoreCorrupt, describe_keys, salvage_advice
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreUnreadable, describe_keys, salvage_advice
 from food.daemon.storage.rewrite import CannotRewrite, Rewrite
 from food.daemon.storage.store import Store
 from food.shared.logger import Logger
@@ -325,25 +324,36 @@ class Scrubber:
         self._on_repaired()
 
     def check_before_stop(self) -> None:
-        """Repair the disk if it is damaged, because a stop discards the copy in memory. Raises StoreBroken.
-
-        The only member also checks a small store once more. No other node could supply the data afterward.
-        """
+        """Repair the disk if it is damaged, because a stop discards the copy in memory. Raises StoreBroken."""
         self._collect_findings()
         if self._disk.is_running and not self._check_attempts:
             self._record.position = self._disk.position
-        is_last_copy = self._local.voters == (self._local.store,)
-        with contextlib.suppress(OSError):
-            is_quick = self._store.path.stat().st_size <= STOP_CHECK_BYTES_MAX
-            if self._disk_verdict is Verdict.UNCHECKED and is_last_copy and is_quick:
-                outcome = self._disk.run(BEFORE_STOP, STOP_CHECK_MS)
-                if outcome and outcome.damage:
-                    self._on_disk_damage(outcome.damage)
+        if self._disk_verdict is Verdict.UNCHECKED and (damage := self._find_damage_before_stop()):
+            self._on_disk_damage(damage)
         if self._disk_verdict in (Verdict.DAMAGED, Verdict.UNREPAIRABLE):
             try:
                 self._rewrite_at_once()
             except CannotRewrite as failure:
                 self._on_repair_failed(failure)
+
+    def _find_damage_before_stop(self) -> str:
+        """Checkpoint the database, and return the damage that this reveals, or "".
+
+        Closing would checkpoint too, but ignores a failure. The only member first checks a small store once more,
+        because no other node could supply the data afterward.
+        """
+        is_last_copy = self._local.voters == (self._local.store,)
+        try:
+            if is_last_copy and self._store.path.stat().st_size <= STOP_CHECK_BYTES_MAX:
+                outcome = self._disk.run(BEFORE_STOP, STOP_CHECK_MS)
+                if outcome and outcome.damage:
+                    return outcome.damage
+            self._store.database.checkpoint()
+        except (StoreCorrupt, StoreUnreadable) as error:
+            return str(error)
+        except (StoreBroken, OSError):
+            pass  # a full disk, for example: the write-ahead log still has everything
+        return ""
 
     def close(self) -> None:
         self._disk.close()

@@ -160,6 +160,13 @@ class Database:
         if self.uncheckpointed_bytes >= due_bytes:
             self.checkpoint()
 
+    def has_room_for_checkpoint(self) -> bool:
+        """Return whether the file system could take all of the write-ahead log once more."""
+        with contextlib.suppress(OSError):  # `check_files` reports a missing file
+            file_system = os.statvfs(self.path.parent)
+            return file_system.f_bavail * file_system.f_frsize >= self._wal_path.stat().st_size
+        return False
+
     def checkpoint(self) -> None:
         """Copy the whole write-ahead log into the database file. Raises StoreBroken."""
         self.checkpoints += 1
@@ -181,13 +188,15 @@ class Database:
     def check_files(self) -> None:
         """Raise StoreBroken if a database file was moved, deleted or replaced. May also raise OSError.
 
-        SQLite would keep writing to the old file, and the next start would find none of those writes.
+        SQLite would keep writing to the old file, and the next start would find none of those writes. If only the
+        write-ahead log is gone, the error is StoreUnreadable, which gets the store written again from memory.
+        Otherwise the database would open as an older version of this store, and vote.
         """
         for path, opened in self._opened.items():
             with contextlib.suppress(FileNotFoundError):
                 if os.path.samestat(opened, path.stat()):
                     continue
-            raise StoreBroken(
+            raise (StoreBroken if path == self.path else StoreUnreadable)(
                 f"{path} was moved, deleted or replaced while food ran: stop food before you move its files"
             )
 
@@ -217,7 +226,7 @@ class Database:
         the store written again from memory; otherwise, the next process would open it and fail in the same way.
         """
         text = f"{what} failed: {describe(self.path, error)}"
-        if not getattr(error, "sqlite_errorname", "").startswith("SQLITE_CORRUPT"):
+        if not _is_malformed(error):
             is_unreadable = isinstance(error, sqlite3.Error) and is_read_error(error)
             return StoreUnreadable(text) if is_unreadable else StoreBroken(text)
         try:
@@ -226,11 +235,15 @@ class Database:
                 self.execute("ROLLBACK")
             finding = self.execute("PRAGMA integrity_check(1)").fetchone()[0]
             damaged = is_damage(self.path, finding)
-        except StoreUnreadable as check_error:
-            return StoreUnreadable(f"{text}; {check_error}")
-        except (StoreBroken, sqlite3.Error) as check_error:
+        except (StoreBroken, sqlite3.Error) as check_error:  # severe damage also keeps the check from running
+            if isinstance(check_error, StoreUnreadable) or is_read_error(check_error) or _is_malformed(check_error):
+                return StoreUnreadable(f"{text}; {check_error}")
             return StoreBroken(f"{text}; {check_error}")
         return StoreCorrupt(f"{text}: {finding}") if damaged else StoreBroken(text)
+
+
+def _is_malformed(error: Exception) -> bool:
+    return getattr(error, "sqlite_errorname", "").startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB"))
 
 
 def checksum(key: int | str, data: bytes) -> bytes:

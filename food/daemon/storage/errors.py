@@ -38,6 +38,8 @@ NO_MEMORY = f"out of memory: {MEMORY_REMEDY}; the store is not damaged"
 # example because a table is missing, so the file is no longer food's.
 DAMAGE = ("SQLITE_CONSTRAINT", "SQLITE_CORRUPT", "SQLITE_ERROR", "SQLITE_MISMATCH", "SQLITE_NOTADB", "SQLITE_TOOBIG")
 READ_ERRNOS = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)  # file systems report their own checksums with the last two
+# A short read means that the write-ahead log has lost its end.
+SQLITE_READ_ERRORS = ("SQLITE_IOERR_READ", "SQLITE_IOERR_SHORT_READ", "SQLITE_IOERR_CORRUPTFS")
 KEYS_NAMED_MAX, KEY_CHARS_MAX = 10, 60
 # SQLite's checks list a page that they could not load among their findings. 7 is SQLITE_NOMEM, 3082 SQLITE_IOERR_NOMEM.
 NOT_LOADED = re.compile(r"error code=(7|3082)\b|failed to get page|out of memory", re.IGNORECASE)
@@ -63,7 +65,7 @@ def is_read_error(error: BaseException) -> bool:
     """Return whether an OS or SQLite error says that the device could not return the data."""
     if isinstance(error, OSError):
         return error.errno in READ_ERRNOS
-    return getattr(error, "sqlite_errorname", "") in ("SQLITE_IOERR_READ", "SQLITE_IOERR_CORRUPTFS")
+    return getattr(error, "sqlite_errorname", "") in SQLITE_READ_ERRORS
 
 
 def describe(path: Path, error: Exception) -> str:

@@ -523,9 +523,7 @@ class Store:
             unused_pages = self._db.execute("PRAGMA freelist_count").fetchone()[0]
             unused_bytes = unused_pages * self._db.execute("PRAGMA page_size").fetchone()[0]
         except (OSError, sqlite3.Error) as error:
-            raise StoreBroken(
-                f"measuring free disk space for the database failed: {describe(self.path, error)}"
-            ) from error
+            raise self._db.fatal_error("measuring free disk space for the database", error) from error
         free = file_system.f_bavail * file_system.f_frsize
         pending_bytes = self._db.uncheckpointed_bytes + 2 * (self.written_bytes - self._flushed_bytes)
         left = max(0, free + min(free, unused_bytes) - pending_bytes)

@@ -1,0 +1,101 @@
+"""Tests that a node keeps its data if one of its files is truncated or zeroed, and survives a check of a full disk."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+from faults.single_node import fill, mounted
+from support.marks import only_long
+from support.scrubbed_node import ScrubbedNode
+
+from food.daemon.scrub import scrubber
+from food.daemon.scrub.scrubber import MustRestart
+from food.daemon.storage.errors import StoreCorrupt, StoreUnreadable
+
+VALUES = {b"key %d" % number: b"%2d" % number * 4_500 for number in range(25)}
+
+
+def zero_from(path, offset):
+    with path.open("r+b") as file:
+        file.seek(offset)
+        file.write(bytes(path.stat().st_size - offset))
+
+
+FAULTS = {
+    "emptied": lambda path: os.truncate(path, 0),
+    "halved": lambda path: os.truncate(path, path.stat().st_size // 2),
+    "zeroed": lambda path: zero_from(path, 0),
+    "half zeroed": lambda path: zero_from(path, path.stat().st_size // 2),
+    "deleted": os.unlink,
+}
+PLAIN = ("food.db-wal", "emptied", "busy"), ("food.db-wal", "deleted", "idle")
+CASES = [
+    pytest.param(name, fault, then, marks=() if (name, fault, then) in PLAIN else only_long)
+    for name in ("food.db", "food.db-wal")
+    for fault in FAULTS
+    for then in ("idle", "busy", "stopped")
+    if (name, fault) != ("food.db", "deleted")  # that is how an operator gives up a store
+]
+
+
+def filled(directory):
+    """Return a node with most keys in its database file, and the last ones only in its write-ahead log."""
+    node = ScrubbedNode(directory)
+    for key, value in VALUES.items():
+        if key == b"key 20":
+            node.flush()
+            node.store.database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        node.write("put", key, value)
+    node.store.database.empty_cache()
+    return node
+
+
+def run_until_repaired(node, each):
+    """Run the loop and handle its failures as the daemon does."""
+    damaged = node.store.database
+    try:
+        node.run_until(lambda: node.store.database is not damaged, lambda: (each(), node.store.measure_space()))
+    except (StoreCorrupt, StoreUnreadable) as error:
+        assert type(node.scrubber.rescue_after_failed_save(error)) is MustRestart
+
+
+@pytest.mark.parametrize(("name", "fault", "then"), CASES)
+def test_no_write_is_lost_with_a_part_of_a_file(tmp_path, monkeypatch, name, fault, then):
+    monkeypatch.setattr(scrubber, "STOP_CHECK_MS", 3_600_000)
+    expected = dict(VALUES)
+
+    def write():
+        key = b"later %d" % len(expected)
+        node.write("put", key, b"v")
+        expected[key] = b"v"
+
+    with filled(tmp_path) as node:
+        FAULTS[fault](tmp_path / name)
+        if then == "stopped":
+            node.scrubber.check_before_stop()
+        else:
+            run_until_repaired(node, write if then == "busy" else lambda: None)
+    with ScrubbedNode(tmp_path) as node:
+        assert expected.items() <= node.values.items()
+
+
+def test_a_stop_without_a_check_notices_a_truncated_write_ahead_log(tmp_path, monkeypatch):
+    monkeypatch.setattr(scrubber, "STOP_CHECK_BYTES_MAX", 0)
+    with filled(tmp_path) as node:
+        FAULTS["halved"](tmp_path / "food.db-wal")
+        node.scrubber.check_before_stop()
+    with ScrubbedNode(tmp_path) as node:
+        assert node.values == VALUES
+
+
+@only_long
+def test_a_check_of_a_full_disk_neither_ends_the_daemon_nor_finds_damage(tmp_path):
+    with mounted(tmp_path, "size=4m"), filled(tmp_path) as node:
+        node.iterate(1_000)  # the last flush
+        fill(tmp_path)
+        node.run_until(lambda: node.warnings)
+        assert "free disk space" in node.warnings[0]
+        (tmp_path / "filler").unlink()
+        node.scrub()
+        assert node.record.findings == 0
