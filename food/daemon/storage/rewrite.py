@@ -22,6 +22,7 @@ from food.core.raft.replica_state import ReplicaState
 from food.core.state.machine import Changes, State
 from food.core.state.rows import ROW_HEADER_BYTES, VIEW_STRIDE_KEYS, Row, StateBuilder, is_intact, stored_rows
 from food.daemon.storage.database import WAL_KEPT_BYTES_MAX
+from food.daemon.storage.defragmenter import feeding_watchdog
 from food.daemon.storage.errors import StoreBroken, describe
 from food.daemon.storage.segments import KEY, ROW_BYTES, VALUE
 from food.daemon.storage.store import REWRITE_DIRECTORY, Store
@@ -93,12 +94,15 @@ class Rewrite(Store):
             if is_complete := self._is_view_verified and not self._flushed_rows:
                 self._write_log_and_metadata()
             self._db.execute("COMMIT")
+            self._db.feed_watchdog()
             self._db.checkpoint_if_due()
-            if not is_complete:
-                return False
-            self._db.checkpoint()  # closing ignores a failure to do that
-            self.close()
-        self._damaged.replace_database(self)
+        if not is_complete:
+            return False
+        with feeding_watchdog(self._db):  # this syncs a dozen times, and frees a file of any size
+            with self._failures_abort(self.path.parent):
+                self._db.checkpoint()  # closing ignores a failure to do that
+                self.close()
+            self._damaged.replace_database(self)
         return True
 
     def abandon(self) -> None:

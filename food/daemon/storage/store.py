@@ -559,8 +559,7 @@ class Store:
             sync_path(self.path.parent)
             self.path.unlink()
             sync_path(self.path.parent)
-            with defragmenter.feeding_watchdog(self._db):  # the file system now frees a file of any size
-                self._db.close()
+            self._db.close()
             self._finish_replacement()
             rewritten._db.path, rewritten._db.feed_watchdog = self.path, self._db.feed_watchdog
             rewritten._db.checkpoints = self._db.checkpoints + 1

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import signal
+import tempfile
 
 import pytest
 from support.agent_node import launcher
@@ -126,8 +128,7 @@ def test_damage_in_sqlites_cache_does_not_overwrite_the_stored_row():
 
 
 @only_long
-def test_snapshots_and_replacements_are_not_taken_for_damage(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)  # the replacement saves the former keys there
+def test_snapshots_and_replacements_are_not_taken_for_damage(tmp_path):
     small_limits = {
         "food.daemon.scrub.pace.PERIOD_MS": 0,
         "food.core.raft.replica_state.FLUSH_MS": 50,
@@ -146,7 +147,8 @@ def test_snapshots_and_replacements_are_not_taken_for_damage(tmp_path, monkeypat
             cluster["n3"].start()  # it is too far behind for the log
             cluster.foodctl("backup", tmp_path / f"{round_number}.backup", code=0)
             wait_for_same_state(cluster)
-        cluster.foodctl("restore", "--replace", "--yes", tmp_path / "0.backup", code=0)
+        with tempfile.TemporaryDirectory(dir="/var/tmp") as lasting, contextlib.chdir(lasting):  # for the former keys
+            cluster.foodctl("restore", "--replace", "--yes", tmp_path / "0.backup", code=0)
         wait_for_same_state(cluster)
         for node in cluster:
             eventually("a check", lambda node=node: report(node, is_local=True)["self"]["scrubbed_s_ago"] == 0)
