@@ -268,7 +268,7 @@ class Code(Enum):
         "its hardware may be failing, so test it; the node's log has the details after `damage found`",
         doc="See [damaged data](guides/recovery.md#damaged-data).")
     DISK_DAMAGED = Entry(Kind.DAMAGE, CRITICAL, "the store on disk is damaged, and its repair fails ({detail})",
-        "correct that, and run foodctl backup before you stop food here",
+        "correct that; before you stop food here, run foodctl backup FILE, with FILE on another disk",
         doc="The copy in memory is intact. food tries again every minute.")
 
     # --- Capacity, restores and backups ---

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
 import tempfile
 
@@ -23,6 +24,7 @@ from support.waiting import eventually
 
 from food.client.errors import FoodError
 from food.conditions.catalog import Code
+from food.daemon.storage.store import Store
 from food.shared.wire.guardian_packets import EXIT_RESTART
 
 PORT = 19_330
@@ -164,3 +166,19 @@ def test_the_only_member_repairs_its_disk_when_it_is_stopped():
         node.start()
         cluster.promote("n1")
         assert read(cluster) == VALUE and findings(node) == 1
+
+
+@only_long
+def test_a_backup_whose_write_ahead_log_is_truncated_keeps_what_it_acknowledged():
+    with cluster_of(2, NEVER) as cluster:
+        cluster.promote("n1")
+        wait_for_failover_readiness(cluster)
+        with client(cluster) as writer:
+            writer.put(KEY, VALUE)
+        backup = cluster["n2"]
+        cluster["n1"].kill()
+        os.truncate(backup.data_dir / "food.db-wal", 0)
+        backup.kill(signal.SIGTERM)
+        with contextlib.closing(Store(backup.data_dir, "n2")) as store:
+            log, state = store.recovered.log, store.recovered.state
+        assert KEY in state.rows or any(VALUE in entry.data for entry in log.between(log.base.index, log.last.index))
