@@ -31,6 +31,7 @@ from support.throttled_link import ThrottledLink
 from support.waiting import eventually
 from support.witness import ADDRESS, WitnessHost, guardian_packet, now_ms
 
+from food.client.client import Client
 from food.core.two_nodes.witness import CALL_INTERVAL_MS
 from food.shared.security.witness_file import WitnessFile
 from food.shared.wire.witness import Record, WitnessCall, pack_record
@@ -39,6 +40,7 @@ from food.shared.witness_link import WitnessLink
 PORT, WITNESS_PORT, PROXY_PORT = 19_481, 19_485, 19_486
 LINK_BITS_PER_S = 10**9
 TURN_S = 2 * CALL_INTERVAL_MS / 1000 + 0.1  # every turn includes two calls of each node
+CHANGE_S = 1.5  # for the handshake, the first call and the new membership
 FLEET_S = 30.0
 
 
@@ -53,10 +55,13 @@ def pair_and_distant_witness(round_trip_ms: int) -> Iterator[tuple[Cluster, Witn
         yield pair, host.add("bench", port=PROXY_PORT)[0]
 
 
-def use(pair: Cluster, file: WitnessFile | None) -> None:
+def configure(pair: Cluster, file: WitnessFile | None) -> None:
     for node in pair:
         node.witness = file and guardian_packet(file)
         node.send(witness=node.witness)
+
+
+def wait_until_used(pair: Cluster, file: WitnessFile | None) -> None:
     wanted = file and file.id
     eventually("the witness", lambda: all(report(node, True).get("witness", "") == (wanted or "") for node in pair))
     wait_for_failover_readiness(pair)
@@ -68,18 +73,26 @@ def describe(samples_ms: list[float]) -> str:
     return f"median {statistics.median(ordered):.3f}{percentile}, maximum {ordered[-1]:.3f} ms (n = {len(ordered)})"
 
 
+def time_writes(food: Client, seconds: float) -> Iterator[float]:
+    until = time.monotonic() + seconds
+    while (began := time.monotonic()) < until:
+        food.put("key", bytes(100))
+        yield 1000 * (time.monotonic() - began)
+
+
 def measure_writes(options: argparse.Namespace) -> None:
     samples_ms: dict[str, list[float]] = {"without": [], "with": []}
+    changing_ms: list[float] = []
     with pair_and_distant_witness(options.round_trip_ms) as (pair, file), client(pair) as food:
         for _ in range(options.rounds):
             for name, samples in samples_ms.items():
-                use(pair, file if name == "with" else None)
-                until = time.monotonic() + TURN_S
-                while (began := time.monotonic()) < until:
-                    food.put("key", bytes(100))
-                    samples.append(1000 * (time.monotonic() - began))
+                configure(pair, wanted := file if name == "with" else None)
+                changing_ms += time_writes(food, CHANGE_S)
+                wait_until_used(pair, wanted)
+                samples += time_writes(food, TURN_S)
     for name, samples in samples_ms.items():
         print(f"a write {name} a witness: {describe(samples)}")
+    print(f"a write while the witness is added or removed: {describe(changing_ms)}")
 
 
 def measure_failovers(options: argparse.Namespace) -> None:
@@ -92,7 +105,8 @@ def measure_failovers(options: argparse.Namespace) -> None:
         victim, survivor = pair
         for _ in range(options.rounds):
             for name, samples in samples_ms.items():
-                use(pair, file if name == "with" else None)
+                configure(pair, wanted := file if name == "with" else None)
+                wait_until_used(pair, wanted)
                 until = time.monotonic() + TURN_S / 2
                 while time.monotonic() < until:
                     food.put("key", b"before")
