@@ -62,6 +62,7 @@ SEEKING, SEEKING_MS, PRIMARY_WAITERS_MAX = 1, 150, 1_000
 READ_ONLY_KINDS = frozenset("rse")
 BACKLOG_FULL = Result("busy", {"text": "this node has too many replies that clients have not read yet: try again"})
 ONLY_WITNESS_CALLS = Result("refused", {"text": "this is a witness: it only reads and replaces its clusters' records"})
+WITNESS_FULL = Result("no_space", {"text": "its disk is nearly full: free some space there"})
 NO_MEMORY = Result("busy", {"text": "this node has no memory for another large write while others run: try again"})
 
 
@@ -121,6 +122,15 @@ class ClientRequests:
             "k": self._send_encryption_keys,
         }
 
+    def _witness_refusal(self, kind: Any, body: Any) -> Result | None:
+        """Return why a witness refuses this request from a cluster, or None.
+
+        Without space it refuses reads too. A backup only reads, and must learn that its claim would fail.
+        """
+        if not is_witness_call(kind, body):
+            return ONLY_WITNESS_CALLS
+        return WITNESS_FULL if self._replica.environment.no_space else None
+
     def begin_iteration(self) -> None:
         """Record one arrival time for all requests of this loop iteration, and reset the shared reply time.
 
@@ -152,8 +162,8 @@ class ClientRequests:
         received_s, size = self._received_s, sum(map(len, frames))
         # `new` builds the tuple faster than its constructor. The last fields are `reserved`, `batch` and `boot`.
         request = new(ClientRequest, (socket, route, request_id, kind, received_s, reader, caller, 0, None, b""))
-        if self.is_witness and socket is self._transport.clients and not is_witness_call(kind, body):
-            self.reply(request, ONLY_WITNESS_CALLS)
+        if self.is_witness and socket is self._transport.clients and (refusal := self._witness_refusal(kind, body)):
+            self.reply(request, refusal)
             return 1
         is_batch = kind == "b" and type(body) is list and 0 < len(body) <= BATCH_PARTS_MAX
         if not (is_batch and all(map(_is_request, body))):
