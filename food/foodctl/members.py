@@ -318,7 +318,7 @@ def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> Membe
         raise Refused(f"`foodctl member survive` changed nothing, because no node that has data answers; {hint}")
     if not confirmed:
         has_witness = status.nodes[with_data[0]].witness
-        alternative = f". With its witness, {names} continues by itself unless it may lack writes: see foodctl status"
+        alternative = f". {names} continues by itself if it reaches its witness and has all writes: see foodctl status"
         raise Refused(
             f"{names} would become the only member, and writes that only the other members have would be lost:"
             f" add --yes if the other members' disks are gone for good{alternative if has_witness else ''}"

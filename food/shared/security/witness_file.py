@@ -14,7 +14,7 @@ FILE_BYTES_MAX = 64 * 1024
 ID_BYTES = 8
 HOST_CHARS_MAX = 254
 ADDRESSES_MAX = 8  # of one host name
-HINT = "create it with `food witness add` on the witness's host, and copy it to every node"
+HINT = "copy it from a node that has it, or create it for all nodes with `food witness add` on the witness's host"
 
 
 class WitnessFile:
