@@ -71,7 +71,7 @@ def check_wal(directory: Path, cursor: None) -> None:
     cached, on_device = path.read_bytes(), b"".join(_read_device(path))
     is_cache_suspect = cached != on_device and cached == path.read_bytes()  # otherwise a save came in between
     for wal in (on_device, cached) if is_cache_suspect else (on_device,):
-        if (crc := crc32(wal)) != _last_good_wal_crc.get(path):  # SQLite's checksum is 100 times as slow in Python
+        if (crc := crc32(wal)) != _last_good_wal_crc.get(path):  # SQLite's checksum is far slower in Python
             if found := sqlite_wal.find_bad_committed_frame(wal):
                 offset, salts = found
                 raise StoreCorrupt(f"{path}: damaged at byte {offset} of generation {salts[0]:08x}")

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Iterator
+from array import array
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 _HEADER = struct.Struct(">8I")
@@ -84,7 +85,32 @@ class _Wal:
             return 0, self._salts
         frames = self.frames()
         end = next((offset for offset in reversed(frames) if self._is_commit(offset)), 0)
-        return next(((offset, self._salts) for offset in frames if offset <= end and not self.is_good(offset)), None)
+        committed = frames[: frames.index(end) + 1 if end else 0]
+        if self._are_chained(len(committed)):
+            return None
+        return next(((offset, self._salts) for offset in committed if not self.is_good(offset)), None)
+
+    def _are_chained(self, count: int) -> bool:
+        """Return True only if the first `count` frames are all good. This is much faster than asking `is_good`.
+
+        Each frame's checksum begins with the one that the previous frame stores, so all can be computed at once: a
+        large integer holds one 64-bit lane for each frame. A big-endian log is left to `is_good`.
+        """
+        if self._byte_order != "<":
+            return False
+        stride, end = self._frame_bytes // 8, _HEADER.size + count * self._frame_bytes
+        pairs = array("Q", self._wal[_HEADER.size : end])  # of 32-bit words
+        headers = [_FRAME.unpack_from(self._wal, offset) for offset in self.frames()[:count]]
+        if any([*header[2:4]] != self._salts for header in headers):
+            return False
+        stored = [self._header_checksum, *(header[4:6] for header in headers)]
+        s0, s1 = (_lanes(checksum[half] for checksum in stored[:-1]) for half in (0, 1))
+        mask = _lanes([0xFFFFFFFF] * count)
+        for column in (0, *range(_FRAME.size // 8, stride)):  # the checksum omits the salts and itself
+            words = int.from_bytes(pairs[column::stride].tobytes(), "little")
+            s0 = (s0 + (words & mask) + s1) & mask
+            s1 = (s1 + (words >> 32 & mask) + s0) & mask
+        return [s0, s1] == [_lanes(checksum[half] for checksum in stored[1:]) for half in (0, 1)]
 
     def frames(self) -> range:
         """Return the offsets of all complete frames."""
@@ -128,3 +154,8 @@ class _Wal:
             s0 = (s0 + even + s1) & 0xFFFFFFFF
             s1 = (s1 + odd + s0) & 0xFFFFFFFF
         return s0, s1
+
+
+def _lanes(words: Iterable[int]) -> int:
+    """Return an integer that has one of `words` in each 64 bits, with the first one lowest."""
+    return int.from_bytes(b"".join(word.to_bytes(8, "little") for word in words), "little")
