@@ -96,7 +96,7 @@ class Node(RealNode):
         return (self.directory / "hit").exists()
 
     def own_processes(self) -> set[int]:
-        """Return the PIDs of the agent, guardian, crash reporter and daemon, excluding CLI tools."""
+        """Return the PIDs of the agent, guardian, crash reporter, daemon and scrubber, excluding CLI tools."""
         return {*self.running(self.directory), *self.running(LAUNCHER), *self.running(AGENT)}
 
 
@@ -313,7 +313,10 @@ class Clone:
         eventually("every node has a score", lambda: all(node.score is not None for node in self))
         for node in self:
             pids = {node.pid(locks.GUARDIAN_LOCK), node.pid(locks.DAEMON_LOCK)}
-            eventually(f"no orphan on {node.name}", lambda n=node, p=pids: n.own_processes() == p | n.crash_reporters())
+            eventually(
+                f"no orphan on {node.name}",
+                lambda n=node, p=pids: n.own_processes() == p | n.crash_reporters() | n.scrubbers(),
+            )
 
     def finish(self) -> None:
         """Check that every acknowledged write is present, stop all nodes, and check that they left nothing behind."""

@@ -184,6 +184,12 @@ class AgentNode:
                         found.add(int(pid))
         return found
 
+    def scrubbers(self) -> set[int]:
+        """Return the PIDs of the running daemon's scrubber processes."""
+        daemon = self.pid(locks.DAEMON_LOCK)
+        children = _read_proc(daemon, f"task/{daemon}/children").split() if daemon else ()
+        return {int(pid) for pid in children if b"food.scrubber" in _read_proc(int(pid), "cmdline")}
+
     def processes(self) -> list[int]:
         """Return the PIDs of all of this node's processes, whether or not they hold a lock."""
         mark = f"FOOD_RUN_DIR={self.environment['FOOD_RUN_DIR']}".encode()

@@ -24,6 +24,11 @@ def memory_share(state_bytes: int) -> float:
     return SMALL_MEMORY_SHARE if is_small(state_bytes) else LARGE_MEMORY_SHARE
 
 
+def disk_share(state_bytes: int, *, is_memory_in_pass: bool) -> float:
+    """Return the disk's share. A small store must meet its minute, so its disk also gets what memory leaves unused."""
+    return DISK_SHARE + (SMALL_MEMORY_SHARE if is_small(state_bytes) and not is_memory_in_pass else 0)
+
+
 class Pace:
     """The schedule of the passes over one copy, with a token bucket of processor time."""
 

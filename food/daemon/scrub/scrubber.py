@@ -14,7 +14,7 @@ from food.core.memory_budget import MIB
 from food.core.replica import Replica, StoreUnusable
 from food.core.state.machine import Changes
 from food.daemon.scrub.disk_scrubber import BEFORE_RESTART, BEFORE_STOP, DiskScrubber, Outcome
-from food.daemon.scrub.pace import DISK_SHARE, Pace, is_small, memory_share
+from food.daemon.scrub.pace import Pace, disk_share, is_small, memory_share
 from food.daemon.scrub.record import DISK, MEMORY, ScrubRecord
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreUnreadable, describe_keys, salvage_advice
 from food.daemon.storage.rewrite import CannotRewrite, Rewrite
@@ -167,7 +167,7 @@ class Scrubber:
 
     def _scrub_disk(self, now_ms: int) -> None:
         pace, disk, state_bytes = self._disk_pace, self._disk, self._local.state.bytes
-        pace.earn(DISK_SHARE, now_ms)
+        pace.earn(disk_share(state_bytes, is_memory_in_pass=self._memory_pace.is_in_pass), now_ms)
         pace.credit_s, disk.cpu_s = pace.credit_s - disk.cpu_s, 0.0
         pace.is_in_pass = disk.is_running
         if pace.begin_pass_if_due(state_bytes, now_ms):
@@ -201,6 +201,7 @@ class Scrubber:
                 self._disk_verdict = Verdict.INTACT
                 return
             self._check_attempts += 1
+            disk.close()  # the check "start" imports more, and an upgrade may have replaced an old process's files
             disk.begin(BEFORE_RESTART)
         if not disk.is_waiting and (outcome := disk.request_step()):
             self._on_disk_outcome(outcome)

@@ -32,7 +32,7 @@ KEY, VALUE = b"precious", b"a value that must not change " * 3
 EAGER = {
     "food.daemon.scrub.pace.FIRST_PASS_MS": 0,
     "food.daemon.scrub.pace.PERIOD_MS": 200,
-    "food.daemon.scrub.scrubber.DISK_SHARE": 1,
+    "food.daemon.scrub.pace.DISK_SHARE": 1,
     "food.daemon.scrub.scrubber.RESTART_AFTER_MS": 0,
 }
 NEVER = EAGER | {"food.daemon.scrub.pace.FIRST_PASS_MS": 10**9}

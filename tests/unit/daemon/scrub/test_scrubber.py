@@ -119,7 +119,7 @@ def test_writes_during_a_repair_are_kept(tmp_path, small_limits, seed):
 def test_a_busy_healthy_store_is_never_reported(tmp_path, small_limits, monkeypatch, seed):
     """The scrubber process reads at full speed while the node writes, sweeps, checkpoints and defragments."""
     monkeypatch.setattr(pace, "PERIOD_MS", 0)
-    monkeypatch.setattr(scrubber, "DISK_SHARE", 1)
+    monkeypatch.setattr("food.daemon.scrub.pace.DISK_SHARE", 1)
     dice, passes = Random(seed), set()
     with filled(tmp_path) as node:
         node.store.budget = node.local.budget = node.local.budget._replace(history=300_000)
