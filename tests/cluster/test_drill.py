@@ -142,6 +142,14 @@ def test_a_hanging_device_leaves_the_node_frozen_and_the_advice_works(own):
     own.boot(node)
     code, fields = drills.result(own, node)
     assert (code, fields["verdict"]) == (1, "not-fenced")
+    # The doctor reports this long pause until a drill of the same node passes, so later tests would see it too.
+    for other in peers_of(own, node):
+        own.sh(other, "umount --lazy /usr/sbin/fence_lab")
+    own.repair()
+    own.wait_failover_ready()
+    pass_drill(own, node)
+    own.settle()
+    assert "slow-failover" not in drills.findings(own, peer)[1]
 
 
 @only_long
