@@ -109,7 +109,7 @@ def store(sample, size=1, history=False, users=False, replaced=False, owners=Fal
     try:
         from food.core.commands import LOG_VERSION
     except ImportError:
-        # The first release has no such constant, and later ones moved it.
+        # The first release has no such constant, and later ones moved it. This keeps the imported name's spelling.
         LOG_VERSION = 7 if witness else 6 if owners else 5 if replaced else 1  # noqa: N806
 
     log_version = LOG_VERSION if users or replaced or owners else min(LOG_VERSION, 3)  # the later ones are on demand

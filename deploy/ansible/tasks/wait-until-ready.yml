@@ -1,6 +1,7 @@
 ---
 # The check exits with 0 only if a read succeeds, every member is in sync and the status says "Failover: ready".
 # An unusable witness is tolerated, because a restart does not need it.
+# The check prints `only_witness` only if that is the sole problem. It still exits with 1, so pipefail must stay off.
 - name: Wait until a failover would work  # noqa: risky-shell-pipe
   ansible.builtin.shell: foodctl --id food check || foodctl --id food --output json check | grep -q '"only_witness"'
   register: food_check
