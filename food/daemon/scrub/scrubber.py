@@ -16,7 +16,14 @@ from food.core.state.machine import Changes
 from food.daemon.scrub.disk_scrubber import BEFORE_RESTART, BEFORE_STOP, DiskScrubber, Outcome
 from food.daemon.scrub.pace import Pace, disk_share, is_small, memory_share
 from food.daemon.scrub.record import DISK, MEMORY, ScrubRecord
-from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreUnreadable, describe_keys, salvage_advice
+from food.daemon.storage.errors import (
+    StoreBroken,
+    StoreCorrupt,
+    StoreUnreadable,
+    describe,
+    describe_keys,
+    salvage_advice,
+)
 from food.daemon.storage.rewrite import CannotRewrite, Rewrite
 from food.daemon.storage.store import Store
 from food.shared.logger import Logger
@@ -134,12 +141,23 @@ class Scrubber:
     def _on_disk_damage(self, text: str) -> None:
         if self._disk_verdict in (Verdict.DAMAGED, Verdict.UNREPAIRABLE):
             return
+        self._write_watermark()
         self._record.add_finding(DISK, text)
         self._disk.close()
         self._memory.restart()
         self._disk_verdict, self._is_memory_intact = Verdict.DAMAGED, False
         if self._is_rewritten_for_restart:
             self._disk_verdict, self._repair_failure = Verdict.UNREPAIRABLE, CannotRewrite(text)
+
+    def _write_watermark(self) -> None:
+        """Tell the next start what the damaged store must contain, because this process may not get to repair it."""
+        try:
+            self._store.write_watermark()
+        except OSError as error:
+            self._logger.error(
+                f"damage not recorded: {describe(self._store.path, error)}; unless `damage repaired` follows, the store"
+                " may lack writes at the next start: move it away before then, if another node has the data"
+            )
 
     def _on_pass_completed(self) -> None:
         if self._disk_checked_s is not None:
@@ -302,6 +320,7 @@ class Scrubber:
 
         Memory has everything that the save was to write, unless a snapshot was being loaded from the disk.
         """
+        self._write_watermark()
         self._record.add_finding(DISK, str(error))
         if self._local.needs_state_load:
             return error
@@ -332,6 +351,7 @@ class Scrubber:
         if self._disk_verdict is Verdict.UNCHECKED and (damage := self._find_damage_before_stop()):
             self._on_disk_damage(damage)
         if self._disk_verdict in (Verdict.DAMAGED, Verdict.UNREPAIRABLE):
+            self._write_watermark()  # there may have been saves since the finding
             try:
                 self._rewrite_at_once()
             except CannotRewrite as failure:

@@ -129,6 +129,12 @@ class DamagedSalvage(Salvage):
         if not is_complete:
             self.losses.append(f"the log is damaged, so the writes from entry {next_index} on are missing")
 
+    def _check_log_end(self) -> None:
+        try:
+            super()._check_log_end()
+        except ValueError as error:
+            self.losses.append(str(error))
+
     def _apply_log(self) -> Position:
         (epoch, _), _ = self._get_meta("base")
         for _, entries in self._saved_entries():

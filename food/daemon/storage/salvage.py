@@ -20,6 +20,7 @@ from food.core.state.commands import LOG_VERSION
 from food.core.state.leases import count_leased_keys
 from food.core.state.machine import State
 from food.core.state.rows import Row, StateBuilder
+from food.daemon.storage import watermark
 from food.daemon.storage.database import Database
 from food.daemon.storage.errors import StoreBroken, classify
 from food.daemon.storage.segments import Segments, StateRow
@@ -158,6 +159,7 @@ class Salvage(Store):
                 self._db.execute("BEGIN EXCLUSIVE")
                 self._read_state()
                 self.last = self._apply_log()
+                self._check_log_end()
             except (LogTooNew, ScratchFailed):
                 raise
             except Exception as error:
@@ -229,6 +231,16 @@ class Salvage(Store):
                 f"({self._state.applied}) or the commit index"
             )
         return last
+
+    def _check_log_end(self) -> None:
+        """Raise ValueError if the log had gone further when the daemon found damage."""
+        if not watermark.files(self.path.parent):
+            return
+        saved = watermark.read(self.path.parent, self._get_meta("store"))
+        if saved and (self.last.epoch.number, self.last.index) < (saved.last_epoch, saved.last_index):
+            raise ValueError(
+                f"the writes after log entry {self.last.index}, up to entry {saved.last_index}, are missing"
+            )
 
     def _apply(self, entry: Entry) -> None:
         """Apply one log entry to the salvaged state as a running node would, unless the state already includes it."""

@@ -40,7 +40,7 @@ from food.core.state.machine import IMPORT, Changes, State
 from food.core.state.rows import StateBuilder, StateMetadata
 from food.daemon.latency import Latency
 from food.daemon.net.wire import pack_runs, unpack_runs
-from food.daemon.storage import defragmenter, first_format
+from food.daemon.storage import defragmenter, first_format, watermark
 from food.daemon.storage.database import FILES, Database, checksum, verify
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, describe, is_damage
 from food.daemon.storage.history_files import HistoryFiles
@@ -131,7 +131,8 @@ class Store:
         self._finish_replacement()
         self.recovered = self._open(node)
         self.flushed_index = self.recovered.state.applied  # the state's tables reflect the log up to here
-        self._discard_rewrite()  # only now that this process holds the lock
+        self._id, self._saved = self.recovered.member.store, watermark.Watermark.of(self.recovered)
+        self._discard_repair_files()  # only now that this process holds the lock
         self.history = HistoryFiles(directory, self.recovered.member.store)
         self.recovered.state.recent.resize(self.budget.history)
         # An import has no history. Files from before it may have outlived a snapshot, and would not fit its rows.
@@ -141,7 +142,8 @@ class Store:
 
     # --- Opening ---
 
-    def _discard_rewrite(self) -> None:
+    def _discard_repair_files(self) -> None:
+        watermark.remove(self.path.parent, self._id)
         shutil.rmtree(self.path.with_name(REWRITE_DIRECTORY), ignore_errors=True)
         with contextlib.suppress(OSError):
             self.path.with_name(REWRITTEN_FILE).unlink()
@@ -177,6 +179,7 @@ class Store:
             self._db.open()
             self._db.execute("BEGIN EXCLUSIVE")
             recovered = self._load(node)
+            self._check_watermark(recovered)
             self._db.execute("COMMIT")
             # SQLite syncs the directory for a new write-ahead log, but ignores a failure.
             sync_path(self.path.parent)
@@ -213,6 +216,15 @@ class Store:
         recovered = self._recover(Member(node, store), starts)
         self._put_meta("format", self._format)  # only known after the memberships were read
         return recovered
+
+    def _check_watermark(self, recovered: Recovered) -> None:
+        """Raise ValueError if the store lacks something that it had saved when an earlier process found damage."""
+        found = watermark.Watermark.of(recovered)._replace(starts=recovered.starts - 1)  # without this start
+        if (saved := watermark.read(self.path.parent, recovered.member.store)) and found < saved:
+            raise ValueError(
+                "it has lost its latest saves, as happens if food.db-wal is deleted or truncated: its log ends at entry"
+                f" {found.last_index}, and had reached entry {saved.last_index}"
+            )
 
     def _create(self) -> None:
         self._create_tables()
@@ -379,6 +391,7 @@ class Store:
             raise self._db.fatal_error("saving", error) from error
         except ValueError as error:
             raise classify(self.path, error) from error
+        self._saved = self._saved.after(save, self._id)
         self._db.uncheckpointed_bytes += SAVE_BYTES_MIN
         self.save_latency.observe(time.monotonic() - started_s)
 
@@ -548,6 +561,10 @@ class Store:
     def is_receiving_snapshot(self) -> bool:
         return self._staging.is_receiving
 
+    def write_watermark(self) -> None:
+        """Keep the next start from opening this store if it lacks anything that has been saved. Raises OSError."""
+        watermark.write(self.path.parent, self._id, self._saved)
+
     def replace_database(self, rewritten: Store) -> None:
         """Delete this store's damaged database, and continue with that of `rewritten`, which must be closed.
 
@@ -574,7 +591,7 @@ class Store:
             raise StoreBroken(f"replacing the damaged database failed: {describe(self.path, error)}") from error
         self._format, self._base_index = rewritten._format, rewritten._base_index
         self.flushed_index = rewritten.flushed_index
-        self._discard_rewrite()
+        self._discard_repair_files()
 
     def close(self) -> None:
         self._db.close()
@@ -643,7 +660,7 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
         target.mkdir(mode=0o700)
         # The database goes first, and each move is synced. A database left behind without its write-ahead log would
         # open as an older version of this store, and vote; a new database must not find the old one's journals.
-        for name in FILES:
+        for name in (*FILES, *(path.name for path in watermark.files(directory))):
             if (directory / name).exists():
                 os.rename(directory / name, target / name)
                 sync_path(directory)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import shutil
 
 import pytest
 from faults.single_node import fill, mounted
@@ -11,7 +13,12 @@ from support.scrubbed_node import ScrubbedNode
 
 from food.daemon.scrub import scrubber
 from food.daemon.scrub.scrubber import MustRestart
-from food.daemon.storage.errors import StoreCorrupt, StoreUnreadable
+from food.daemon.storage import rewrite
+from food.daemon.storage.damaged_salvage import DamagedSalvage
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreUnreadable
+from food.daemon.storage.mending import MendedStore
+from food.daemon.storage.salvage import DiskRows, Salvage
+from food.daemon.storage.store import Store, quarantine
 
 VALUES = {b"key %d" % number: b"%2d" % number * 4_500 for number in range(25)}
 
@@ -87,6 +94,60 @@ def test_a_stop_without_a_check_notices_a_truncated_write_ahead_log(tmp_path, mo
         node.scrubber.check_before_stop()
     with ScrubbedNode(tmp_path) as node:
         assert node.values == VALUES
+
+
+def fail_to_repair(node, monkeypatch, then):
+    """Let the node find its damage, without room for a second database."""
+
+    def no_space(*_):
+        raise rewrite.CannotRewrite("no space")
+
+    monkeypatch.setattr(rewrite, "_check_space", no_space)
+    monkeypatch.setattr(scrubber, "STOP_CHECK_MS", 3_600_000)
+    if then == "stopped":
+        node.scrubber.check_before_stop()
+        return
+    try:
+        node.run_until(lambda: node.record.findings, node.store.measure_space)
+    except (StoreCorrupt, StoreUnreadable) as error:
+        assert type(node.scrubber.rescue_after_failed_save(error)) is StoreBroken
+
+
+@pytest.mark.parametrize(
+    ("fault", "then"),
+    [
+        pytest.param(
+            fault, then, marks=() if (fault, then) in [("deleted", "idle"), ("halved", "stopped")] else only_long
+        )
+        for fault in FAULTS
+        for then in ("idle", "stopped")
+        if (fault, then) != ("deleted", "stopped")  # the stop's checkpoint still reads the deleted file
+    ],
+)
+def test_a_store_that_lost_writes_and_was_not_repaired_does_not_open(tmp_path, monkeypatch, fault, then):
+    running, killed = tmp_path / "running", tmp_path / "killed"
+    running.mkdir()
+    with filled(running) as node:
+        FAULTS[fault](running / "food.db-wal")
+        fail_to_repair(node, monkeypatch, then)
+        shutil.copytree(running, killed)
+    for opening in (Store, MendedStore, Store):
+        with pytest.raises(StoreCorrupt):
+            opening(killed, "n1")
+    set_aside = quarantine(killed, "why", "now")
+    assert not [*killed.glob("food.db*")]
+    with contextlib.closing(DiskRows(tmp_path / "refused")) as rows, pytest.raises(StoreCorrupt):
+        Salvage(set_aside, rows)
+    with contextlib.closing(DiskRows(tmp_path / "keys")) as rows:
+        assert DamagedSalvage(set_aside, rows, tmp_path).losses and b"key 19" in rows
+
+
+def test_a_store_that_lost_nothing_opens_after_a_failed_repair(tmp_path, monkeypatch):
+    with filled(tmp_path) as node:
+        (tmp_path / "food.db-wal").unlink()  # SQLite still has it open, and checkpoints it when it closes
+        fail_to_repair(node, monkeypatch, "idle")
+    with ScrubbedNode(tmp_path) as node:
+        assert node.values == VALUES and {path.name for path in tmp_path.glob("food.db*")} == {"food.db", "food.db-wal"}
 
 
 @only_long
