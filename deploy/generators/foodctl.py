@@ -12,7 +12,7 @@ INTRODUCTION = """\
 `foodctl` reads and writes keys, and administers the cluster. On a node, or beside `food dev`, it needs no settings. On
 other machines it needs [endpoints and a key file](../guides/connect.md).
 
-`foodctl COMMAND --help` and `man foodctl` show the same texts as this page.
+`foodctl COMMAND --help` and `man foodctl` show the same texts, with more examples.
 [Use food from a shell script](../guides/shell.md) is the introduction, and describes the JSON output.
 """
 # A longer help text that an earlier command has, too, is replaced with a link to that command.
@@ -20,9 +20,15 @@ REPEATED_CHARS_MAX = 75
 
 
 def argument_list(name: str, command: argparse.ArgumentParser, skipped: set[str], first_use: dict[str, str]) -> str:
-    """Return a list of a command's arguments. `first_use` records which command first had each help text."""
+    """Return a list of a command's arguments.
+
+    `first_use` records which command first had each help text, both overall and among the subcommands of one command.
+    """
     items = []
     for syntax, text in arguments(command, skipped):
+        first_sibling = first_use.setdefault(f"{name.partition(' ')[0]}: {text}", name)
+        if first_sibling != name and not syntax.startswith("-"):
+            continue  # the usage line names this positional argument, and a subcommand above has described it
         first = first_use.setdefault(text, name)
         if first != name and len(text) > REPEATED_CHARS_MAX:
             items.append(f"- `{syntax}`: as in [`{first}`](#foodctl-{first.replace(' ', '-')})")
@@ -44,6 +50,7 @@ def reference_page() -> str:
         if usage != name:
             blocks.append(f"Usage: `foodctl {usage}`")
         blocks.append(argument_list(name, command, option_names(top), first_use))
-        if example != f"foodctl {name}":
+        has_options = bool(option_names(command) - option_names(top))
+        if example != f"foodctl {name}" and has_options:  # without options, the usage line says the same
             blocks.append(markdown.code_block(example, "sh"))
     return markdown.page("foodctl", "foodctl's --help texts", *blocks)
