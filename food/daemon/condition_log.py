@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from food.conditions.catalog import Condition
+from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Severity
 
 LOG_LEVELS = {Severity.WARNING: "warning", Severity.CRITICAL: "error"}
@@ -13,21 +13,32 @@ LASTING_MS = 1_500
 
 
 class ConditionLog:
-    """Logs a health condition once it has lasted LASTING_MS, and again when it clears."""
+    """Logs a health condition once it has lasted LASTING_MS, and again when no condition with its code is left.
+
+    A new text of a logged condition is logged too, once that text has lasted as long.
+    """
 
     def __init__(self, log: Callable[[str, str], None]) -> None:
         self._log = log
-        self._since_ms: dict[Condition, int] = {}
+        self._code_since_ms: dict[Code, int] = {}
+        self._text_since_ms: dict[Condition, int] = {}
+        self._logged_codes: set[Code] = set()
         self._logged: set[Condition] = set()
 
     def update(self, conditions: Sequence[Condition], now_ms: int) -> None:
         """Log each of the current `conditions` that has newly lasted LASTING_MS, and each logged one that cleared."""
-        for cleared in [condition for condition in self._since_ms if condition not in conditions]:
-            del self._since_ms[cleared]
-            if cleared in self._logged:
-                self._logged.remove(cleared)
-                self._log("notice", f"condition cleared: {cleared.code}")
+        current = {one.code: self._code_since_ms.get(one.code, now_ms) for one in conditions}
+        for code in self._code_since_ms:
+            if code in self._logged_codes and code not in current:
+                self._logged_codes.remove(code)
+                self._log("notice", f"condition cleared: {code}")
+        self._code_since_ms = current
+        self._text_since_ms = {one: self._text_since_ms.get(one, now_ms) for one in conditions}
+        self._logged.intersection_update(conditions)
         for condition in conditions:
-            if now_ms - self._since_ms.setdefault(condition, now_ms) >= LASTING_MS and condition not in self._logged:
+            is_logged = condition.code in self._logged_codes
+            since_ms = self._text_since_ms[condition] if is_logged else current[condition.code]
+            if now_ms - since_ms >= LASTING_MS and condition not in self._logged:
                 self._logged.add(condition)
+                self._logged_codes.add(condition.code)
                 self._log(LOG_LEVELS[condition.severity], f"condition raised: {condition.code}: {condition.text}")

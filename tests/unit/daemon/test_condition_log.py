@@ -19,3 +19,20 @@ def test_only_a_lasting_condition_is_logged_and_then_its_end():
         ("error", f"commits_unanswered: {stalled}"),
         ("notice", "commits_unanswered"),
     ]
+
+
+def events(*steps):
+    """Report each list of conditions for LASTING_MS, and return the log's lines without their texts."""
+    lines = []
+    log = ConditionLog(lambda level, text: lines.append(text.split(": ")[0].removeprefix("condition ")))
+    for number, conditions in enumerate(steps):
+        log.update(conditions, number * LASTING_MS)
+    return lines
+
+
+def test_a_condition_whose_text_changes_is_not_cleared():
+    disk, memory = [Code.DAMAGE_FOUND(place="on its disk")], [Code.DAMAGE_FOUND(place="in its memory")]
+    assert events(disk, disk, memory, memory) == ["raised", "raised"]
+    assert events(disk, disk, memory, []) == ["raised", "cleared"]
+    assert events(disk + memory, disk + memory, disk) == ["raised", "raised"]
+    assert events(disk, memory, disk, memory, []) == ["raised", "cleared"]  # no text has lasted, but the condition has
