@@ -21,7 +21,7 @@ from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.status_text import describe_failover_blockers
 
 # With one of these conditions food keeps running on a node, but would not return from a restart.
-FATAL_AT_START = (Code.AGENT_BROKEN, Code.SECRET_CHANGED, Code.START_WOULD_FAIL)
+FATAL_AT_START = (Code.AGENT_BROKEN, Code.DISK_DAMAGED, Code.SECRET_CHANGED, Code.START_WOULD_FAIL)
 AFTER_REPAIR = "Repair that first, and wait until foodctl check no longer reports it"
 
 

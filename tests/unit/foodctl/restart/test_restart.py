@@ -148,6 +148,7 @@ FAULTS = {
     "maintenance": lambda model: model.options.update({"maintenance-mode": "true"}),
     "a member is off": lambda model: model.power_off("n5"),
     "a member is behind": lambda model: setattr(model.nodes["n5"], "behind", 10**6),
+    "a damaged disk": lambda model: setattr(model.nodes["n1"], "condition", Code.DISK_DAMAGED(detail="x")),
     "a start would fail": lambda model: setattr(model.nodes["n1"], "condition", Code.START_WOULD_FAIL(detail="x")),
     "the secret has changed": lambda model: setattr(model.nodes["n4"], "condition", Code.SECRET_CHANGED(file="x")),
     "external": lambda model: setattr(
