@@ -109,7 +109,8 @@ def evaluate_status(status: Status) -> Health:
     text = "; ".join([text, *(f"{_name(node.node)}: {printable(node.no_space)}" for node in full)])
     text = "; ".join([text, *(printable(member.advice) for member in voters if member.advice)])
     blockers = describe_failover_blockers(primary)
-    warnings = (warning for warning in other_conditions(status) if warning not in "; ".join(blockers))
+    shown = "; ".join(blockers)
+    warnings = (warning for warning in other_conditions(status, shown) if warning not in shown)
     text = "; ".join([text, *dict.fromkeys(warnings), *blockers])
     if primary.failover_ready is not None:
         perfdata_fields["failover_ready"] = int(primary.failover_ready)

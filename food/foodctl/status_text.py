@@ -139,10 +139,11 @@ def members_of(status: Status) -> list[MemberStatus]:
     return [rows[key] for key in sorted(rows)]
 
 
-def other_conditions(status: Status) -> list[str]:
+def other_conditions(status: Status, blockers: str = "") -> list[str]:
     """Return a "node: text" line for each health condition that has no section of its own in `foodctl status`.
 
     Conditions about disk space, the quota, an import or lagging members are left out if such a section shows them.
+    So is one about the witness that the text `blockers` already has, because it names its node itself.
     """
     primary, queried = status.primary, {node.node for node in status.nodes.values()}
     known = {(node, Kind.SPACE) for node in queried}
@@ -156,6 +157,7 @@ def other_conditions(status: Status) -> list[str]:
         for node, conditions in status.conditions.items()
         for condition in conditions
         if (node, condition.kind) not in known
+        and not (condition.kind is Kind.WITNESS and printable(condition.text, BLOCKER_CHARS_MAX) in blockers)
     ]
 
 
