@@ -37,19 +37,19 @@ class WitnessClient:
         if (link := self._link) is None:
             return False
         is_overdue = link.deadline_ms is not None and now_ms >= link.deadline_ms
-        return (is_overdue or link.fileno() in ready) and self._deliver(link.receive(now_ms), now_ms)
+        return (is_overdue or link.fileno() in ready) and self._deliver(link.receive(now_ms))
 
     def start_due_call(self, now_ms: int) -> None:
         """Send the core's next call. Call this after the iteration's tick, in which the core sees a new witness."""
         if self._link and (call := self._replica.witness.start_due_call(now_ms)):
-            self._deliver(self._link.start(call, now_ms), now_ms)
+            self._deliver(self._link.start(call, now_ms))
 
     def close(self) -> None:
         if self._link:
             self._link.close()  # which also removes its descriptor from the wait set
             self._link = None
 
-    def _deliver(self, reply: WitnessReply | None, now_ms: int) -> bool:
+    def _deliver(self, reply: WitnessReply | None) -> bool:
         if reply:
-            self._replica.witness.on_reply(reply, now_ms)
+            self._replica.witness.on_reply(reply)
         return reply is not None

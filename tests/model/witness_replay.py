@@ -32,7 +32,7 @@ class WitnessReplay(Replay):
 
     def _receive(self, name, reply):
         node = self.sim.node(name)
-        node.running.witness.on_reply(reply, node.now)
+        node.running.witness.on_reply(reply)
         node.running.witness._called_ms = None  # the next call is due without the passage of time
 
     def _ask_for_permission(self, name):

@@ -60,9 +60,9 @@ def missing_record_counts_as_empty():
 
 
 def failed_comparison_counts_as_a_claim():
-    def on_reply(original, witness, reply, now_ms):
+    def on_reply(original, witness, reply):
         call = witness._call
-        original(witness, WitnessReply(reply.number, call.record, reply.revision) if call and call.record else reply, 0)
+        original(witness, WitnessReply(reply.number, call.record, reply.revision) if call and call.record else reply)
 
     return replaced(Witness, "on_reply", on_reply)
 

@@ -120,7 +120,7 @@ class WitnessedCluster(Cluster):
         if node.incarnation == incarnation and node.frozen:
             self._sim.after(100, self._deliver, node, incarnation, reply)
         elif node.incarnation == incarnation:
-            node.running.witness.on_reply(reply, node.now)
+            node.running.witness.on_reply(reply)
             node.schedule_iteration()
 
     def report_running_node_as_fenced(self, node: Node) -> None:
@@ -319,7 +319,7 @@ class ScriptedWitness(ScriptedSimulation):
             if node.up and (call := node.running.witness.start_due_call(node.now)):
                 self.calls.append((node.name, call))
                 if node.name not in self.cut_from_witness:
-                    node.running.witness.on_reply(self.witnesses.execute(call), node.now)
+                    node.running.witness.on_reply(self.witnesses.execute(call))
 
 
 def witnessed_pair(size: int = 2) -> ScriptedWitness:

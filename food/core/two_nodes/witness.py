@@ -218,7 +218,7 @@ class Witness:
         # An unchanged record is written too, because only a write shows that the witness could store a claim.
         return record if self._is_serving else None
 
-    def on_reply(self, reply: WitnessReply, now_ms: int) -> None:
+    def on_reply(self, reply: WitnessReply) -> None:
         """Record the result of the call in progress, and ignore a reply to any other call."""
         if self._call is None or reply.number != self._call.number:
             return
