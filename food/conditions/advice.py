@@ -12,9 +12,10 @@ STORE_DOES_NOT_ANSWER = "{node} does not answer with store {store}: food must ru
 REMOVING_PRIMARY = "{node} is the primary: move the role first (pcs resource move … --promoted)"
 NEW_MEMBER_LAGS = "{lags}: wait"
 MAJORITY_LAGS = "{lags}: wait, or --force: writes then wait until they have caught up"
+RISK_OF_CONFIRMING = {False: "lose writes", True: "start other resources twice"}  # by whether a witness is in use
 PEER_MAY_BE_ALIVE = (
     "{node} is silent, not known to be down, and may still be alive: make sure it is off, then pcs stonith confirm"
-    " {node}, which can lose writes if it still runs; only if its disk is lost for good and there is no fencing,"
+    " {node}, which can {risk} if it still runs; only if its disk is lost for good and there is no fencing,"
     " foodctl member survive on the remaining node, which loses any writes that it lacks"
 )
 
@@ -22,6 +23,14 @@ PEER_MAY_BE_ALIVE = (
 
 SURVIVOR_IS_EMPTY = "{node} has no data: run foodctl member survive on a node that has some"
 SURVIVOR_IS_COPY = "this data directory belongs to {node}: if that node is lost for good, remove it from Corosync first"
+ABANDON_STEPS = (
+    "run pcs node standby NODE --wait for each other node with data, even a learner, and repeat this command;"
+    " then move their data directories away before pcs node unstandby NODE"
+)
+OTHERS_HAVE_DATA = (
+    "cannot continue without nodes that still run and have data: {nodes}. If you accept the loss of any writes that"
+    f" only they have, {ABANDON_STEPS}"
+)
 SURVIVE_NOT_NEEDED = "{node} needs no foodctl member survive: it can already continue alone"
 SURVIVE_ACCEPTED = (
     "foodctl member survive accepted: once promoted, this node continues without {nodes},"

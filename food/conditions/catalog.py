@@ -18,6 +18,9 @@ OK, WARNING, CRITICAL = Severity
 
 _SILENT = "writes wait: {node} is silent, not known to be down"
 _CONFIRM = "make sure it is off, then pcs stonith confirm {node}, which can lose writes if it still runs"
+_CONFIRM_WITNESSED = "make sure it is off, or other resources can run twice, then pcs stonith confirm {node}"
+# While food is stopped, foodctl knows only that the parameter is set.
+_RUN_TWICE = "or other resources can run twice (a witness that is in use protects only food's writes)"
 _TWO_NODES = "[Two nodes: when writes wait](guides/two-node-recovery.md#when-writes-wait)."
 _NEW_WITNESS_FILE = "add this cluster to the witness under a new name, see handbook/guides/third-machine.md"
 _NO_PEER = "See [a peer that cannot be started](guides/two-node-recovery.md#if-the-other-node-cannot-be-started)."
@@ -31,10 +34,11 @@ class Code(Enum):
 
     _value_: Entry
 
-    def __call__(self, *, with_remedy: bool = True, **values: object) -> Condition:
+    def __call__(self, *, with_remedy: bool = True, has_witness: bool = False, **values: object) -> Condition:
         """Return this condition with its text filled in. Pass `with_remedy=False` if the remedy cannot work now."""
         entry = self._value_
-        return Condition(self, (entry.template if with_remedy else entry.message).format(**values), entry.kind)
+        remedy = entry.witnessed if has_witness and entry.witnessed else entry.remedy
+        return Condition(self, entry.joined_with(remedy if with_remedy else "").format(**values), entry.kind)
 
     def __str__(self) -> str:
         return self._name_.lower()
@@ -81,13 +85,15 @@ class Code(Enum):
     PEER_SILENT_FENCING_DISABLED = Entry(Kind.ROLE, WARNING, f"{_SILENT}; fencing is disabled", "start {node}",
         doc="Start the peer, and enable fencing.")
     PEER_SILENT_FENCING_FAILED = Entry(Kind.ROLE, WARNING, f"{_SILENT}; its fencing failed", _CONFIRM,
+        witnessed=_CONFIRM_WITNESSED,
         doc="Confirm the fencing only when the peer is really off. Otherwise acknowledged writes can be lost.")
     PEER_SILENT_FENCING_UNPROVEN = Entry(Kind.ROLE, WARNING,
-        f"{_SILENT}; it was reported as fenced, but may still run", _CONFIRM,
+        f"{_SILENT}; it was reported as fenced, but may still run", _CONFIRM, witnessed=_CONFIRM_WITNESSED,
         doc=f"The peer never left Corosync, or answered after it was reported as fenced. {_TWO_NODES}")
     PEER_SILENT_PACEMAKER_STOPPED = Entry(Kind.ROLE, WARNING,
         f"{_SILENT}; Pacemaker does not run there, and will not fence it",
         "with sbd, power {node} off first, or writes can be lost; pcs stonith fence {node}",
+        witnessed="with sbd, power {node} off first; pcs stonith fence {node}",
         doc="The cluster was stopped on the peer while food kept running. sbd has stopped with it, so fence_sbd would"
             " report success without resetting the peer.")
     PAIRING_LOST = Entry(Kind.ROLE, WARNING,
@@ -434,11 +440,16 @@ class Code(Enum):
     NO_QUORUM_OF_TWO = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker has no quorum until it has seen {node}",
         "start the cluster there, or repair Corosync's network. Only if that is impossible: first make sure that {node}"
         " is off and stays off, or acknowledged writes can be lost, then {command}",
+        witnessed="start the cluster there, or repair Corosync's network. Only if that is impossible: first make sure"
+        f" that {{node}} is off and stays off, {_RUN_TWICE}, then {{command}}",
         doc="One of two nodes has booted alone. See [two"
             " nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).")
     NODE_UNFENCED = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker waits until {node} is fenced",
         "repair its fence device. Otherwise first make sure that {node} is off, or acknowledged writes can be lost,"
-        " then {command}", doc="Pacemaker promotes no node while another one is `UNCLEAN`.")
+        " then {command}",
+        witnessed=f"repair its fence device. Otherwise first make sure that {{node}} is off, {_RUN_TWICE}, then"
+        " {command}",
+        doc="Pacemaker promotes no node while another one is `UNCLEAN`.")
     NODE_OFFLINE = Entry(Kind.CLUSTER, WARNING, "{node} is offline", "start the cluster there",
         doc="The node is off, cut off, or does not run Pacemaker.")
     LAST_RUNNING_STORE = Entry(Kind.CLUSTER, CRITICAL, "only {here} runs with data",

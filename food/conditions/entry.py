@@ -44,22 +44,28 @@ class Entry:
     """The definition of one condition.
 
     `message` and `remedy` are `str.format` templates. `doc` is Markdown for the manual, with links relative to
-    deploy/handbook.
+    deploy/handbook. `witnessed` replaces a remedy that warns of lost writes, if a witness prevents that loss.
     """
 
-    __slots__ = ("doc", "kind", "message", "remedy", "severity")
+    __slots__ = ("doc", "kind", "message", "remedy", "severity", "witnessed")
 
-    def __init__(self, kind: Kind, severity: Severity, message: str, remedy: str = "", *, doc: str) -> None:
+    def __init__(
+        self, kind: Kind, severity: Severity, message: str, remedy: str = "", *, witnessed: str = "", doc: str
+    ) -> None:
         self.kind = kind
         self.severity = severity
         self.message = message
         self.remedy = remedy
+        self.witnessed = witnessed
         self.doc = doc
 
     @property
     def template(self) -> str:
-        """The message followed by the remedy, joined so that no clause has two colons."""
-        if not self.remedy:
+        return self.joined_with(self.remedy)
+
+    def joined_with(self, remedy: str) -> str:
+        """Return the message followed by `remedy`, joined so that no clause has two colons."""
+        if not remedy:
             return self.message
         has_colon = ": " in self.message.rpartition("; ")[2] or self.message.endswith("{detail}")
-        return f"{self.message}{'; ' if has_colon else ': '}{self.remedy}"
+        return f"{self.message}{'; ' if has_colon else ': '}{remedy}"

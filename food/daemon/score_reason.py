@@ -172,7 +172,8 @@ def _explain_silent_peer(inputs: ScoreInputs) -> Condition:
     if inputs.members and (refusal := inputs.witness_refusal):
         text = f"writes wait: {inputs.silent_peer} is silent, and {refusal}"
         return _explain_lost_stores(inputs, inputs.members) or Condition(refusal.code, text, Kind.ROLE)
-    return PEER_SILENT[inputs.fencing](node=inputs.silent_peer)
+    has_witness = bool(inputs.members and inputs.members.witness)
+    return PEER_SILENT[inputs.fencing](node=inputs.silent_peer, has_witness=has_witness)
 
 
 def _explain_lost_pairing(inputs: ScoreInputs, members: MemberList) -> Condition | None:

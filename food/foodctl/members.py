@@ -15,6 +15,7 @@ from food.client.client import Client, Members
 from food.client.errors import Behind, ListChanged, OutcomeUnknown, Refused, Silent, Unavailable
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
+from food.conditions import advice
 from food.conditions.catalog import Code
 from food.foodctl.best_log import describe_best_log
 from food.foodctl.interface import after_change
@@ -46,6 +47,7 @@ class MembershipView(NamedTuple):
     nodes: tuple[str, ...] = ()  # all nodes, responsive or not: Corosync's, and members no longer in its list
     pending: bool = False  # the list is not committed yet
     silent: tuple[str, ...] = ()  # nodes whose store does not answer
+    has_witness: bool = False
 
     @classmethod
     def of(cls, node: NodeStatus) -> MembershipView:
@@ -58,6 +60,7 @@ class MembershipView(NamedTuple):
             tuple(dict.fromkeys(member.node for member in node.members)),
             node.member_list_pending,
             tuple(member.node for member in stores if not member.answers),
+            bool(node.witness),
         )
 
 
@@ -156,7 +159,7 @@ def _not_committed(view: MembershipView) -> str:
         return f"{text}: no answer from {silent}; start it; only if its disk is lost for good, {SURVIVE}"
     return (
         f"{text}: no answer from {silent}; start it, or make sure it is off, then pcs stonith confirm {silent},"
-        " which can lose writes if it still runs;"
+        f" which can {advice.RISK_OF_CONFIRMING[view.has_witness]} if it still runs;"
         f" only if its disk is lost for good and there is no fencing, {SURVIVE}"
     )
 
@@ -310,8 +313,8 @@ def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> Membe
     names = ", ".join(holders)
     if len(holders) > 1:
         raise Refused(
-            f"several nodes have data: {names}; stop food on all but the one that is to become the only member,"
-            f" which loses any writes that it lacks. {describe_best_log(status)}"
+            f"several nodes have data: {names}; choose the one that is to become the only member, which loses any"
+            f" writes that it lacks. On that node, {advice.ABANDON_STEPS}. {describe_best_log(status)}"
         )
     if not with_data:
         hint = f"run this on {names}, which has data" if names else DOCTOR_HINT

@@ -109,7 +109,8 @@ def _check_pair_responsive(current: MemberList, present: Collection[str]) -> Res
     silent = [member.node for member in current.members if member.store not in present]
     if len(current.members) != 2 or not silent:
         return None
-    return Result("refused", {"text": advice.PEER_MAY_BE_ALIVE.format(node=silent[0]), "silent": silent[0]})
+    text = advice.PEER_MAY_BE_ALIVE.format(node=silent[0], risk=advice.RISK_OF_CONFIRMING[bool(current.witness)])
+    return Result("refused", {"text": text, "silent": silent[0]})
 
 
 def _check_committable(
@@ -156,7 +157,7 @@ def check_survive(local: ReplicaState, responsive: Iterable[Peer], may_lead_alon
     if local.copied_from:  # a copy polls nobody, so it cannot know whether the others are lost
         return _refuse(advice.SURVIVOR_IS_COPY.format(node=local.copied_from))
     if with_data := sorted(peer.member.node for peer in responsive if peer.reply.last != START):
-        return _refuse(f"cannot continue without nodes that still run and have data: {', '.join(with_data)}")
+        return _refuse(advice.OTHERS_HAVE_DATA.format(nodes=", ".join(with_data)))
     return _refuse(advice.SURVIVE_NOT_NEEDED.format(node=local.member.node)) if may_lead_alone else None
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from xml.etree import ElementTree
 
 from food.client.errors import Unavailable
@@ -15,7 +16,7 @@ from food.foodctl.facts.gather import from_status, read_cluster
 from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.pacemaker.cli import CliFailed
 
-CLI_TIMEOUT_S = 1.0  # for each of two tools
+CLI_TIMEOUT_S = 1.0  # for each of two tools, and for a third while a node awaits fencing
 CRM_EX_DISCONNECT = 102
 
 
@@ -58,7 +59,8 @@ class Diagnosis:
         chosen = food_resources(facts.cib, self._resource)
         if len(chosen) != 1:
             return [cause] if (cause := causes.no_quorum(facts)) else []
-        return (causes.of_silent_members if serves else causes.of_outage)(facts, from_status(chosen[0], status))
+        food = from_status(chosen[0], status)
+        return (causes.of_silent_members if serves else causes.of_outage)(replace(facts, foods=[food]), food)
 
     def _read(self) -> None:
         if self._has_read:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from food.client.text import printable
 from food.conditions.catalog import Code, Condition
 from food.foodctl.facts.locations import hosts
-from food.foodctl.facts.model import Facts, FoodResource
+from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Resource, is_true
 from food.foodctl.pacemaker.instances import Instance
@@ -132,7 +132,8 @@ def no_quorum(facts: Facts) -> Condition | None:
         return None
     offline = [node for node in facts.nodes if not instances.is_online(facts.cib, node)]
     if len(offline) == 1 and facts.corosync.get("quorum.two_node") == "1" and not facts.has_quorum_device:
-        return Code.NO_QUORUM_OF_TWO(node=offline[0], command=facts.commands.unblock_quorum(offline[0]))
+        command = facts.commands.unblock_quorum(offline[0])
+        return Code.NO_QUORUM_OF_TWO(node=offline[0], command=command, has_witness=_is_witnessed(facts))
     absent = [*offline, "the quorum device"] if facts.has_quorum_device and facts.device_votes is False else offline
     cause = Code.NO_QUORUM(nodes=", ".join(absent) or "the other nodes")
     if facts.has_quorum_device or not 1 < len(offline) < len(facts.nodes):
@@ -165,8 +166,27 @@ def unmanaged(facts: Facts, resource: Resource) -> Iterator[Condition]:
 
 
 def unfenced(facts: Facts) -> list[Condition]:
-    nodes = (node for node in facts.nodes if instances.awaits_fencing(facts.cib, node))
-    return [Code.NODE_UNFENCED(node=node, command=facts.commands.confirm_fencing(node)) for node in nodes]
+    """Return a condition for each node that awaits fencing. It has no remedy while the fencing takes its course."""
+    return [
+        Code.NODE_UNFENCED(
+            node=node,
+            command=facts.commands.confirm_fencing(node),
+            with_remedy=node not in facts.being_fenced,
+            has_witness=_is_witnessed(facts),
+        )
+        for node in facts.nodes
+        if instances.awaits_fencing(facts.cib, node)
+    ]
+
+
+def _is_witnessed(facts: Facts) -> bool:
+    """Return whether each food resource is a pair with a witness, by its daemons' word or else by its parameter."""
+    reported = {food.resource.id: len(food.members) == 2 and food.witness for food in facts.foods if food.members}
+    found = [
+        reported.get(resource.id, len(facts.nodes) == 2 and resource.parameters.get("witness"))
+        for resource in food_resources(facts.cib)
+    ]
+    return bool(found) and all(found)
 
 
 def of_node(facts: Facts, resource: Resource, node: str) -> list[Condition]:

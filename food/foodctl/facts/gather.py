@@ -23,6 +23,7 @@ from food.foodctl.facts.sbd_config import read_sbd
 from food.foodctl.health import probe
 from food.foodctl.interface import OperatorClient
 from food.foodctl.members import nodes_with_data
+from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Cib, Resource, score
 from food.foodctl.pacemaker.cli import is_installed, run
 from food.foodctl.parameters import in_effect, on_command_line
@@ -100,7 +101,23 @@ def read_cluster(timeout_s: float | None = None) -> Facts:
     """
     cib = read_cib(timeout_s)
     corosync = parse_cmap(run("corosync-cmapctl", "quorum.", "nodelist.", *CMAP_PREFIXES, timeout_s=timeout_s))
-    return Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
+    facts = Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
+    if lost := [node for node in facts.nodes if instances.awaits_fencing(cib, node)]:
+        with suppress(Unavailable, ElementTree.ParseError):
+            history = run("stonith_admin", "--history=*", "--verbose", "--output-as=xml", timeout_s=timeout_s)
+            events = [*ElementTree.fromstring(history).iter("fence_event")]
+            return dataclasses.replace(facts, being_fenced=[node for node in lost if _is_being_fenced(node, events)])
+    return facts
+
+
+def _is_being_fenced(node: str, history: list[ElementTree.Element]) -> bool:
+    """Return whether a fencing of the node is pending or has succeeded, and the last completed one has not failed.
+
+    Pacemaker repeats a failed attempt, so a pending one alone says nothing. The CIB shows a success a moment later.
+    """
+    events = [event for event in history if event.get("target", "").lower() == node.lower()]
+    last = max(events, key=lambda event: event.get("completed", ""), default=None)
+    return last is not None and last.get("status") != "failed"
 
 
 def read_cib(timeout_s: float | None = None) -> Cib:

@@ -147,6 +147,7 @@ class Facts:
     device_votes: bool | None = None  # whether a quorum device gives this node its vote; None if that was not queried
     # By node: which devices this node's fencer would use against it. Needed for devices without a host list.
     fencer: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    being_fenced: Sequence[str] = ()  # the lost nodes whose fencing has begun, and has not failed
     has_pcs: bool = True
     corosync_conf: str | None = None  # the text of this node's file; None if it was not read
     # None if the scheduler could not be queried.

@@ -5,10 +5,13 @@ from simulator.scripted import paired
 from simulator.witness import witnessed_pair
 
 from food.conditions.catalog import Code
+from food.core.failover.promotion_score import Blocked
 from food.core.raft.log import pack_members, unpack_members
 from food.core.state.commands import ON_DEMAND_VERSION, WITNESS_VERSION
+from food.core.two_nodes.pair import FencingOutlook
 from food.core.two_nodes.witness import CALL_INTERVAL_MS, CALL_TIMEOUT_MS
 from food.daemon.failover import failover_blockers
+from food.daemon.score_reason import explain
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, Record, WitnessReply, pack_record
 
 pytestmark = pytest.mark.quick
@@ -114,7 +117,7 @@ def test_a_claim_whose_reply_was_lost_counts_after_a_restart():
     sim.run(NOTICE_MS, "n1")
     late_reply = sim.witnesses.execute(sim.calls[-1][1])
     assert sim.record().claimant_node == "n1"
-    sim.replica("n1").witness.on_reply(late_reply._replace(number=1), sim.now)
+    sim.replica("n1").witness.on_reply(late_reply._replace(number=1))
     sim.run(100, "n1")
     assert len(sim.replica("n1").local.voters) == 2
     sim.cut_from_witness = set()
@@ -173,7 +176,7 @@ def test_a_failed_call_names_its_cause():
     sim = witnessed_pair()
     witness = sim.replica("n1").witness
     call = witness.start_due_call(sim.now + CALL_INTERVAL_MS)
-    witness.on_reply(WitnessReply(call.number, error="credentials refused"), sim.now)
+    witness.on_reply(WitnessReply(call.number, error="credentials refused"))
     assert witness.problem() == Code.WITNESS_UNREACHABLE(node="n1", detail="credentials refused")
 
 
@@ -268,6 +271,38 @@ def test_survive_warns_until_it_has_closed_the_record():
     assert Code.WITNESS_RECORD_OPEN not in codes(sim, "n2")
     cut_power(sim, "n1")
     assert not try_to_write_alone(sim, "n1", "n2")
+
+
+def test_a_learner_with_a_copy_blocks_survive_until_it_is_stopped():
+    """The survivor cannot tell a copy of its own data from one with newer writes."""
+    sim = witnessed_pair()
+    sim.cut_from_witness = {"n1", "n2"}
+    sim.node("n2").crash()
+    sim.node("n2").wipe()
+    sim.start("n2")
+    sim.run(NOTICE_MS)
+    assert sim.replica("n2").local.log.members and sim.score_code("n1") is Code.STORE_MISSING
+    sim.replica("n1").survive("refused", sim.now)
+    sim.run(100)
+    assert sim.status("refused") == "refused" and "pcs node standby" in sim.result("refused").value["text"]
+    sim.node("n2").crash()
+    sim.run(2_000, "n1")
+    sim.replica("n1").survive("accepted", sim.now)
+    sim.run(300, "n1")
+    sim.propose("n1", b"alone")
+    sim.run(100, "n1")
+    assert sim.write_status(b"alone") == 0
+
+
+@pytest.mark.parametrize("make_pair", [paired, witnessed_pair])
+def test_advice_to_confirm_a_fencing_warns_of_lost_writes_only_without_a_witness(make_pair):
+    sim = make_pair()
+    sim.run(2_000, "n1")
+    obstacle, inputs = sim.replica("n1").desired_score.reason
+    outlooks = (FencingOutlook.FAILED, FencingOutlook.UNPROVEN, FencingOutlook.LEFT)
+    texts = [explain(Blocked(obstacle, inputs._replace(fencing=outlook)), "").text for outlook in outlooks]
+    for text in texts:
+        assert "pcs stonith" in text and ("lose writes" in text or "be lost" in text) == (make_pair is paired)
 
 
 def test_only_a_pair_with_a_witness_calls_it_and_raises_the_log_version():

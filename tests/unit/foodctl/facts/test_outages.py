@@ -104,6 +104,54 @@ def test_each_cause_is_named_with_its_remedy(facts: Facts, codes: str, advice: s
     assert [str(one.code) for one in found] == codes.split() and advice in found[-1].text
 
 
+@pytest.mark.parametrize("quorum", [True, False])
+@pytest.mark.parametrize(
+    ("parameter", "reported", "is_protected"),
+    [("", None, False), ("/file", None, True), ("/file", "", False), ("", "w1", True)],
+)
+def test_advice_warns_of_lost_writes_only_without_a_witness(quorum, parameter, reported, is_protected) -> None:
+    daemon = {} if reported is None else {"members": ["n1", "n2"], "witness": reported}
+    facts = cluster("unpromoted", "unclean", quorum=quorum, **daemon)
+    pairs = SubElement(facts.cib.root.find(".//primitive[@id='food']"), "instance_attributes")
+    SubElement(pairs, "nvpair", name="witness", value=parameter)
+    facts = dataclasses.replace(facts, cib=Cib(facts.cib.root))
+    text = causes.of_outage(facts, facts.foods[0])[-1].text
+    assert "is off" in text and ("can be lost" not in text) == ("can run twice" in text) == is_protected
+
+
+@pytest.mark.parametrize(
+    ("history", "has_remedy"),
+    [
+        ("pending", False),
+        ("success pending", False),
+        ("failed success", False),  # the CIB does not show that yet
+        ("failed pending", True),
+        ("success failed", True),
+        ("", True),
+        (None, True),
+    ],
+)
+def test_a_fence_device_needs_no_repair_while_its_first_attempt_runs(monkeypatch, history, has_remedy) -> None:
+    def run(*argv, **_):
+        if argv[0] != "stonith_admin":
+            return ""
+        if history is None:
+            raise Unavailable("no fencer")
+        events = [
+            f'<fence_event target="N2" status="{status}" action="reboot"'
+            + ("/>" if status == "pending" else f' completed="2026-01-0{day} 10:00:00Z"/>')
+            for day, status in enumerate(history.split(), 1)
+        ]
+        return f'<result>{"".join(reversed(events))}<fence_event target="n1" status="pending"/></result>'
+
+    facts = cluster("unpromoted", "unclean")
+    monkeypatch.setattr(gather, "run", run)
+    monkeypatch.setattr(gather, "read_cib", lambda _: facts.cib)
+    monkeypatch.setattr(gather, "parse_cmap", lambda _: facts.corosync)
+    (cause,) = causes.unfenced(gather.read_cluster())
+    assert cause.code is Code.NODE_UNFENCED and ("repair" in cause.text) == ("confirm" in cause.text) == has_remedy
+
+
 @pytest.mark.parametrize(
     ("nodes", "changes", "is_offered"),
     [
