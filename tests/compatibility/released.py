@@ -1,5 +1,7 @@
 """Shared helpers for the compatibility tests: the samples, a node with their secret, and a raw protocol client."""
 
+import json
+import lzma
 import shutil
 from pathlib import Path
 
@@ -13,6 +15,7 @@ SAMPLES = Path(__file__).parent / "samples"
 FIRST, SECOND, THIRD = SAMPLES / "979db28", SAMPLES / "6071b96", SAMPLES / "5bac40c"  # the releases
 FOURTH, FIFTH = SAMPLES / "adb15033", SAMPLES / "72604ee4"  # 0.3.0 and 0.4.0
 SIXTH = SAMPLES / "90f67a72"  # 0.5.0
+SEVENTH = SAMPLES / "b6b34c25"  # 0.6.0
 ANSWER_MS = int(HANG_TIMEOUT_S * 1000)
 
 
@@ -83,3 +86,14 @@ def has(found, **fields):
         assert name in found, (name, found)
         assert (type(found[name]) if isinstance(wanted, type) else found[name]) == wanted, (name, found)
     return found
+
+
+def thaw(frozen, directory):
+    """Unpack the compressed files of a sample's store into a directory."""
+    directory.mkdir(parents=True, exist_ok=True)
+    for path in frozen.iterdir():
+        (directory / path.stem).write_bytes(lzma.decompress(path.read_bytes()))
+
+
+def in_hex(found):
+    return json.loads(json.dumps(found, default=bytes.hex))

@@ -14,6 +14,7 @@ import re
 import subprocess
 import sys
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from xml.etree import ElementTree
@@ -21,8 +22,9 @@ from xml.etree import ElementTree
 import msgpack
 import pytest
 import zmq
-from compatibility.released import FIRST, SECOND, SIXTH, SampleNode, Wire, has
+from compatibility.released import FIRST, SECOND, SEVENTH, SIXTH, SampleNode, Wire, has
 from compatibility.writer import stable_names
+from support.marks import only_long
 from support.paths import ROOT
 from support.real_node import ADDRESS
 from support.waiting import eventually
@@ -56,8 +58,9 @@ from food.guardian.parameters import usage
 PORT, ETCD_PORT, NOBODY = 21_360, 21_365, "127.0.0.1:21369"
 FOODCTL = (sys.executable, "-m", "food.foodctl")
 INTERFACE = json.loads((SECOND / "interface.json").read_text())
-INTERFACE_0_5_0 = json.loads((SIXTH / "interface.json").read_text())
-EACH_INTERFACE = pytest.mark.parametrize("interface", [INTERFACE, INTERFACE_0_5_0], ids=["earlier", "0.5.0"])
+RELEASES = {"0.5.0": SIXTH, "0.6.0": SEVENTH}  # those with the samples interface.json and names.json
+INTERFACES = {name: json.loads((sample / "interface.json").read_text()) for name, sample in RELEASES.items()}
+EACH_INTERFACE = pytest.mark.parametrize("interface", [INTERFACE, *INTERFACES.values()], ids=["earlier", *INTERFACES])
 
 
 @pytest.fixture(scope="module")
@@ -456,7 +459,7 @@ def test_every_command_and_flag_is_still_there(ctl, interface):
 
 
 @EACH_INTERFACE
-def test_the_agent_keeps_its_parameters_actions_and_exit_codes(node, interface):
+def test_the_agent_keeps_its_parameters_and_actions(node, interface):
     assert node("meta-data") == 0
     meta = ElementTree.fromstring(node.output)
     found = {
@@ -465,6 +468,9 @@ def test_the_agent_keeps_its_parameters_actions_and_exit_codes(node, interface):
     }
     has(found, **interface["parameters"])
     assert {*interface["actions"]} <= {action.get("name") for action in meta.iter("action")}
+
+
+def test_the_agent_keeps_its_exit_codes(node):
     assert [node("monitor"), node("frobnicate"), node("monitor", OCF_RESOURCE_INSTANCE="other")] == [8, 3, 7]
     assert node("validate-all", OCF_RESKEY_config=str(SECOND / "food.toml")) == 0
     assert node("validate-all", OCF_RESKEY_log_level="loud") == 2
@@ -713,10 +719,11 @@ def test_the_wire_protocol_of_0_5_0(node_0_5_0, ctl):
         has(ctl("status"), importing=False)
 
 
+@pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.parametrize("client", [food.Client, aio.Client], ids=["threads", "asyncio"])
-def test_methods_of_0_5_0_keep_their_arguments_and_defaults(client):
-    assert {*INTERFACE_0_5_0["names"]} <= {*food.__all__}
-    for name, released in INTERFACE_0_5_0["methods"].items():
+def test_methods_since_0_5_0_keep_their_arguments_and_defaults(client, release):
+    assert {*INTERFACES[release]["names"]} <= {*food.__all__}
+    for name, released in INTERFACES[release]["methods"].items():
         parameters = inspect.signature(getattr(client, name)).parameters.values()
         today = [[one.name, one.kind.name, repr(one.default)] for one in parameters]
         by_position = [one for one in released if one[1] != "KEYWORD_ONLY"]
@@ -727,7 +734,81 @@ def test_methods_of_0_5_0_keep_their_arguments_and_defaults(client):
         assert repr(inspect.Parameter.empty) not in defaults.values(), f"{name} needs a new argument"
 
 
-def test_codes_findings_alerts_and_metrics_of_0_5_0_keep_their_names():
+def test_codes_findings_alerts_and_metrics_keep_their_names():
     today = stable_names()
-    for kind, released in json.loads((SIXTH / "names.json").read_text()).items():
-        assert sorted({*released} - {*today[kind]}) == [], f"lost {kind}"
+    for release, sample in RELEASES.items():
+        for kind, released in json.loads((sample / "names.json").read_text()).items():
+            assert sorted({*released} - {*today[kind]}) == [], f"lost {kind} of {release}"
+
+
+# --- Programs for 0.6.0. Those for a witness are in test_witness_of_0_6_0.py ---
+
+
+def test_threads_of_0_6_0_share_a_client(node):
+    with food.Client(timeout_s=60) as client, ThreadPoolExecutor(16) as pool:
+        revisions = [*pool.map(lambda number: client.put(f"job/{number:02}", "x"), range(32))]
+        assert [item.revision for item in client.range("job/")] == revisions
+
+
+@only_long
+def test_grace_of_0_6_0(node, ctl):
+    """foodctl passes SIGTERM on, keeps the lock meanwhile, and exits as the command does."""
+    service = "trap 'echo stopping; read -r _; exit 42' TERM; echo started; for _ in $(seq 600); do sleep 0.1; done"
+    argv = [*FOODCTL, "elect", "--ttl", "60", "--grace", "60", "--name", "me", "mailer", "sh", "-c", service]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT) as process:
+        assert process.stdout.readline() == "started\n"
+        process.terminate()
+        assert process.stdout.readline() == "stopping\n"
+        has(ctl("get", "mailer"), value="me")
+    assert process.returncode == 42
+    ctl("get", "mailer", code=1)
+
+
+def test_the_wire_protocol_of_0_6_0(node_0_5_0):
+    assert node_0_5_0("reload-agent", OCF_RESKEY_failover_s="24", OCF_RESKEY_fenced_leases="/service/,cron/") == 0
+    token_file = node_0_5_0.run_dir / f"boot-{Path('/proc/sys/kernel/random/boot_id').read_text().strip()}"
+    token = eventually("the boot token", lambda: token_file.exists() and token_file.read_bytes())
+    assert len(token) == 16
+    with Wire(node_0_5_0.socket) as wire:
+        for command in (["grant", 60, 60_000], ["txn", [], [["put", b"cron/leader", b"me", 60]], []]):
+            wire.ok("l", [token, "w", msgpack.packb([0, 0, 0, *command])])
+        assert wire.ok("l", [token, "r", ["renew", 60]]) == 60_000
+        assert wire.ok("b", [[1, "l", [token, "r", ["renew", 60]]]]) == [[1, 0, 60_000]]
+        assert wire.ok("r", ["lease", 60])[2] == [b"cron/leader"]
+        wire.ok("w", [0, 0, 0, "revoke", 60])
+        status = has(wire.ok("i", None), fenced_leases_ended=0, gateway_starting=bool)
+        assert "scrubbed_s_ago" in has(status["self"], damage_findings=0, witness_offered="")
+        has(status["members"][0], last_epoch=int)
+
+
+def test_drill_result_of_0_6_0(ctl, monkeypatch, tmp_path):
+    """Only the JSON fields and the exit code are checked here, with a sample in place of Pacemaker."""
+    from food.foodctl.drill import journal
+    from food.foodctl.facts import gather
+    from food.foodctl.facts.model import Facts
+    from food.foodctl.pacemaker.cib import Cib
+
+    root = ElementTree.parse(SEVENTH / "drill/cib.xml").getroot()
+    root.attrib |= {"dc-uuid": "1", "have-quorum": "1"}
+    online = {"id": "1", "uname": "n1", "in_ccm": "true", "crmd": "online", "join": "member"}
+    ElementTree.SubElement(ElementTree.SubElement(root, "status"), "node_state", online)
+    corosync = json.loads((SEVENTH / "drill/expected.json").read_text())["corosync"]
+    monkeypatch.setattr(gather, "read_cluster", lambda: Facts(Cib(root), corosync, (), 0.0, ""))
+    monkeypatch.setattr(gather, "add_surroundings", lambda facts: facts)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(journal, "JOURNAL_FILE", str(tmp_path / "drill"))
+    monkeypatch.setattr(journal, "LOCK_FILE", str(tmp_path / "lock"))
+    result = has(ctl("drill", "--result"), node="n1", passed=True, verdict="passed", covered=True, outdated=False)
+    has(result, started=1_800_000_000, off_s=12.5, reported_s=13.5, pause_s=14.5)
+    has(result["others"][0], node="n2", passed=False, verdict=None)
+    corosync["runtime.config.totem.token"] = "5000"
+    has(ctl("drill", "--result", code=1), covered=False, outdated=True)
+
+
+def test_check_of_0_6_0_says_when_only_the_witness_is_unusable(node, ctl, monkeypatch):
+    """The upgrade playbook of 0.6.0 looks for this field. Only its name is checked here, with a given warning."""
+    from food.foodctl import health, status_commands
+
+    warning = health.Health(health.WARNING, "a sample", only_witness=True)
+    monkeypatch.setattr(status_commands, "probe", lambda *_, **__: warning)
+    has(ctl("check", code=1), level="WARNING", only_witness=True)

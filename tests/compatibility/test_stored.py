@@ -6,38 +6,55 @@ import shutil
 import signal
 from contextlib import closing, contextmanager
 from pathlib import Path
+from xml.etree import ElementTree
 
 import msgpack
 import pytest
-from compatibility.released import FIFTH, FIRST, FOURTH, SAMPLES, SECOND, SIXTH, THIRD, SampleNode, Wire, has, private
+from compatibility.released import (
+    FIFTH,
+    FIRST,
+    FOURTH,
+    SAMPLES,
+    SECOND,
+    SEVENTH,
+    SIXTH,
+    THIRD,
+    SampleNode,
+    Wire,
+    has,
+    in_hex,
+    private,
+    thaw,
+)
 from support.daemons import Cluster
+from support.marks import only_long
 from support.waiting import eventually
 
-from food import Client, Refused
+from food import Client, Refused, salvage
 from food.client.retry import Requester
 from food.core.state.commands import LOG_VERSION
+from food.daemon.scrub.disk_scrubber import PASS
+from food.daemon.scrub.record import MEMORY, ScrubRecord
+from food.daemon.storage.errors import StoreCorrupt
 from food.daemon.storage.store import FORMATS_READ, Store, latest_quarantined
 from food.foodctl.backups import alarm
 from food.foodctl.backups import directory as backup_directory
 from food.foodctl.backups.file import KINDS
 from food.foodctl.command_line import main as foodctl
+from food.foodctl.drill import journal
+from food.foodctl.facts.drill_result import parse_result, unread_drill
+from food.foodctl.facts.drill_times import current_result
+from food.foodctl.facts.model import Facts
 from food.foodctl.mounts import Mount
+from food.foodctl.pacemaker.cib import Cib
 from food.guardian.parameters import InvalidParameter
 from food.guardian.startup import last_good, store_location
 from food.guardian.startup.bootstrap_record import BootstrapRecord
 from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status
+from food.shared.files.boot_token import KERNEL_BOOT_ID, ensure_boot_token
 
 PORT = 21_350
 EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(SAMPLES.glob("*/expected.json"))}
-
-
-def thaw(frozen, directory):
-    for path in frozen.iterdir():
-        (directory / path.stem).write_bytes(lzma.decompress(path.read_bytes()))
-
-
-def in_hex(found):
-    return json.loads(json.dumps(found, default=bytes.hex))
 
 
 @contextmanager
@@ -184,6 +201,22 @@ def test_last_good_values_of_0_5_0_replace_invalid_ones(node):
 
 
 @pytest.mark.quick
+def test_last_good_values_of_0_6_0_replace_invalid_ones(tmp_path):
+    shutil.copy(SEVENTH / "food.parameters", tmp_path)
+    given = {"id": "food", "data_dir": str(tmp_path / "food"), "plaintext": "insecure-no-keys"}
+    given |= {"fenced_leases": "a," * 99, "witness": "relative"}
+    found = last_good.LastGoodParameters(given).load_and_resolve(given).parameters
+    has(found, fenced_leases="/service/,cron/", witness="/etc/food/sample.witness")
+
+
+@pytest.mark.quick
+def test_released_boot_token_is_kept_until_the_next_boot(tmp_path):
+    token = (SEVENTH / "boot-BOOT_ID").read_bytes()
+    (tmp_path / f"boot-{Path(KERNEL_BOOT_ID).read_text().strip()}").write_bytes(token)
+    assert ensure_boot_token(str(tmp_path)) == token
+
+
+@pytest.mark.quick
 def test_released_quarantined_store_is_found_unless_it_was_empty(tmp_path):
     """A node that finds one does not bootstrap a new cluster by itself."""
     with_log, empty = sorted((SIXTH / "quarantined").iterdir())
@@ -304,3 +337,72 @@ def test_released_mount_record_prevents_backups_below_missing_mounts(monkeypatch
     for point in ("/mnt/backups", "/mnt/off site"):
         with pytest.raises(Refused, match=f"{point} is not mounted"):
             mounts.require_mounted(Path(point, "food"))
+
+
+# --- Repairs ---
+
+
+@pytest.mark.quick
+def test_interrupted_repair_is_finished(tmp_path):
+    thaw(SEVENTH / "repair/n1", tmp_path)
+    assert sorted(path.name for path in tmp_path.glob("food.db*")) == ["food.db-wal", "food.db.new"]
+    with closing(Store(tmp_path, "n1")) as store:
+        found = sorted((key, row.value) for key, row in store.recovered.state.rows.items())
+    assert in_hex(found) == json.loads((SEVENTH / "repair/expected.json").read_text())["rows"]
+
+
+@pytest.mark.quick
+def test_released_watermark_refuses_only_a_store_that_has_lost_saves(tmp_path):
+    for name in ("whole", "older"):
+        thaw(SAMPLES / "bfdafe9e/watermark", tmp_path / name)
+    Store(tmp_path / "whole", "n1").close()
+    (tmp_path / "older/food.db-wal").unlink()
+    with pytest.raises(StoreCorrupt, match="lost its latest saves"):
+        Store(tmp_path / "older", "n1")
+
+
+@only_long
+def test_rescued_store_is_salvaged_and_restored(tmp_path, capsys):
+    thaw(SEVENTH / "rescue/rescued-1", rescued := tmp_path / "rescued-1")
+    assert salvage.main(["--allow-damage", str(rescued), str(tmp_path / "food.backup")]) == 0
+    assert "DAMAGE" in capsys.readouterr().out
+    with primary() as (_, root):
+        eventually("the log's version rises", root.revision)
+        has(json_of_foodctl(capsys, "restore", tmp_path / "food.backup"), written=2)
+        found = [item[:2] for item in root.range(b"")]
+    assert in_hex(found) == json.loads((SEVENTH / "rescue/expected.json").read_text())["rows"]
+
+
+@pytest.mark.quick
+def test_released_scrub_record_is_read(monkeypatch):
+    monkeypatch.setattr("time.time", lambda: json.loads((SEVENTH / "scrub.json").read_text())["found_at"] + 3_600)
+    record = ScrubRecord(SEVENTH, pytest.fail)
+    assert (record.findings, record.place, record.has_recent_finding) == (2, MEMORY, True)
+    assert record.completed_s_ago // 60 == 61
+    assert record.position == ("segments", 7) and "segments" in PASS
+
+
+# --- Drills ---
+
+DRILL = json.loads((SEVENTH / "drill/expected.json").read_text())
+
+
+@pytest.mark.quick
+def test_released_drill_journal_and_lock_are_read(monkeypatch):
+    assert (journal.JOURNAL_FILE, journal.LOCK_FILE) == ("/etc/food/drill", "/run/food-drill.lock")
+    monkeypatch.setattr(journal, "JOURNAL_FILE", str(SEVENTH / "drill/drill"))
+    found, expected = journal.read_journal(), DRILL["journal"]
+    has(found._asdict() | {"setting": expected["setting"]}, **expected)
+    has(found.setting._asdict(), **expected["setting"])
+    with (SEVENTH / "drill/food-drill.lock").open() as lock:
+        assert not journal.has_rebooted(lock.fileno(), found.setting)
+
+
+@pytest.mark.quick
+def test_released_drill_results_still_count():
+    """A result counts only while the digest of the same configuration stays the same."""
+    for text, expected in DRILL["results"].items():
+        has(parse_result(text)._asdict(), **expected)
+    cib = Cib(ElementTree.parse(SEVENTH / "drill/cib.xml").getroot())
+    result = current_result(Facts(cib, DRILL["corosync"], (), 0.0, ""), "n1")
+    assert (result.verdict, result.device_s, unread_drill(cib, "n2")) == ("passed", 1.5, result.started + 600)

@@ -21,6 +21,7 @@ import time
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from unittest import mock
+from xml.etree import ElementTree
 
 import msgpack
 import zmq
@@ -86,19 +87,27 @@ def fill(write, pause, leases, compact=True):
     return {"session": session, "repeated": repeated}
 
 
+def compress_store(directory, target):
+    target.mkdir(parents=True)
+    for path in (*directory.glob("food.db*"), *directory.glob("changes-*")):
+        (target / f"{path.name}.xz").write_bytes(lzma.compress(path.read_bytes()))
+
+
+def write_fields(path, fields):
+    """Write a JSON object with one field on each line."""
+    lines = (f"{json.dumps(name)}: {json.dumps(value, default=bytes.hex)}" for name, value in fields.items())
+    path.write_text("{\n" + ",\n".join(lines) + "\n}\n")
+
+
 def freeze(sample, directories, expected):
     """The files as a killed daemon has left them, with SQLite's write-ahead log."""
     for node, directory in directories.items():
-        (sample / node).mkdir()
-        for path in (*directory.glob("food.db*"), *directory.glob("changes-*")):
-            (sample / node / f"{path.name}.xz").write_bytes(lzma.compress(path.read_bytes()))
+        compress_store(directory, sample / node)
     with tempfile.TemporaryDirectory() as copy:
         shutil.copytree(directories["n1"], copy, dirs_exist_ok=True)
         with closing(sqlite3.connect(f"{copy}/food.db")) as database:
             (found,) = database.execute("SELECT value FROM meta WHERE name = 'format'").fetchone()
-    expected = {"format": msgpack.unpackb(found), **expected}
-    lines = (f"{json.dumps(name)}: {json.dumps(value, default=bytes.hex)}" for name, value in expected.items())
-    (sample / "expected.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
+    write_fields(sample / "expected.json", {"format": msgpack.unpackb(found), **expected})
 
 
 def store(sample, size=1, history=False, users=False, replaced=False, owners=False, witness=False):
@@ -359,8 +368,7 @@ def interface(sample):
         "parameters": {name: [kind, default, reload] for name, kind, default, _, reload, *_ in agent["PARAMETERS"]},
         "actions": sorted({action[0] for action in agent["ACTIONS_OFFERED"]}),
     }
-    lines = (f"{json.dumps(name)}: {json.dumps(value)}" for name, value in found.items())
-    (sample / "interface.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
+    write_fields(sample / "interface.json", found)
 
 
 # --- Backups and restores, from 0.3.0 on ---
@@ -552,12 +560,14 @@ def stable_names():
     from support.paths import ROOT
 
     from food.conditions.catalog import Code
+    from food.conditions.entry import Kind
     from food.conditions.refusals import Reason
     from food.foodctl.doctor.finding import MEANINGS
 
     metrics = families()
     found = {
         "conditions": [str(code) for code in Code],
+        "kinds": [kind.value for kind in Kind],
         "reasons": [reason.value for reason in Reason],
         "findings": MEANINGS,
         "alerts": re.findall(r"- alert: (\S+)", (ROOT / "deploy/monitoring/alerts.yml").read_text()),
@@ -568,8 +578,238 @@ def stable_names():
 
 
 def names(sample):
-    lines = (f"{json.dumps(kind)}: {json.dumps(listed)}" for kind, listed in stable_names().items())
-    (sample / "names.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
+    write_fields(sample / "names.json", stable_names())
+
+
+# --- From 0.6.0 on ---
+
+WITNESS_PORT = 21_356
+WITNESS_SECRET = b"The secret of the samples' witness. It protects nothing at all.\n"
+NOW_S = 1_800_000_000
+# It has each setting that a drill's digest covers, except those of sbd.
+DRILLED_CIB = """<cib validate-with="pacemaker-3.7"><configuration>
+<crm_config><cluster_property_set id="options">
+<nvpair id="action" name="stonith-action" value="off"/>
+</cluster_property_set></crm_config>
+<nodes><node id="1" uname="n1"/><node id="2" uname="n2"/></nodes>
+<resources><primitive id="ipmi" class="stonith" type="fence_ipmilan"><instance_attributes id="ipmi-attributes">
+<nvpair id="ip" name="ip" value="192.0.2.1"/>
+<nvpair id="hosts" name="pcmk_host_list" value="n1 n2"/>
+<nvpair id="delay" name="pcmk_delay_base" value="n1:5s"/>
+</instance_attributes></primitive></resources>
+<fencing-topology><fencing-level id="level" target="n1" index="1" devices="ipmi"/></fencing-topology>
+</configuration></cib>
+"""
+DRILLED_COROSYNC = {
+    "nodelist.local_node_pos": "0",
+    "nodelist.node.0.name": "n1",
+    "nodelist.node.1.name": "n2",
+    "runtime.config.totem.token": "3000",
+    "runtime.config.totem.consensus": "3600",
+    "quorum.device.model": "net",
+    "quorum.device.timeout": "10000",
+}
+
+
+@contextmanager
+def witnessed_pair(file):
+    """Start two nodes that use the witness file, and wait until either could continue alone."""
+    from support.daemons import Cluster, report, wait_for_failover_readiness
+    from support.waiting import eventually
+    from support.witness import guardian_packet
+
+    pair = Cluster(2, PORT)
+    for node in pair:
+        node.witness = guardian_packet(file)
+    with pair:
+        pair.promote("n1")
+        eventually("the witness", lambda: all(report(node, True).get("witness") for node in pair))
+        wait_for_failover_readiness(pair)
+        yield pair
+
+
+def witness_and_survivor(sample):
+    """Write a witness with three clusters, and the store of a node with each kind of local metadata that is new."""
+    from support.daemons import client
+    from support.witness import WitnessHost
+
+    host = WitnessHost(WITNESS_PORT)
+    host.directory.path.mkdir(0o700)
+    host.directory.secret.write_bytes(WITNESS_SECRET)
+    with host:
+        files = {name: host.add_by_command(name) for name in ("claimed", "survived", "unused")}
+        with witnessed_pair(files["survived"]) as pair:
+            survivor(sample / "survivor", pair)
+        with witnessed_pair(files["claimed"]) as pair, client(pair, "n1") as food:
+            pair["n2"].kill()
+            food.put("lamp", "on")
+        records = host.records()
+        assert records["claimed"].claimant, "the next record has replaced the claim: run this again"
+        listed = host.run("list").stdout
+        host.stop()
+        compress_store(host.directory.data, sample / "witness/data")
+        for path in (host.directory.secret, *(host.root / name for name in files)):
+            shutil.copyfile(path, sample / "witness" / path.name)
+        (sample / "witness/list.txt").write_text(listed)
+        write_fields(sample / "witness/records.json", records)
+
+
+def survivor(directory, pair):
+    """Let n2 renounce its membership, abandon n1, close the record to it, and then note a divergence."""
+    from support.daemons import client, report
+
+    from food.core.environment import Environment
+    from food.core.raft.replica_state import ReplicaState
+    from food.core.state.commands import LOG_VERSION
+    from food.daemon.storage.store import Store
+
+    n1, n2 = pair
+    renounced = report(n2, True)["self"]["member_list"]
+    n2.kill(signal.SIGTERM)
+    n1.kill()
+    n2.start()
+    with client(pair, "n2") as food:
+        time.sleep(PAIRING_S)
+        food.survive(n2.endpoint)
+        pair.promote("n2")
+        food.put("lamp", "on")
+    time.sleep(PAIRING_S)  # for the next call to the witness
+    n2.kill()
+    with closing(Store(n2.data_dir, "n2")) as opened:
+        local = ReplicaState(opened.recovered, "sample", Environment(("n1", "n2"), 1_500, log_version=LOG_VERSION))
+        local.record_divergence(local.commit, "n1")
+        opened.save(local.take_ready(0).save)
+    compress_store(n2.data_dir, directory / "n2")
+    write_fields(directory / "expected.json", {"renounced": renounced, "diverged": local.recorded_divergence})
+
+
+@contextmanager
+def scrubbed_node():
+    """Yield a node without a daemon, whose database file has three keys."""
+    from support.scrubbed_node import ScrubbedNode
+
+    with tempfile.TemporaryDirectory(prefix="food-") as name, ScrubbedNode(Path(name)) as node:
+        for key, value in ((b"empty", b""), (b"lamp", b"a value to damage"), (b"\xff\x00", bytes(range(256)))):
+            node.write("put", key, value)
+        node.flush()
+        yield node
+
+
+def rewrite(node):
+    from food.daemon.storage.rewrite import Rewrite
+
+    new = Rewrite(node.store, node.local)
+    while not new.step():
+        pass
+
+
+def interrupted_repair(sample):
+    """Write a data directory whose damaged database is deleted, while the new one has not taken its name yet."""
+
+    def freeze_and_crash():
+        compress_store(node.store.path.parent, sample / "repair/n1")
+        write_fields(sample / "repair/expected.json", {"rows": sorted(node.values.items())})
+        raise SystemExit
+
+    with scrubbed_node() as node, suppress(SystemExit):
+        node.write("put", b"last", b"write")
+        node.iterate(2 * int(FLUSH_S * 1000))
+        stale_wal = node.store.path.with_name("food.db-wal").read_bytes()
+        with mock.patch.object(node.store, "_finish_replacement", freeze_and_crash):
+            rewrite(node)
+    # A crash before the old database is closed also leaves its write-ahead log.
+    (sample / "repair/n1/food.db-wal.xz").write_bytes(lzma.compress(stale_wal))
+
+
+def rescued_store(sample):
+    """Write what a repair keeps if one key is damaged both in memory and on disk."""
+    from support.bit_flips import flip_bit, flip_in_file
+
+    from food.daemon.storage.rewrite import CannotRewrite
+
+    with scrubbed_node() as node:
+        intact = [[key, value] for key, value in sorted(node.values.items()) if key != b"lamp"]
+        assert flip_in_file(node.store.path, b"a value to damage")
+        flip_bit(node.local.state.rows[b"lamp"], -20)
+        try:
+            rewrite(node)
+        except CannotRewrite as error:
+            assert error.keys == (b"lamp",)
+            compress_store(error.rescued, sample / "rescue" / error.rescued.name)
+        write_fields(sample / "rescue/expected.json", {"rows": intact})
+
+
+def watermark(sample):
+    """Write a store with a watermark, whose last write is only in its write-ahead log."""
+    with scrubbed_node() as node:
+        node.write("put", b"last", b"write")
+        node.store.write_watermark()
+        compress_store(node.store.path.parent, sample / "watermark")
+
+
+def scrub_record(sample):
+    """Write two findings, a check that ended a minute earlier, and the position of the next check."""
+    from food.daemon.scrub.record import DISK, MEMORY, ScrubRecord
+
+    record = ScrubRecord(sample, lambda _: None)
+    record.completed_s, record.position = time.monotonic() - 60, ("segments", 7)
+    with mock.patch("time.time", return_value=NOW_S):
+        for place in (DISK, MEMORY):
+            record.add_finding(place, "a sample")
+
+
+def boot_token(sample):
+    """Write the token of a boot whose ID is the word BOOT_ID."""
+    from food.shared.files import boot_token
+
+    with tempfile.NamedTemporaryFile("w") as file, mock.patch.object(boot_token, "KERNEL_BOOT_ID", file.name):
+        print("BOOT_ID", file=file, flush=True)
+        boot_token.ensure_boot_token(str(sample))
+
+
+def drill(sample):
+    """Write a drill's journal and lock, a CIB in which n1 has a result and n2 an unread drill, and each verdict."""
+    from food.foodctl.drill import journal
+    from food.foodctl.drill.verdict import Setting
+    from food.foodctl.facts import drill_result
+    from food.foodctl.facts.drill_result import Result, Verdict
+    from food.foodctl.facts.drill_times import config_digest
+    from food.foodctl.facts.model import Facts
+    from food.foodctl.pacemaker.cib import Cib
+
+    directory, root = sample / "drill", ElementTree.fromstring(DRILLED_CIB)
+    directory.mkdir()
+    digest = config_digest(Facts(Cib(root), DRILLED_COROSYNC, (), 0.0, ""), "n1")
+    passed = Result(Verdict.PASSED, NOW_S, digest, False, 1000 * (NOW_S + 15), 12.5, 13.5, 14.5, 5.0, 1.5)
+    attributes = {drill_result.RESULT_ATTRIBUTE: passed.format(), drill_result.STARTED_ATTRIBUTE: str(NOW_S + 600)}
+    for node, (name, value) in zip(root.iter("node"), attributes.items(), strict=True):
+        pairs = ElementTree.SubElement(node, "instance_attributes", id=f"nodes-{node.get('id')}")
+        ElementTree.SubElement(pairs, "nvpair", id=name, name=name, value=value)
+    (directory / "cib.xml").write_bytes(ElementTree.tostring(root) + b"\n")
+
+    setting = Setting("n1", "food", 7, NOW_S, digest, True, 6.0, 5.0, 0.5, fences_itself=False, has_watchdog=True)
+    files = {"JOURNAL_FILE": str(directory / "drill"), "LOCK_FILE": str(directory / "food-drill.lock")}
+    with mock.patch.multiple(journal, **files), journal.locked() as lock:
+        writer = journal.JournalWriter(setting, lock)
+        writer._frozen_at = time.monotonic() - 12.5
+        writer.record(Verdict.LIED)
+        writer._witness.communicate()  # as when the worker ends
+        written = journal.read_journal()
+    results = [passed, *(Result(verdict, NOW_S).following(None) for verdict in Verdict)]
+    expected = {"corosync": DRILLED_COROSYNC, "journal": written._asdict() | {"setting": setting._asdict()}}
+    write_fields(directory / "expected.json", expected | {"results": {one.format(): one._asdict() for one in results}})
+
+
+def last_good_witness(sample):
+    """Write the last good values of fenced_leases and witness."""
+    from food.guardian.startup.last_good import LastGoodParameters
+    from food.shared.security.encryption_keys import INSECURE
+
+    given = {"id": "food", "data_dir": str(sample / "food"), "plaintext": INSECURE}
+    given |= {"fenced_leases": "/service/,cron/", "witness": "/etc/food/sample.witness"}
+    last_good = LastGoodParameters(given)
+    last_good.persist(last_good.load_and_resolve(given).parameters, 0.0)
+    os.wait()
 
 
 if __name__ == "__main__":
