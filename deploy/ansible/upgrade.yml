@@ -13,6 +13,23 @@
     - name: Check the arguments
       ansible.builtin.import_tasks: tasks/check-arguments.yml
 
+    # That warning lasts for a day, so the wait below would only time out.
+    - name: Look for recently damaged data
+      ansible.builtin.command: foodctl --id food --output json status
+      register: food_damage
+      changed_when: false
+      failed_when: false
+
+    - name: Refuse to rely on hardware that may be failing
+      when: food_damage.stdout is search('"damage_found"')
+      vars:
+        conditions: "{{ (food_damage.stdout | from_json).conditions | selectattr('code', 'eq', 'damage_found') }}"
+      ansible.builtin.fail:
+        msg: >-
+          Nothing was changed. {{ conditions | map(attribute='node') | join(', ') }} found damaged data in the last 24
+          hours, and the cluster would depend on that hardware while another node restarts. Test its memory and disk.
+          Then wait until the warning ends, or upgrade by hand as in handbook/guides/upgrade.md.
+
     - name: Wait for a healthy cluster
       ansible.builtin.import_tasks: tasks/wait-until-ready.yml
 
@@ -30,7 +47,7 @@
         that:
           - nodes == members
           - status.failover.ready is not none
-          - status.failover.obstacles | rejectattr('code', 'match', 'witness_') | list | length == 0
+          - status.failover.obstacles | rejectattr('code', 'in', food_witness_outages) | list | length == 0
         fail_msg: >-
           This run covers {{ nodes | join(', ') }}, and food runs on {{ members | join(', ') }} ({{ status.text }}).
           A rolling upgrade needs all of these nodes in the group food, at least two, and no --limit.

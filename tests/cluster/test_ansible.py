@@ -202,6 +202,12 @@ def test_two_nodes_are_upgraded_while_their_witness_is_down(tmp_path, next_bundl
         cluster.settle()
         assert_upgraded(cluster, old_daemons, NEXT)
 
+        cluster.lab.run("n2", ["rm", "/var/lib/food/food/food.db-wal"])
+        cluster.wait_state("n2", Code.DAMAGE_FOUND)
+        cluster.wait(lambda: '"damage_found"' in cluster.foodctl("--output=json", "status").out, "the warning")
+        run = ansible.play("upgrade.yml", food_bundle=next_bundle)
+        assert failed_task(run) == "Refuse to rely on hardware that may be failing" and "n2 found" in run.output
+
 
 def test_three_nodes_are_installed(tmp_path, bundle):
     with Lab("ansible-three", 3, token_ms=DEFAULT_TOKEN_MS, properties={"transition-delay": "50ms"}) as lab:

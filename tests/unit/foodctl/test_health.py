@@ -9,10 +9,22 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from support.paths import ROOT
 
 from food.client.errors import PermissionDenied, Unavailable
 from food.client.status import Status
-from food.foodctl.health import CRITICAL, NO_PROMOTION_HINT, OK, UNKNOWN, WARNING, evaluate_status, probe, summary
+from food.conditions.catalog import Code
+from food.foodctl.health import (
+    CRITICAL,
+    NO_PROMOTION_HINT,
+    OK,
+    UNKNOWN,
+    WARNING,
+    WITNESS_OUTAGES,
+    evaluate_status,
+    probe,
+    summary,
+)
 from food.foodctl.status_text import describe
 
 A, B = "a:1", "b:1"
@@ -182,3 +194,18 @@ def test_pacemaker_is_not_blamed_when_a_broken_agent_withholds_the_score():
 def test_a_warning_says_whether_the_witness_is_its_only_cause(codes: list[str], state: str, only_witness: bool) -> None:
     peer = member("n2", state=state, troubles=[["witness", code] for code in codes], trouble_codes=codes)
     assert evaluate_status(primary(ITSELF, peer)).only_witness is only_witness
+
+
+def test_each_nodes_witness_error_is_shown_once() -> None:
+    errors = {node: Code.WITNESS_UNREACHABLE(node=node, detail="refused").text for node in ("n1", "n2")}
+    nodes = [
+        member(n, troubles=[["witness", text]], trouble_codes=["witness_unreachable"]) for n, text in errors.items()
+    ]
+    status = Status(A, {A: primary(*nodes).answers[A] | {"failover": {"n1": errors["n2"], "n2": errors["n1"]}}})
+    text = evaluate_status(status).text
+    assert text.count("losing") == 2 and [text.count(error) for error in errors.values()] == [1, 1]
+
+
+def test_the_upgrade_playbook_tolerates_the_same_blockers_as_a_restart() -> None:
+    (listed,) = re.findall(r"food_witness_outages: \[(.*)]", (ROOT / "deploy/ansible/vars/common.yml").read_text())
+    assert listed.split(", ") == [*map(str, WITNESS_OUTAGES)]
