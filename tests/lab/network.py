@@ -38,7 +38,8 @@ def create_bridge(client_pid: int) -> None:
         client_pid,
         [
             "link set lo up",
-            f"link add {BRIDGE} type bridge stp_state 0 forward_delay 0",
+            # Otherwise the bridge takes the lowest address of its ports, and a reboot outdates the nodes' ARP entries.
+            f"link add {BRIDGE} address 02:00:00:00:00:fe type bridge stp_state 0 forward_delay 0",
             f"addr add {layout.CLIENT_ADDRESS}/{layout.PREFIX_LENGTH} dev {BRIDGE}",
             f"link set {BRIDGE} up",
         ],
