@@ -20,12 +20,19 @@ etcd:
     caFile: /etc/food/kubernetes/ca.pem
     certFile: /etc/food/kubernetes/client.pem
     keyFile: /etc/food/kubernetes/client.key
-# A leader exits if it cannot renew its lease in time. The default of 10 s is shorter than a failover with fencing.
+apiServer:
+  extraArgs:
+    # How long a pod stays on a node that is considered lost, before it is replaced. The default is 300.
+    - {name: default-unreachable-toleration-seconds, value: "30"}
+# A leader exits if it cannot renew its lease in time, and the default of 10 s is shorter than a failover with fencing.
+# These timeouts suit food's failover_s=22. For another value, use those that `foodctl doctor --pause` prints.
 controllerManager:
   extraArgs:
-    - {name: leader-elect-lease-duration, value: 60s}
-    - {name: leader-elect-renew-deadline, value: 50s}
+    - {name: leader-elect-lease-duration, value: 47s}
+    - {name: leader-elect-renew-deadline, value: 37s}
+    # Keep this equal to the lease duration. With less, a failover could make the surviving node look lost.
+    - {name: node-monitor-grace-period, value: 47s}
 scheduler:
   extraArgs:
-    - {name: leader-elect-lease-duration, value: 60s}
-    - {name: leader-elect-renew-deadline, value: 50s}
+    - {name: leader-elect-lease-duration, value: 47s}
+    - {name: leader-elect-renew-deadline, value: 37s}

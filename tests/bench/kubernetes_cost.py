@@ -26,7 +26,15 @@ from support.certificates import issue
 from support.daemons import Cluster
 from support.gateways import Gateway
 from support.kubernetes_api import Api, collection, named
-from support.kubernetes_programs import API_SERVER, CONTROLLER_MANAGER, SCHEDULER, Missing, link_programs, version
+from support.kubernetes_programs import (
+    API_SERVER,
+    CONTROLLER_MANAGER,
+    SCHEDULER,
+    SERVERS,
+    Missing,
+    link_programs,
+    version,
+)
 
 ADDRESS = "127.0.0.1"
 ADVERTISED = "192.0.2.1"  # only stored: Kubernetes refuses a loopback address there
@@ -203,7 +211,7 @@ def main() -> int:
     try:
         with tempfile.TemporaryDirectory(prefix="food-bench-", dir="/var/tmp") as name:  # /tmp may be in memory
             used = {"etcd": etcd_version()} if "etcd" in stores else {}
-            programs = link_programs(Path(name) / "bin")
+            programs = link_programs(Path(name) / "bin", SERVERS)
             used["Kubernetes"] = version(programs)
             found = {store: measure(store, args, Path(name) / store, programs) for store in stores}
     except (BenchError, Missing) as error:

@@ -1,11 +1,8 @@
-"""Runs Kubernetes' control plane on the lab's two nodes, set up as deploy/handbook/guides/kubernetes.md says.
-
-There is no kubelet. `ControlPlane.run_manifests` starts and stops the programs in its place, and restarts none that has
-exited by itself. kubeadm runs inside the nodes, which have their own /etc and no route to anywhere else.
-"""
+"""Operates Kubernetes on the lab's two nodes with the commands of deploy/handbook/guides/kubernetes.md."""
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import json
 import os
@@ -14,33 +11,40 @@ import shutil
 import socket
 import subprocess
 from base64 import b64decode
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from cluster import kubelets
 from cluster.operations import Cluster
 from cluster.recipes import RECIPES, VIP
 from lab import layout
 from lab.cluster import ENVIRONMENT
-from support.kubernetes_api import Api, collection
-from support.kubernetes_programs import API_SERVER, CONTROLLER_MANAGER, SCHEDULER, SERVERS, link_programs, version
+from support.kubernetes_api import NO_ANSWER, Api, Refused, collection
+from support.kubernetes_programs import CONTROLLER_MANAGER, SCHEDULER
 from support.paths import ROOT
 
 PAGE = ROOT / "deploy" / "handbook" / "guides" / "kubernetes.md"
 DOCUMENTED_SUBNET = "192.0.2"
-CONFIG, MANIFESTS = "/etc/kubernetes", "/etc/kubernetes/manifests"
 API_PORT = 6443
 TIMEOUT_S = 300.0  # an API server needs 10 s of CPU time before it serves, which takes long on a busy machine
 CLONE_NEWNET = 0x40000000
 ELECTED = CONTROLLER_MANAGER, SCHEDULER
 LEASES = collection("leases", "kube-system", "coordination.k8s.io/v1")
-AUTHORITIES = "ca.crt ca.key sa.key sa.pub front-proxy-ca.crt front-proxy-ca.key"  # what `kubeadm join` copies
 LOG_LINES_SHOWN = 15
+# Options that are appended to the page's commands. They answer a question, or accept a cgroup without controllers.
+APPENDED = {
+    r"foodctl (setup|restart|restore --replace)": "--yes",
+    r"kubeadm reset": "--force",
+    r"kubeadm (init --config|join)": "--ignore-preflight-errors=SystemVerification",
+}
+
+Step = list[tuple[str, str]]  # the commands of a code block, each with its node
 
 
-def steps(heading: str) -> list[list[tuple[str, str]]]:
-    """Return the code blocks of a section of the page, each as a list of (node, command)."""
+def steps(heading: str) -> list[Step]:
+    """Return the code blocks of a section of the page."""
     section = PAGE.read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     blocks = re.findall(r"```\n(.*?)```", section, re.S)
     assert blocks, f"the page has no commands under {heading!r}"
@@ -52,22 +56,15 @@ def in_the_lab(text: str) -> str:
 
 
 class ControlPlane:
-    def __init__(self, cluster: Cluster):
-        self.cluster, self.lab, self.nodes = cluster, cluster.lab, cluster.hosts
-        self.programs = link_programs(cluster.directory / "bin")
-        self.version = version(self.programs)
-        self.processes: dict[tuple[str, str], subprocess.Popen[Any]] = {}  # by node and program
+    def __init__(self, cluster: Cluster, version: str):
+        self.cluster, self.lab, self.nodes, self.version = cluster, cluster.lab, cluster.hosts, version
         self.apis: dict[str, Api] = {}  # by node, and at the virtual IP
-        self._in_client = ThreadPoolExecutor(1, initializer=self._enter_client)
         for node in self.nodes:
             self._copy_recipes(node)
 
     def close(self) -> None:
-        for key in [*self.processes]:
-            self._stop(key)
         for api in self.apis.values():
             api.close()
-        self._in_client.shutdown()
 
     def other(self, node: str) -> str:
         return next(one for one in self.nodes if one != node)
@@ -79,14 +76,15 @@ class ControlPlane:
         return self.cluster.directory / node
 
     def _copy_recipes(self, node: str) -> None:
-        self.home(node).mkdir()
-        for recipe in RECIPES.iterdir():
+        self.home(node).mkdir(exist_ok=True)
+        for recipe in RECIPES.glob("kube*"):
             text = re.sub(r"(kubernetesVersion:) .*", rf"\1 {self.version}", in_the_lab(recipe.read_text()))
             text = re.sub(r"(advertiseAddress:) .*", rf"\1 {self.lab.address(node)}", text)
-            (self.home(node) / recipe.name).write_text(text)
+            (self.home(node) / recipe.name).write_text(text + kubelets.KUBE_PROXY * (recipe.name == "kubeadm.yaml"))
 
     def type(self, node: str, command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        command = in_the_lab(command)
+        options = [option for start, option in APPENDED.items() if re.match(start, command)]
+        command = " ".join([in_the_lab(command), *options])
         self.cluster.log(f"{node}# {command}")
         if piped := re.fullmatch(r"(.*) \| ssh (n[12]) (.*)", command):  # the lab has no sshd
             between = self.cluster.directory / "piped"
@@ -94,29 +92,19 @@ class ControlPlane:
             return self._shell(piped[2], f"{piped[3]} <{between}")
         return self._shell(node, command, check)
 
-    def follow(self, step: list[tuple[str, str]]) -> None:
-        for node, command in step:
-            self.type(node, command)
+    def follow(self, step: Step) -> str:
+        """Type the commands of a code block, and return their output."""
+        return "".join(self.type(node, command).stdout for node, command in step)
+
+    def join(self, printed: str, *options: str) -> None:
+        """Run the command for a control plane node that kubeadm has printed, on the second node."""
+        (command,) = re.findall(r"kubeadm join .*--control-plane .*", printed.replace("\\\n", ""))
+        self.type(self.nodes[1], " ".join([command, *options]))
 
     def _shell(self, node: str, command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        # Hide other programs from kubeadm: its preflight would run modprobe, and the kernel is the host's.
-        others = [Path(found).parent for name in ("etcd", "etcdctl") if (found := shutil.which(name))]
-        path = [self.programs, *([] if command.startswith("kubeadm") else [*others, ENVIRONMENT["PATH"]])]
-        line = f"cd {self.home(node)}; export HOME=$PWD PATH={':'.join(map(str, path))}; {command}"
+        path = f"{ENVIRONMENT['PATH']}:{Path(shutil.which('etcdctl') or '/').parent}"
+        line = f"cd {self.home(node)}; export HOME=$PWD PATH={path}; {command}"
         return self.lab.run(node, ["sh", "-ec", line], check=check, timeout_s=TIMEOUT_S)
-
-    def generate(self, *phases: str, config: str = "kubeadm.yaml") -> None:
-        """Generate the files that `kubeadm init` writes on the first node, and `kubeadm join` on the second."""
-        first, second = self.nodes
-        self.type(first, f"kubeadm init phase certs all --config {config}")
-        shared = f"{AUTHORITIES} $(cd {CONFIG}/pki; ls etcd/ca.* 2>/dev/null)"
-        self.type(second, f"mkdir -p {CONFIG}/pki")
-        self.type(first, f"tar -C {CONFIG}/pki -c {shared} | ssh {second} tar -C {CONFIG}/pki -x")
-        self.type(second, f"kubeadm init phase certs all --config {config}")
-        for node in self.nodes:
-            for phase in ("kubeconfig super-admin", "kubeconfig controller-manager", "kubeconfig scheduler", *phases):
-                self.type(node, f"kubeadm init phase {phase} --config {config}")
-        self.apis = self.apis or self._connect()
 
     def etcdctl(self, node: str, arguments: str) -> Any:
         """Run etcdctl with the options of the page's backup command, and return its parsed JSON."""
@@ -130,14 +118,26 @@ class ControlPlane:
 
     # --- Clients ---
 
-    def _enter_client(self) -> None:
-        """Move this thread into the client host's network namespace. The sockets that it creates stay there."""
-        with open(f"/proc/{self.lab.status()['client']}/ns/net") as namespace:
-            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
-                raise OSError(os.strerror(ctypes.get_errno()))
+    def sockets_of(self, host: str) -> Callable[[], socket.socket]:
+        """Return a function that creates a socket in the network namespace of a host, until that host reboots."""
+        pid = layout.read_pid(self.lab.directory / "hosts" / host / "pid")
 
-    def _connect(self) -> dict[str, Api]:
-        text = self.lab.path(self.nodes[0], f"{CONFIG}/super-admin.conf").read_text()
+        def enter_and_create() -> socket.socket:
+            with open(f"/proc/{pid}/ns/net") as namespace:
+                if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
+                    raise RuntimeError(os.strerror(ctypes.get_errno()))
+            return socket.socket()
+
+        def create() -> socket.socket:
+            with ThreadPoolExecutor(1) as thread:  # only that thread changes its namespace
+                return thread.submit(enter_and_create).result()
+
+        return create
+
+    def connect(self) -> None:
+        """Create the clients of the API servers, on the client host, with the credentials of the last kubeadm init."""
+        self.close()
+        text = self.lab.path(self.nodes[0], "/etc/kubernetes/admin.conf").read_text()
         assert f"server: https://{VIP}:{API_PORT}" in text
         files = [
             self.cluster.directory / name for name in ("certificate-authority", "client-certificate", "client-key")
@@ -145,18 +145,13 @@ class ControlPlane:
         for file in files:
             file.write_bytes(b64decode(re.findall(rf"{file.name}-data: (\S+)", text)[0]))
         addresses = {node: self.lab.address(node) for node in self.nodes} | {VIP: VIP}
-        return {
-            name: Api((address, API_PORT), *files, lambda: self._in_client.submit(socket.socket).result())
-            for name, address in addresses.items()
-        }
+        sockets = self.sockets_of(layout.CLIENT)
+        self.apis = {name: Api((address, API_PORT), *files, sockets) for name, address in addresses.items()}
 
-    def leaders(self, node: str) -> set[str]:
+    def leaders(self, node: str) -> dict[str, str]:
         """Return the nodes of the leading scheduler and controller manager, according to this node's API server."""
-        held = {
-            one["metadata"]["name"]: one["spec"].get("holderIdentity", "")
-            for one in self.apis[node].get(LEASES)["items"]
-        }
-        return {held.get(name, "").partition("_")[0] for name in ELECTED}
+        leases = {name: self.apis[node].get(f"{LEASES}/{name}") for name in ELECTED}
+        return {name: lease["spec"]["holderIdentity"].partition("_")[0] for name, lease in leases.items()}
 
     def refilled_caches(self, node: str) -> dict[str, int]:
         """Return the watch caches that this API server has initialized more than once, with their counts.
@@ -171,63 +166,30 @@ class ControlPlane:
         assert len(found) > 40, "does the metric have another name?"
         return {labels: int(count) for labels, count in found if int(count) > 1}
 
-    # --- Replacement for the kubelet ---
+    # --- Waiting ---
 
-    def container(self, node: str, name: str) -> Any:
-        """Return the container specification from a program's manifest."""
-        printed = self._shell(node, f"kubectl label --local -f {MANIFESTS}/{name}.yaml read=yes -o json").stdout
-        return json.loads(printed)["spec"]["containers"][0]
+    def wait(self, condition: Callable[[], object], what: str) -> None:
+        """Wait for a condition, and retry after errors of the API.
 
-    def run_manifests(self, *nodes: str, names: tuple[str, ...] = SERVERS) -> None:
-        """Stop the programs whose manifest was removed, and start the missing ones.
-
-        The first node's programs become the leaders, unless there are leaders already.
+        An API server has a connection to food for each resource, and each detects a lost node separately.
         """
-        nodes = nodes or tuple(self.nodes)
-        wanted = [(node, name) for node in nodes for name in (*SERVERS, "etcd") if self._has_manifest(node, name)]
-        for key in [key for key in self.processes if key[0] in nodes and key not in wanted]:
-            self._stop(key)
-        new = [key for key in wanted if key not in self.processes and key[1] in names]
-        for node, name in new:
-            if name == API_SERVER:
-                self.start(node, self.container(node, name)["command"])
-        for node, name in new:
-            self.wait(lambda node=node: self.apis[node].has("/readyz"), f"the API server of {node}")
-            if name in ELECTED:
-                self.start(node, self.container(node, name)["command"])
-            if name == ELECTED[-1]:
-                self.wait(lambda node=node: "" not in self.leaders(node), "a leading scheduler and controller manager")
 
-    def _has_manifest(self, node: str, name: str) -> bool:
-        return self.lab.path(node, f"{MANIFESTS}/{name}.yaml").is_file()
+        def holds() -> object:
+            with contextlib.suppress(Refused, *NO_ANSWER):
+                return condition()
+            return False
 
-    def start(self, node: str, argv: list[str]) -> None:
-        program = self.programs / argv[0] if argv[0] in SERVERS else shutil.which(argv[0])
-        with self.log(node, argv[0]).open("a") as log:
-            self.processes[node, argv[0]] = self.lab.popen(node, [str(program), *argv[1:]], stdout=log, stderr=log)
+        self.cluster.wait(holds, what, TIMEOUT_S)
 
-    def _stop(self, key: tuple[str, str]) -> None:
-        process = self.processes.pop(key)
-        process.kill()
-        process.wait()
+    def wait_ready(self) -> None:
+        """Wait until the API servers are ready, at both nodes and at the virtual IP."""
+        for name, api in self.apis.items():
+            self.wait(lambda api=api: api.has("/readyz"), f"the API server at {name}")
 
-    def power_off(self, *nodes: str) -> None:
-        self.lab.kill(*nodes)
-        for key in [key for key in self.processes if key[0] in nodes]:
-            self._stop(key)
-
-    def assert_running(self) -> None:
-        """Assert that no program has exited, which would need a restart by the kubelet."""
-        exited = [key for key, process in self.processes.items() if process.poll() is not None]
-        assert not exited, "\n".join([f"exited: {exited}", *self.log_tails(exited)])
-
-    def wait(self, condition: Any, what: str) -> float:
-        return self.cluster.wait(lambda: self.assert_running() or condition(), what, TIMEOUT_S)
-
-    def log(self, node: str, name: str) -> Path:
-        return self.cluster.directory / f"{node}-{name}.log"
-
-    def log_tails(self, keys: list[tuple[str, str]]) -> Iterator[str]:
-        for key in keys:
-            yield f"--- {self.log(*key)}"
-            yield from self.log(*key).read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
+    def diagnostics(self) -> Iterator[str]:
+        """Yield the pods and the end of each kubelet's log, for the report of a failed test."""
+        for node in self.cluster.on():
+            said = self._shell(node, "kubectl get nodes,pods,endpointslices -A -o wide --request-timeout=10s", False)
+            yield f"--- {node}\n{said.stdout}"
+            log = self.lab.path(node, "/var/log/kubelet.log")
+            yield from log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]

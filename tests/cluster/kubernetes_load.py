@@ -1,8 +1,9 @@
-"""Clients of the API servers, each in threads of its own: a writer of objects, a watcher, and a kubelet's probe."""
+"""Clients of Kubernetes, each in threads of its own: a writer of objects, a watcher, and a user of a Service."""
 
 from __future__ import annotations
 
 import contextlib
+import http.client
 import itertools
 import socket
 import threading
@@ -16,6 +17,11 @@ from support.kubernetes_api import NO_ANSWER, Api, Refused, named, versions
 EVERY_S = 0.25  # a writer starts another object, whether or not its earlier writes have finished
 OBJECTS_MAX = 200  # in flight per writer
 RETRY_S = 0.5
+SERVICE_CONNECT_S = 1.0  # the kernel accepts a connection, however busy the pod is
+SERVICE_REPLY_S = 20.0
+# The kernel remembers for two minutes which pod a failed connection went to. If it chose that source port again, a
+# new connection would go to the same dead pod, although the Service is correct.
+SOURCE_PORTS = itertools.cycle(range(20_000, 30_000))
 GONE = 410
 ABSENT = "absent"
 
@@ -147,10 +153,29 @@ class Watcher:
                 socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # below TLS, which the other thread is using
 
 
-@contextlib.contextmanager
-def stays_live(api: Api, probe: Any) -> Iterator[None]:
-    """Assert that a kubelet would not restart the API server during the body. `probe` is its livenessProbe."""
-    results: list[str] = []
-    with repeated(lambda: results.append("." if api.has(probe["httpGet"]["path"]) else "x"), probe["periodSeconds"]):
-        yield
-    assert "x" * probe["failureThreshold"] not in "".join(results)
+class ServiceUser:
+    """Asks the Service of the guide's Deployment for a pod's name, on a new connection each time."""
+
+    def __init__(self, address: str, new_socket: Callable[[], socket.socket]):
+        self.last_failure = 0.0  # the wall-clock time at which that request began
+        self._address, self._new_socket = address, new_socket
+
+    def running(self) -> contextlib.AbstractContextManager[None]:
+        return repeated(self.ask, EVERY_S)
+
+    def ask(self) -> str:
+        """Return the name of the pod that has answered, or "" if none has."""
+        began, connection = time.time(), http.client.HTTPConnection(self._address)
+        with self._new_socket() as connection.sock:
+            connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            connection.sock.bind(("", next(SOURCE_PORTS)))
+            try:
+                connection.sock.settimeout(SERVICE_CONNECT_S)
+                connection.sock.connect((self._address, connection.port))
+                connection.sock.settimeout(SERVICE_REPLY_S)
+                connection.request("GET", "/hostname")
+                with connection.getresponse() as response:
+                    return response.read().decode().strip()
+            except NO_ANSWER:
+                self.last_failure = began
+                return ""

@@ -24,6 +24,7 @@ SHUTDOWN_S = 60.0
 POLL_S = 0.02
 DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
 SYSRQ_TRIGGER = "/proc/sysrq-trigger"
+BOOT_SCRIPT = "/etc/food-lab.boot"  # if a test has installed it, it runs before the cluster starts
 ENVIRONMENT = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "LANG": "C.UTF-8",
@@ -181,6 +182,8 @@ def main() -> int:
         os.dup2(source, target)
     services: dict[int, str] = {}
     try:
+        if os.path.exists(BOOT_SCRIPT):
+            start([BOOT_SCRIPT]).wait()
         if spec["cluster"]:
             run_cluster(services)
         while True:

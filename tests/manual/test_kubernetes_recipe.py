@@ -10,15 +10,13 @@ import subprocess
 import pytest
 from support.paths import ROOT
 
+from food.foodctl.doctor.estimate.failover_time import Timeouts
 from food.gateway.listen.tls import context
 from food.guardian.parameters import resolve_parameters
 
 RECIPES = ROOT / "deploy" / "recipes"
 KUBEADM = (RECIPES / "kubeadm.yaml").read_text()
 NODES = "192.0.2.1", "192.0.2.2"
-# Corosync's default token and consensus, the delay of two-nodes.pcs.sh, and a slow fence device; then a request that
-# went to the lost node.
-PAUSE_S = 3 + 3.6 + 5 + 20 + 10
 
 
 def parameters():
@@ -90,7 +88,11 @@ def test_loopback_requires_certificate_and_progress_interval_is_set():
 
 
 @pytest.mark.parametrize("program", ["controllerManager", "scheduler"])
-def test_a_leader_outlasts_a_fencing(program):
+def test_the_timeouts_are_those_that_the_doctor_prints_for_the_usual_failover(program):
+    (failover_s,) = re.findall(r"failover_s=(\d+)", KUBEADM)
+    assert f"failover_s={failover_s}\n" in (ROOT / "deploy/handbook/guides/setup.md").read_text()
+    expected = Timeouts("food", int(failover_s), True).kubernetes
+    if program == "controllerManager":
+        expected["node-monitor-grace-period"] = expected["leader-elect-lease-duration"]
     (section,) = re.findall(rf"^{program}:\n((?: .*\n)+)", KUBEADM, re.M)
-    times = {name: int(seconds) for name, seconds in re.findall(r"leader-elect-([\w-]+), value: (\d+)s", section)}
-    assert times["lease-duration"] > times["renew-deadline"] > PAUSE_S
+    assert {name: int(seconds) for name, seconds in re.findall(r"name: (\S+), value: (\d+)s", section)} == expected

@@ -143,7 +143,8 @@ def _prepare(options: argparse.Namespace, client: Client, seen: ReplacementStatu
     warn("the cluster's leases, their keys, users and roles stay, and those of the file are left out")
     for prefix in options.without:
         warn(f"--without does not spare the cluster's keys: those with the prefix '{prefix}' are DELETED, too")
-    warn("requests fail meanwhile: stop Kubernetes' API servers, and prepare Patroni (handbook/guides/patroni.md)")
+    warn("requests fail meanwhile: if you run Patroni, prepare it first (handbook/guides/patroni.md)")
+    warn("if you run Kubernetes, stop its whole control plane first (handbook/guides/kubernetes.md)")
     if seen.prevents_downgrade:
         warn("this prevents a downgrade: food 0.4.0 and older cannot open the cluster's data afterwards")
     confirm(options, "Replace the keys?")
