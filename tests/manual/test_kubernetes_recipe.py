@@ -87,6 +87,12 @@ def test_loopback_requires_certificate_and_progress_interval_is_set():
     assert (parameters()["etcd_local"], parameters()["etcd_progress_s"]) == ("certificate", 5)
 
 
+def test_the_probe_sets_its_delay_with_update_both():
+    """Pacemaker 2.1.5 ignores --delay beside --update, so one slow response would move the virtual IP."""
+    (hook,) = re.findall(r"monitor_hook='(.*)'", (RECIPES / "kubernetes.pcs.sh").read_text())
+    assert {"--delay", "--update-both"} <= set(hook.split())
+
+
 @pytest.mark.parametrize("program", ["controllerManager", "scheduler"])
 def test_the_timeouts_are_those_that_the_doctor_prints_for_the_usual_failover(program):
     (failover_s,) = re.findall(r"failover_s=(\d+)", KUBEADM)
