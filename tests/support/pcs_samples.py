@@ -128,7 +128,7 @@ PLACEHOLDERS = {
     "debug-*": "debug-stop",
 }
 # For a variable after `NAME=`.
-VALUES = {"consensus": "600", "node": "n2", "pcmk_delay_base": "n1"}
+VALUES = {"consensus": "600", "monitor_hook": "200", "node": "n2", "pcmk_delay_base": "n1"}
 
 
 class Unclassified(Exception):
