@@ -201,6 +201,16 @@ def test_a_restart_of_food_cancels_no_watch(plane: ControlPlane) -> None:
 # --- Disruptions ---
 
 
+def test_the_address_stays_when_one_probe_of_its_api_server_fails(plane: ControlPlane) -> None:
+    (node,) = vip_holders(plane.cluster)
+    for signal, status in (("STOP", "000"), ("CONT", "200")):
+        plane.lab.signal(node, "^kube-apiserver ", signal)
+        query = ["attrd_updater", "--query", "--name=kubernetes-api"]
+        plane.wait(lambda: f'value="{status}"' in plane.lab.run(node, query).stdout, f"status {status}")  # noqa: B023  # called at once
+    plane.cluster.settle()
+    assert vip_holders(plane.cluster) == [node]
+
+
 def move(plane: ControlPlane, load: Load, node: str) -> None:
     move_primary(plane, plane.other(node))
 
