@@ -10,9 +10,11 @@ import json
 import os
 import re
 import shutil
+import tempfile
 import time
 from base64 import b64encode
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from cluster import kubelets
@@ -51,12 +53,16 @@ RESET, JOIN_AGAIN, DELETE_KEYS = steps("Reset a node")
 
 
 @pytest.fixture(scope="module")
-def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def pair() -> Iterator[Cluster]:
     """Provide two nodes that are ready for kubeadm. Assert afterwards that the machine's settings are unchanged."""
-    directory, settings = tmp_path_factory.mktemp("kubernetes"), kubelets.machine_settings()
-    programs = link_programs(directory / "bin")
-    with kubelets.own_cgroup() as cgroup, new_cluster("kubernetes", 2, directory, token_ms=TOKEN_MS) as cluster:
-        kubelets.install(cluster.lab, programs, cgroup)
+    settings = kubelets.machine_settings()
+    with (
+        # `foodctl restore --replace` refuses to save the current keys in /tmp.
+        tempfile.TemporaryDirectory(prefix="food-", dir="/var/tmp") as directory,
+        kubelets.own_cgroup() as cgroup,
+        new_cluster("kubernetes", 2, Path(directory), token_ms=TOKEN_MS) as cluster,
+    ):
+        kubelets.install(cluster.lab, link_programs(cluster.directory / "bin"), cgroup)
         yield cluster
     assert kubelets.machine_settings() == settings
 
