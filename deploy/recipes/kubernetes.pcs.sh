@@ -13,6 +13,6 @@ pcs resource update food etcd_port=2379 etcd_local=certificate etcd_cert=/etc/fo
 # The API servers' address. Omit the rest of this file if you have a load balancer for them.
 # kubernetes-probe stores the HTTP status of each node's API server in the node attribute kubernetes-api. The address
 # prefers a node with status 200. The delay keeps it from moving when both API servers briefly wait for food.
-pcs resource create kubernetes-probe ocf:heartbeat:anything binfile=/bin/sleep cmdline_options=infinity monitor_hook='attrd_updater --name kubernetes-api --delay 10 --update-both $(curl -sk --noproxy localhost -m 3 -o /dev/null -w %{http_code} https://localhost:6443/readyz)' op monitor interval=5s clone
-pcs resource create kubernetes-ip ocf:heartbeat:IPaddr2 ip=192.0.2.100 meta resource-stickiness=100
+pcs resource create kubernetes-probe ocf:heartbeat:anything binfile=/bin/sleep cmdline_options=infinity monitor_hook='attrd_updater --name kubernetes-api --delay 10 --update-both $(curl -sk --noproxy localhost -m 3 -o /dev/null -w %{http_code} https://localhost:6443/readyz)' op monitor interval=5s clone &&
+pcs resource create kubernetes-ip ocf:heartbeat:IPaddr2 ip=192.0.2.100 meta resource-stickiness=100 &&
 cibadmin --create --scope constraints --xml-text '<rsc_location id="kubernetes-ip-ready" rsc="kubernetes-ip"><rule id="kubernetes-ip-ready-rule" score="1000"><expression id="kubernetes-api-ready" attribute="kubernetes-api" operation="eq" value="200"/></rule></rsc_location>' && crm_resource --wait
