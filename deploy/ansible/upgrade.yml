@@ -18,7 +18,7 @@
       ansible.builtin.command: foodctl --id food --output json status
       register: food_damage
       changed_when: false
-      failed_when: false
+      failed_when: false  # the wait below reports a cluster that does not answer
 
     - name: Refuse to rely on hardware that may be failing
       when: food_damage.stdout is search('"damage_found"')

@@ -103,6 +103,7 @@ def read_cluster(timeout_s: float | None = None) -> Facts:
     corosync = parse_cmap(run("corosync-cmapctl", "quorum.", "nodelist.", *CMAP_PREFIXES, timeout_s=timeout_s))
     facts = Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
     if lost := [node for node in facts.nodes if instances.awaits_fencing(cib, node)]:
+        # Without the history, no node counts as being fenced, so the advice includes the remedy.
         with suppress(Unavailable, ElementTree.ParseError):
             history = run("stonith_admin", "--history=*", "--verbose", "--output-as=xml", timeout_s=timeout_s)
             events = [*ElementTree.fromstring(history).iter("fence_event")]
