@@ -86,7 +86,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
     cluster = next((value for value in values if isinstance(value, Cluster)), None)
     if report.failed and cluster:
         with contextlib.suppress(LabError):  # after a failed teardown the lab may be gone
-            report.sections.append(("cluster state at the failure", "\n".join(cluster.diagnostics())))
+            report.sections.append(("cluster state at the failure", "\n".join(cluster.lab.diagnostics())))
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m looks at the markers

@@ -28,7 +28,7 @@ from food.conditions.catalog import Code
 
 CLONE = f"{RESOURCE}-clone"
 AGENT = "/usr/lib/ocf/resource.d/food/food"
-PACEMAKER_LOG = "/var/log/pacemaker/pacemaker.log"
+PACEMAKER_LOG = layout.PACEMAKER_LOG
 FOOD_LOG = f"/var/log/food/{RESOURCE}.log"
 DATA = f"/var/lib/food/{RESOURCE}"
 PACEMAKER = "^(pacemakerd|/usr/lib(exec)?/pacemaker/)"  # matches all of its daemons
@@ -36,7 +36,6 @@ MONITOR_INTERVALS = "10s", "11s"  # of the promoted instance and of the others, 
 FIRST_ACKS = 10
 RATE = 5  # requests per client and second; at 10, the load costs as much CPU time as the idle cluster
 WAIT_S = 120.0  # Pacemaker itself may wait for an action's timeout and a cluster-delay of 60 s
-LOG_LINES_SHOWN = 40
 REPORTED = "Simulated failure"  # Pacemaker's fixed exit reason for crm_resource --fail
 THROTTLE_LINES = 2_000  # of Pacemaker's log: one or two minutes of a failover
 _STAMP = re.compile(
@@ -107,12 +106,7 @@ def new_cluster(name: str, nodes: int, directory: Path, **options: Any) -> Itera
     with Lab(f"{name}-{os.getpid()}", nodes, install=True, install_cache=_install_cache(), **options) as lab:
         cluster = Cluster(lab)
         cluster.directory = directory
-        try:
-            yield cluster
-        except Exception as error:  # the logs are gone by the time that pytest reports the failure
-            with contextlib.suppress(LabError):
-                error.add_note("\n".join(cluster.diagnostics()))
-            raise
+        yield cluster
 
 
 class Cluster(Operator):
@@ -474,19 +468,6 @@ class Cluster(Operator):
         paths = [self.lab.path(node, PACEMAKER_LOG) for node in self.lab.nodes]
         recent = [line for path in paths for line in path.read_text(errors="replace").splitlines()[-THROTTLE_LINES:]]
         return any("High CPU load detected" in line for line in recent)
-
-    def diagnostics(self) -> Iterator[str]:
-        """Yield crm_mon's output and the end of every node's logs, for the report of a failed test."""
-        on = self.on()
-        yield self.lab.run(on[0], ["crm_mon", "-A1"], check=False).stdout if on else "all nodes are off"
-        for node in self.lab.nodes:
-            for path in sorted(self.lab.path(node, "/var/log/food").glob("*.log")):
-                yield f"--- {node}: {path}"
-                yield from path.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
-            path = self.lab.path(node, PACEMAKER_LOG)
-            lines = path.read_text(errors="replace").splitlines() if path.exists() else []
-            yield f"--- {node}: {path}, without info lines"
-            yield from [line for line in lines if "info:" not in line][-LOG_LINES_SHOWN:]
 
 
 def assert_clean(*loads: Load) -> Verdict:

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 import xml.etree.ElementTree as ElementTree
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -32,6 +32,7 @@ POLL_SLEEP_FACTOR, POLL_SLEEP_S_MAX = 3, 0.4
 PROGRESS_EVERY_S = 5.0
 REQUEST_TIMEOUT_S = 120.0
 DOWN_TIMEOUT_S = 30.0
+LOG_LINES_SHOWN = 40
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
 
 
@@ -113,7 +114,25 @@ class Lab:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.down()
+        try:
+            if isinstance(error, Exception):  # the logs are gone by the time that the error is reported
+                with contextlib.suppress(LabError):  # the error may be that the lab has stopped
+                    error.add_note("\n".join(self.diagnostics()))
+        finally:
+            self.down()
+
+    def diagnostics(self) -> Iterator[str]:
+        """Yield crm_mon's output and the end of every node's logs, for the report of a failed test."""
+        on = [node for node in self.nodes if self.on(node)]
+        yield self.run(on[0], ["crm_mon", "-A1"], check=False).stdout if on else "all nodes are off"
+        for node in self.nodes:
+            for path in sorted(self.path(node, "/var/log/food").glob("*.log")):
+                yield f"--- {node}: {path}"
+                yield from path.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
+            path = self.path(node, layout.PACEMAKER_LOG)
+            lines = path.read_text(errors="replace").splitlines() if path.exists() else []
+            yield f"--- {node}: {path}, without info lines"
+            yield from [line for line in lines if "info:" not in line][-LOG_LINES_SHOWN:]
 
     @property
     def nodes(self) -> list[str]:

@@ -33,6 +33,7 @@ MAX_NODES = 7
 SUBNETS = "10.77.0", "10.78.0"  # one for each of Corosync's links; the client's host has only the first one
 PREFIX_LENGTH = 24
 CLIENT_ADDRESS = f"{SUBNETS[0]}.254"
+PACEMAKER_LOG = "/var/log/pacemaker/pacemaker.log"
 # Directories of a node's disk and where the node sees them.
 PERSISTENT = {
     "log": "/var/log",
