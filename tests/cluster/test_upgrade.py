@@ -15,7 +15,7 @@ from cluster.playbooks import NEWEST, Ansible
 from cluster.upgrading import build_package, daemons, install, restart, speed_up_apt, upgrade_command, versions
 from lab import Lab
 from support import bundle, wheel
-from support.gateways import ETCDCTL_ENVIRONMENT
+from support.gateways import COMMAND_TIMEOUT, ETCDCTL_ENVIRONMENT
 from support.marks import only_long, only_release
 from support.older_versions import checkout
 from support.paths import ROOT
@@ -56,7 +56,8 @@ class EtcdClients:
         self._asking, self._ended = threading.Lock(), threading.Event()
 
     def etcdctl(self, node, *words):
-        return self.cluster.lab.run(node, ["etcdctl", *words], env=ETCDCTL_ENVIRONMENT, timeout_s=120).stdout
+        argv = ["etcdctl", COMMAND_TIMEOUT, *words]
+        return self.cluster.lab.run(node, argv, env=ETCDCTL_ENVIRONMENT, timeout_s=120).stdout
 
     def curl(self, node, path, **fields):
         body = {name: base64.b64encode(value.encode()).decode() for name, value in fields.items()}

@@ -19,8 +19,9 @@ from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 PORT = 23_791
-# etcdctl times out after 2 and 5 s by default. It rejects a flag that is also set here.
-ETCDCTL_ENVIRONMENT = {"ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "60s", "ETCDCTL_COMMAND_TIMEOUT": "60s"}
+# etcdctl times out after 2 and 5 s by default. It rejects a flag that is also set in the environment.
+ETCDCTL_ENVIRONMENT = {"ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "60s"}
+COMMAND_TIMEOUT = "--command-timeout=60s"  # a flag, because `put` sets its deadline before it reads the environment
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 
@@ -31,9 +32,9 @@ def etcd_program(name: str) -> str | None:
 
 def etcdctl(*words: object, fails: bool = False, typed: str = "", **options: Any) -> str:
     """Run etcdctl with the `options` of subprocess.run. Return its output, or its errors if it `fails` as it must."""
-    argv, environment = [etcd_program("etcdctl"), *map(str, words)], os.environ | ETCDCTL_ENVIRONMENT
+    argv = [etcd_program("etcdctl"), COMMAND_TIMEOUT, *map(str, words)]
     options |= {"capture_output": True, "text": True, "errors": "replace", "timeout": 3 * HANG_TIMEOUT_S}
-    done = subprocess.run(argv, env=environment, input=typed, **options)
+    done = subprocess.run(argv, env=os.environ | ETCDCTL_ENVIRONMENT, input=typed, **options)
     assert bool(done.returncode) == fails, done.stdout + done.stderr
     return done.stderr if fails else done.stdout
 

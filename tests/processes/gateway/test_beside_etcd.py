@@ -18,7 +18,7 @@ from tempfile import TemporaryFile
 from processes.gateway import real_etcd
 from support.certificates import issue
 from support.daemons import serving
-from support.gateways import ETCDCTL_ENVIRONMENT, Gateway, etcd_program, gateway_of, tls_options
+from support.gateways import COMMAND_TIMEOUT, ETCDCTL_ENVIRONMENT, Gateway, etcd_program, gateway_of, tls_options
 from support.marks import only_long, only_release
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
@@ -265,6 +265,7 @@ class Side:
         words = words.replace("CLIENT", "--cacert=ca.pem --cert=client.pem --key=client.key")
         argv = [
             etcd_program("etcdctl"),
+            COMMAND_TIMEOUT,
             f"--endpoints={where}",
             *re.findall(r'""|\S+', words.replace("LEASE", self.lease)),
         ]
@@ -274,7 +275,7 @@ class Side:
             process = subprocess.Popen(
                 argv, text=True, env=os.environ | ETCDCTL_ENVIRONMENT, cwd=self.certificates, **files
             )
-            if argv[2] in ("watch", "elect") and command != COMPACTED:
+            if argv[3] in ("watch", "elect") and command != COMPACTED:
                 eventually(command, lambda: os.fstat(out.fileno()).st_size or process.poll() is not None)
                 time.sleep(WATCH_S)
                 process.terminate()

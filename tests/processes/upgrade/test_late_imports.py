@@ -1,12 +1,10 @@
 """Tests that a running gateway survives an upgrade, which replaces its files."""
 
-import os
 import shutil
 import socket
-import subprocess
 
 from support.daemons import Cluster
-from support.gateways import ETCDCTL_ENVIRONMENT, Gateway
+from support.gateways import Gateway, etcdctl
 from support.marks import only_long
 from support.older_versions import install, source_tree
 from support.paths import ROOT
@@ -42,8 +40,7 @@ def test_the_released_gateway_that_imports_late_serves_after_its_files_are_repla
             eventually("a healthy gateway", gateway.ready)
             shutil.rmtree(tmp_path / "food")
             shutil.copytree(ROOT / "food", tmp_path / "food")
-            argv = ["etcdctl", f"--endpoints={gateway.endpoint}", "put", "lamp", "on"]
-            assert subprocess.check_output(argv, env=os.environ | ETCDCTL_ENVIRONMENT) == b"OK\n"
+            assert etcdctl(f"--endpoints={gateway.endpoint}", "put", "lamp", "on") == "OK\n"
             assert gateway.process.poll() is None and gateway.call("kv/range", key=b"lamp")["count"] == "1"
         finally:
             gateway.close()
