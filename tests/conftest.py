@@ -7,12 +7,8 @@ import.
 from __future__ import annotations
 
 import gc
-import importlib
 import os
-import pkgutil
-import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -59,31 +55,14 @@ def pytest_report_header() -> str:
     return f"FOOD_SEED={SEED}"
 
 
-@contextmanager
-def coverage_paused() -> Iterator[None]:
-    """Pause coverage.py if it measures the core. The core is imported first, so that its top-level code counts."""
-    coverage = sys.modules["coverage"].Coverage.current() if "coverage" in sys.modules else None
-    if coverage is None or coverage.get_option("run:source") != ["food.core"]:
-        yield
-        return
-    for module in pkgutil.walk_packages(importlib.import_module("food.core").__path__, "food.core."):
-        importlib.import_module(module.name)
-    coverage.stop()
-    try:
-        yield
-    finally:
-        coverage.start()
-
-
 @pytest.hookimpl(hookwrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """Collect without tracing and garbage collection, which slow down the rewriting of assertions.
+    """Collect without garbage collection, which slows down the rewriting of assertions.
 
     The modules and test items stay until the end, so later garbage collections need not scan them.
     """
     gc.disable()
-    with coverage_paused():
-        yield
+    yield
     gc.collect()
     gc.freeze()
     gc.enable()

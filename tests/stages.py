@@ -50,7 +50,7 @@ def cluster(name: str, markers: str) -> Stage:
 
 STYLE = Stage("style", commands=("ruff check .", "ruff format --check .", "mypy"))
 QUICK = Stage("quick", "tests/unit tests/simulator tests/manual tests/compatibility -m 'quick and not not_quick'")
-CORE = Stage("core", "tests/unit/core", ("coverage report",), is_covered=True)
+CORE = Stage("core", "tests/unit/core", is_covered=True)
 UNIT = Stage("unit", "tests/unit --ignore=tests/unit/core tests/manual tests/harness tests/compatibility")
 SIMULATOR = Stage("simulator", "tests/model tests/simulator tests/scores")
 PROCESSES = Stage("processes", "tests/faults tests/processes --ignore=tests/processes/install", has_own_network=True)
@@ -95,7 +95,7 @@ def commands(stage: Stage, depth: str, records: Path) -> list[list[str]]:
         *shlex.split(stage.arguments),
     ]
     if stage.is_covered:  # coverage needs all its tests in one run
-        return [[PYTHON, "-m", "coverage", "run", *pytest], *found]
+        return [[PYTHON, "-m", "slipcover", "--dont-wrap-pytest", *pytest], *found]
     python = str(PYTHON_IN_NAMESPACE) if stage.has_own_network and os.geteuid() == 0 else PYTHON
     return [[python, *pytest, f"--records={records / stage.name}"], *found]
 
