@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from cluster.operations import DATA, Cluster, assert_clean, new_cluster
 from cluster.pairs import wait_served
+from cluster.upgrading import install, versions
+from lab import witness
 from support.marks import only_long
+from support.older_versions import checkout
 from support.paths import ROOT
 
 from food.conditions.catalog import Code
@@ -70,10 +74,13 @@ def test_deleted_keys_are_restored_and_no_other_changes(pair: Cluster) -> None:
     assert values(pair) == ["later", "saved", "later"]
 
 
-def test_backup_is_restored_into_new_stores_and_the_old_ones_are_kept(pair: Cluster) -> None:
-    back_up_and_change(pair)
-    for step in steps("restore.md", "Restore into an older version")[2:]:
-        type_step(pair, step)
+def restore_into_new_stores(pair: Cluster, installer: Path | None = None) -> None:
+    *_, stop, move, start = steps("restore.md", "Restore into an older version")
+    type_step(pair, stop)
+    type_step(pair, move)
+    for node in pair.hosts if installer else ():
+        install(pair, node, str(installer))
+    type_step(pair, start)
     for node in pair.hosts:
         pair.wait_state(node, Code.ALL_STORES_LOST)
     *_, bootstrap, restore, _ = steps("restore.md", "Restore after all disks are lost")
@@ -81,6 +88,11 @@ def test_backup_is_restored_into_new_stores_and_the_old_ones_are_kept(pair: Clus
     pair.wait_primary_not()
     type_step(pair, restore)
     assert values(pair) == ["saved", "saved", ""]
+
+
+def test_backup_is_restored_into_new_stores_and_the_old_ones_are_kept(pair: Cluster) -> None:
+    back_up_and_change(pair)
+    restore_into_new_stores(pair)
     assert any("3 keys" in pair.sh(node, f"food salvage {DATA}.old {HOME}/old.backup") for node in pair.hosts)
 
 
@@ -101,3 +113,27 @@ def test_data_directory_is_moved_but_never_into_an_earlier_copy(pair: Cluster) -
     assert_clean(load)
     pair.settle()
     assert all(pair.runs_with(node, "data_dir") == MOVED for node in pair.hosts)
+
+
+def test_a_pair_with_a_witness_is_restored_into_new_stores_and_then_into_0_5_0(readable_path: Path) -> None:
+    with new_cluster("restored-witness", 2, readable_path) as pair:
+        witness.start(pair.lab)
+        witness.add_cluster(pair.lab, "lost")
+        pair.foodctl("setup", "--yes", code=0)
+        pair.foodctl("setup", "--yes", f"witness={witness.FILE}", "fenced_leases=/service/", code=0)
+        back_up_and_change(pair)
+        restore_into_new_stores(pair)
+        pair.wait_state("n1", Code.WITNESS_RECORD_LOST)
+        pair.foodctl("check", code=1)
+        witness.add_cluster(pair.lab, "restored")
+        pair.foodctl("setup", "--yes", f"witness={witness.FILE}", code=0)
+        pair.foodctl("check", code=0)
+
+        back_up_and_change(pair)
+        type_step(pair, steps("restore.md", "Restore into an older version")[1], "y\n")
+        older = checkout("745054f3", readable_path / "older")
+        for node in pair.hosts:
+            pair.sh(node, f"rm -r {DATA}.old")
+        restore_into_new_stores(pair, installer=older / "deploy/install")
+        pair.wait(lambda: pair.foodctl("check").code == 0, "a good check")
+        assert all(version.startswith("0.5.0") for version in versions(pair).values())
