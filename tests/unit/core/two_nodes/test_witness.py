@@ -3,6 +3,7 @@
 import pytest
 from simulator.scripted import paired
 from simulator.witness import witnessed_pair
+from support.marks import only_long
 
 from food.conditions.catalog import Code
 from food.core.failover.promotion_score import Blocked
@@ -180,7 +181,7 @@ def test_a_failed_call_names_its_cause():
     assert witness.problem() == Code.WITNESS_UNREACHABLE(node="n1", detail="credentials refused")
 
 
-@pytest.mark.parametrize(("stopped", "survivor"), [("n1", "n2"), ("n2", "n1")])
+@pytest.mark.parametrize(("stopped", "survivor"), [("n1", "n2"), pytest.param("n2", "n1", marks=only_long)])
 def test_a_clean_stop_needs_no_witness_and_ends_the_right_to_claim(stopped, survivor):
     sim = witnessed_pair()
     sim.cut_from_witness = {"n1", "n2"}
@@ -194,7 +195,8 @@ def test_a_clean_stop_needs_no_witness_and_ends_the_right_to_claim(stopped, surv
 
 
 @pytest.mark.parametrize(
-    ("first", "second", "is_reachable"), [("n1", "n2", True), ("n2", "n1", True), ("n2", "n1", False)]
+    ("first", "second", "is_reachable"),
+    [pytest.param("n1", "n2", True, marks=only_long), ("n2", "n1", True), ("n2", "n1", False)],
 )
 def test_after_a_clean_stop_of_both_a_node_can_start_alone(first, second, is_reachable):
     """If the witness was unreachable at the time, only the node that stopped last can."""
@@ -316,7 +318,7 @@ def test_only_a_pair_with_a_witness_calls_it_and_raises_the_log_version():
     assert unpack_members(pack_members(with_witness)) == with_witness
 
 
-@pytest.mark.parametrize("how", ["silent", "stopped"])
+@pytest.mark.parametrize("how", ["silent", pytest.param("stopped", marks=only_long)])
 def test_a_node_does_not_renounce_to_a_dead_peer(how):
     sim = witnessed_pair()
     sim.cut_from_witness = {"n1", "n2"}
@@ -394,7 +396,7 @@ def test_a_sole_member_can_drop_its_witness():
     assert not sim.invariants.members.witness and sim.replica("n1").witness.problem() is None
 
 
-@pytest.mark.parametrize("field", ["number", "commit"])
+@pytest.mark.parametrize("field", [pytest.param("number", marks=only_long), "commit"])
 def test_a_record_that_is_ahead_of_both_members_is_reported_until_the_witness_is_replaced(field):
     """Both disks were restored, or a clone of the cluster uses the same file. Starting the peer would not help."""
     sim = witnessed_pair()
