@@ -228,3 +228,20 @@ def test_a_device_that_cannot_start_is_reported(cluster, spare, is_fatal):
     else:
         found = cluster.setup("--yes", code=REFUSED).json()["findings"]
     assert [(one["level"], one["name"]) for one in found] == [(WARNING if spare else DANGER, "fence-device-failed")] * 2
+
+
+@only_long
+def test_setup_follows_the_doctors_advice_where_a_change_of_the_device_would_unfence(cluster):
+    """The doctor prints no command here. n2 has no first level, so only the device's delay can decide a race."""
+    root = new_cib({fence_delays.PRIORITY_DELAY: "5s"}, {"pcmk_delay_base": "n1:1s"}, {"priority": "1"})
+    add_pairs(root.find(".//primitive"), "meta_attributes", {"provides": "unfencing"})
+    levels = SubElement(root.find("configuration"), "fencing-topology")
+    SubElement(levels, "fencing-level", id="second", index="2", target="n2", devices=DEVICE)
+    cluster.load(root)
+    cluster.skip_simulations()
+    cluster.setup("--yes", "--fence-s=3")
+    assert delays(cluster) == (8, [(4, 4), (0, 0)]) and doctor(cluster) == []
+    cluster.sh(f"crm_resource --resource {DEVICE} --set-parameter pcmk_delay_base --parameter-value n1:1s")
+    assert [(one.name, one.command) for one in doctor(cluster)] == [("no-fencing-delay", "")]
+    cluster.setup("--yes", "--fence-s=3")
+    assert doctor(cluster) == []
