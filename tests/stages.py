@@ -95,6 +95,7 @@ def commands(stage: Stage, depth: str, records: Path) -> list[list[str]]:
         *shlex.split(stage.arguments),
     ]
     if stage.is_covered:  # coverage needs all its tests in one run
+        # Without this option, SlipCover patches private functions of pytest, only to measure the tests themselves.
         return [[PYTHON, "-m", "slipcover", "--dont-wrap-pytest", *pytest], *found]
     python = str(PYTHON_IN_NAMESPACE) if stage.has_own_network and os.geteuid() == 0 else PYTHON
     return [[python, *pytest, f"--records={records / stage.name}"], *found]

@@ -29,7 +29,7 @@ REVERSED = "pcs constraint colocation add other with Promoted food-clone"
 # What an operator types where the doctor has only words.
 BY_HAND = {
     "only kdump in the levels": "pcs stonith level add 2 n1 fencing",
-    # The doctor recommends `foodctl setup`, which needs a cluster. This is what it sets.
+    # The doctor recommends `foodctl setup`, which needs a cluster. These are its delays for a fast device.
     "a fabric agent as a level for a pattern": "pcs stonith update fencing pcmk_delay_base=n1:4s; "
     "pcs property set priority-fencing-delay=8s",
     "method=cycle by default": "pcs stonith update gce method=onoff --force",

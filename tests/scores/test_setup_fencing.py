@@ -231,8 +231,8 @@ def test_a_device_that_cannot_start_is_reported(cluster, spare, is_fatal):
 
 
 @only_long
-def test_setup_follows_the_doctors_advice_where_a_change_of_the_device_would_unfence(cluster):
-    """The doctor prints no command here. n2 has no first level, so only the device's delay can decide a race."""
+def test_setup_decides_the_fence_race_in_a_cluster_with_unfencing(cluster):
+    """The doctor recommends setup here. n2 has no first level, so only the device's delay can decide a race."""
     root = new_cib({fence_delays.PRIORITY_DELAY: "5s"}, {"pcmk_delay_base": "n1:1s"}, {"priority": "1"})
     add_pairs(root.find(".//primitive"), "meta_attributes", {"provides": "unfencing"})
     levels = SubElement(root.find("configuration"), "fencing-topology")
