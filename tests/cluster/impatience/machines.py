@@ -22,11 +22,14 @@ def new_name(node: str) -> str:
 
 
 def configure_fencing(lab: Lab) -> None:
-    """Let the fence device know the nodes by both names, and break a fence race, so that the doctor says "safe"."""
+    """Let the fence device know the nodes by both names, and decide a fence race, so that the doctor has no warning.
+
+    The delay is the device's own, because the rounds create the resource anew, without a priority.
+    """
     parameters = {
         "pcmk_host_list": " ".join([*lab.nodes, *map(new_name, lab.nodes)]),
         "pcmk_host_map": ";".join(f"{new_name(node)}:{node}" for node in lab.nodes),
-        "pcmk_delay_base": f"n1:1s;{new_name('n1')}:1s",
+        "pcmk_delay_base": f"n1:2s;{new_name('n1')}:2s",
     }
     lab.run(lab.nodes[0], ["pcs", "stonith", "update", FENCE_DEVICE, *map("=".join, parameters.items())])
 
