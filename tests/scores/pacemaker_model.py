@@ -233,7 +233,7 @@ class PacemakerModel:
 
     def settle(self) -> list[str]:
         """Run until food and Pacemaker are both idle, and return Pacemaker's transitions as text."""
-        quiet_ms, planned_state, monitored = 0, b"", False
+        quiet_ms, planned_state, monitored = 0, None, False
         first = len(self.transitions)
         for _ in range(ROUNDS_MAX):
             state = self.scheduler.fingerprint()

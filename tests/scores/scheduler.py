@@ -163,9 +163,9 @@ class Scheduler:
 
     # --- Scheduling ---
 
-    def fingerprint(self) -> bytes:
+    def fingerprint(self) -> list[object]:
         """Return a value that changes whenever the scheduler's input does."""
-        return ET.tostring(self.root) + "\n".join(self.injected).encode()
+        return [*((element.tag, element.items(), len(element)) for element in self.root.iter()), *self.injected]
 
     def plan(self) -> Plan:
         """Plan the next transition, and apply it to the saved CIB."""
