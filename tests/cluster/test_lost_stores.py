@@ -36,6 +36,7 @@ def noted(cluster: Cluster) -> None:
     cluster.wait(lambda: all("true" in note.read_text() for note in notes), "the notes of the founding")
 
 
+@only_long
 def test_both_data_directories_are_renamed_and_moved_back(settled_pair: Cluster) -> None:
     cluster = settled_pair
     noted(cluster)

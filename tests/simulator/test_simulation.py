@@ -119,7 +119,7 @@ def test_simulate_command_prints_a_summary(arguments: tuple[str, ...]) -> None:
     assert int(found[1]) == 2 or arguments[0] == "--minutes"
 
 
-@pytest.mark.parametrize("name", DEFECT_SEEDS)
+@pytest.mark.parametrize("name", list(DEFECT_SEEDS)[:: size(8, 1, 1)])
 def test_recorded_seed_exposes_its_defect(name: str) -> None:
     """If a change has altered the runs, `simulate --defects` finds new seeds."""
     recorded = DEFECT_SEEDS[name]

@@ -56,6 +56,7 @@ def wiped(node: Node) -> str:
     return store
 
 
+@only_long
 def test_a_lost_disk_is_replaced_under_load(cluster: Cluster) -> None:
     n1, n2, n3 = cluster
     with cluster.load() as load:

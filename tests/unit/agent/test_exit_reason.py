@@ -9,7 +9,7 @@ import sqlite3
 from pathlib import Path
 
 import pytest
-from support.long import SEED
+from support.long import SEED, size
 
 from agent import command_line
 from agent.exit_reason import (
@@ -90,7 +90,7 @@ def test_abandoning_the_store_is_never_the_only_remedy_shown_and_has_a_warning(m
 
 def test_any_text_fits_and_keeps_its_remedy():
     rng = random.Random(SEED)
-    for _ in range(2000):
+    for _ in range(size(300, 2000, 2000)):
         words = ["".join(rng.choices("ab/é…😀", k=rng.choice((1, 5, 20, 200)))) for _ in range(rng.randrange(1, 30))]
         remedy = " ".join(["fix"] * rng.randrange(1, 20))
         text = f"{' '.join(words)}: {remedy}{rng.choice(('', ' (a (nested) detail)', '. Or, give up'))}"

@@ -8,6 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from support.long import size
 from unit.guardian.guardians import Guardians
 
 from food.core.failover.promotion_score import SCORE_ELIGIBLE, SCORE_IN_SYNC, SCORE_PRIMARY
@@ -139,7 +140,7 @@ def test_an_isolated_primary_yields_only_to_a_peer_that_is_not_stalled(watchdog_
 
 @pytest.mark.parametrize("overview", ["maintenance", "promoted"])
 @pytest.mark.parametrize("banned", ["n2", "n7"])
-@pytest.mark.parametrize("score", [None, -1, 9, 10, 99, 100])
+@pytest.mark.parametrize("score", size([9, 10], *[[None, -1, 9, 10, 99, 100]] * 2))
 def test_a_stalled_and_an_isolated_primary_judge_their_peer_alike(overview, banned, score):
     text = (Path(__file__).parent / "cib" / f"overview-{overview}.xml").read_text()
     stalled, isolated = Guardians(2).run(BEGIN_S), Guardians(2).run(BEGIN_S)
