@@ -17,6 +17,7 @@ import mmap
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 from zlib import crc32
 
 import msgpack
@@ -83,9 +84,8 @@ def check_log(directory: Path, cursor: int | None) -> int | None:
     with _checkpointed(directory) as db:
         if "log" not in db.tables():  # a new store, before its first checkpoint
             return None
-        query = "SELECT first, last, data, sum FROM log WHERE first <= ? ORDER BY first DESC"
         size, newer_first = 0, None
-        for first, last, data, stored_sum in db.execute(query, cursor or NUMBER_MAX):
+        for first, last, data, stored_sum in _rows_downward(db, "log", "first, last, data, sum", cursor):
             verify(first, data, stored_sum, f"log entries {first} to {last}")
             row = msgpack.unpackb(data)
             runs = row[1] if type(row[0]) is int else row
@@ -103,9 +103,8 @@ def check_segments(directory: Path, cursor: int | None) -> int | None:
     with _checkpointed(directory) as db:
         if "segments" not in db.tables():
             return None
-        query = "SELECT number, data, sum FROM segments WHERE number <= ? ORDER BY number DESC"
         size, newer_number = 0, None
-        for number, data, stored_sum in db.execute(query, cursor or NUMBER_MAX):
+        for number, data, stored_sum in _rows_downward(db, "segments", "number, data, sum", cursor):
             verify(number, data, stored_sum, f"segment {number} of the state")
             if newer_number not in (None, number + 1):
                 raise ValueError(f"segment {number + 1} of the state is missing")
@@ -114,6 +113,19 @@ def check_segments(directory: Path, cursor: int | None) -> int | None:
                 return int(number)
             newer_number = number
     return None
+
+
+def _rows_downward(db: Database, table: str, columns: str, cursor: int | None) -> Iterator[Any]:
+    """Yield rows by their first column, from `cursor` downward. Raise ValueError if a search for a row misses it.
+
+    No checksum covers the keys in SQLite's interior pages. A damaged one hides a row from searches and deletions, and
+    can make a step begin above its cursor, so that the check would never end.
+    """
+    key, highest = columns.partition(",")[0], cursor or NUMBER_MAX
+    for row in db.execute(f"SELECT {columns} FROM {table} WHERE {key} <= ? ORDER BY {key} DESC", highest):
+        if row[0] > highest or not db.execute(f"SELECT 1 FROM {table} WHERE {key} = ?", row[0]).fetchone():
+            raise ValueError(f"the search tree of table {table} is damaged near row {row[0]}")
+        yield row
 
 
 def check_tables(directory: Path, cursor: None, applied: int, last_index: int, segments: list[int]) -> None:

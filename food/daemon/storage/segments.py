@@ -188,8 +188,10 @@ class Segments:
             self.keys_damaged_in_memory = sorted(key for key in superseded_keys if _is_damaged(key, current))
             if self.keys_damaged_in_memory:
                 break
+            if not self._db.execute(f"DELETE FROM {self._table} WHERE number = ?", number).rowcount:
+                self.disk_damage = f"segment {number} of the state cannot be deleted: the search tree is damaged"
+                break
             kept += current_rows
-            self._db.execute(f"DELETE FROM {self._table} WHERE number = ?", number)
             self._first_segment_number = number + 1
             self.stored_bytes -= len(data)
             if not current_rows and drop_budget_bytes > 0:

@@ -6,6 +6,8 @@ import errno
 import json
 import os
 import shutil
+import sqlite3
+import struct
 from contextlib import closing, suppress
 from random import Random
 
@@ -16,14 +18,16 @@ from support.scrubbed_node import ScrubbedNode
 from support.stores import entries_of, reopen
 
 from food import salvage
+from food.core.raft.replica_state import FLUSH_MS
 from food.daemon.scrub.disk_scrubber import BEFORE_RESTART, BEFORE_STOP
-from food.daemon.storage import checks, store
+from food.daemon.storage import checks, segments, store
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.mending import MendedStore
 from food.daemon.storage.rewrite import Rewrite
 from food.scrubber import run_check
 
 VALUES = {b"key %d" % number: b"the value of %d." % number * (1 + number % 5 * 70) for number in range(12)}
+INTERIOR_TABLE_PAGE = 5  # in SQLite's file format
 
 
 @pytest.fixture
@@ -41,9 +45,10 @@ def node(tmp_path):
 
 def damage_found(directory, names, expected):
     for name in names:
-        reply = {"cursor": None}
-        while (reply := run_check(directory, name, reply["cursor"], *expected * (name == "tables"))).get("cursor"):
-            pass
+        cursors = [None]
+        while (reply := run_check(directory, name, cursors[-1], *expected * (name == "tables"))).get("cursor"):
+            assert reply["cursor"] not in cursors, f"the check {name!r} never ends"
+            cursors.append(reply["cursor"])
         assert "error" not in reply, reply
         if "damage" in reply:
             return reply["damage"]
@@ -85,6 +90,54 @@ def test_every_flip_that_a_start_would_suffer_from_is_found(node, tmp_path, monk
             harmful += 1
             assert found, f"bit {bit} (byte {bit // 8 % 4096} of page {bit // 8 // 4096 + 1}) was not found"
     assert harmful
+
+
+def interior_key_offsets(path, table):
+    """Return the file offsets of the keys in a table's root page, which direct SQLite's searches."""
+    with closing(sqlite3.connect(f"file:{path}?immutable=1", uri=True)) as db:
+        (number,) = db.execute("SELECT rootpage FROM sqlite_master WHERE name = ?", (table,)).fetchone()
+    start, data = 4096 * (number - 1), path.read_bytes()
+    kind, count = struct.unpack_from(">B2xH", data, start)
+    assert kind == INTERIOR_TABLE_PAGE
+    return [start + cell + 4 for cell in struct.unpack_from(f">{count}H", data, start + 12)]  # after a page number
+
+
+def every_row_can_be_searched(path, table):
+    with closing(sqlite3.connect(f"file:{path}?immutable=1", uri=True)) as db:
+        numbers = db.execute(f"SELECT rowid FROM {table}").fetchall()
+        return all(db.execute(f"SELECT 1 FROM {table} WHERE rowid = ?", number).fetchone() for number in numbers)
+
+
+@pytest.mark.parametrize("table", ["log", "segments"])
+def test_a_damaged_search_tree_is_found_and_no_check_runs_forever(node, monkeypatch, table):
+    monkeypatch.setattr(checks, "STEP_BYTES", 1)
+    node.store.close()
+    path, outcomes = node.store.path, set()
+    for offset in interior_key_offsets(path, table):
+        for bit in range(8 * offset + size(5, 0, 0), 8 * offset + 8):
+            flip_at(path, bit)
+            is_intact = every_row_can_be_searched(path, table)
+            assert bool(damage_found(path.parent, [table], [])) != is_intact, bit
+            for cursor in range(1, 20):  # as if the bit had flipped in the middle of a pass
+                assert (run_check(path.parent, table, cursor).get("cursor") or 0) < cursor, bit
+            outcomes.add(is_intact)
+            flip_at(path, bit)
+    assert False in outcomes
+
+
+def test_a_segment_that_the_sweep_cannot_delete_causes_a_repair(node, tmp_path, monkeypatch):
+    damaged = node.store.database
+    flip_at(damaged.path, 8 * interior_key_offsets(damaged.path, "segments")[0] + 7)  # from 1 to 0
+    damaged.empty_cache()
+    with monkeypatch.context() as sweeping:
+        sweeping.setattr(segments, "STORED_MAX", 0)
+        sweeping.setattr(segments, "SLACK_BYTES", 0)
+        node.write("put", b"new", b"value")
+        node.iterate(FLUSH_MS)
+    node.run_until(lambda: node.store.database is not damaged)
+    assert "segment 1 of the state cannot be deleted" in str(node.errors)
+    node.store.close()
+    assert {key: row.value for key, row in reopen(tmp_path).state.rows.items()} == VALUES | {b"new": b"value"}
 
 
 def test_the_device_is_read_and_not_the_cache(node, tmp_path, monkeypatch):
