@@ -42,6 +42,7 @@ IPMI_PARAMETERS = "".join(
 SAMPLE_RESOURCES = """<resources>
   <primitive id="ipmi" class="stonith" type="fence_ipmilan"/>
   <primitive id="food-vip" class="ocf" provider="heartbeat" type="IPaddr2"/>
+  <primitive id="kubernetes-ip" class="ocf" provider="heartbeat" type="IPaddr2"/>
   <primitive id="plain" class="ocf" provider="pacemaker" type="Stateful">
     <operations><op id="plain-start" name="start" interval="0s" timeout="20s"/></operations>
   </primitive>
