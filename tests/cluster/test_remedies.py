@@ -26,6 +26,7 @@ class Mistake(NamedTuple):
     disturbs: bool = False  # the mistake itself stops or moves food, so the remedy must start or move it
     keeps: str = ""  # a text in the configuration that the remedy must not remove
     case: str = ""  # the case of misconfigurations.xml that has the result of `typed`
+    uncovers: str = ""  # a second finding, which shows only once the first has ended
 
 
 def like(case: str, **fields) -> Mistake:
@@ -100,7 +101,7 @@ MISTAKES = {
     "promoted-max": like("nobody may be promoted", disturbs=True),
     "stop-all-resources": like("all resources are stopped", disturbs=True),
     "a plain clone": like("a plain clone", disturbs=True),
-    "no resource": like("no food", disturbs=True),
+    "no resource": like("no food", disturbs=True, uncovers="no-fencing-delay"),  # the priority is deleted, too
 }
 
 
@@ -113,17 +114,17 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> CibFiles:
 def test_command_ends_its_finding_and_disturbs_nothing(files: CibFiles, name: str) -> None:
     mistake, healthy = MISTAKES[name], files.after_recipes(2)
     broken = as_recorded(healthy, mistake.case) if mistake.case else files.run(healthy, mistake.typed)
-    facts = examine(broken, members=MEMBERS)
+    facts, names = examine(broken, members=MEMBERS), (mistake.finding, mistake.uncovers)
     has_two_forms = findings(facts, has_pcs=True) != findings(facts, has_pcs=False)
     for has_pcs in (True, False) if has_two_forms else (False,):
         cibs, found = [healthy, broken], findings(facts, has_pcs)
         for _ in range(ROUNDS_MAX):
-            finding = next((one for one in found if one.name == mistake.finding), None)
+            finding = next((one for one in found if one.name in names), None)
             assert finding, found
             assert finding.command and (has_pcs or "pcs " not in finding.command), finding.line()
             cibs.append(files.run(cibs[-1], filled_in(finding.command)))
             found = findings(examine(cibs[-1], members=MEMBERS), has_pcs)
-            if all(one.name != mistake.finding for one in found):
+            if all(one.name not in names for one in found):
                 break
         assert found == []
         assert mistake.keeps in cibs[-1]
