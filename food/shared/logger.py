@@ -96,7 +96,8 @@ class Logger:
         return b"<%d>food[%d]: %s" % (FACILITY_DAEMON * 8 + priority, os.getpid(), line)
 
     def _write(self, level: str, line: bytes) -> None:
-        stamp = time.strftime("%Y-%m-%dT%H:%M:%S") + f".{int(time.time() * 1000) % 1000:03d}"
+        seconds, ms = divmod(time.time_ns() // 1_000_000, 1000)  # strftime's own clock lags by a kernel tick
+        stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(seconds)) + f".{ms:03d}"
         self._output(f"{stamp} food[{os.getpid()}] {level}: ".encode() + line + b"\n")
 
     def _output(self, line: bytes) -> None:

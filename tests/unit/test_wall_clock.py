@@ -26,7 +26,8 @@ def test_wall_clock_time_decides_nothing() -> None:
             names = [alias.name for alias in part.names] if isinstance(part, ast.Import | ast.ImportFrom) else []
             assert "datetime" not in names or path.name in ("node_state.py", "report.py", *in_backups, *in_doctor)
     assert found == {
-        ("logger.py", "time.time"),
+        ("logger.py", "time.time_ns"),
+        ("logger.py", "time.localtime"),
         ("logger.py", "time.strftime"),
         ("daemon.py", "time.strftime"),
         ("record.py", "time.time"),  # how long a warning of damaged data lasts across a restart

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 from pathlib import Path
 
@@ -21,6 +22,16 @@ def test_without_a_log_service_lines_go_to_a_file(monkeypatch: pytest.MonkeyPatc
     os.close(log._file)
     (line,) = (tmp_path / "food.log").read_text().splitlines()
     assert line.endswith(" notice: food daemon: two lines \\x1b[31m")
+
+
+def test_seconds_and_milliseconds_come_from_one_reading_of_the_clock(monkeypatch, tmp_path):
+    monkeypatch.setattr(logger, "LOG_DIRECTORY", str(tmp_path))
+    monkeypatch.setattr(logger, "sockets", list)
+    monkeypatch.setattr(logger.time, "time_ns", lambda: 1_000_000_000_001_000_000)
+    log = Logger("food", "daemon")
+    log.warning("now")
+    os.close(log._file)
+    assert re.match(r"2001-09-0.T..:..:40\.001 ", (tmp_path / "food.log").read_text())
 
 
 def test_a_full_socket_drops_lines_instead_of_waiting(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
