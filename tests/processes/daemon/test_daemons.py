@@ -116,6 +116,8 @@ def test_moves_and_kills_at_random_instants_lose_nothing(cluster: Cluster) -> No
                 time.sleep(dice.uniform(0.0, 0.3))
             for node in dead:
                 node.start()
+            for node in dead:  # like Pacemaker, wait for the starts: a promotion without a majority would fail
+                assert node.request("monitor")["rc"] == 0
             if len(dead) > 1:
                 primary = promote_best(cluster)
         load.stop_and_check()
