@@ -118,9 +118,9 @@ def test_command_ends_its_finding_and_disturbs_nothing(files: CibFiles, name: st
     has_two_forms = findings(facts, has_pcs=True) != findings(facts, has_pcs=False)
     for has_pcs in (True, False) if has_two_forms else (False,):
         cibs, found = [healthy, broken], findings(facts, has_pcs)
+        assert any(one.name == mistake.finding for one in found), found
         for _ in range(ROUNDS_MAX):
-            finding = next((one for one in found if one.name in names), None)
-            assert finding, found
+            finding = next(one for one in found if one.name in names)
             assert finding.command and (has_pcs or "pcs " not in finding.command), finding.line()
             cibs.append(files.run(cibs[-1], filled_in(finding.command)))
             found = findings(examine(cibs[-1], members=MEMBERS), has_pcs)

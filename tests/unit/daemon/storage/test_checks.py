@@ -102,7 +102,7 @@ def interior_key_offsets(path, table):
     return [start + cell + 4 for cell in struct.unpack_from(f">{count}H", data, start + 12)]  # after a page number
 
 
-def every_row_can_be_searched(path, table):
+def every_row_is_found_by_key(path, table):
     with closing(sqlite3.connect(f"file:{path}?immutable=1", uri=True)) as db:
         numbers = db.execute(f"SELECT rowid FROM {table}").fetchall()
         return all(db.execute(f"SELECT 1 FROM {table} WHERE rowid = ?", number).fetchone() for number in numbers)
@@ -112,17 +112,17 @@ def every_row_can_be_searched(path, table):
 def test_a_damaged_search_tree_is_found_and_no_check_runs_forever(node, monkeypatch, table):
     monkeypatch.setattr(checks, "STEP_BYTES", 1)
     node.store.close()
-    path, outcomes = node.store.path, set()
+    path, harmful = node.store.path, 0
     for offset in interior_key_offsets(path, table):
         for bit in range(8 * offset + size(5, 0, 0), 8 * offset + 8):
             flip_at(path, bit)
-            is_intact = every_row_can_be_searched(path, table)
+            is_intact = every_row_is_found_by_key(path, table)
             assert bool(damage_found(path.parent, [table], [])) != is_intact, bit
             for cursor in range(1, 20):  # as if the bit had flipped in the middle of a pass
                 assert (run_check(path.parent, table, cursor).get("cursor") or 0) < cursor, bit
-            outcomes.add(is_intact)
+            harmful += not is_intact
             flip_at(path, bit)
-    assert False in outcomes
+    assert harmful
 
 
 def test_a_segment_that_the_sweep_cannot_delete_causes_a_repair(node, tmp_path, monkeypatch):
