@@ -252,6 +252,8 @@ class FencedLeases(Simulation):
         if entry.kind != Kind.COMMAND or entry not in self.early_revokes or model.replacing:
             return
         (lease,) = _arguments(entry)
+        if lease not in model.leases:  # a client's own revoke was still unapplied when the primary appended this one
+            return
         keys = [key for key, row in model.rows.items() if row.lease == lease]
         must(all(boot.is_off for boot in self.told.pop(lease, ())), HOLDERS_ARE_OFF, entry.index)
         must(lease in self.renewals_sent, WAS_RENEWED, entry.index)

@@ -183,6 +183,17 @@ def test_a_lease_stays_while_an_unapplied_entry_names_it():
     assert sim.status(request) == 0 and 7 in state(sim).leases
 
 
+def test_a_lease_stays_while_unapplied_entries_revoke_its_id_and_grant_it_again():
+    sim = pair_with_lease()
+    sim.node("n2").crash()
+    sim.run(1_000, "n1")
+    submit(sim, REMOTE, "revoke", 7)
+    request = submit(sim, REMOTE, "grant", 7, TTL_MS)
+    sim.show_terminated("n1", "n2")
+    sim.run(300, "n1")
+    assert sim.status(request) == 0 and 7 in state(sim).leases
+
+
 def test_a_lease_stays_while_an_unapplied_entry_keeps_it_on_a_key_that_was_just_attached():
     sim = pair_with_lease()
     submit(sim, OWN, "txn", [], put(b"s/more"), [])
