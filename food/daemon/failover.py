@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
 from food.core.raft import quorum
-from food.core.raft.membership import IN_SYNC_ENTRIES
 from food.core.raft.messages import Member, MemberList
 from food.core.raft.peers import Peer
 from food.core.roles.primary import Primary
@@ -90,7 +89,7 @@ class FailoverAssessment:
             return self._silence_blocker(node)
         if member.store in replica.peers.not_voting:
             return Code.BLOCKED_DIVERGED(node=node)
-        if not peer.reply.matched and self._primary.lag_entries(member.store) > IN_SYNC_ENTRIES:
+        if not peer.reply.matched and self._primary.is_far_behind(member.store):
             return Code.BLOCKED_CATCHING_UP(node=node)
         return None
 

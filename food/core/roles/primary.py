@@ -475,12 +475,21 @@ class Primary:
     def is_isolated(self, now_ms: int) -> bool:
         return now_ms - self.quorum_contact_ms(now_ms) > self._local.environment.isolation_ms
 
+    @property
+    def in_sync_index(self) -> int:
+        """The log index that a backup must have reached to count as in sync.
+
+        With large writes, a backup can lag by few entries, and still need a snapshot because they were compacted.
+        """
+        log = self._local.log
+        return max(log.last.index - IN_SYNC_ENTRIES, log.base.index)
+
     def in_sync(self, since_ms: int) -> list[str]:
         """Return the store IDs of the voters that are in sync, including this node.
 
-        A backup is in sync if it sent an Ack after `since_ms` and lags by at most IN_SYNC_ENTRIES.
+        A backup is in sync if it sent an Ack after `since_ms` and has reached `in_sync_index`.
         """
-        matched_min = self._local.log.last.index - IN_SYNC_ENTRIES
+        matched_min = self.in_sync_index
         last_ack_ms, matched = self._last_ack_ms, self._matched
         return [
             store
@@ -488,6 +497,10 @@ class Primary:
             if store == self._local.store
             or (last_ack_ms.get(store, since_ms) > since_ms and matched.get(store, -1) >= matched_min)
         ]
+
+    def is_far_behind(self, store: str) -> bool:
+        """Return whether the backup with this store ID has acknowledged no entry, or is below `in_sync_index`."""
+        return self.matched(store) < max(1, self.in_sync_index)
 
     def matched(self, store: str) -> int:
         return self._matched.get(store, 0)

@@ -10,7 +10,6 @@ from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
 from food.conditions.catalog import Code, Condition
 from food.core.environment import Environment
-from food.core.raft.membership import IN_SYNC_ENTRIES
 from food.daemon.failover import failover_blockers
 
 
@@ -88,7 +87,7 @@ def test_a_member_whose_state_differs_does_not_count() -> None:
 def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
     sim = bootstrapped(3)
     replica = sim.node("n1").running
-    monkeypatch.setattr(replica.primary, "lag_entries", lambda store: IN_SYNC_ENTRIES + 1)
+    monkeypatch.setattr(replica.primary, "is_far_behind", lambda store: True)
     assert blocked(sim) == {}, "under load, every backup lacks some batches"
     peer = replica.peers.known["n3.1"]
     replica.peers.known["n3.1"] = peer._replace(reply=peer.reply._replace(matched=False))

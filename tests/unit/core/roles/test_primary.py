@@ -386,6 +386,19 @@ def test_in_sync_are_those_heard_recently_that_lack_only_the_newest_entries(
     assert led.primary.in_sync(1_001) == ["a", "b"]
 
 
+def test_a_backup_that_lacks_compacted_entries_is_not_in_sync_however_few_they_are(led: Led) -> None:
+    led.ack("b", 3, now_ms=1)
+    led.ack("c", 2, now_ms=1)
+    led.local.log.compact(2)
+    assert led.primary.in_sync(0) == ["a", "b", "c"] and not led.primary.is_far_behind("c")
+    led.local.log.compact(3)
+    assert led.primary.in_sync(0) == ["a", "b"] and led.primary.is_far_behind("c")
+
+
+def test_a_backup_that_has_acknowledged_nothing_is_far_behind(led: Led) -> None:
+    assert led.primary.is_far_behind("c") and not led.primary.is_far_behind("b")
+
+
 def test_when_a_majority_was_last_heard() -> None:
     led = Led("abcde")
     led.ack("b", 0, now_ms=100)
