@@ -54,6 +54,7 @@ class Endpoint:
 
     def __init__(self, endpoint: str, token: str = ""):
         self.endpoint, self.token = endpoint, token
+        self.timeout_s = HANG_TIMEOUT_S
 
     def ready(self) -> bool:
         with contextlib.suppress(OSError, http.client.HTTPException):
@@ -96,7 +97,7 @@ class Endpoint:
 
     @contextlib.contextmanager
     def _response(self, verb: str, path: str, body: str | None) -> Iterator[http.client.HTTPResponse]:
-        with contextlib.closing(http.client.HTTPConnection(self.endpoint, timeout=HANG_TIMEOUT_S)) as connection:
+        with contextlib.closing(http.client.HTTPConnection(self.endpoint, timeout=self.timeout_s)) as connection:
             connection.request(verb, path, body, {"Authorization": self.token} if self.token else {})
             with connection.getresponse() as response:
                 yield response

@@ -48,7 +48,8 @@ class Writers:
         food.txn(then=[Put(f"{batch:07}/{n:03}", self.value) for n in range(self.keys)])
 
     def run(self):
-        with client(self.cluster) as food:
+        # Large writes may be delayed for as long as a node loads its snapshot.
+        with client(self.cluster, timeout_s=FILLING_S) as food:
             while not self.ending:
                 with self._lock:
                     eventually("the pause ends", lambda: self.begun != self.pause_at or self.ending, FILLING_S)

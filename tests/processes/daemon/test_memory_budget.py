@@ -80,6 +80,8 @@ def capped(memory_mib, nodes=3, backups_may_exit=False):
     program = limited(memory_mib, "food.gateway")
     with serving(nodes, PORT, limited(memory_mib)) as cluster, gateways_of(cluster, program=program) as by_node:
         gateways = [*by_node.values()]
+        for gateway in gateways:  # a range may cover the whole store
+            gateway.timeout_s = HANG_TIMEOUT_S * memory_mib / 256
         try:
             with backups_recovering(cluster) if backups_may_exit else nullcontext():
                 yield cluster, gateways
