@@ -207,12 +207,13 @@ def use_blocking_client(endpoints, random, check):
     with Client(endpoints, timeout_s=HANG_TIMEOUT_S) as food, food.lease() as lease:
         for operation in random.sample(OPERATIONS, len(OPERATIONS)):
             food.timeout_s = random.choice(TIMEOUTS_S)
-            with suppress(FoodError), ExitStack() as stack:
+            with suppress(FoodError):
                 result = operation(food, lease)
                 if hasattr(result, "__next__"):
                     next(result)
                 elif hasattr(result, "__enter__"):
-                    stack.enter_context(result)
+                    with result:  # an ExitStack would make a reference cycle if the exit raises
+                        pass
             result = None
         food.timeout_s = HANG_TIMEOUT_S
         check()
