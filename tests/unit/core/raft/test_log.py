@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from food.core.raft.log import ENTRY_BYTES, Log, pack_members, unpack_members
+from food.core.raft.log import ENTRY_BYTES, Log, pack_members, pack_version, unpack_members, unpack_version
 from food.core.raft.messages import START, Entry, Epoch, Kind, Member, MemberList, Position
 
 ONE, TWO = Epoch(1, "a"), Epoch(2, "b")
@@ -235,6 +235,24 @@ def test_a_malformed_membership_of_two_members_is_refused(
 ) -> None:
     with pytest.raises(ValueError, match="malformed membership entry"):
         unpack_members(msgpack.packb([number, "cluster", [["n1", "a"]], away, replaces]))
+
+
+def test_packing_preserves_the_witness() -> None:
+    members = MemberList(3, "cluster", (Member("n1", "a"),), witness="w")
+    assert unpack_members(pack_members(members)) == members
+
+
+@pytest.mark.parametrize("witnesses", [["w", "x"], [7]])
+def test_a_membership_names_at_most_one_witness_by_its_id(witnesses: list[object]) -> None:
+    with pytest.raises(ValueError, match="malformed membership entry"):
+        unpack_members(msgpack.packb([3, "cluster", [["n1", "a"]], [], [], *witnesses]))
+
+
+def test_a_log_version_is_a_decimal_number_of_at_most_nine_digits() -> None:
+    assert unpack_version(pack_version(999_999_999)) == 999_999_999
+    for data in (b"", b"-1", b" 1", pack_version(1_000_000_000)):
+        with pytest.raises(ValueError, match="malformed format version entry"):
+            unpack_version(data)
 
 
 def test_a_log_begins_with_the_membership_of_its_compacted_part() -> None:
