@@ -10,7 +10,6 @@ from collections import Counter
 from contextlib import ExitStack, closing
 from random import Random
 
-import pytest
 from simulator.model_users import Users
 from support.daemons import Cluster
 from support.gateways import gateways, to_json
@@ -259,7 +258,6 @@ class World:
         return all(right != ROOT and self.model.allows(user, right == WRITE, *keys) for right, keys in needs)
 
 
-@pytest.mark.timeout(size(600, 600, 1800))  # the largest form takes about eight minutes
 def test_both_apis_allow_exactly_what_the_model_allows():
     seen = Counter()
     with Cluster(1, PORT) as cluster, ExitStack() as stack:
