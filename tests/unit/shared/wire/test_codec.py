@@ -67,7 +67,7 @@ def test_a_malformed_frame_is_refused_with_a_reason(frame: bytes) -> None:
     assert unpack(pack(["fine"]), 100) == ["fine"], "a refused frame leaves nothing behind"
 
 
-@pytest.mark.parametrize("value", [2**64, {1, 2}, object(), "\ud800"], ids=repr)
+@pytest.mark.parametrize("value", [2**64, {1, 2}, object(), "\ud800"], ids=lambda value: type(value).__name__)
 def test_a_value_that_msgpack_cannot_carry_is_refused_with_a_reason(value: Any) -> None:
     with pytest.raises(InvalidFrame, match="msgpack"):
         pack(value)
