@@ -100,6 +100,11 @@ class FakeCli:
             lines += [f"nodelist.node.{number}.ring0_addr (str) = {address}\n"]
         write_atomically(self.directory / "nodelist", "".join(lines))
 
+    def list_resources(self, *names: str) -> None:
+        """Make cibadmin report these food resources."""
+        cib = "".join(f'<primitive class="ocf" id="{name}" provider="food" type="food"/>' for name in names)
+        (self.directory / "output.cibadmin").write_text(f"<resources>{cib}</resources>")
+
     def make_n2_promotable(self) -> dict[str, object]:
         """Give n2 a score, and return the packet in which a daemon reports n2 as its only peer."""
         write_atomically(self.directory / "score.n2", "100\n")

@@ -69,11 +69,7 @@ class Machine(RealNode):
             "from food.guardian import guardian; from food.guardian.startup import validation\n"
             f"guardian.location_file = validation.location_file = lambda name, _: f'{self.records}/{{name}}.place'",
         )
-        self.configure("food")
-
-    def configure(self, *resources: str) -> None:
-        cib = "".join(f'<primitive class="ocf" id="{name}" provider="food" type="food"/>' for name in resources)
-        (self.cli.directory / "output.cibadmin").write_text(f"<resources>{cib}</resources>")
+        self.cli.list_resources("food")
 
     def put_store(self, source: Path, name: str, age_s: float) -> Path:
         directory = Path(shutil.copytree(source, self.disk / name))
@@ -194,14 +190,14 @@ def test_second_clone_bootstraps_beside_a_store_that_is_in_use(machine: Machine,
     for name in {"first", *resources}:
         machine.record(name, directory, founded=True)
     machine.record("never_bootstrapped", machine.put_store(stores("empty"), "unused", 100), founded=False)
-    machine.configure("food", *resources)
+    machine.cli.list_resources("food", *resources)
     assert not machine.start() and not machine.served()
 
 
 @only_long
 def test_instance_that_starts_before_the_rename_does_not_bootstrap(machine: Machine, stores) -> None:
     machine.record("renamed", machine.put_store(stores("ours"), "old", 100), founded=True)
-    machine.configure("renamed")
+    machine.cli.list_resources("renamed")
     assert machine.start()
     assert Code.parse(machine.report()["self"]["why_code"]) is Code.ORPHANED_STORE
 

@@ -128,12 +128,10 @@ class Node:
             mount(path, options)
             stack.callback(subprocess.run, ["umount", "-nl", path], check=True)
         shutil.rmtree("/etc/food", ignore_errors=True)
-        # A clone does not bootstrap beside the store of a resource that the CIB lacks.
-        resources = "".join(f'<primitive class="ocf" id="{clone}" provider="food" type="food"/>' for clone in clones)
         for number, clone in enumerate(clones):
             node = stack.enter_context(closing(RealNode(Path(tempfile.mkdtemp(dir=SCRATCH)))))
             node.run_dir = Path("/run/food", clone)
-            (node.cli.directory / "output.cibadmin").write_text(f"<resources>{resources}</resources>")
+            node.cli.list_resources(*clones)  # a clone does not bootstrap beside the store of an unlisted one
             node.set_constants({"startup.start_check.EVERY_S": 0.05})
             node.set_daemon_constants(DAEMON_CONSTANTS)
             node.environment |= {

@@ -84,10 +84,14 @@ def test_a_member_whose_state_differs_does_not_count() -> None:
     assert blocked(sim)["n1"] == Code.BLOCKED_DIVERGED(node="n2").text
 
 
-def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_that_lacks_compacted_entries_does_not_count() -> None:
     sim = bootstrapped(3)
     replica = sim.node("n1").running
-    monkeypatch.setattr(replica.primary, "is_far_behind", lambda store: True)
+    sim.propose("n1", b"v")
+    sim.run(300)
+    replica.local.log.compact(replica.local.commit)
+    replica.primary._matched["n3.1"] = matched = replica.local.commit - 1
+    assert matched > 0
     assert blocked(sim) == {}, "under load, every backup lacks some batches"
     peer = replica.peers.known["n3.1"]
     replica.peers.known["n3.1"] = peer._replace(reply=peer.reply._replace(matched=False))
