@@ -311,7 +311,9 @@ class Replica:
         if not primary or not primary.serving or primary.draining:
             return self._refuse_request(request)
         responsive = [peer.member for peer in self.peers.recent(now_ms, RESPONSIVE_MS).values()]
-        members = next_membership(change, self.local, responsive, primary.lag_entries)
+        stores = (member.store for member in responsive)
+        far_behind = {store: primary.lag_entries(store) for store in stores if primary.is_far_behind(store)}
+        members = next_membership(change, self.local, responsive, far_behind)
         if isinstance(members, Result):
             return self.local.outbox.reply(request, members)
         if refusal := self.quota.check_new_member(change):

@@ -7,7 +7,7 @@ which delays writes, but a majority of the new membership must always be respons
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from food.conditions import advice
@@ -18,7 +18,6 @@ from food.core.raft.replica_state import ReplicaState
 from food.core.state.machine import Result
 
 RESPONSIVE_MS = 1_500  # a node is responsive if it replied to a poll this recently
-IN_SYNC_ENTRIES = 1_000  # the most lag that counts as caught up: under load, every backup is some batches behind
 
 
 class MembershipChange(NamedTuple):
@@ -43,12 +42,12 @@ def parse(body: list[Any]) -> MembershipChange | None:
 
 
 def next_membership(
-    change: MembershipChange, local: ReplicaState, responsive: Collection[Member], lag_entries: Callable[[str], int]
+    change: MembershipChange, local: ReplicaState, responsive: Collection[Member], far_behind: Mapping[str, int]
 ) -> MemberList | Result:
     """Return the membership that `change` produces, or a Result if there is nothing to append.
 
     The Result is a refusal, or a success if the change was already made. `responsive` holds the responsive peers.
-    `lag_entries` maps a store ID to that node's lag in entries.
+    `far_behind` maps the store ID of each of them that has not caught up to its lag in entries.
     """
     current = local.log.members
     assert current is not None, "a primary's log has a membership"
@@ -73,7 +72,7 @@ def next_membership(
     proposed = current.with_members(members, change.member.node)
     return (
         _check_pair_responsive(current, responsive_stores)
-        or _check_committable(change, proposed, responsive_stores, lag_entries)
+        or _check_committable(change, proposed, responsive_stores, far_behind)
         or proposed
     )
 
@@ -117,7 +116,7 @@ def _check_committable(
     change: MembershipChange,
     proposed: MemberList,
     responsive_stores: Collection[str],
-    lag_entries: Callable[[str], int],
+    far_behind: Mapping[str, int],
 ) -> Result | None:
     """Return a refusal if the new membership lacks a responsive, caught-up majority, else None.
 
@@ -131,9 +130,8 @@ def _check_committable(
         return _refuse(
             f"no answer from {names}: a member list {preposition} {change.member.node} would lack a majority"
         )
-    lags = {member: lag_entries(member.store) for member in proposed.members if member.store in responsive_stores}
-    lagging = {member: lag for member, lag in lags.items() if lag > IN_SYNC_ENTRIES}
-    caught_up = [member.store for member in lags if member not in lagging]
+    lagging = {member: far_behind[member.store] for member in proposed.members if member.store in far_behind}
+    caught_up = [store for store in proposed.stores if store in responsive_stores and store not in far_behind]
     if change.op == "add" and change.member in lagging:
         return _refuse_lagging({change.member: lagging[change.member]}, advice.NEW_MEMBER_LAGS)
     if not change.force and not quorum.has_majority(proposed.stores, caught_up):

@@ -18,7 +18,6 @@ import msgpack
 from food.conditions import advice
 from food.conditions.refusals import Reason
 from food.core.raft.log import pack_members, pack_version
-from food.core.raft.membership import IN_SYNC_ENTRIES
 from food.core.raft.messages import COMMAND, Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
 from food.core.raft.replica_state import ReplicaState
 from food.core.requests import restore_guard
@@ -47,6 +46,7 @@ from food.shared.wire.unpack import new
 HEARTBEAT_MS = 100
 APPEND_BYTES_MAX = 512 * 1024
 PENDING_MAX = 20_000
+IN_SYNC_ENTRIES = 1_000  # the most lag that counts as caught up: under load, every backup is some batches behind
 READ_MS_MAX = 2_000  # or `isolation_ms`, which an operator raises for slow members
 AUTH_OPS_NEEDING_KEYS = ("enable", "load", "add_key")  # auth commands that require encryption keys
 BEGIN_IMPORT_OPS = (imports.BEGIN, replacement.BEGIN)
@@ -510,12 +510,9 @@ class Primary:
         return self._last_ack_ms.get(store, self._started_ms)
 
     def has_caught_up(self, member: Member, index: int) -> bool:
-        """Return whether `member` has acknowledged entry `index` and lags by at most IN_SYNC_ENTRIES."""
-        return self._matched.get(member.store, 0) >= index and self.lag_entries(member.store) <= IN_SYNC_ENTRIES
+        """Return whether `member` has acknowledged entry `index` and is not far behind."""
+        return self.matched(member.store) >= index and not self.is_far_behind(member.store)
 
     def lag_entries(self, store: str) -> int:
-        """Return an upper bound on the number of log entries that the node with this store ID lacks."""
-        last, matched = self._local.log.last.index, self._matched.get(store, 0)
-        if store == self._local.store:
-            return 0
-        return last - matched if matched else last + IN_SYNC_ENTRIES  # without an Ack, never count as in sync
+        """Return an upper bound on the number of log entries that the backup with this store ID lacks."""
+        return self._local.log.last.index - self.matched(store)

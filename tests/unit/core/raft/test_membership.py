@@ -9,9 +9,9 @@ from simulator.scripted import ScriptedSimulation
 from unit.core.clusters import bootstrapped
 
 from food.conditions.catalog import Code
-from food.core.raft import membership as members
 from food.core.raft.membership import MembershipChange, parse
 from food.core.raft.messages import Ack, Member, MemberList
+from food.core.roles import primary
 from food.shared.wire.codec import pack, unpack
 
 STORES = ("n1.1", "n2.1", "n3.1")
@@ -234,14 +234,28 @@ def test_a_store_that_counts_under_its_nodes_former_name_is_not_added() -> None:
     assert "foodctl member remove n3" in refusal(sim, "add n9")
 
 
-def test_a_learner_that_is_behind_is_not_added_even_by_force(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(members, "IN_SYNC_ENTRIES", 2)
+@pytest.fixture(params=["many entries", "compacted entries"])
+def leave_n3_behind(request, monkeypatch):
+    """Provide a function that commits four writes without n3, which then lacks too many entries, or compacted ones."""
+
+    def write(sim):
+        for number in range(4):
+            sim.propose("n1", b"%d" % number)
+            sim.flow("n1", "n2")
+        if request.param == "many entries":
+            monkeypatch.setattr(primary, "IN_SYNC_ENTRIES", 2)
+        else:
+            sim.replica("n1").local.discard_applied_log()
+            sim.run(100, "n1", "n2")
+
+    return write
+
+
+def test_a_learner_that_is_behind_is_not_added_even_by_force(leave_n3_behind) -> None:
     sim = settled()
     sim.command("n1", "remove", "n3.1")
     sim.run(500)
-    for number in range(4):
-        sim.propose("n1", b"%d" % number)
-        sim.flow("n1", "n2")
+    leave_n3_behind(sim)
     asked = sim.command("n1", "add", "n3.1", force=True)
     result = sim.result(asked)
     assert result and (result.status, result.value["behind"]) == ("behind", 4) and "--force" not in result.value["text"]
@@ -263,12 +277,9 @@ def test_a_learner_that_has_acknowledged_nothing_is_not_added() -> None:
     assert listed(sim) == ("n1.1", "n3.1")
 
 
-def test_change_that_depends_on_lagging_members_needs_force(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(members, "IN_SYNC_ENTRIES", 2)
+def test_change_that_depends_on_lagging_members_needs_force(leave_n3_behind) -> None:
     sim = settled()
-    for number in range(4):
-        sim.propose("n1", b"%d" % number)
-        sim.flow("n1", "n2")
+    leave_n3_behind(sim)
     result = sim.result(sim.command("n1", "remove", "n2.1"))
     assert result and result.status == "behind" and result.value["behind"] == 4
     assert "n3" in result.value["text"] and "--force" in result.value["text"]

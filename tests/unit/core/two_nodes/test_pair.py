@@ -115,6 +115,24 @@ def test_node_rejoins_only_once_pacemaker_shows_its_process() -> None:
     assert members(sim, "n1") == (["n1", "n2"], ()), "some processes are never shown"
 
 
+def test_node_that_needs_a_snapshot_rejoins_only_after_it_has_received_it() -> None:
+    sim = paired()
+    sim.power_off("n2", "n1")
+    sim.start("n2")
+    sim.run(2_000)  # n2 acknowledges the membership that excludes it
+    sim.propose("n1", b"compacted")
+    sim.run(100, "n1")
+    sim.replica("n1").local.discard_applied_log()
+    sim.run(100, "n1")
+    sim.show_running("n1", "n2")
+    sim.run(100, "n1")
+    sim.propose("n1", b"does not wait")
+    sim.run(100, "n1")
+    assert sim.write_status(b"does not wait") == 0
+    sim.run(2_000)
+    assert members(sim, "n1") == (["n1", "n2"], ())
+
+
 def test_returned_node_rejoins_with_a_new_disk() -> None:
     sim = paired()
     sim.power_off("n2", "n1")
