@@ -228,10 +228,12 @@ class Postgres:
         thread.start()
         try:
             yield
+            # A query of a dead node takes seconds, so a fast failover leaves time for only a few rounds.
+            self.cluster.wait(lambda: rounds > ROUNDS_MIN, "enough queries of both nodes")
         finally:
             ended.set()
             thread.join()
-        assert rounds > ROUNDS_MIN and not found, f"{found} times in {rounds}, both nodes were primaries"
+        assert not found, f"{found} times in {rounds}, both nodes were primaries"
 
 
 class PostgresWithEtcd(Postgres):
