@@ -89,6 +89,7 @@ def test_killed_or_stalled_backup_is_restarted(settled: Cluster) -> None:
     assert_clean(load)
 
 
+@only_long
 def test_stalled_primary_is_replaced(settled: Cluster) -> None:
     old = settled.primary()
     with settled.load() as load:

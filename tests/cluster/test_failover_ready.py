@@ -72,6 +72,7 @@ def assert_nothing_is_said(cluster: Cluster, *nodes: str) -> None:
 # --- Beforehand ---
 
 
+@only_long
 def test_a_ban_on_the_backup_is_a_warning_until_it_is_lifted(pair: Cluster) -> None:
     (backup,) = pair.backups()
     with banned(pair, backup):

@@ -315,7 +315,7 @@ def executed(draw: st.DrawFn, keys: tuple[str, ...]) -> list[Row]:
     return rows
 
 
-@settings(REPEATABLE, max_examples=size(300, 1000, 1000))
+@settings(REPEATABLE, max_examples=size(100, 1000, 1000))
 @given(executed(("k",)))
 def test_one_key_against_all_orders(rows: list[Row]) -> None:
     assert (check(rows) is None) == allowed(rows)

@@ -357,14 +357,12 @@ def play(scenario: Scenario, scratch: Path) -> None:
     assert model.promoted_nodes == set(promoted_nodes), "Pacemaker must consider exactly the primaries promoted"
 
 
-# The plain test run plays one scenario of each kind, and all scenarios that a defect below needs.
+# The plain test run plays the kinds of scenario that it has no cluster test for, and those that a defect below needs.
 PLAIN_RUN = {
     "a backup that lags is not chosen",
     "a backup that is cut off is not chosen",
-    "the primary is cut off",
     "everybody is cut off",
     "the primary's daemon dies",
-    "the primary's node loses its power",
     "the primary's node on standby",
     "a promote fails: another node is promoted",
     "deposed: the score goes at once",

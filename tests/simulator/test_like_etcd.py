@@ -26,8 +26,8 @@ from food.core.requests.watches import WAIT_MS, Watches
 from food.core.state.commands import InvalidCommand
 from food.core.state.machine import Result
 
-OPERATIONS = size(8_000, 60_000, 1_000_000)
-SLICES = size(4, 8, 8)  # each with a seed of its own
+OPERATIONS = size(4_000, 60_000, 1_000_000)
+SLICES = size(2, 8, 8)  # each with a seed of its own
 KEYS = [b"a", b"a/1", b"a/2", b"a/3", b"b", b"c", b"c/1", b"d"]
 ENDS = [b"a0", b"b", b"c0", b"d", TO_END]
 WATCHED = [(key, end) for key in KEYS for end in [b"", *ENDS] if key < end or end in (b"", TO_END)]

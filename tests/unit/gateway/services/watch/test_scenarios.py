@@ -31,7 +31,7 @@ from food.gateway.services.watch.events import Batch
 from food.gateway.services.watch.feed import Feed
 from food.gateway.services.watch.history import History
 
-SEEDS, SEEDS_A_TEST = size((10, 10), (200, 50), (1_000, 100))
+SEEDS, SEEDS_A_TEST = size((6, 6), (200, 50), (1_000, 100))
 STEPS = 100
 CALM_S = 4.0
 MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None  # each save is synced
