@@ -254,7 +254,8 @@ def headline(results: Results) -> str:
         rows.append([label, " / ".join(ratio(ours / theirs) for ours, theirs in shares)])
     where = "; ".join(_grouped(results, _hardware))
     others = _table(["Benchmark", "Result"], rows, "---")
-    return f"{_headline_pauses(results)}\n\n{others}\n\nMeasured by `tests/bench/figures` on {where}."
+    versions = " and ".join(sorted({result["software"].partition(" with ")[0] for result in results.values()}))
+    return f"{_headline_pauses(results)}\n\n{others}\n\nMeasured by `tests/bench/figures` with {versions}, on {where}."
 
 
 def _headline_pauses(results: Results) -> str:
