@@ -20,6 +20,11 @@ def test_random_runs_violate_no_rule(seed):
     play(seed)
 
 
+@only_long
+def test_a_score_is_written_after_its_tool_hung_through_two_faults():
+    assert play(10_273_428).faults["break_cli"] >= 2
+
+
 def test_a_monitor_finds_a_dead_primary_whose_tools_fail():
     sim = ShellSimulation(0)
     sim.run_script(sim.dead_primary_without_cli())

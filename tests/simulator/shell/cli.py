@@ -97,7 +97,8 @@ class VirtualCliProcess(CliProcess):
         self.pid, self.overflowed, self._error_tail = id(self), False, b"no connection"
         self._sim, self._node, self.argv = sim, node, argv
         fault = sim.cli_faults.get((node, self.name))
-        took_s = inf if fault == "hangs" else sim.cli_s(self.name)
+        self.is_hung = fault == "hangs"
+        took_s = inf if self.is_hung else sim.cli_s(self.name)
         self._acts_at, self._ends_at = now + took_s * sim.rng.uniform(0.1, 1), now + took_s
         self._result = (1, "") if fault == "fails" else None
         self._killed = False

@@ -28,6 +28,8 @@ ITERATION_MS = 100
 SLOWER_S = (0, 0, 0, 0, 1, 2.7, 4, 4, 12)  # extra time that a slow tool takes
 REPORTED_WITHIN_S = 30
 HEALS_WITHIN_S, HEALS_WITHIN_CLI_CALLS = 60, 20  # the bound is the seconds plus the time of this many tool calls
+# A tool that hangs outlives the fault until the guardian kills it, and its timeout grows with each attempt.
+KILLED_WITHIN_S, HEALS_AFTER_KILL_S = 120, 30
 LARGE = 2_000
 NO_CAUSE = re.compile(r"nobody is primary(; n\d: (in sync|catching up))*")
 ROUTINE = re.compile(r"(\w+, epoch \d+(, in sync|, catching up|, (\d) of \3 in sync)?)?[,; ]*")
@@ -178,10 +180,16 @@ class ShellSimulation:
     # --- The oracle ---
 
     def _until(self, what, reached):
-        end = self.now + HEALS_WITHIN_S + HEALS_WITHIN_CLI_CALLS * self.slower_s
+        heals_s = max(HEALS_WITHIN_S, self._remaining_hang_s() + HEALS_AFTER_KILL_S)
+        end = self.now + heals_s + HEALS_WITHIN_CLI_CALLS * self.slower_s
         while self.scripted.now % 1_000 or not reached():
             assert self.now < end, f"no recovery after {what}: {self._check().text}"
             yield
+
+    def _remaining_hang_s(self):
+        """Return the time until the guardians must have killed all tools that are hanging now."""
+        tools = (tool for instance in self.instances.values() for tool in instance.cli_runner.processes)
+        return min(max((tool.deadline - self.now for tool in tools if tool.is_hung), default=0), KILLED_WITHIN_S)
 
     def _primary(self):
         return next((node.name for node in self.scripted.nodes if node.up and node.running.role == "primary"), None)
