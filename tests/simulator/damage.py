@@ -24,6 +24,7 @@ OPERATOR_MS = 1_000
 class Damage:
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
+        self._wiped_ms: dict[str, int] = {}  # by node: when the operator last moved its store away
         if sim.profile.flips_ms:
             self._flip_step()
         if sim.profile.loses_pair_disks:
@@ -73,8 +74,14 @@ class Damage:
                 for other in sim.nodes:
                     if other is not node and other.disk.last.index and other.disk.member.store not in voters:
                         other.wipe()
-                        sim.after(2 * OPERATOR_MS + MISSED_MS, other.start)
+                        self._wiped_ms[other.name] = sim.now
+                        sim.after(2 * OPERATOR_MS + MISSED_MS, self._start_after_wipe, other, sim.now)
                 sim.count("operator asked to survive")
                 node.running.survive(OperatorRequest(None), node.now)
                 node.schedule_iteration()
         sim.after(OPERATOR_MS, self._operator_step)
+
+    def _start_after_wipe(self, node: Node, wiped_ms: int) -> None:
+        """Start a node, unless its store was moved away again since. It would then return too soon for the command."""
+        if self._wiped_ms[node.name] == wiped_ms:
+            node.start()
