@@ -247,6 +247,7 @@ class PacemakerModel:
                     self._execute(*step.split(" "))
                 self.monitor({step.split(" ")[1] for step in plan.steps})  # begins at once, in the new role
                 quiet_ms, monitored = 0, False
+                planned_state = None  # the transition's own result may call for another one
             elif quiet_ms >= QUIET_MS and not monitored:
                 self.monitor(self.instances)
                 quiet_ms, monitored = 0, True
