@@ -340,7 +340,8 @@ class FencedLeases(Simulation):
         self._power_off(dead)
         self.cluster.on_terminated(dead.name, stopped=False)
         self._must_within(SERVE_WITHIN_TICKS, lambda: _is_alone(survivor), "the survivor does not continue alone")
-        self._must_within(ENDS_WITHIN_TICKS, lambda: lease in self.ended_early, "a fenced node's lease does not end")
+        model = self.invariants.model  # `ended_early` would miss a lease that a client happens to revoke first
+        self._must_within(ENDS_WITHIN_TICKS, lambda: lease not in model.leases, "a fenced node's lease does not end")
 
 
 def run(seed: int, trace: bool = False) -> Outcome:
