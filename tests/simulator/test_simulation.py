@@ -30,8 +30,7 @@ from simulator.simulation import OLD_LOGS, run, run_without_history
 from simulator.trace import USEFUL_LINES
 from simulator.watching import Watching
 
-# The seeds are spread, because a seed's range decides on applications, users and quotas.
-DEFAULT_SEEDS = range(0, 280, size(43, 21, 21))
+DEFAULT_SEEDS = range(0, 280, 21)  # spread, because a seed's range decides on applications, users and quotas
 ADDITIONAL_RUNS, BATCH = size(0, 400, 4_000), 50
 KINDS_SEEDS = (671, *range(2_000))  # the first one hits the rarest kind, "log too new", which saves minutes
 CLIENTS_SEEDS_MAX = 200
@@ -176,7 +175,6 @@ def test_counting_clients_notice_a_retry_that_is_executed_again() -> None:
         assert any(Counting(seed, 5_000, 5).run().broken for seed in range(5))
 
 
-@only_long
 def test_watchers_receive_each_event_once() -> None:
     """The run includes promotions, snapshots and compactions. `simulate --events 10000000` runs a longer one."""
     sim = Watching(1, 100_000, 3)

@@ -72,7 +72,6 @@ def wanted(tmp_path, monkeypatch):
     return made
 
 
-@only_long
 def test_a_sample_with_users_comes_through_a_pipe(tmp_path):
     path, said = sample("history-auth-3.5", tmp_path)
     with serving(1, PORT) as cluster:

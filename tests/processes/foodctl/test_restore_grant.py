@@ -153,7 +153,6 @@ def test_root_on_a_node_grants_nothing(site_of):
         site.assert_finished()
 
 
-@only_long
 def test_only_an_abort_ends_a_restore_that_holds_the_grant(site_of):
     with site_of() as site, gateway_of(site.cluster["n1"]) as gateway:
         site.foodctl("today", "restore", site.file, code=KILLED)

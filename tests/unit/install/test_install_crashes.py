@@ -45,7 +45,7 @@ class Disk:
         return call
 
 
-@pytest.fixture(params=[True, pytest.param(False, marks=only_long)], ids=["exchange", "file by file"])
+@pytest.fixture(params=[True, False], ids=["exchange", "file by file"])
 def can_exchange(request, monkeypatch):
     if not request.param:
         monkeypatch.setattr(durable, "RENAME_EXCHANGE", 1 << 30)  # fails with EINVAL, as the real flag does on NFS

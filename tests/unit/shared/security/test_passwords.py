@@ -4,13 +4,12 @@ import hashlib
 
 import pytest
 from support.etcd_snapshots import sample
-from support.marks import only_long
 
 from food.etcd_snapshot.reader import read
 from food.shared.security import passwords
 
 
-@pytest.mark.parametrize("scrypt", [True, pytest.param(False, marks=only_long)])
+@pytest.mark.parametrize("scrypt", [True, False])
 def test_only_the_password_matches_its_salted_hash(scrypt, monkeypatch):
     if not scrypt:
         monkeypatch.delattr(hashlib, "scrypt")
