@@ -357,7 +357,7 @@ def play(scenario: Scenario, scratch: Path) -> None:
     assert model.promoted_nodes == set(promoted_nodes), "Pacemaker must consider exactly the primaries promoted"
 
 
-# The plain test run plays the kinds of scenario that it has no cluster test for, and those that a defect below needs.
+# The plain test run plays all scenarios that a defect below needs, and one of each kind that its cluster tests lack.
 PLAIN_RUN = {
     "a backup that lags is not chosen",
     "a backup that is cut off is not chosen",

@@ -82,6 +82,9 @@ class Damage:
         sim.after(OPERATOR_MS, self._operator_step)
 
     def _start_after_wipe(self, node: Node, wiped_ms: int) -> None:
-        """Start a node, unless its store was moved away again since. It would then return too soon for the command."""
+        """Start a node, unless it was wiped again after `wiped_ms`.
+
+        It must stay down after its last wipe until its peer accepts `foodctl member survive`.
+        """
         if self._wiped_ms[node.name] == wiped_ms:
             node.start()

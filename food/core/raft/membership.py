@@ -47,7 +47,7 @@ def next_membership(
     """Return the membership that `change` produces, or a Result if there is nothing to append.
 
     The Result is a refusal, or a success if the change was already made. `responsive` holds the responsive peers.
-    `far_behind` maps the store ID of each of them that has not caught up to its lag in entries.
+    `far_behind` maps the store ID of each responsive peer that has not caught up to its lag in entries.
     """
     current = local.log.members
     assert current is not None, "a primary's log has a membership"
