@@ -10,6 +10,18 @@ from food.shared.wire.witness import NO_WITNESS
 # The most that the core's clock advances per loop iteration (food/daemon/clock.py). A message that arrives during an
 # iteration may be this much newer than the iteration's timestamp.
 ITERATION_MS_MAX = 400
+UNBOUNDED = 2**63
+
+
+class SizeBounds(NamedTuple):
+    """Bounds that apply where they are lower than the core's own. The daemon sets none, and safety depends on none.
+
+    With tiny ones, a few writes are enough for a partly received log, a snapshot, or a backup that is not in sync.
+    """
+
+    message_bytes: int = UNBOUNDED  # of the entries or snapshot items in one message, which holds at least one
+    kept_entries: int = UNBOUNDED  # applied entries that are retained for lagging backups
+    in_sync_entries: int = UNBOUNDED  # the most lag that counts as caught up
 
 
 class Environment(NamedTuple):
@@ -28,3 +40,4 @@ class Environment(NamedTuple):
     fenced_prefixes: tuple[bytes, ...] = ()  # the parameter fenced_leases
     boot: bytes = b""  # this node's boot token, while that parameter is set: food/shared/files/boot_token.py
     witness: str = NO_WITNESS  # the ID of the witness that this node's parameter names, or UNKNOWN_WITNESS
+    bounds: SizeBounds = SizeBounds()

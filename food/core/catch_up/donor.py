@@ -66,7 +66,7 @@ class Donor:
             self._send_chunk(sender, fetch, now_ms)
         elif fetch.after <= log.last.index and self._admit_or_defer(sender, fetch, now_ms):
             link = self._links[sender.store]
-            bytes_max = link.chunk_bytes(now_ms, gentle=False)
+            bytes_max = self._reply_bytes_max(link, now_ms, gentle=False)
             entries = log.after(fetch.after, min(RANGE_BYTES_MAX, bytes_max))
             if 0 < len(entries) < LARGE_RANGE_ENTRIES and any(len(e.data) > LARGE_ENTRY_BYTES for e in entries):
                 bytes_max = min(local.budget.read_bytes_per_iteration, bytes_max)
@@ -139,7 +139,7 @@ class Donor:
         if snapshot and isinstance(fetch, FetchChunk) and fetch.at == snapshot.at:
             gentle = self.send_throttle.has_clients(now_ms) and not self._is_urgent(sender, fetch)
             try:
-                chunk = snapshot.chunk(fetch.epoch, fetch.number, link.chunk_bytes(now_ms, gentle))
+                chunk = snapshot.chunk(fetch.epoch, fetch.number, self._reply_bytes_max(link, now_ms, gentle))
             except RowDamaged as error:
                 scrubber.report(error.key)
                 self._close_snapshot()
@@ -269,6 +269,9 @@ class Donor:
             self._local.keep_log_after = min((after for after, _ in self._log_holds.values()), default=None)
 
     # --- Byte budget ---
+
+    def _reply_bytes_max(self, link: ReaderLink, now_ms: int, gentle: bool) -> int:
+        return min(link.chunk_bytes(now_ms, gentle), self._local.environment.bounds.message_bytes)
 
     def _admit_or_defer(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> bool:
         """Return whether a fetch request may be served now.

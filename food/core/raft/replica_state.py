@@ -558,8 +558,9 @@ class ReplicaState:
     def _compact(self, entries_max: int) -> None:
         """Discard old entries that no peer is likely to fetch, at most `entries_max` to keep the iteration short."""
         log, (kept_bytes, kept_for_reader_bytes) = self.log, self.log_limits_bytes
+        kept_entries = min(KEEP_ENTRIES, self.environment.bounds.kept_entries)
         last_discarded = max(
-            self._flushed_index - KEEP_ENTRIES, log.compaction_index(kept_bytes, entries_max), self._unwanted_index
+            self._flushed_index - kept_entries, log.compaction_index(kept_bytes, entries_max), self._unwanted_index
         )
         if self.keep_log_after is not None:
             last_discarded = min(

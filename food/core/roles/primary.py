@@ -379,7 +379,8 @@ class Primary:
     def _publish_entries(self) -> None:
         log, ready = self._local.log, self._local.outbox.ready
         while self._last_published.index < log.last.index:
-            entries = log.after(self._last_published.index, APPEND_BYTES_MAX)
+            bytes_max = min(APPEND_BYTES_MAX, self._local.environment.bounds.message_bytes)
+            entries = log.after(self._last_published.index, bytes_max)
             append = Append(self.epoch, self._last_published, entries, self._local.commit)
             # A membership must be saved before it is published, because it takes effect on append
             # (protocol.md, M5).
@@ -482,7 +483,8 @@ class Primary:
         With large writes, a backup can lag by few entries, and still need a snapshot because they were compacted.
         """
         log = self._local.log
-        return max(log.last.index - IN_SYNC_ENTRIES, log.base.index)
+        lag_entries_max = min(IN_SYNC_ENTRIES, self._local.environment.bounds.in_sync_entries)
+        return max(log.last.index - lag_entries_max, log.base.index)
 
     def in_sync(self, since_ms: int) -> list[str]:
         """Return the store IDs of the voters that are in sync, including this node.
