@@ -140,7 +140,8 @@ class Code(Enum):
     WITNESS_REFUSES = Entry(Kind.WITNESS, WARNING,
         "{here} may not continue alone, because {node} may have newer writes",
         "start food on {node}, or check the network",
-        doc=f"The witness says so, or this node stopped while its peer was running. {_NO_PEER}")
+        doc="The witness says so, or this node stopped while its peer was running, or before the peer had confirmed "
+        f"its rejoin. {_NO_PEER}")
     WITNESS_CHANGE_PENDING = Entry(Kind.WITNESS, WARNING, "a new member list for the witness waits for both nodes",
         "start food on both", doc=_NO_PEER)
     WITNESS_RECORD_OPEN = Entry(Kind.WITNESS, WARNING, "the witness may still let an abandoned node continue alone",

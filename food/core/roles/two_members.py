@@ -86,7 +86,7 @@ def _membership_before_rejoin(primary: Primary, local: ReplicaState, now_ms: int
 
     Otherwise return None. Without that acknowledgment, the entry that added the peer was never committed, so the peer
     never became a full member. This node may therefore continue alone without proof that the peer's process has
-    terminated (protocol.md, T7).
+    terminated (protocol.md, T7). It needs no claim at a witness either, because the peer cannot claim that entry (T21).
     """
     rejoin_index, appended_ms = primary.last_rejoin
     is_rejoin_pending = rejoin_index == local.log.members_index and local.members_pending

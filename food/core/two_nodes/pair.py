@@ -15,7 +15,7 @@ rules prevents lost writes (protocol.md, "Two members"):
   peer has continued without it, the reply says so, and the process must restart.
 
 With a witness, a member also needs its permission (witness.py), and that permission alone keeps the writes safe. So a
-member that is not paired may then continue alone too, once its peer seems to be gone.
+member that has restarted since it was paired may then continue alone too, once its peer seems to be gone.
 
 A process that starts as the only member first checks that no node has a newer membership (`leadership_blocker`).
 
@@ -110,13 +110,31 @@ class Pair:
         """Mark this process as paired once a poll reply shows that the peer has committed the same membership.
 
         Being paired is a precondition for continuing alone after the peer terminates. It is remembered, because a later
-        reply from a peer that lags behind may no longer show that the membership is committed.
+        reply from a peer that lags behind may no longer show that the membership is committed. With a witness, also
+        save that this store may claim the membership (protocol.md, T21).
         """
         members, peer = self._local.committed_members, self._other_member()
-        if members is None or peer is None or peer.reply.membership_number != members.number:
+        if members is None:
             return
-        if peer.reply.round > self._unpaired_round and peer.reply.commit >= self._local.log.index_of(members):
+        if peer and self._shows_as_committed(peer.reply, members):
             self._paired, self.unpaired_reason = (members.number, _process(peer)), ""
+        if self._witnessed_peer() and (self.paired_peer() or self._was_member_before(members)):
+            self.witness.confirm(members)
+
+    def _shows_as_committed(self, reply: PollReply, members: MemberList) -> bool:
+        """Return whether a recent enough poll reply shows that its sender has committed `members`, and no later one."""
+        if reply.round <= self._unpaired_round or reply.membership_number != members.number:
+            return False
+        return reply.commit >= self._local.log.index_of(members)
+
+    def _was_member_before(self, members: MemberList) -> bool:
+        """Return whether the log shows that this store was also a member of the membership before `members`.
+
+        The peer then cannot have undone `members`, because only a sole member undoes a rejoin (protocol.md, T21).
+        """
+        log = self._local.log
+        former = log.members_at(log.index_of(members) - 1)
+        return former is not None and self._local.store in former.stores
 
     def paired_peer(self) -> Peer | None:
         """Return the other of two members if it is known to have committed the same membership, else None.

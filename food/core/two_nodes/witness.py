@@ -1,4 +1,4 @@
-"""The rules with which a witness decides which of two members may go on without the other (protocol.md, T14 to T19).
+"""The rules with which a witness decides which of two members may go on without the other (protocol.md, T14 to T21).
 
 Invariant: for each membership of two, at most one store ever commits without its peer. That store has claimed the
 membership at the witness, or its peer has renounced it. Neither depends on fencing or on a clock.
@@ -61,8 +61,7 @@ class Witness:
             return None
         if fault := self._record_ahead(members):
             return fault
-        is_superseded = self.renounced_number == members.number or self._is_outdated(members)
-        if is_superseded or self._claimant(members):
+        if not self._may_claim(members) or self._is_outdated(members) or self._claimant(members):
             return self._peer_may_be_newer(members)
         if self._local.environment.witness != members.witness:
             return Code.WITNESS_DIFFERS(node=self._local.member.node)
@@ -115,6 +114,21 @@ class Witness:
         if self._record is None or _is_foreign(self._record, members):
             return Code.WITNESS_RECORD_LOST(node=node)
         return self._record_ahead(members)
+
+    # --- The right to claim (T21) ---
+
+    def confirm(self, members: MemberList) -> None:
+        """Save that the peer cannot have undone `members`, a committed membership of two, so that it may be claimed."""
+        if not self._is_confirmed(members):
+            self._local.persist_metadata(f"{self._local.store} confirmed", members.number, members.cluster)
+
+    def _is_confirmed(self, members: MemberList) -> bool:
+        return self._local.known_starts.get(f"{self._local.store} confirmed") == (members.number, members.cluster)
+
+    def _may_claim(self, members: MemberList) -> bool:
+        # A primary undoes a rejoin without a claim (T7). A store with only a part of that log would claim the undone
+        # membership, and serve without the writes since.
+        return self._is_confirmed(members) and self.renounced_number != members.number
 
     # --- Renunciation (T18) ---
 
@@ -212,8 +226,7 @@ class Witness:
             return None  # T15: only a higher number overwrites a claim
         recorded_commit = seen.commit if self._own_record(members) else 0
         record = Record(members.cluster, members.number, max(local.commit, recorded_commit))
-        may_claim = len(members.members) == 2 and self.renounced_number != members.number
-        if self._wants_claim and may_claim and not self.permits(members):
+        if self._wants_claim and self._may_claim(members) and not self.permits(members):
             return record._replace(claimant=local.store, claimant_node=local.member.node)
         # An unchanged record is written too, because only a write shows that the witness could store a claim.
         return record if self._is_serving else None

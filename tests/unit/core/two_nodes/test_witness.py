@@ -1,4 +1,4 @@
-"""Scripted tests of the witness's rules (protocol.md, T14 to T20)."""
+"""Scripted tests of the witness's rules (protocol.md, T14 to T21)."""
 
 import pytest
 from simulator.scripted import paired
@@ -8,6 +8,7 @@ from support.marks import only_long
 from food.conditions.catalog import Code
 from food.core.failover.promotion_score import Blocked
 from food.core.raft.log import pack_members, unpack_members
+from food.core.raft.messages import Fetch, FetchReply, Heartbeat
 from food.core.state.commands import ON_DEMAND_VERSION, WITNESS_VERSION
 from food.core.two_nodes.pair import FencingOutlook
 from food.core.two_nodes.witness import CALL_INTERVAL_MS, CALL_TIMEOUT_MS
@@ -99,6 +100,58 @@ def test_a_node_that_missed_writes_is_refused():
     sim.demote("n2")
     sim.run(200, "n2")
     assert sim.score_code("n2") is Code.WITNESS_REFUSES and sim.replica("n2").desired_score.score is None
+
+
+def pair_with_a_pending_rejoin():
+    sim = witnessed_pair()
+    sim.power_off("n2", "n1")
+    sim.run(400, "n1")
+    sim.start("n2")
+    sim.show_running("n1", "n2")
+    while not sim.replica("n1").local.members_pending:
+        sim.flow()
+        sim.tick()
+    return sim
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_node_that_received_a_rejoin_but_not_its_undo_cannot_claim(restarts):
+    sim = pair_with_a_pending_rejoin()
+    n1, rejoin = sim.replica("n1").local, sim.replica("n1").local.log.members
+    sim.drop()
+    for number in range(3):  # too much for one FetchReply
+        sim.propose("n1", b"%d" % number * 300_000)
+    while len(n1.voters) == 2:
+        sim.run(50, "n1")
+    sim.propose("n1", b"precious")
+    while not sim.is_in_flight("n1", "n2", Heartbeat):
+        sim.tick("n1")
+    sim.deliver_next("n1", "n2", Heartbeat)
+    while sim.replica("n2").local.committed_members.number < rejoin.number:
+        sim.deliver_next("n2", "n1", Fetch)
+        while not sim.is_in_flight("n1", "n2", FetchReply):
+            sim.tick("n1")
+        sim.deliver_next("n1", "n2", FetchReply)
+    assert sim.write_status(b"precious") == 0 and sim.record().number < rejoin.number
+    sim.node("n1").crash()
+    if restarts:
+        cut_power(sim, "n2")
+    assert sim.replica("n2").local.log.members == sim.replica("n2").local.committed_members == rejoin
+    assert not try_to_write_alone(sim, "n2", "n1")
+    sim.demote("n2")
+    sim.run(200, "n2")
+    assert sim.score_code("n2") is Code.WITNESS_REFUSES and sim.replica("n2").desired_score.score is None
+
+
+@pytest.mark.parametrize(("first", "second", "together_ms"), [("n1", "n2", 0), ("n2", "n1", 500)])
+def test_a_power_cut_after_a_rejoin_leaves_a_node_able_to_start_alone(first, second, together_ms):
+    """The node that was alone need not wait for a poll, because only it could have undone the rejoin."""
+    sim = pair_with_a_pending_rejoin()
+    sim.flow()
+    assert not sim.replica("n1").local.members_pending and not sim.replica("n1").pair.paired_peer()
+    sim.run(together_ms)
+    cut_power(sim, first)
+    assert try_to_write_alone(sim, first, second)
 
 
 def test_a_disk_that_was_restored_from_a_copy_is_refused():
