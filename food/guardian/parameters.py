@@ -22,6 +22,7 @@ ID_LIMIT_BYTES = 64
 ADDRESSES_MAX = 16
 HOSTS_MAX, HOST_CHARS_MAX = 64, 254
 PREFIXES_MAX, PREFIX_BYTES_MAX = 16, 256
+QUOTES = "\"'`\u2018\u2019\u201c\u201d"
 IN_HOST_NAMES = str.maketrans("", "", ".-_")  # besides letters and digits
 MIB_MAX = 16 * 1024 * 1024
 HISTORY_MIB_MIN = 8  # even a watch that keeps up is served from the history
@@ -204,6 +205,9 @@ def key_prefixes(name: str, raw: object) -> Value:
         raise InvalidParameter(f"{name} is {raw!r}: must be {limits}")
     if prefixes[0].lower() in YES + NO:
         raise InvalidParameter(f"{name} is {raw!r}: must list key prefixes, such as /service/, or be empty")
+    is_bracketed = prefixes[0].startswith("[") and prefixes[-1].endswith("]")
+    if is_bracketed or any(part != part.strip(QUOTES) for part in prefixes):  # they would be part of the prefixes
+        raise InvalidParameter(f"{name} is {raw!r}: must list prefixes without brackets or quotes, such as /a/,/b/")
     if any("*" in part or " " in part for part in prefixes):
         raise InvalidParameter(f"{name} is {raw!r}: must list prefixes without * or spaces, such as /a/,/b/")
     return ",".join(dict.fromkeys(prefixes))

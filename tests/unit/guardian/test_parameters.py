@@ -69,6 +69,8 @@ def test_an_empty_value_counts_as_unset() -> None:
         ("fenced_leases", ",".join("abcdefghijklmnopq"), "1 to 16 key prefixes"),
         ("fenced_leases", "/service/*", "without *"),
         ("fenced_leases", "/service/ /locks/", "/a/,/b/"),
+        ("fenced_leases", "[/service/]", "without brackets"),
+        ("fenced_leases", "/a/,'/b/'", "or quotes"),
         ("fenced_leases", "True", "such as /service/"),
         ("data_dir", "data", "absolute path"),
         ("user", "a b", "without spaces"),
