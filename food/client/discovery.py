@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from food.client.defaults import Defaults
 from food.client.failover_hint import NO_NODE_ANSWERS, PRIMARY_AND_ALL_SILENT, failover_hint
 from food.client.status import NodeStatus, parse
-from food.shared.net.addresses import SOCKET_PATH_LIMIT_BYTES, is_numeric_address
+from food.shared.net.addresses import SOCKET_PATH_LIMIT_BYTES, is_numeric_address, legacy_ipv4_meaning
 from food.shared.wire.codec import pack
 
 PROBE_EVERY_S = 0.1  # probe interval while a request waits for a primary
@@ -38,6 +38,11 @@ def zmq_address(endpoint: str) -> str:
             " 10001 by "
             "default), or the path of a client.sock"
         )
+    parts = host.split(".")
+    is_dotted_decimal = len(parts) == 4 and all(map(str.isdigit, parts))
+    meaning = legacy_ipv4_meaning(host) if is_dotted_decimal else ""
+    if meaning and meaning != ".".join(str(int(part)) for part in parts):
+        raise ValueError(f"endpoint {endpoint!r} would connect to {meaning}: write the address without leading zeros")
     return f"tcp://{host}:{port}"
 
 

@@ -56,19 +56,20 @@ class WitnessWatch:
             text, addresses, error = json.loads(result)
             if text and (addresses or text != self.witness["file"]):  # an outage of DNS must not cut off the witness
                 self.witness = {"file": text, "addresses": addresses}
-            if error and self.witness["file"]:
+            if not text and self.witness["file"]:
                 error += "; using its last good content"
             self.condition = Code.SETTING_REPLACED(detail=error) if error else None
         return result is not None
 
 
 def _read(path: str) -> tuple[str, list[str], str]:
-    """Return the file's normalized text, its host's addresses, and why the file is unusable. Each may be empty."""
+    """Return the file's normalized text, its host's addresses, and what is wrong with the file. Each may be empty."""
     try:
-        file = read_witness_file(path)
+        file = read_witness_file(path, may_be_ambiguous=True)
     except ValueError as error:
         return "", [], shortened(error)
+    warning = file.ambiguity and f"witness file {path} is ambiguous: {file.ambiguity}; using {file.address}"
     try:
-        return file.format(), file.resolve(), ""
+        return file.format(), file.resolve(), warning
     except OSError:  # the daemon reports it when it calls the witness
-        return file.format(), [], ""
+        return file.format(), [], warning

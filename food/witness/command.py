@@ -14,7 +14,7 @@ from food.client.endpoints import is_listening
 from food.client.errors import FoodError, Unavailable
 from food.guardian.parameters import Integer, numeric_address
 from food.shared.logger import escape_control_chars
-from food.shared.security.witness_file import WitnessFile, split_address
+from food.shared.security.witness_file import WitnessFile, describe_ambiguous_host, split_address
 from food.witness import clusters, server
 from food.witness.directory import Directory
 
@@ -70,6 +70,8 @@ def _serve(directory: Directory, args: argparse.Namespace) -> None:
 
 def _add(directory: Directory, args: argparse.Namespace) -> None:
     host, port = split_address(args.address)
+    if ambiguity := describe_ambiguous_host(host):
+        raise ValueError(ambiguity)
     with _connect(directory) as client:
         added = clusters.add(client, directory, args.name)
         port = port or _listening_port(client)

@@ -1,6 +1,6 @@
 """Recognize numeric and loopback IP addresses, without any name lookup."""
 
-from socket import AF_INET, AF_INET6, inet_pton
+from socket import AF_INET, AF_INET6, inet_aton, inet_ntoa, inet_pton
 
 SOCKET_PATH_LIMIT_BYTES = 107  # the kernel's limit for a Unix socket: sun_path without its terminating NUL
 LOOPBACK_V6 = bytes(15) + b"\1"
@@ -16,6 +16,17 @@ def parse_address(text: str) -> bytes:
 
 def is_numeric_address(text: str) -> bool:
     return bool(parse_address(text))
+
+
+def legacy_ipv4_meaning(host: str) -> str:
+    """Return the address for which the resolver takes an IPv4 address in an obsolete notation, or "" for other text.
+
+    It reads a leading zero as octal, and fills in missing parts: 192.168.001.010 and 192.168.264 are both 192.168.1.8.
+    """
+    try:
+        return "" if is_numeric_address(host) else inet_ntoa(inet_aton(host))
+    except (OSError, ValueError):
+        return ""
 
 
 def is_loopback(text: str) -> bool:

@@ -4,29 +4,32 @@ Each line is a name and a value, as in a client's key file. The guardian imports
 standard library.
 """
 
+import itertools
 import socket
 
 from food.shared.files.text_file import UnreadableFile, decode_text, read_bytes
-from food.shared.net.addresses import is_numeric_address
+from food.shared.net.addresses import is_numeric_address, legacy_ipv4_meaning
 from food.shared.security.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable, check_access
 
 FILE_BYTES_MAX = 64 * 1024
 ID_BYTES = 8
 HOST_CHARS_MAX = 254
 ADDRESSES_MAX = 8  # of one host name
+NAMES = ("witness-id", "address", "server-public", "client-secret")
 HINT = "copy it from a node that has it, or create it for all nodes with `food witness add` on the witness's host"
 
 
 class WitnessFile:
     """A witness's ID and address, and one cluster's keys. Deliberately no tuple: printing one shows the secret key."""
 
-    __slots__ = ("host", "id", "keys", "port")
+    __slots__ = ("ambiguity", "host", "id", "keys", "port")
 
     def __init__(self, witness_id: str, host: str, port: int, keys: ClientKeys) -> None:
         self.id = witness_id
         self.host = host
         self.port = port
         self.keys = keys
+        self.ambiguity = ""  # why the parsed text may not mean what its author intended
 
     @property
     def address(self) -> str:
@@ -44,14 +47,21 @@ class WitnessFile:
 
     @staticmethod
     def parse(text: str) -> "WitnessFile":
-        """Parse the file's text, ignoring lines that a newer release has added. Raise ValueError if it is malformed."""
-        found = {words[0]: words[1] for words in map(str.split, text.splitlines()) if len(words) == 2}
+        """Parse the file's text, ignoring lines that a newer release has added. Raise ValueError if it is malformed.
+
+        An ambiguous text means what it meant to food 0.6.0, so that an upgrade never cuts a pair off from its witness.
+        """
+        lines = [words for words in map(str.split, text.splitlines()) if words and words[0] in NAMES]
+        without_comments = [[*itertools.takewhile(lambda word: not word.startswith("#"), words)] for words in lines]
+        found = {words[0]: words[1] for words in (*without_comments, *lines) if len(words) == 2}
         witness_id = _hex_value(found, "witness-id", ID_BYTES).hex()
         keys = ClientKeys(_hex_value(found, "server-public", KEY_BYTES), _hex_value(found, "client-secret", KEY_BYTES))
         host, port = split_address(found.get("address", ""))
         if port is None:
             raise ValueError("its address has no port")
-        return WitnessFile(witness_id, host, port, keys)
+        file = WitnessFile(witness_id, host, port, keys)
+        file.ambiguity = _describe_conflict(without_comments, found) or describe_ambiguous_host(host)
+        return file
 
     def resolve(self) -> list[str]:
         """Return the witness's numeric addresses, IPv4 first. This may wait for DNS, and raises OSError."""
@@ -64,6 +74,18 @@ class WitnessFile:
         return sorted(addresses, key=lambda address: (":" in address, address))[:ADDRESSES_MAX]
 
 
+def _describe_conflict(lines: list[list[str]], found: dict[str, str]) -> str:
+    """Describe the first line that differs from the value in use, or return "". No value is quoted: one is secret."""
+    name = next((name for name, *values in lines if values != [found[name]]), "")
+    return name and f"it has several different lines {name}: keep only one"
+
+
+def describe_ambiguous_host(host: str) -> str:
+    """Return why `host` may resolve to another machine than it seems to name, with the remedy, or ""."""
+    meaning = legacy_ipv4_meaning(host)
+    return meaning and f"the address {host} means {meaning}: write four decimal numbers without leading zeros"
+
+
 def _hex_value(found: dict[str, str], name: str, size: int) -> bytes:
     try:
         value = bytes.fromhex(found.get(name, ""))
@@ -74,8 +96,8 @@ def _hex_value(found: dict[str, str], name: str, size: int) -> bytes:
     return value
 
 
-def read_witness_file(path: str) -> WitnessFile:
-    """Read a witness file. Raise KeyUnusable if it is unreadable, malformed, or open to other users."""
+def read_witness_file(path: str, *, may_be_ambiguous: bool = False) -> WitnessFile:
+    """Read a witness file. Raise KeyUnusable if it is unreadable, malformed, ambiguous, or open to other users."""
     try:
         data, status = read_bytes(path, FILE_BYTES_MAX)
     except UnreadableFile as error:
@@ -84,6 +106,8 @@ def read_witness_file(path: str) -> WitnessFile:
         parsed = WitnessFile.parse(decode_text(data, strict=False))
     except ValueError as error:
         raise KeyUnusable(f"witness file {path} is invalid: {error if data else 'it is empty'}; {HINT}") from None
+    if parsed.ambiguity and not may_be_ambiguous:
+        raise KeyUnusable(f"witness file {path} is ambiguous: {parsed.ambiguity}")
     check_access(path, status, "witness file")
     return parsed
 

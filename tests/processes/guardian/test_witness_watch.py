@@ -53,6 +53,17 @@ def test_the_daemon_follows_the_file_and_keeps_its_witness_while_file_or_paramet
     eventually("no witness", lambda: told(node) == [*expected, None] and not warnings(node))
 
 
+def test_what_0_6_0_accepted_still_starts_and_gets_a_warning(node):
+    expected = write(path := node.directory / "witness", "a")
+    path.write_text(f"address old.example:1\n{expected['file']}")
+    listed = "['cron/', 'mailer']"
+    (node.directory / f"{node.options['data_dir']}.parameters").write_text(json.dumps({"fenced_leases": listed}))
+    node.up("backup", 100, "--witness", str(path), "--fenced-leases", listed)
+    eventually("both warnings", lambda: str(path) in warnings(node) and "fenced_leases" in warnings(node))
+    eventually("the witness", lambda: told(node)[-1] == expected)
+    assert node.hello()["settings"]["fenced_leases"] is None
+
+
 @only_long
 def test_an_invalid_parameter_without_a_last_good_value_is_unknown(node):
     node.up("backup", 100, "--witness", "relative")

@@ -49,3 +49,29 @@ def test_an_unusable_file_is_named_and_its_secret_is_not(tmp_path, text, mode):
     with pytest.raises(KeyUnusable, match=str(path)) as error:
         read_witness_file(str(path))
     assert SECRET.hex()[:20] not in str(error.value)
+
+
+def test_a_line_may_end_with_a_comment():
+    file = WitnessFile.parse(TEXT.replace("\n", " # a remark\n") + TEXT)
+    assert file.format() == WitnessFile.parse(TEXT.replace("\n", "\t#remark\n")).format() == TEXT
+    assert not file.ambiguity
+
+
+@pytest.mark.parametrize(
+    ("text", "address_in_0_6_0"),
+    [
+        (f"{TEXT}address other:1\n", "other:1"),
+        (f"{TEXT}address other:1 # moved\n", "[::1]:10001"),
+        (f"{TEXT}address other :1\n", "[::1]:10001"),
+        (f"client-secret {'1' * 64}\n{TEXT}", "[::1]:10001"),
+        *((TEXT.replace("[::1]", host), f"{host}:10001") for host in ("192.168.001.010", "10.1.2", "0x7f.1", "10001")),
+    ],
+)
+def test_an_ambiguous_file_is_refused_but_keeps_its_meaning_for_a_node(tmp_path, text, address_in_0_6_0):
+    (path := tmp_path / "file").touch(0o600)
+    path.write_text(text)
+    with pytest.raises(KeyUnusable, match=str(path)) as error:
+        read_witness_file(str(path))
+    assert SECRET.hex()[:20] not in str(error.value)
+    file = read_witness_file(str(path), may_be_ambiguous=True)
+    assert file.ambiguity and (file.address, file.keys.secret) == (address_in_0_6_0, SECRET)
