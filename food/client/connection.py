@@ -24,6 +24,7 @@ from food.shared.security.curve import (
     MISMATCH,
     SocketMonitor,
     encrypt_connection,
+    is_handshake_timeout,
 )
 from food.shared.security.encryption_keys import ClientKeys
 from food.shared.wire import credentials
@@ -176,6 +177,8 @@ def describe_handshake_failure(event: int, value: int, has_key: bool) -> str:
 
     `has_key` tells whether the client uses encryption.
     """
+    if is_handshake_timeout(event, value):
+        return f"the node accepts connections, but does not answer: it may be frozen or overloaded. {PORT_HINT}"
     if event == FAILED_PROTOCOL and value == MISMATCH:
         if has_key:
             return "the node does not use encryption, but this client has a key: check the node's plaintext parameter"
@@ -185,7 +188,8 @@ def describe_handshake_failure(event: int, value: int, has_key: bool) -> str:
     if event == FAILED_PROTOCOL and value == CRYPTOGRAPHIC:
         return f"the node's public key is not the one that this client expects; {STALE_KEY_HINT}"
     # A node that sees the mismatch first closes before its own greeting is out, so MISMATCH's causes belong here, too.
-    closes, port = "the node closed the connection during the handshake:", f"Also check the port. {PORT_HINT}"
+    closes = "the connection was closed during the handshake. The node may be stopping, or down behind a proxy."
+    port = f"Also check the port. {PORT_HINT}"
     if has_key:
-        return f"{closes} {STALE_KEY_HINT}. Check the node's plaintext parameter. {port}"
-    return f"{closes} it probably requires a key: {KEY_HINT}. {port}"
+        return f"{closes} Otherwise {STALE_KEY_HINT}. Check the node's plaintext parameter. {port}"
+    return f"{closes} Otherwise it probably requires a key: {KEY_HINT}. {port}"

@@ -13,7 +13,15 @@ from contextlib import suppress
 import zmq
 
 from food.shared.net.keepalive import enable_keepalive
-from food.shared.security.curve import DISCONNECTED, FAILED, FAILED_AUTH, SUCCEEDED, SocketMonitor, encrypt_connection
+from food.shared.security.curve import (
+    DISCONNECTED,
+    FAILED,
+    FAILED_AUTH,
+    SUCCEEDED,
+    SocketMonitor,
+    encrypt_connection,
+    is_handshake_timeout,
+)
 from food.shared.security.witness_file import WitnessFile, join_address
 from food.shared.wire.witness import WitnessCall, WitnessReply
 from food.shared.wire.witness_requests import FRAME_BYTES_MAX, pack_call, parse_reply
@@ -36,7 +44,10 @@ _SOCKET_OPTIONS = {
 UNREACHABLE = "accepts no connection: check that `food witness serve` runs there, the address, and the firewalls"
 SILENT = f"does not reply within {REPLY_MS / 1000:g} s"
 KEY_REFUSED = "does not know this cluster's key: the cluster was removed there, or the witness has lost its data"
-HANDSHAKE_FAILED = "ends the handshake: another witness or service has that address, or the witness has lost its data"
+# A proxy without a server behind it, and a server with another key, both close the connection without a word.
+HANDSHAKE_FAILED = (
+    "ends the handshake: it may be down behind a proxy, or a service with other keys may have that address"
+)
 
 
 class WitnessLink:
@@ -128,7 +139,9 @@ class WitnessLink:
 
     def _handle_events(self) -> str:
         """Track the connection's state. Return why its handshake has failed, or ""."""
-        for event, _, _ in self._connection[1].take() if self._connection else ():
+        for event, value, _ in self._connection[1].take() if self._connection else ():
+            if is_handshake_timeout(event, value):
+                return SILENT
             if event & FAILED:
                 return KEY_REFUSED if event == FAILED_AUTH else HANDSHAKE_FAILED
             self._is_connected = event != DISCONNECTED

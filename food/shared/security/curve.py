@@ -5,6 +5,7 @@ The daemon uses this for its listeners and its connections to other nodes, and e
 
 from __future__ import annotations
 
+import errno
 import itertools
 import struct
 from collections.abc import Iterator
@@ -31,6 +32,14 @@ FAILED_PROTOCOL, FAILED_OTHERWISE, FAILED_AUTH, SUCCEEDED, ACCEPTED, DISCONNECTE
 FAILED = FAILED_PROTOCOL | FAILED_OTHERWISE | FAILED_AUTH
 
 _monitor_numbers = itertools.count()
+
+
+def is_handshake_timeout(event: int, value: int) -> bool:
+    """Return whether a monitor's event says that the other side left the handshake unanswered, and did not close it.
+
+    ZeroMQ has one event for both, and its value is the error number of the last read.
+    """
+    return event == FAILED_OTHERWISE and value == errno.EAGAIN
 
 
 def public_key_of(secret: bytes) -> bytes:

@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
 
 import pytest
+import zmq
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S
 
 from food.client.connection import describe_handshake_failure
-from food.shared.security.curve import CRYPTOGRAPHIC, FAILED_AUTH, FAILED_OTHERWISE, FAILED_PROTOCOL, MISMATCH
+from food.client.discovery import zmq_address
+from food.shared.security.curve import (
+    CRYPTOGRAPHIC,
+    FAILED,
+    FAILED_AUTH,
+    FAILED_OTHERWISE,
+    FAILED_PROTOCOL,
+    MISMATCH,
+    SocketMonitor,
+)
 
 PORT, NEW_KEY = "`port` + 2", "foodctl client-key"
 
@@ -29,6 +40,26 @@ PORT, NEW_KEY = "`port` + 2", "foodctl client-key"
 def test_a_failed_handshake_is_explained(event: int, value: int, has_key: bool, texts: list[str]) -> None:
     found = describe_handshake_failure(event, value, has_key)
     assert all(text in found for text in texts)
+
+
+@pytest.mark.parametrize("is_frozen", [True, False])
+def test_a_key_is_suspected_only_if_the_connection_was_closed(is_frozen: bool) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, zmq.Context() as context, context.socket(zmq.DEALER) as own:
+        own.linger, own.handshake_ivl = 0, 50 if is_frozen else 0
+        events = SocketMonitor(context, own, FAILED)
+        own.connect(f"tcp://127.0.0.1:{server.getsockname()[1]}")
+        if not is_frozen:
+            server.accept()[0].close()
+        events.socket.poll(HANG_TIMEOUT_S * 1000)
+        found = [describe_handshake_failure(event, value, True) for event, value, _ in events.take()]
+        events.close()
+    assert (NEW_KEY in found[0], "proxy" in found[0], "frozen" in found[0]) == (not is_frozen, not is_frozen, is_frozen)
+
+
+def test_an_endpoint_whose_leading_zeros_lead_to_another_host_is_refused() -> None:
+    assert zmq_address("127.000.000.001:1") == "tcp://127.000.000.001:1"
+    with pytest.raises(ValueError, match=r"127\.0\.0\.8"):
+        zmq_address("127.0.0.010:1")
 
 
 USE_UP_FILES = f"""
