@@ -4,16 +4,21 @@ from __future__ import annotations
 
 from food.foodctl.doctor.finding import DANGER, LOSS, WARNING
 from food.foodctl.facts.gather import parameters_of
-from food.foodctl.facts.locations import has_witnesses
+from food.foodctl.facts.locations import has_witnesses, is_pair
 from food.foodctl.facts.model import Facts
 
 PROTECTED = "although the witness protects food's writes"
+
+
+def has_fenced_leases(facts: Facts) -> bool:
+    """Return whether a pair ends leases on a fencing report, which no witness protects."""
+    return any(is_pair(facts, food) and parameters_of(food.resource).get("fenced_leases") for food in facts.foods)
 
 
 def harm(facts: Facts) -> tuple[str, str]:
     """Return the level of a finding about such fencing, and the end of its text."""
     if not has_witnesses(facts):
         return DANGER, LOSS
-    if any(parameters_of(food.resource).get("fenced_leases") for food in facts.foods):
+    if has_fenced_leases(facts):
         return DANGER, f"so with fenced_leases a lock can have two holders, {PROTECTED}"
     return WARNING, f"so other resources can run twice, {PROTECTED}"

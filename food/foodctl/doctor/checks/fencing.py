@@ -50,15 +50,19 @@ def _device_findings(facts: Facts, pair: bool) -> Iterator[Finding]:
     for device in in_use.values():
         yield from _unchecked(facts, device, pair)
     if virtual := [device for device in in_use.values() if device.agent in fence_agents.VIRTUAL]:
-        needs_true_fencing = pair and not has_witnesses(facts)
-        harm = (
-            "a suspended machine can count as fenced"
-            if needs_true_fencing
-            else "a disk reverted to a snapshot lacks writes that the node acknowledged"
-        )
-        never = "suspend, save or revert one of the two nodes" if needs_true_fencing else "revert a node to a snapshot"
-        text = f"the nodes are virtual machines ({_listed(virtual)}): {harm}, {LOSS}"
-        yield Finding(NOTE, "virtual-machines", text, f"Never {never}")
+        yield _virtual_machines_finding(facts, virtual, pair)
+
+
+def _virtual_machines_finding(facts: Facts, devices: list[Resource], pair: bool) -> Finding:
+    harm = f"a disk reverted to a snapshot lacks writes that the node acknowledged, {LOSS}"
+    remedy = "Never suspend, save or revert one of the two nodes"
+    if pair and not has_witnesses(facts):
+        harm = f"a suspended machine can count as fenced, {LOSS}"
+    elif false_fencing.has_fenced_leases(facts):
+        harm = f"a suspended machine can count as fenced, so with fenced_leases a lock can have two holders, and {harm}"
+    else:
+        remedy = "Never revert a node to a snapshot"
+    return Finding(NOTE, "virtual-machines", f"the nodes are virtual machines ({_listed(devices)}): {harm}", remedy)
 
 
 def _listed(devices: list[Resource]) -> str:

@@ -476,3 +476,12 @@ def test_with_a_witness_no_finding_says_that_fencing_can_lose_writes(name: str) 
     assert [finding for finding in after if finding.level == "danger"] == [
         finding for finding in before if finding.level == "danger" and finding.name not in eased
     ]
+
+
+@pytest.mark.parametrize("prefixes", ["", "/service/"])
+def test_with_a_witness_only_fenced_leases_forbids_suspending_a_machine(prefixes) -> None:
+    facts = case(next(name for name, one in CASES.items() if one.nodes == 2 and "virtual-machines" in one.found))
+    facts.foods[0].resource.parameters["fenced_leases"] = prefixes
+    facts = dataclasses.replace(facts, foods=[food._replace(witness="ab") for food in facts.foods])
+    (finding,) = (finding for finding in judge(facts) if finding.name == "virtual-machines")
+    assert ("suspend" in finding.remedy) == bool(prefixes)
