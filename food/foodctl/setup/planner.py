@@ -75,6 +75,8 @@ class Planner:
                 f"nothing was changed: `args`, the configuration file or the systemd unit sets the witness {path}. "
                 "Remove that setting, and run this command again"
             )
+        if not given:
+            witness.check_removal(self._running)
         self._witness = given and witness.check(given, self._running)
         self._read_draft()
 

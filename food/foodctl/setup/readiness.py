@@ -16,11 +16,12 @@ from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
 from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.facts import causes, gather, locations, scheduler
 from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.health import OK, Health, probe
+from food.foodctl.health import OK, WITNESS_OUTAGES, Health, probe
 from food.foodctl.interface import OperatorClient
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli
 from food.foodctl.setup import witness
+from food.foodctl.status_text import describe_failover_blockers
 
 POLL_S = 0.5
 REPORT_EVERY_S = 10.0  # how often the wait prints its reason
@@ -87,8 +88,11 @@ class Readiness:
         food, primary = gather.from_status(self._food.resource, health.status), health.status.primary
         silent = sorted({*food.unheard, *(node for node in food.members if node not in food.versions)})
         faults = [*map(str, causes.of_running_nodes(facts, food, silent))]
-        faults += witness.faults(food, self._witness_id) if health.serves and not silent else ()
-        if not (health.serves and primary and primary.failover_ready is not False):
+        if self._witness_id is not None and health.serves and not silent:
+            faults += witness.faults(food, self._witness_id)
+        # A witness that the command leaves alone has no bearing on its outcome. The doctor's findings name its faults.
+        unrelated = WITNESS_OUTAGES if self._witness_id is None else ()
+        if not (health.serves and primary) or describe_failover_blockers(primary, unrelated):
             self._check_failures(facts)
             faults += [f"{node}: {one}" for node, one in food.conditions if one.code in AWAITING_OPERATOR][:1]
             return Reading(faults=faults)

@@ -30,14 +30,13 @@ def check(path: str, food: FoodResource | None) -> str:
     `food` is None if the resource does not exist yet. Raises ValueError for an unusable file, Unavailable or Refused.
     """
     file = read_witness_file(path)
-    if food and (silent := [node for node in food.members or ["its nodes"] if node not in food.versions]):
-        names = ", ".join(silent)
-        raise Unavailable(f"nothing was changed: a witness needs food running on {names}: see foodctl status")
+    if food:
+        _require_all_members(food)
     if food and (older := [node for node in food.members if node not in food.witness_offers]):
         raise Refused(f"nothing was changed: a witness needs food 0.6.0 or newer: upgrade {', '.join(older)} first")
     reply = _read_record(file)
     if reply.error.endswith((KEY_REFUSED, HANDSHAKE_FAILED)):
-        raise Refused(f"nothing was changed: {reply.error}. Check the address in {path}, or get a new file")
+        raise Refused(f"nothing was changed: {reply.error}. Check that the witness runs, and then {path}")
     if reply.error:
         raise Unavailable(f"nothing was changed: {reply.error}")
     try:
@@ -49,6 +48,19 @@ def check(path: str, food: FoodResource | None) -> str:
     if record.cluster not in ("", food and food.cluster):
         raise Refused(f"nothing was changed: {path} belongs to another cluster, {record.cluster!r:.70}. {NEW_FILE}")
     return file.id
+
+
+def check_removal(food: FoodResource | None) -> None:
+    """Raise Unavailable if the pair uses a witness, and could not stop using it now."""
+    if food and food.witness:
+        _require_all_members(food)
+
+
+def _require_all_members(food: FoodResource) -> None:
+    if silent := ", ".join(node for node in food.members or ["its nodes"] if node not in food.versions):
+        raise Unavailable(
+            f"nothing was changed: a change of the witness needs food running on {silent}: see foodctl status"
+        )
 
 
 def _read_record(file: WitnessFile) -> WitnessReply:
@@ -85,14 +97,11 @@ def notes(facts: Facts, request: Request) -> Iterator[str]:
         yield f"The witness has no effect until {request.name} has exactly two members."
 
 
-def faults(food: FoodResource, wanted: str | None) -> Iterator[str]:
-    """Yield why a pair does not use the witness with the ID `wanted`, or none if that is NO_WITNESS.
-
-    With None, yield only the nodes' own reports about their witness.
-    """
+def faults(food: FoodResource, wanted: str) -> Iterator[str]:
+    """Yield why a pair does not use the witness with the ID `wanted`, or none if that is NO_WITNESS."""
     file_faults = {node: str(one) for node, one in food.conditions if one.code is Code.SETTING_REPLACED}
     reported = [f"{node}: {one}" for node, one in food.conditions if one.kind is Kind.WITNESS]
-    if wanted is None or len(food.members) != 2:
+    if len(food.members) != 2:
         yield from reported
         return
     for node in food.members:

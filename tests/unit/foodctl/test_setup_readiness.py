@@ -10,7 +10,7 @@ from food.client.status import Status
 from food.foodctl.baseline import Baseline
 from food.foodctl.facts import gather
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
-from food.foodctl.health import CRITICAL, OK, Health
+from food.foodctl.health import CRITICAL, OK, WARNING, Health
 from food.foodctl.pacemaker import cli
 from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.setup import readiness
@@ -26,7 +26,9 @@ HEALTHY = Health(OK, "n1 is primary", status=Status("n1:1", {"n1:1": {"node": "n
 
 @pytest.fixture
 def wait(monkeypatch, tmp_path):
-    def wait(pending: list[str], timeout_s: float, start_result: int = 0, health: Health = HEALTHY) -> Health:
+    def wait(
+        pending: list[str], timeout_s: float, start_result: int = 0, health: Health = HEALTHY, witness_id=None
+    ) -> Health:
         """Wait while the scheduler has an action for each resource in `pending` in turn. The last one stays."""
 
         def crm_simulate(*argv: str, **_: str) -> None:
@@ -38,7 +40,7 @@ def wait(monkeypatch, tmp_path):
         monkeypatch.setattr(readiness, "probe", lambda *_, **__: health)
         monkeypatch.setattr(readiness, "POLL_S", 0)
         food = FoodResource(food_resources(cib)[0], {})
-        return readiness.Readiness(food, Baseline(cib, None), str(tmp_path)).wait(timeout_s)
+        return readiness.Readiness(food, Baseline(cib, None), str(tmp_path), witness_id).wait(timeout_s)
 
     return wait
 
@@ -64,3 +66,21 @@ def test_a_choice_of_the_data_ends_the_wait(wait, monkeypatch):
     monkeypatch.setattr(readiness, "FAULT_S", 0)
     with pytest.raises(Unavailable, match="not ready: n1: choose a store"):
         wait(["food2"], 60, health=waiting)
+
+
+def test_an_outage_of_the_witness_fails_only_a_change_of_the_witness(wait, monkeypatch):
+    code = "witness_unreachable"
+    row = {"node": "n1", "answers": True, "troubles": [["witness", "no witness"]], "trouble_codes": [code]}
+    answer = {
+        "node": "n1",
+        "role": "primary",
+        "members": [row],
+        "failover": {"n1": "x"},
+        "failover_codes": {"n1": code},
+    }
+    degraded = Health(WARNING, "n1 is primary", status=Status("n1:1", {"n1:1": answer}), serves=True)
+    monkeypatch.setattr(readiness, "FAULT_S", 0)
+    monkeypatch.setattr(readiness, "SETTLE_S", 0)
+    assert wait(["food2"], 60, health=degraded) is degraded
+    with pytest.raises(Unavailable, match="n1: no witness"):
+        wait(["food2"], 60, health=degraded, witness_id="ab")

@@ -50,14 +50,13 @@ def test_only_a_reachable_record_that_is_empty_or_ours_is_accepted(food, reply, 
     [
         (ID, ID, ID, [], None),
         ("", "", "", [], None),
-        (None, ID, ID, [], None),
         (ID, "", ID, [], ID),
         ("", ID, "", [], ID),
         (ID, ID, "", [], "n2"),
         (ID, ID, "?", [], "n2"),
         (ID, "", "other", [], "other"),
         (ID, "", "?", [UNUSABLE_FILE], "n2: no such file"),
-        (None, ID, "?", [("n2", Code.WITNESS_RECORD_LOST(node="n2"))], "n2"),
+        (ID, ID, "?", [("n2", Code.WITNESS_RECORD_LOST(node="n2"))], "n2"),
     ],
 )
 def test_the_witness_is_in_use_once_it_is_committed_and_both_offer_it(
@@ -66,3 +65,11 @@ def test_the_witness_is_in_use_once_it_is_committed_and_both_offer_it(
     offers = {"n1": wanted, "n2": peer_offers}
     faults = [*witness.faults(PAIR._replace(witness=committed, witness_offers=offers, conditions=conditions), wanted)]
     assert named in faults[0] if named else not faults
+
+
+def test_a_witness_is_removed_only_while_both_members_run():
+    without_peer = PAIR._replace(versions={"n1": "1"})
+    for food in (None, PAIR._replace(witness=ID), without_peer):
+        witness.check_removal(food)
+    with pytest.raises(Unavailable, match="n2"):
+        witness.check_removal(without_peer._replace(witness=ID))
