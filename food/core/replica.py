@@ -432,7 +432,7 @@ class Replica:
             role_age_ms=now_ms - self.role_since_ms,
             starts=local.starts if reveals_incarnation else 0,
             own_incarnation=local.incarnation if reveals_incarnation else "",
-            known_start=local.known_starts.get(sender.store),
+            known_start=local.metadata.peer_starts.get(sender.store),
             verdict=int(self.pair.liveness_verdict(sender, poll)),  # is the poller running, terminated or evicted?
             alone=self.pair.is_alone_without(sender.node),
             quota=local.budget.default_quota,

@@ -8,6 +8,7 @@ from unittest.mock import patch
 from simulator.defects import replaced
 from simulator.witness import Witnesses
 
+from food.core.raft.local_metadata import MembershipId
 from food.core.raft.replica_state import ReplicaState
 from food.core.two_nodes.pair import Pair
 from food.core.two_nodes.witness import Witness
@@ -49,7 +50,7 @@ def missing_record_is_created(original, self, call):
 
 
 def renounced_in_memory_only(original, self, members):
-    self._local.known_starts[f"{self._local.store} renounced"] = members.number, members.cluster
+    self._local.metadata = self._local.metadata._replace(renounced=MembershipId(members.number, members.cluster))
 
 
 @contextmanager

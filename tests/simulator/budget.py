@@ -73,7 +73,7 @@ class Budget:
     def may_roll_back(self, node: Node) -> bool:
         """Return whether the disk may be rolled back to its image. All other nodes must know a later start."""
         store, starts, image = node.disk.member.store, node.disk.starts, node.image
-        others = [other.disk.known_starts.get(store, (0, ""))[0] for other in self._sim.nodes if other is not node]
+        others = [other.disk.metadata_rows.get(store, (0, ""))[0] for other in self._sim.nodes if other is not node]
         if image is None or image.starts >= starts or not others or min(others) < starts:
             return False
         # A sole member leads once the other nodes are down, and then nobody could tell it that it is stale.

@@ -19,6 +19,7 @@ from food.core.iteration import Shell
 from food.core.raft import membership as members
 from food.core.raft import quorum
 from food.core.raft.divergence import Divergence
+from food.core.raft.local_metadata import DivergenceRecord
 from food.core.raft.log import Log, pack_members
 from food.core.raft.membership import MembershipChange
 from food.core.raft.messages import (
@@ -749,7 +750,7 @@ def diverged_and_still_sealing(original: Any, self: Replica, *args: Any) -> None
 
 @defect(ReplicaState, "record_divergence")
 def divergence_forgotten_at_a_restart(original: Any, self: ReplicaState, index: int, node: str) -> None:
-    self.known_starts[f"{self.store} diverged"] = index, node
+    self.metadata = self.metadata._replace(diverged=DivergenceRecord(index, node))
 
 
 @defect(Divergence, "_are_both_verified")

@@ -23,7 +23,7 @@ class Disk:
         self.base_members: MemberList | None = None
         self.entries: list[Entry] = []
         self.commit = 0
-        self.known_starts: dict[str, tuple[int, str]] = {}
+        self.metadata_rows: dict[str, tuple[int, str]] = {}
         self.applied, self.metadata = 0, StateMetadata(0, 0)
         self.rows: dict[bytes, Row] = {}
         self.records: dict[int, bytes] = {}  # sessions, and leases under negative numbers
@@ -85,7 +85,7 @@ class Disk:
             self.entries.append(entry)
         if save.promise:
             self.promise = save.promise
-        self.known_starts.update(save.known_starts)
+        self.metadata_rows.update(save.metadata_rows)
         if save.changes:
             changes = save.changes
             self.applied, self.metadata = changes.applied, changes.metadata
@@ -151,7 +151,7 @@ class Disk:
         state.recent.resize(history_bytes)
         state.recent.restore(reversed(self.history), state.rows, state.compacted)
         log = Log(self.base, self.base_members, self.entries)
-        return Recovered(self.member, self.starts, self.promise, log, self.commit, state, dict(self.known_starts))
+        return Recovered(self.member, self.starts, self.promise, log, self.commit, state, dict(self.metadata_rows))
 
 
 def build_staged(chunks: list[StagedChunk]) -> StateBuilder:

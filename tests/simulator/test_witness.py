@@ -6,6 +6,7 @@ import pytest
 from support.long import SEED, size
 from support.marks import only_long
 
+from food.core.raft.local_metadata import MembershipId
 from food.core.two_nodes.pair import Pair
 from food.core.two_nodes.witness import Witness
 from food.shared.wire.witness import WitnessReply
@@ -69,7 +70,8 @@ def failed_comparison_counts_as_a_claim():
 
 def renunciation_is_not_saved():
     def renounce(_, witness, members):
-        witness._local.known_starts[f"{witness._local.store} renounced"] = members.number, members.cluster
+        local = witness._local
+        local.metadata = local.metadata._replace(renounced=MembershipId(members.number, members.cluster))
 
     return replaced(Witness, "renounce", renounce)
 

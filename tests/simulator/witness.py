@@ -74,7 +74,7 @@ class WitnessedInvariants(Invariants):
             self._sim.count("dropped a running peer")
         if not node.running.pair.paired_peer():
             self._sim.count("continued alone without a pairing")
-        if other.disk.known_starts.get(f"{left.store} renounced", (0, ""))[0] == old.number:
+        if other.disk.metadata_rows.get(f"{left.store} renounced", (0, ""))[0] == old.number:
             self._sim.count("continued alone after a renunciation")
         return None
 

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Kind
 from food.core.raft import quorum
+from food.core.raft.local_metadata import Start
 from food.core.raft.messages import Member, Poll, PollReply, start_number
 from food.core.raft.replica_state import ReplicaState
 from food.shared.wire.roles import Role
@@ -128,15 +129,17 @@ class Peers:
         A lower count than the recorded one is ignored, because it may come from a delayed message. If two processes
         report the same count, the first one is remembered.
         """
-        if starts > self._local.known_starts.get(store, (0, ""))[0]:
-            self._local.persist_metadata(store, starts, incarnation)
+        metadata = self._local.metadata
+        if starts > metadata.peer_starts.get(store, Start()).number:
+            peer_starts = {**metadata.peer_starts, store: Start(starts, incarnation)}
+            self._local.save_metadata(metadata._replace(peer_starts=peer_starts))
 
     def _was_incarnation(self, starts: int, incarnation: str) -> bool:
         """Return whether this disk records that start number `starts` of its daemon had the ID `incarnation`.
 
         If a peer remembers a start that this disk does not, the disk was copied or rolled back.
         """
-        return self._local.known_starts.get(f"{self._local.store} {starts}") == (starts, incarnation)
+        return self._local.metadata.own_starts.get(starts) == incarnation
 
     def on_poll(self, sender: Member, poll: Poll) -> None:
         self._record_start(sender, poll.incarnation)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal
 
+from food.core.raft.local_metadata import MetadataRows
 from food.core.raft.messages import Entry, Epoch, FetchChunk, MemberList, Message, Position
 from food.core.raft.promotions import Promotion
 from food.core.raft.snapshot import SnapshotHeader, StagedChunk
@@ -30,7 +31,7 @@ class Save:
     truncate_from: int | None = None  # cut saved entries from this index on
     entries: list[Entry] = field(default_factory=list)
     promise: Epoch | None = None
-    known_starts: dict[str, tuple[int, str]] = field(default_factory=dict)  # see `ReplicaState.persist_metadata`
+    metadata_rows: MetadataRows = field(default_factory=dict)  # the changed rows of the local metadata
     history: UnsavedHistory | None = None  # written before the transaction; a failure is not fatal
     changes: Changes | None = None  # to the state tables
     promotions: tuple[Promotion, ...] = ()  # the promotion history, if it changed; never forces a transaction
@@ -47,7 +48,7 @@ class Save:
             or self.changes
             or len(self.staged) >= STAGE_CHUNKS
             or self.snapshot
-            or self.known_starts
+            or self.metadata_rows
             or self.truncate_from is not None
             or self.compact
             or self.members_committed

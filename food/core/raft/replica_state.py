@@ -20,6 +20,7 @@ from food.core.memory_budget import LARGE, MemoryBudget
 from food.core.raft import quorum
 from food.core.raft.bootstrap import Bootstrap
 from food.core.raft.iteration_budget import IterationBudget
+from food.core.raft.local_metadata import DivergenceRecord, LocalMetadata, MetadataRows, NodeName
 from food.core.raft.log import Log, unpack_members, unpack_version
 from food.core.raft.messages import (
     COMMAND,
@@ -74,7 +75,7 @@ class Recovered(NamedTuple):
     log: Log
     commit: int
     state: State  # at its own applied index, at most `commit`
-    known_starts: dict[str, tuple[int, str]]
+    metadata_rows: MetadataRows
     promotions: tuple[Promotion, ...] = ()
 
 
@@ -103,7 +104,7 @@ class ReplicaState:
         self.exports = Exports(self.incarnation)
         self.state_hashes: dict[int, int] = {}  # by applied index, ascending: see HASH_EVERY_ENTRIES
         self.scrubber = MemoryScrubber(self)
-        self.known_starts = recovered.known_starts  # all local metadata, despite its name: see `persist_metadata`
+        self.metadata = LocalMetadata.from_rows(self.store, recovered.metadata_rows)
         self.promotion_history = recovered.promotions  # the whole cluster's, from the log
         self.keep_log_after: int | None = None  # somebody is about to fetch the entries after this index
         # (number of a two-member list, store ID): a pending change of that list commits without this terminated member.
@@ -123,7 +124,8 @@ class ReplicaState:
         # This must be durable before any peer hears of this incarnation. If a peer remembers one that is not recorded
         # here, the disk was copied or rolled back. Counting starts is not enough: an older copy could catch up by
         # restarting.
-        self.persist_metadata(f"{self.store} {self.starts}", self.starts, self.incarnation)
+        own_starts = {**self.metadata.own_starts, self.starts: self.incarnation}
+        self.save_metadata(self.metadata._replace(own_starts=own_starts))
         self.require_supported_version(recovered.state.log_version)
         for entry in recovered.log.between(recovered.log.base.index, recovered.log.last.index):
             if entry.kind == VERSION:
@@ -135,7 +137,7 @@ class ReplicaState:
         while self.commit < recovered.commit:
             self.advance(recovered.commit)
             self.iteration.end(budget.read_bytes_per_iteration)
-        _, self._recorded_node = self.known_starts.get(f"{self.store} node", (0, ""))
+        self._recorded_node = self.metadata.node.name
         if not self._recorded_node and self.log.members:  # older versions did not record the node name
             self._recorded_node = self.log.members.node_of(self.store)
         self.record_node_name()
@@ -175,7 +177,7 @@ class ReplicaState:
         """
         if self._recorded_node != self.member.node and not self.copied_from:
             self._recorded_node = self.member.node
-            self.persist_metadata(f"{self.store} node", self.starts, self.member.node)
+            self.save_metadata(self.metadata._replace(node=NodeName(self.starts, self.member.node)))
 
     @property
     def members_pending(self) -> bool:
@@ -463,23 +465,18 @@ class ReplicaState:
 
     # --- Records ---
 
-    def persist_metadata(self, key: str, number: int, text: str) -> None:
-        """Persist a (number, text) pair of local metadata under `key`, with the next disk write.
-
-        The keys in `known_starts` are "STORE" for a peer's last start and "STORE N" for our Nth, each with (start
-        count, incarnation); "STORE node" for this node's name; "STORE diverged" for `recorded_divergence`; and "NODE
-        quota" for a peer's quota.
-        """
-        self.known_starts[key] = self._save.known_starts[key] = (number, text)
+    def save_metadata(self, metadata: LocalMetadata) -> None:
+        """Replace the local metadata, and add what has changed to the next disk write."""
+        self._save.metadata_rows |= metadata.rows_changed_since(self.metadata, self.store)
+        self.metadata = metadata
 
     @property
-    def recorded_divergence(self) -> tuple[int, str]:
-        """The log index at which this state was found to be wrong, and the node it differed from; or (0, "")."""
-        return self.known_starts.get(f"{self.store} diverged", (0, ""))
+    def recorded_divergence(self) -> DivergenceRecord:
+        return self.metadata.diverged
 
     def record_divergence(self, index: int, node: str) -> None:
-        if (index, node) != self.recorded_divergence:
-            self.persist_metadata(f"{self.store} diverged", index, node)
+        if (index, node) != self.metadata.diverged:
+            self.save_metadata(self.metadata._replace(diverged=DivergenceRecord(index, node)))
 
     # --- Effects ---
 

@@ -65,11 +65,11 @@ class Quota:
         # Persist it, because this node may restart while the peer is down.
         quota = reply.quota if reply.quota < local.budget.default_quota else 0
         if quota != self._quota_of(sender.node):
-            local.persist_metadata(f"{sender.node} quota", quota, "")
+            local.save_metadata(local.metadata._replace(peer_quotas={**local.metadata.peer_quotas, sender.node: quota}))
 
     def _quota_of(self, node: str) -> int:
         """Return the quota in bytes that another node's memory allows, or 0 if it is unknown or not below ours."""
-        return self._local.known_starts.get(f"{node} quota", (0, ""))[0]
+        return self._local.metadata.peer_quotas.get(node, 0)
 
     def on_primary_reply(self, reply: PollReply) -> None:
         """Copy the size of the last write refused for the quota from the primary, so that backups report "full" too."""

@@ -10,6 +10,7 @@ and the daemon carries them out. pair.py decides when a member wants to go on al
 from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
+from food.core.raft.local_metadata import MembershipId
 from food.core.raft.messages import Member, MemberList, PollReply
 from food.core.raft.replica_state import ReplicaState
 from food.shared.wire.witness import (
@@ -120,10 +121,10 @@ class Witness:
     def confirm(self, members: MemberList) -> None:
         """Save that the peer cannot have undone `members`, a committed membership of two, so that it may be claimed."""
         if not self._is_confirmed(members):
-            self._local.persist_metadata(f"{self._local.store} confirmed", members.number, members.cluster)
+            self._local.save_metadata(self._local.metadata._replace(confirmed=_id_of(members)))
 
     def _is_confirmed(self, members: MemberList) -> bool:
-        return self._local.known_starts.get(f"{self._local.store} confirmed") == (members.number, members.cluster)
+        return self._local.metadata.confirmed == _id_of(members)
 
     def _may_claim(self, members: MemberList) -> bool:
         # A primary undoes a rejoin without a claim (T7). A store with only a part of that log would claim the undone
@@ -135,11 +136,11 @@ class Witness:
     @property
     def renounced_number(self) -> int:
         """The number of the last membership that this store has renounced, or 0."""
-        return self._local.known_starts.get(f"{self._local.store} renounced", (0, ""))[0]
+        return self._local.metadata.renounced.number
 
     def renounce(self, members: MemberList) -> None:
         """Give up the right to go on alone from `members`. The peer may learn of that only after the next save."""
-        self._local.persist_metadata(f"{self._local.store} renounced", members.number, members.cluster)
+        self._local.save_metadata(self._local.metadata._replace(renounced=_id_of(members)))
 
     def on_renunciation(self, sender: Member, number: int) -> None:
         if number > self._renunciations.get(sender.store, 0):
@@ -178,7 +179,7 @@ class Witness:
 
     def _has_closed(self, members: MemberList) -> bool:
         """Return whether this store has ever seen the record belong to the cluster that `survive` created."""
-        return self._local.known_starts.get(f"{self._local.store} closed") == (0, members.cluster)
+        return self._local.metadata.closed_cluster == members.cluster
 
     # --- Calls ---
 
@@ -242,10 +243,14 @@ class Witness:
         self._record = record = _parse(reply.record)
         members = self._local.committed_members
         if members and members.replaces and self._own_record(members) and not self._has_closed(members):
-            self._local.persist_metadata(f"{self._local.store} closed", 0, members.cluster)
+            self._local.save_metadata(self._local.metadata._replace(closed_cluster=members.cluster))
         if record and record.claimant and record != former:
             text = f"witness: member list version {record.number} is claimed by {record.claimant_node}"
             self._local.outbox.log("notice", text)
+
+
+def _id_of(members: MemberList) -> MembershipId:
+    return MembershipId(members.number, members.cluster)
 
 
 def _is_ahead(record: Record | None, membership_number: int, last_index: int) -> bool:

@@ -213,7 +213,7 @@ class Rewrite(Store):
             Save(
                 entries=log.between(self._applied, log.last.index),
                 promise=local.promise,
-                known_starts=local.known_starts,
+                metadata_rows=local.metadata.to_rows(local.store),
                 promotions=local.promotion_history,
                 compact=(log.position(self._applied), members) if members else None,
                 commit=local.commit,

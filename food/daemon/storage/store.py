@@ -85,7 +85,7 @@ QUARANTINE_PREFIX = "set-aside-"  # prefix of the directories of quarantined sto
 WAS_EMPTY_FILE = "was-empty"  # marker file in such a directory: the store held no log
 REWRITE_DIRECTORY = "rewriting"  # holds the unfinished result of food/daemon/storage/rewrite.py
 REWRITTEN_FILE = "food.db.new"  # the finished result, for the moment in which it replaces the database
-KNOWN_START_PREFIX = "seen "  # prefix in `meta`, followed by another store's ID: its known (starts, incarnation)
+METADATA_PREFIX = "seen "  # in `meta`, before each key of the local metadata: food/core/raft/local_metadata.py
 
 
 class Space(NamedTuple):
@@ -197,7 +197,7 @@ class Store:
         if not self._db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
             self._create()
         if "remembers" in self._db.tables():  # only the earliest format has this table
-            first_format.add_checksums(self._db, META_DEFAULTS, KNOWN_START_PREFIX)
+            first_format.add_checksums(self._db, META_DEFAULTS, METADATA_PREFIX)
         stored_format = self._get_meta("format")
         if stored_format not in FORMATS_READ:  # from a newer version: the store is intact, so do not quarantine it
             newest = FORMATS_READ[-1]
@@ -259,13 +259,13 @@ class Store:
                 f" commit {commit}, last {log.last}, promised epoch {promise}"
             )
         meta = {name: self._get_meta(name) for (name,) in self._db.execute("SELECT name FROM meta")}  # verifies each
-        known_starts = {
-            name.removeprefix(KNOWN_START_PREFIX): tuple(last_start)
-            for name, last_start in meta.items()
-            if name.startswith(KNOWN_START_PREFIX)
+        metadata_rows = {
+            name.removeprefix(METADATA_PREFIX): tuple(row)
+            for name, row in meta.items()
+            if name.startswith(METADATA_PREFIX)
         }
         promotions = tuple(Promotion(*fields) for fields in meta.get(PROMOTION_HISTORY, ()))
-        return Recovered(member, starts, promise, log, commit, state, known_starts, promotions)
+        return Recovered(member, starts, promise, log, commit, state, metadata_rows, promotions)
 
     def _run_sqlite_quick_check(self) -> None:
         """Run SQLite's quick_check on the metadata, log and session tables, and raise ValueError on damage.
@@ -407,8 +407,8 @@ class Store:
             self._append(row, save.commit)
         if save.promise:
             self._put_meta("promise", save.promise)
-        for store, last_start in save.known_starts.items():
-            self._put_meta(KNOWN_START_PREFIX + store, last_start)
+        for key, value in save.metadata_rows.items():
+            self._put_meta(METADATA_PREFIX + key, value)
         if save.promotions:
             self._put_meta(PROMOTION_HISTORY, save.promotions)
         if changes := save.changes:

@@ -9,10 +9,10 @@ versions ignore the file.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from food.core.raft.local_metadata import LocalMetadata, MetadataRows
 from food.core.raft.messages import Epoch, Position
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import Recovered
@@ -33,7 +33,7 @@ class Watermark(NamedTuple):
     @classmethod
     def of(cls, store: Recovered) -> Watermark:
         return cls(store.starts, 0, 0, 0, 0)._with(
-            store.member.store, store.promise, store.known_starts, store.log.last
+            store.member.store, store.promise, store.metadata_rows, store.log.last
         )
 
     def after(self, save: Save, store_id: str) -> Watermark:
@@ -41,16 +41,14 @@ class Watermark(NamedTuple):
         last = save.snapshot.at if save.snapshot else None
         if save.entries:
             last = Position(save.entries[-1].epoch, save.entries[-1].index)
-        return self._with(store_id, save.promise, save.known_starts, last)
+        return self._with(store_id, save.promise, save.metadata_rows, last)
 
-    def _with(
-        self, store_id: str, promise: Epoch | None, metadata: Mapping[str, tuple[int, str]], last: Position | None
-    ) -> Watermark:
-        renunciation = metadata.get(f"{store_id} renounced") if metadata else None
+    def _with(self, store_id: str, promise: Epoch | None, rows: MetadataRows, last: Position | None) -> Watermark:
+        renounced = LocalMetadata.from_rows(store_id, rows).renounced.number if rows else 0
         return Watermark(
             self.starts,
             promise.number if promise else self.promised_epoch,
-            renunciation[0] if renunciation else self.renounced,
+            renounced or self.renounced,
             last.epoch.number if last else self.last_epoch,
             last.index if last else self.last_index,
         )

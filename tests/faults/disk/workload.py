@@ -49,7 +49,7 @@ class Contents(NamedTuple):
     base_members: MemberList | None
     entries: tuple[Entry, ...]
     commit: int
-    known_starts: dict[str, tuple[int, str]]
+    metadata_rows: dict[str, tuple[int, str]]
     applied: tuple[int, StateMetadata]
     rows: dict[bytes, Row]
     records: dict[int, bytes]  # sessions, and leases under negative numbers
@@ -69,15 +69,15 @@ BLANK = Contents(None, 0, NO_EPOCH, START, None, (), 0, {}, (0, StateMetadata(0,
 def contents_of(disk: Disk) -> Contents:
     log = disk.base, disk.base_members, tuple(disk.entries), disk.commit
     state = (disk.applied, disk.metadata), dict(disk.rows), dict(disk.records)
-    return Contents(disk.member, disk.starts, disk.promise, *log, dict(disk.known_starts), *state)
+    return Contents(disk.member, disk.starts, disk.promise, *log, dict(disk.metadata_rows), *state)
 
 
 def to_disk(contents: Contents) -> Disk:
     disk = Disk(contents.member)  # type: ignore[arg-type]  # None until a start has read it
-    disk.starts, disk.promise, disk.commit, disk.known_starts = contents.starts, contents.promise, contents.commit, {}
+    disk.starts, disk.promise, disk.commit, disk.metadata_rows = contents.starts, contents.promise, contents.commit, {}
     disk.base, disk.base_members, disk.entries = contents.base, contents.base_members, list(contents.entries)
-    disk.known_starts, disk.rows, disk.records = (
-        dict(contents.known_starts),
+    disk.metadata_rows, disk.rows, disk.records = (
+        dict(contents.metadata_rows),
         dict(contents.rows),
         dict(contents.records),
     )
@@ -96,7 +96,7 @@ def recovered_contents(found: Recovered) -> Contents:
         log.members_at(log.base.index),
         entries,
         found.commit,
-        found.known_starts,
+        found.metadata_rows,
         (state.applied, state.metadata),
         state.rows,
         state.pack_records(),

@@ -274,7 +274,7 @@ def test_a_backup_killed_while_it_receives_a_snapshot_keeps_its_former_state() -
 
 
 def remembers(store: str, starts: int, found: Recovered) -> bool:
-    return store in found.known_starts and found.known_starts[store][0] == starts
+    return store in found.metadata_rows and found.metadata_rows[store][0] == starts
 
 
 def test_a_rolled_back_store_is_quarantined(cluster: Cluster) -> None:

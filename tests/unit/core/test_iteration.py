@@ -224,6 +224,6 @@ def test_the_next_chunk_of_a_snapshot_may_be_asked_for_before_the_save() -> None
     replica, shell = alone()
     shell.take()
     replica.local.outbox.ready.fetch.append(("n2", FetchChunk(replica.local.promise, replica.local.log.last, 1)))
-    replica.local.persist_metadata("b", 1, "incarnation")
+    replica.local.record_divergence(1, "n2")
     finish_iteration(replica, shell, 1)
     assert shell.take() == ["send FetchChunk", "save"]

@@ -63,7 +63,7 @@ def test_the_record_is_cleared_by_agreement_only_from_its_index_on():
     assert n2.divergence.reason and n2.local.scrubber.suspect_index
     sim.diverge("n2", value=b"old")
     sim.run(500)
-    assert not n2.divergence.reason and sim.node("n2").disk.known_starts["n2.1 diverged"] == (0, "")
+    assert not n2.divergence.reason and sim.node("n2").disk.metadata_rows["n2.1 diverged"] == (0, "")
 
 
 def test_a_diverged_member_sends_no_snapshot():

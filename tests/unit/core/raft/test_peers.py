@@ -46,7 +46,7 @@ def answer(peers: Peers, **more: Any) -> PollReply:
 
 @pytest.fixture
 def peers() -> Peers:
-    recovered = blank(ME)._replace(starts=4, known_starts={"a 3": (3, "before")})
+    recovered = blank(ME)._replace(starts=4, metadata_rows={"a 3": (3, "before")})
     found = Peers(ReplicaState(recovered, "incarnation", Environment(("n1", "n2"), 1_000)))
     found.poll(1_000)
     return found
@@ -111,7 +111,7 @@ def test_starts_are_remembered_durably(peers: Peers) -> None:
     peers.on_poll_reply(OTHER, answer(peers, starts=7, own_incarnation="x"))
     save = peers._local.take_ready(0).save
     assert save
-    assert save.known_starts == {"a node": (4, "n1"), "a 4": (4, "4-incarnation"), "b": (7, "x")}
+    assert save.metadata_rows == {"a node": (4, "n1"), "a 4": (4, "4-incarnation"), "b": (7, "x")}
 
 
 def test_an_incarnation_is_saved_before_any_peer_hears_of_it() -> None:
@@ -119,7 +119,7 @@ def test_an_incarnation_is_saved_before_any_peer_hears_of_it() -> None:
     sim.restart("n2")
     disk = sim.node("n2").disk
     assert disk.starts == 2
-    assert set(disk.known_starts) >= {"n2.1 1", "n2.1 2"}
+    assert set(disk.metadata_rows) >= {"n2.1 1", "n2.1 2"}
 
 
 @pytest.fixture

@@ -316,11 +316,11 @@ def test_many_entries_are_removed_in_steps_even_if_nothing_is_written(
 
 def test_start_counts_only_rise(local: ReplicaState) -> None:
     Peers(local)._remember_start("b", 3, "third")
-    assert saved(local).known_starts == {"b": (3, "third")}
+    assert saved(local).metadata_rows == {"b": (3, "third")}
     Peers(local)._remember_start("b", 2, "second")
     Peers(local)._remember_start("b", 3, "a copy")
     assert local.take_ready(0).save is None
-    assert local.known_starts["b"] == (3, "third")
+    assert local.metadata.peer_starts["b"] == (3, "third")
 
 
 def test_peers_are_those_that_corosync_names_and_those_that_vote(local: ReplicaState) -> None:

@@ -521,7 +521,7 @@ def test_sole_voter_cannot_lead_if_peer_has_newer_membership() -> None:
     sim.node("n1").crash()
     disk = sim.node("n1").image
     assert disk
-    disk.starts, disk.known_starts = sim.node("n1").disk.starts, dict(sim.node("n1").disk.known_starts)
+    disk.starts, disk.metadata_rows = sim.node("n1").disk.starts, dict(sim.node("n1").disk.metadata_rows)
     sim.node("n1").disk = disk
     sim.invariants.flipped.add("n1.1")
     assert replica_waits(sim).code is Code.PEER_IS_NEWER

@@ -61,7 +61,7 @@ def content(directory):
     except StoreBroken:
         return None
     state = found.state
-    return found[:3], found.commit, found.known_starts, entries_of(found.log), state.rows, state.pack_records()
+    return found[:3], found.commit, found.metadata_rows, entries_of(found.log), state.rows, state.pack_records()
 
 
 @pytest.mark.parametrize("names", [BEFORE_STOP, BEFORE_RESTART], ids=["a pass", "before a restart"])

@@ -35,7 +35,7 @@ def test_every_save_is_synced(tmp_path: Path) -> None:
         "import sys; from pathlib import Path; from food.daemon.storage.store import Store;"
         "from food.core.raft.ready import Save;"
         "store = Store(Path(sys.argv[1]), 'n1'); print('open', flush=True); sys.stdin.readline();"
-        "[store.save(Save(known_starts={'b': (n, 'x')})) for n in range(50)]"
+        "[store.save(Save(metadata_rows={'b': (n, 'x')})) for n in range(50)]"
     )
     strace = shutil.which("strace")
     assert strace, "tests/run installs strace"

@@ -65,7 +65,7 @@ def test_former_tables_are_deleted_incrementally(tmp_path: Path, monkeypatch: py
     assert discarded(tmp_path)
     with closing(Store(tmp_path, "n1")) as store:
         for starts in range(40):
-            store.save(Save(known_starts={"b": (starts, "x")}, commit=9))
+            store.save(Save(metadata_rows={"b": (starts, "x")}, commit=9))
     assert not discarded(tmp_path)
     assert reopen(tmp_path).state.rows == donor.rows
 

@@ -42,7 +42,7 @@ def test_a_new_store_is_blank_and_keeps_its_id(tmp_path: Path) -> None:
     first, second = reopen(tmp_path), reopen(tmp_path)
     assert (first.starts, second.starts) == (1, 2)
     assert len(first.member.store) == 32 and first.member == second.member == Member("n1", first.member.store)
-    assert first.promise == NO_EPOCH and first.log.last == START and first.commit == 0 and not first.known_starts
+    assert first.promise == NO_EPOCH and first.log.last == START and first.commit == 0 and not first.metadata_rows
     assert first.log.members is None
 
 
@@ -51,12 +51,12 @@ def test_log_promise_commit_and_memory_of_peers_come_back(tmp_path: Path) -> Non
     found = save_and_reopen(
         tmp_path,
         Save(entries=log[:2], promise=ONE, commit=1),
-        Save(entries=log[2:], promise=TWO, known_starts={"b": (3, "nonce"), "c": (1, "x")}, commit=5),
-        Save(known_starts={"b": (4, "other")}, commit=5),
+        Save(entries=log[2:], promise=TWO, metadata_rows={"b": (3, "nonce"), "c": (1, "x")}, commit=5),
+        Save(metadata_rows={"b": (4, "other")}, commit=5),
     )
     assert entries_of(found.log) == log and found.promise == TWO and found.commit == 5
     assert found.log.members == MEMBERS
-    assert found.known_starts == {"b": (4, "other"), "c": (1, "x")}
+    assert found.metadata_rows == {"b": (4, "other"), "c": (1, "x")}
     assert found.state.applied == 0  # the state tables trail the log
 
 
@@ -235,7 +235,7 @@ def test_a_failed_save_leaves_nothing(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
         store.save(Save(entries=put_entries(1, 2), promise=ONE))
         with pytest.raises(StoreBroken):  # an index that is there already
-            store.save(Save(known_starts={"b": (1, "x")}, entries=put_entries(1, 1), promise=TWO))
+            store.save(Save(metadata_rows={"b": (1, "x")}, entries=put_entries(1, 1), promise=TWO))
     found = reopen(tmp_path)
     assert entries_of(found.log) == put_entries(1, 2) and found.promise == ONE
 
@@ -260,7 +260,7 @@ def test_a_failed_save_leaves_nothing(tmp_path: Path) -> None:
     ],
 )
 def test_rows_that_food_did_not_write_are_noticed(tmp_path: Path, statement: str, says: str) -> None:
-    save_and_reopen(tmp_path, applied(10)[1], Save(known_starts={"b": (1, "x")}, commit=10))
+    save_and_reopen(tmp_path, applied(10)[1], Save(metadata_rows={"b": (1, "x")}, commit=10))
     with closing(sqlite3.connect(tmp_path / "food.db")) as db:
         db.execute(statement)
         db.commit()

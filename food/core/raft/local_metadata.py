@@ -1,0 +1,101 @@
+"""What a store records about itself and its peers outside the replicated log, and the form in which it is saved."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+# The stored form: (number, text) by key. Releases read each other's rows, so neither the keys nor the pairs may change.
+MetadataRows = dict[str, tuple[int, str]]
+EMPTY_ROW = (0, "")  # means the same as a missing row
+
+
+class Start(NamedTuple):
+    """One start of a store's daemon."""
+
+    number: int = 0  # the store's start count
+    incarnation: str = ""
+
+
+class NodeName(NamedTuple):
+    """The name of a store's node, and the start at which the store recorded it."""
+
+    start: int = 0
+    name: str = ""
+
+
+class MembershipId(NamedTuple):
+    number: int = 0
+    cluster: str = ""
+
+
+class DivergenceRecord(NamedTuple):
+    """The log index at which a state was found to be wrong, and the node that it differed from."""
+
+    log_index: int = 0
+    node: str = ""
+
+
+class LocalMetadata(NamedTuple):
+    """One store's durable metadata. `ReplicaState.save_metadata` replaces it."""
+
+    own_starts: Mapping[int, str]  # by start count: the incarnation (protocol.md, M8)
+    peer_starts: Mapping[str, Start]  # by store: the last start that this store has seen (M8)
+    peer_quotas: Mapping[str, int]  # by node: the bytes that its memory allows, if that is less than here (Q5)
+    node: NodeName  # M8
+    diverged: DivergenceRecord  # D6
+    confirmed: MembershipId  # the membership of two that this store may claim at the witness (T21)
+    renounced: MembershipId  # the last membership that this store has renounced (T18)
+    closed_cluster: str  # the cluster that `survive` created, once the witness's record has belonged to it (T17)
+    unknown_rows: MetadataRows  # a newer release wrote them, and will need them again
+
+    @classmethod
+    def from_rows(cls, store: str, rows: MetadataRows) -> LocalMetadata:
+        """Decode the rows of the store with the ID `store`."""
+        unknown = dict(rows)
+
+        def take(name: str) -> tuple[int, str]:
+            return unknown.pop(f"{store} {name}", EMPTY_ROW)
+
+        own_starts, peer_starts, peer_quotas = {}, {}, {}
+        for key, (number, text) in rows.items():
+            if key == f"{store} {number}":
+                own_starts[number] = text
+            elif key.endswith(" quota"):
+                peer_quotas[key.removesuffix(" quota")] = number
+            elif " " not in key:
+                peer_starts[key] = Start(number, text)
+            else:
+                continue
+            del unknown[key]
+        return cls(
+            own_starts=own_starts,
+            peer_starts=peer_starts,
+            peer_quotas=peer_quotas,
+            node=NodeName(*take("node")),
+            diverged=DivergenceRecord(*take("diverged")),
+            confirmed=MembershipId(*take("confirmed")),
+            renounced=MembershipId(*take("renounced")),
+            closed_cluster=take("closed")[1],
+            unknown_rows=unknown,
+        )
+
+    def to_rows(self, store: str) -> MetadataRows:
+        """Encode this metadata for the store with the ID `store`, without the empty rows."""
+        rows: MetadataRows = {
+            **self.unknown_rows,
+            **{f"{store} {number}": (number, incarnation) for number, incarnation in self.own_starts.items()},
+            **self.peer_starts,
+            **{f"{node} quota": (quota, "") for node, quota in self.peer_quotas.items()},
+            f"{store} node": self.node,
+            f"{store} diverged": self.diverged,
+            f"{store} confirmed": self.confirmed,
+            f"{store} renounced": self.renounced,
+            f"{store} closed": (0, self.closed_cluster),
+        }
+        return {key: (number, text) for key, (number, text) in rows.items() if (number, text) != EMPTY_ROW}
+
+    def rows_changed_since(self, former: LocalMetadata, store: str) -> MetadataRows:
+        """Return the rows to write over those of `former`."""
+        old, new = former.to_rows(store), self.to_rows(store)
+        return {key: new.get(key, EMPTY_ROW) for key in old | new if old.get(key) != new.get(key)}
