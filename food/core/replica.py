@@ -666,6 +666,7 @@ class Replica:
             two_members.update_membership(primary, self.local, self.peers, self.pair, now_ms)
             if primary.serving:
                 primary.negotiate_log_version(self.peers.log_versions, primary.fenced_leases.demanded_log_version)
+            if primary.serving and not self.local.scrubber.damage:  # it refuses renewals, so no lease may expire (D3)
                 self.fenced_lease_count += primary.revoke_due_leases(now_ms, self.pair.fenced_boot)
 
     def _log_role_change(self, now_ms: int) -> bool:

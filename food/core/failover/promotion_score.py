@@ -91,7 +91,7 @@ class ScoreInputs(NamedTuple):
     environment: Environment
     unpaired_reason: str = ""  # why this member lost its pairing
     refuses_bootstrap: bool = False  # this node had a store, and no operator has requested a bootstrap
-    yield_reason: Condition | None = None  # why this primary offers its role although not isolated (commit_stall.py)
+    yield_reason: Condition | None = None  # why this primary offers its role although not isolated
     has_yielded: bool = False  # it gave up the role after a commit stall, and no other node has taken it yet
     witness_refusal: Condition | None = None  # why the witness would not let this member continue alone
 
@@ -248,10 +248,18 @@ class ScoreKeeper:
             peers=peers,
             environment=local.environment,
             unpaired_reason=pair.unpaired_reason,
-            yield_reason=self._stall.why if self._stall.offers_primary_role else None,
+            yield_reason=self._yield_reason(now_ms),
             has_yielded=backup is None and self._stall.has_yielded(now_ms),
             witness_refusal=pair.witness_refusal(),
         )
+
+    def _yield_reason(self, now_ms: int) -> Condition | None:
+        """Return why this node, if it is primary, should offer its role: damaged memory or a commit stall."""
+        damage = self._local.damage
+        # A silent peer may still have a score in the CIB. After a demote, neither node could continue alone.
+        if damage and not self._pair.silent_peer(now_ms):
+            return damage.stopping_writes()
+        return self._stall.why if self._stall.offers_primary_role else None
 
     def store_conflict(self, now_ms: int) -> Condition | None:
         """Return the condition that forbids this node to lead with its data directory, or None.

@@ -6,6 +6,8 @@ from support.bit_flips import flip_bit
 from unit.core.clusters import bootstrapped, paired
 
 from food.conditions.catalog import Code
+from food.conditions.entry import Severity
+from food.core.failover.promotion_score import SCORE_PRIMARY
 from food.core.raft import replica_state
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.raft.messages import Chunk
@@ -143,3 +145,38 @@ def test_one_of_two_has_the_last_copy_while_it_is_alone():
     sim.start("n2")
     sim.run(1_000)
     assert [sim.replica(name).peer_has_copy(sim.now) for name in sim.names] == [False, True]
+
+
+def test_a_damaged_primary_offers_its_role_at_once():
+    sim, local = written()
+    local.scrubber.report(b"key")
+    sim.tick("n1")
+    score = sim.replica("n1").desired_score
+    assert (score.score, score.if_replaceable, score.reason.code) == (None, True, Code.MEMORY_DAMAGED)
+    assert [problem.severity for problem in sim.node("n1").health.conditions(sim.now)][1:] == [Severity.CRITICAL]
+    sim.demote("n1")
+    sim.promote("n2")
+    assert sim.role("n2") == "primary" and sim.replica("n1").desired_score[::2] == (None, False)
+
+
+def test_a_damaged_primary_keeps_its_role_until_its_silent_peer_is_fenced():
+    """The peer's score may still be in the CIB, and only this process can continue alone."""
+    sim = paired()
+    sim.node("n2").crash()
+    sim.run(2_000, "n1")
+    sim.replica("n1").local.scrubber.report(b"k")
+    sim.run(500, "n1")
+    assert sim.replica("n1").desired_score.score == SCORE_PRIMARY
+    sim.show_terminated("n1", "n2")
+    sim.run(200, "n1")
+    assert sim.replica("n1").local.committed_members.away == ("n2",)
+
+
+def test_a_damaged_primary_expires_no_lease():
+    sim, local = written()
+    sim.send("n1", "grant", 7, 1_000)
+    sim.run(200)
+    local.scrubber.report(b"key")
+    renewal = sim.read("n1", "renew", 7)
+    sim.run(2_000)
+    assert sim.status(renewal) == "no_quorum" and 7 in sim.replica("n2").local.state.leases
