@@ -4,6 +4,8 @@ A pass hashes every row again, in key order, while writes continue. At its end, 
 record must add up to the state hash. The old rows in the watch history are verified on the side, so that a long history
 does not delay a pass. Client sessions and log entries have no hash in memory, and are not verified.
 
+A flush waits until everything that it saves or has subtracted from the state hash is verified (D3).
+
 The shell schedules the regular steps, and reports the findings. Only an urgent pass is driven by the core's ticks.
 """
 
@@ -14,6 +16,7 @@ from itertools import islice
 from operator import xor
 from typing import NamedTuple, Protocol
 
+from food.core.raft.iteration_budget import WORK_MAX
 from food.core.state import users
 from food.core.state.machine import State
 from food.core.state.rows import HASH_OF_ROW, is_intact, is_same_hash
@@ -22,6 +25,7 @@ STEP_BYTES = 512 * 1024  # about 1 ms
 URGENT_STEP_BYTES = 8 * STEP_BYTES  # per tick
 ROW_BYTES = 500  # the fixed cost of verifying a row, expressed in bytes
 HISTORY_PART = 4  # the history gets this part of a step, in addition
+REMOVED_WORK_MAX = 2 * WORK_MAX  # keeps up with the commands of an iteration, but not with one huge deletion
 KEYS_NAMED_MAX = 3
 KEY_CHARS_MAX = 60
 FINDINGS_MAX = 100  # that wait for the shell
@@ -54,6 +58,7 @@ class MemoryScrubber:
         self._history_position = (0, 0)  # the next revision to verify, and how many of its changes are done
         self._history_end = 0  # the last revision of this round through the history
         self._are_rows_urgent = self._is_history_urgent = False
+        self._is_hash_in_doubt = False  # a damaged row's hash was subtracted, and no pass has been completed since
 
     @property
     def is_urgent(self) -> bool:
@@ -124,12 +129,45 @@ class MemoryScrubber:
         self.restart()
         return self._finish_pass(row_hashes)
 
+    def verify_removed(self) -> None:
+        """Verify a bounded number of the rows that commands have removed, and report a record that they found damaged.
+
+        If only the value of such a row was damaged, the state is right again. If its hash was, the state hash is wrong
+        now. A new pass tells the two apart.
+        """
+        state, work = self._local.state, 0
+        self._report_damaged_record()
+        while state.removed_rows and work < REMOVED_WORK_MAX:
+            key, row = state.removed_rows.pop()
+            work += 1 + (len(row) >> 10)
+            if is_intact(key, row):
+                continue
+            if _has_changed_in_place(key):  # no pass would notice, but the flush would delete another key
+                self.report(key)
+            self._is_hash_in_doubt = True
+            self.restart()  # the sum of the running pass may have got the same wrong hash
+            self.verify_soon()
+
+    def verify_before_flush(self) -> bool:
+        """Verify the unsaved changes, and return whether they and the state hash may be saved now."""
+        state = self._local.state
+        if self.damage or state.removed_rows or self._is_hash_in_doubt:
+            return False
+        if damaged_keys := state.damaged_changes():
+            self.report(*damaged_keys)
+        state.verify_changed_records()
+        self._report_damaged_record()
+        return not self.damage
+
+    def _report_damaged_record(self) -> None:
+        if name := self._local.state.damaged_record:
+            self.report(cause=f"the checksum of {name} does not match")
+
     def verify_users(self) -> bool:
-        """Return whether the table of users and roles still matches its packed form, which the state hash covers."""
-        access = self._local.state.access
-        if is_damaged := bool(access.packed) and access.table.pack() != access.packed:
+        """Return whether the table of users and roles is intact."""
+        if not (is_whole := self._local.state.access.is_intact):
             self.report(cause="the checksum of the users and roles does not match")
-        return not is_damaged
+        return is_whole
 
     def _finish_pass(self, row_hashes: int) -> bool:
         """Check the state hash, given the XOR of the hashes of all rows, and return whether the state is intact."""
@@ -146,7 +184,7 @@ class MemoryScrubber:
             state.hash = actual
             self._local.state_hashes.clear()  # they may have the same wrong bit
         self.passes += 1
-        self._are_rows_urgent = False
+        self._are_rows_urgent = self._is_hash_in_doubt = False
         return True
 
     def _verify_history(self, bytes_max: int) -> None:
@@ -174,3 +212,8 @@ class MemoryScrubber:
                 self._history_position = revision, done
                 return
         self._history_position, self._history_end, self._is_history_urgent = (0, 0), state.revision, False
+
+
+def _has_changed_in_place(key: bytes) -> bool:
+    """Return whether a key differs from what it was when a dictionary first hashed it. Python caches that hash."""
+    return hash(key) != hash(bytes(bytearray(key)))

@@ -489,6 +489,7 @@ class ReplicaState:
         self.iteration.on_ready(self.state.work)
         self.exports.on_iteration(self.state.work)
         if not self.needs_state_load:
+            self.scrubber.verify_removed()
             self._flush(now_ms)
         if self._staged and self._staged[0].index <= self.commit:
             self.stage(StagedChunk(START, 0, [], []))  # entries have overtaken the staged snapshot: discard it
@@ -524,10 +525,7 @@ class ReplicaState:
         interval_ms = FLUSH_MS if is_small else 0
         if self._flush_delays or (self._unwanted_index > self.log.base.index and self.keep_log_after is None):
             interval_ms = 1  # do the rest of that work in the next iteration, not in this one
-        if now_ms - self._flushed_ms < interval_ms or self.scrubber.damage:
-            return
-        if damaged_keys := self.state.damaged_changes():
-            self.scrubber.report(*damaged_keys)
+        if now_ms - self._flushed_ms < interval_ms or not self.scrubber.verify_before_flush():
             return
         self._flushed_ms, self._flushed_bytes = now_ms, appended_bytes
         if unflushed_entries and not self._try_save_all_history(HISTORY_SAVE_BYTES + written_bytes):

@@ -91,6 +91,11 @@ class AccessControl:
         self._rights: dict[bytes, Rights] = {}
 
     @property
+    def is_intact(self) -> bool:
+        """Whether the table still matches its packed form, and that form its hash."""
+        return self.hash == users.hash_of(self.packed) and (not self.packed or self.table.pack() == self.packed)
+
+    @property
     def in_use(self) -> bool:
         """Whether permission checks are needed at all, which they are once users or roles have ever been changed.
 

@@ -48,6 +48,7 @@ class Lease:
     ttl_ms: int
     keys: set[bytes] = field(default_factory=set)
     owner: Owner = NO_OWNER
+    added_hash: int = field(default=0, compare=False)  # what the state hash got for it; differs from `hash` if damaged
 
     def hash(self, lease_id: int) -> int:
         """Return the contribution of this lease, whose ID is `lease_id`, to the state hash."""

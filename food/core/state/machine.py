@@ -142,6 +142,9 @@ class State:
     `bytes` is the size of all keys and values, and `leased_bytes` of those with a lease. A lease's keys are those whose
     rows name it. `hash` is the XOR of the hashes of rows, leases, users and the import, so it does not depend on the
     order of writes.
+
+    Whatever is subtracted from `hash` is verified before the next flush (protocol.md, D3). Otherwise a flipped bit
+    would outlive its row or lease in the saved hash, and the next start would refuse an intact store.
     """
 
     def __init__(self) -> None:
@@ -166,6 +169,9 @@ class State:
         self.read_bytes = 0  # running total of key and value bytes read
         # The scrubber's progress. Invariant: `scrubbed_hash` is the XOR of the hashes of the rows below that key.
         self.scrubbed_below, self.scrubbed_hash = b"", 0
+        self.removed_rows: list[tuple[bytes, Row]] = []  # overwritten or deleted, and not yet verified by the scrubber
+        self.damaged_record = ""  # names a lease, the users or the import record, once one has failed its verification
+        self._added_import_hash = 0  # like `Lease.added_hash`
         self._has_written = False  # whether the current command has changed a key
         self._changed_rows: dict[bytes, Row | None] = {}  # since the last flush to disk; None for a deletion
         # A CRC of each of these keys and rows. Before a flush, it is five times as fast to check as the row's hash.
@@ -405,6 +411,7 @@ class State:
         self.work += len(former.packed or b"") // TABLE_BYTES_PER_WORK_UNIT
         table = former.table.with_change(index, change, args)
         if table is not former.table:
+            self._verify_record(USERS)
             self.access = AccessControl(table, table.pack())
             self.hash ^= former.hash ^ self.access.hash
             self._changed_records.add(USERS)
@@ -488,6 +495,8 @@ class State:
         self._changed_rows[key] = row
         self._changed_crcs[key] = crc32(row or b"", crc32(key))
         self.recent.add(self.revision + 1, key, row, old)
+        if old:
+            self.removed_rows.append((key, old))
         self.work += 1 + (len(row or old or b"") >> 10)
         self._has_written = True
 
@@ -512,7 +521,9 @@ class State:
     # --- For imports.py and replacement.py. `imports.State` documents these methods. ---
 
     def set_import_progress(self, imported: Import) -> None:
-        self.hash ^= self.imported.hash ^ imported.hash
+        self._verify_record(IMPORT)
+        self._added_import_hash = imported.hash
+        self.hash ^= self.imported.hash ^ self._added_import_hash
         self.imported, self.importing = imported, bool(imported.phase)
         self._changed_records.add(IMPORT)
 
@@ -529,6 +540,7 @@ class State:
         self._record_row_for_views_and_flush(key, row)
         if row is None:
             row = self.rows.pop(key)
+            self.removed_rows.append((key, row))
             self.keys.remove(key)
             growth_bytes = -len(key) - row.size
         else:
@@ -553,11 +565,12 @@ class State:
 
     def load_lease(self, lease_id: int, lease: Lease | None) -> None:
         if lease is None:
+            self._verify_lease(lease_id)
             lease = self.leases.pop(lease_id)
         else:
-            self.leases[lease_id] = lease
+            self.leases[lease_id], lease.added_hash = lease, lease.hash(lease_id)
         assert not lease.keys
-        self.hash ^= lease.hash(lease_id)
+        self.hash ^= lease.added_hash
         self._changed_records.add(record_of(lease_id))
 
     # --- Leases and compaction ---
@@ -573,9 +586,11 @@ class State:
     def set_lease_owner(self, lease_id: int, owner: Owner) -> None:
         lease = self.leases[lease_id]
         if owner != lease.owner:
-            self.hash ^= lease.hash(lease_id)
+            self._verify_lease(lease_id)
+            self.hash ^= lease.hash(lease_id)  # with `added_hash`, a damaged TTL would get a valid state hash
             lease.owner = owner
-            self.hash ^= lease.hash(lease_id)
+            lease.added_hash = lease.hash(lease_id)
+            self.hash ^= lease.added_hash
             self._changed_records.add(record_of(lease_id))
 
     def _grant(self, lease_id: int, ttl_ms: int) -> Result:
@@ -762,7 +777,9 @@ class State:
         table = users.Table() if packed_users is None else users.Table.unpack(packed_users)
         access_control = AccessControl(table, packed_users)
         actual_hash = builder.hash ^ access_control.hash ^ imported.hash
-        actual_hash = reduce(xor, (lease.hash(number) for number, lease in leases.items()), actual_hash)
+        for lease_id, lease in leases.items():
+            lease.added_hash = lease.hash(lease_id)
+            actual_hash ^= lease.added_hash
         if verify and not is_same_hash(actual_hash, metadata.hash):
             raise ValueError(
                 f"state hash {actual_hash:016x} of {builder.added} keys, expected {metadata.hash:016x}: "
@@ -773,7 +790,7 @@ class State:
         if builder.leased:
             raise ValueError(f"keys refer to leases that do not exist: {sorted(builder.leased)[:3]}")
         self.applied, self.access = applied, access_control
-        self.imported, self.importing = imported, bool(imported.phase)
+        self.imported, self.importing, self._added_import_hash = imported, bool(imported.phase), imported.hash
         self.revision, self.hash, self.log_version, self.compacted = metadata._replace(hash=actual_hash)
         self.scrubbed_below, self.scrubbed_hash = b"", 0
         self.rows, self.bytes, self.leased_bytes = builder.rows, builder.bytes, builder.leased_bytes
@@ -785,6 +802,7 @@ class State:
         self._changed_rows.clear()
         self._changed_crcs.clear()
         self._changed_records.clear()
+        self.removed_rows.clear()
         self._emptied = False
 
     @property
@@ -796,6 +814,26 @@ class State:
         """Return the keys whose unsaved rows or deletions have been damaged in memory since they were written."""
         changes = zip(self._changed_rows.items(), self._changed_crcs.values(), strict=True)
         return [key for (key, row), crc in changes if crc32(row or b"", crc32(key)) != crc]
+
+    def verify_changed_records(self) -> None:
+        """Set `damaged_record` if an unsaved lease, table of users or import record has been damaged in memory."""
+        for number in self._changed_records:
+            self._verify_record(number)
+
+    def _verify_record(self, number: int) -> None:
+        """Set `damaged_record` if the contents of a record no longer have the hash that the state hash got for them."""
+        if number == USERS and not self.access.is_intact:
+            self.damaged_record = "the users and roles"
+        elif number == IMPORT and self.imported.hash != self._added_import_hash:
+            self.damaged_record = "the progress record of a restore"
+        elif number < 0:
+            self._verify_lease(number)
+            self._verify_lease(-number)
+
+    def _verify_lease(self, lease_id: int) -> None:
+        lease = self.leases.get(lease_id)
+        if lease and lease.hash(lease_id) != lease.added_hash:
+            self.damaged_record = f"lease {lease_id}"
 
     def take_changes(self) -> Changes:
         """Return and reset the unsaved changes. The caller must persist them in one transaction, or exit."""

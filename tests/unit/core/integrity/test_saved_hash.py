@@ -1,0 +1,152 @@
+"""Tests that a flush never saves a state hash that the saved rows and records do not add up to (protocol.md, D3)."""
+
+import pytest
+from simulator.disk import Disk
+from support.bit_flips import flip_bit
+from support.imports import content
+from unit.core.sole_node import Node
+
+from food.core.integrity import memory_scrubber
+from food.core.raft.replica_state import FLUSH_MS
+from food.core.state.leases import Owner
+
+pytestmark = pytest.mark.quick
+
+IMPORTED = content(1, keys=3)
+
+
+class SavingNode(Node):
+    """A sole member whose disk must load after every flush."""
+
+    def __init__(self, commands):
+        self.disk = Disk(None)
+        super().__init__()
+        self.run(commands)
+        self.wait(FLUSH_MS)
+
+    def turn(self):
+        while True:
+            ready = self.replica.ready(self.now)
+            self.answers |= dict(ready.replies)
+            if not ready.save:
+                return
+            self.disk.save(ready.save)
+            if ready.save.changes:
+                self.disk.state()
+            self.replica.saved(self.now)
+
+
+def filled():
+    leased = ("txn", [], [["put", b"key", b"value", 7]], [])
+    return SavingNode([("grant", 7, 600_000), leased, ("put", b"other", b"value"), ("auth", "add_role", ["reader"])])
+
+
+def importing():
+    return SavingNode(IMPORTED.commands()[:-1])
+
+
+def row_hash(state):
+    for bit in (3, 4):
+        flip_bit(state.rows[state.keys[0]], bit)
+
+
+def ttl(state):
+    state.leases[7].ttl_ms ^= 1 << 12
+
+
+def users_hash(state):
+    state.access.hash ^= 3
+
+
+def users_table(state):
+    state.access.table.roles.popitem()
+
+
+def packed_users(state):
+    flip_bit(state.access.packed)
+
+
+def import_record(state):
+    state.imported = state.imported._replace(size=state.imported.size ^ 1)
+
+
+def write(*command):
+    return lambda node: node.write(*command)
+
+
+# By what is subtracted from the state hash: the node, the damage, and the change that follows it.
+REMOVALS = {
+    "overwritten row": (filled, row_hash, write("put", b"key", b"new")),
+    "deleted row": (filled, row_hash, write("del", b"key")),
+    "row of a revoked lease": (filled, row_hash, write("revoke", 7)),
+    "key of a revoked lease": (filled, lambda state: flip_bit(min(state.leases[7].keys)), write("revoke", 7)),
+    "row of an aborted import": (importing, row_hash, write("import_give_up")),
+    "revoked lease": (filled, ttl, write("revoke", 7)),
+    "lease with a new owner": (filled, ttl, lambda node: node.state.set_lease_owner(7, Owner(b"boot"))),
+    "hash of changed users": (filled, users_hash, write("auth", "add_role", ["writer"])),
+    "table of changed users": (filled, users_table, write("auth", "add_role", ["writer"])),
+    "record of an aborted import": (importing, import_record, write("import_give_up")),
+}
+# By the record that a flush is about to save: the node, the change, and the damage that follows it.
+SAVES = {
+    "lease that shares its record": (filled, write("grant", -7, 600_000), ttl),
+    "users": (filled, write("auth", "add_role", ["writer"]), packed_users),
+    "import": (importing, write(*IMPORTED.end()), import_record),
+}
+
+
+def is_contained(node, saved_index):
+    node.write("put", b"later", b"")
+    node.wait(2 * FLUSH_MS)
+    return node.local.scrubber.damage and node.disk.applied == saved_index
+
+
+@pytest.mark.parametrize("case", REMOVALS)
+def test_damage_does_not_outlive_what_is_removed(case):
+    make_node, damage, change = REMOVALS[case]
+    node = make_node()
+    saved_index = node.disk.applied
+    damage(node.state)
+    change(node)
+    assert is_contained(node, saved_index)
+
+
+@pytest.mark.parametrize("case", SAVES)
+def test_a_damaged_record_is_not_saved(case):
+    make_node, change, damage = SAVES[case]
+    node = make_node()
+    saved_index = node.disk.applied
+    change(node)
+    damage(node.state)
+    assert is_contained(node, saved_index)
+
+
+def test_a_pass_that_had_verified_the_row_does_not_vouch_for_the_hash():
+    node = filled()
+    saved_index = node.disk.applied
+    node.local.scrubber.verify_soon()
+    node.local.scrubber.step(1)
+    row_hash(node.state)
+    node.write("put", b"key", b"new")
+    assert is_contained(node, saved_index)
+
+
+@pytest.mark.parametrize("bit", [3, -1], ids=["one bit of its hash", "its value"])
+def test_flushes_resume_if_an_overwritten_row_took_its_damage_along(bit):
+    node = filled()
+    flip_bit(node.state.rows[b"key"], bit)
+    node.write("put", b"key", b"new")
+    node.wait(2 * FLUSH_MS)
+    assert not node.local.scrubber.damage
+    assert node.disk.applied == node.state.applied and node.disk.metadata.hash == node.disk.state().hash
+
+
+def test_a_large_deletion_is_verified_in_steps_before_its_flush(monkeypatch):
+    monkeypatch.setattr(memory_scrubber, "REMOVED_WORK_MAX", 1)
+    node = SavingNode([("put", b"key %d" % number, b"") for number in range(60)])
+    saved_index = node.disk.applied
+    node.write("txn", [], [["del", b"key", None]], [])
+    node.wait(2 * FLUSH_MS)
+    assert node.state.removed_rows and node.disk.applied == saved_index
+    node.wait(5 * FLUSH_MS)
+    assert not node.disk.rows
