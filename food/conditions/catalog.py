@@ -124,6 +124,12 @@ class Code(Enum):
     FALSE_STOP_REPORT = Entry(Kind.FENCING, WARNING,
         "{node} was reported as stopped by Pacemaker while food still ran there",
         "{restart}see the system log there", doc="Pacemaker showed food as stopped on a node where it still answered.")
+    DRILL_FAILED = Entry(Kind.FENCING, WARNING, "the fence device did not cut {node}'s power in a drill",
+        "see foodctl doctor", doc="Repair the device, and repeat the [drill](guides/drill.md).")
+    DRILL_LIED = Entry(Kind.FENCING, WARNING, "in a drill, {node} was reported as fenced while it was still running",
+        "see foodctl doctor", doc="Repair the device, and repeat the [drill](guides/drill.md).")
+    DRILL_UNREAD = Entry(Kind.FENCING, WARNING, "the result of {node}'s drill is not stored yet",
+        "if no drill is running, run foodctl drill --result there", doc="This is normal for a few seconds.")
 
     # --- The witness. These also block a failover. ---
 
@@ -406,6 +412,8 @@ class Code(Enum):
     BLOCKED_FENCING_DISABLED = Entry(Kind.FAILOVER, WARNING, "fencing is disabled",
         "once foodctl doctor finds no other fault in the fencing, {command}",
         doc="Two nodes need fencing. If you enable it without a fence device, Pacemaker stops managing all resources.")
+    BLOCKED_DRILL_FAILED = Entry(Kind.FAILOVER, WARNING, "the fencing of {node} has failed in a drill",
+        doc="See `drill_failed`.")
     BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING,
         "{node} could not take over alone, because {peer} has not confirmed the member list yet{cause}",
         doc="This is normal for a second after a start. If it persists, the peer runs a version without two-node mode.")

@@ -30,7 +30,11 @@ def failover_blockers(health: NodeHealth, now_ms: int) -> dict[str, Condition | 
         return {node: Code.BLOCKED_ALONE(node=node, peers=away)}
     assessment = FailoverAssessment(health, primary, members, now_ms)
     stall_cause = replica.commit_stall.why if replica.commit_stall.has_specific_cause else None
-    return {assessment.name(member): assessment.loss_blocker(member) or stall_cause for member in members.members}
+    # A failed drill comes last: a restart and the next drill ignore it, so it must not hide another reason.
+    return {
+        assessment.name(member): assessment.loss_blocker(member) or stall_cause or assessment.drill_blocker(member)
+        for member in members.members
+    }
 
 
 class FailoverAssessment:
@@ -69,6 +73,16 @@ class FailoverAssessment:
         peers = self._replica.peers.known
         first, *others = dict.fromkeys(_takeover_blocker(peers[store]) for store in voting_stores)
         return first.followed_by(*others) if first and all(others) else None
+
+    def drill_blocker(self, lost: Member) -> Condition | None:
+        """Return a failover blocker if writes would wait for this member's fencing, and that has failed in a drill."""
+        if lost.store == self._own_store:
+            has_failed = any(condition.code is Code.DRILL_FAILED for condition in self._health.problems)
+        elif len(self._members.members) == 2 and (peer := self._replica.peers.known.get(lost.store)):
+            has_failed = str(Code.DRILL_FAILED) in peer.reply.condition_codes
+        else:
+            return None  # a majority continues without a backup, whether or not that is fenced
+        return Code.BLOCKED_DRILL_FAILED(node=self.name(lost)) if has_failed else None
 
     def _rename_blocker(self, member: Member) -> Condition | None:
         """Return a failover blocker if this member of a two-node cluster has a renamed node, otherwise None.

@@ -31,6 +31,7 @@ PERFDATA_NAMES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size
 READY = (Code.IN_SYNC, Code.CATCHING_UP)
 # These block a failover, but no restart: a member that stops cleanly lets its peer continue (protocol.md, T18).
 WITNESS_OUTAGES = (Code.WITNESS_UNREACHABLE, Code.WITNESS_RECORD_LOST, Code.WITNESS_RECORD_AHEAD, Code.WITNESS_DIFFERS)
+DRILL_BLOCKERS = (Code.BLOCKED_DRILL_FAILED,)  # a restart needs no fencing, and only another drill can end this
 NO_PROMOTION_HINT = "Pacemaker has not promoted a node yet: crm_mon -A1 shows what it is doing"
 
 

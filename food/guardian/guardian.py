@@ -26,6 +26,7 @@ from food.guardian.controllers.attributes import attribute_prefixes
 from food.guardian.crash_reporter import CrashReporter, wait_for_guardian_exit
 from food.guardian.daemon_link import DaemonLink
 from food.guardian.daemon_process import DaemonProcess
+from food.guardian.drill_watch import DrillWatch
 from food.guardian.gateway_process import GatewayProcess
 from food.guardian.log_writer import QueuedLogger
 from food.guardian.pacemaker import Instance
@@ -125,6 +126,7 @@ class Guardian:
         self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log)
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
         self.reloader = Reload(self.last_good, self.instance_id)
+        self.drill_watch = DrillWatch(self.instance, self.log)
         self.witness_watch = WitnessWatch()
         self.witness_watch.configure(self.parameters["witness"], may_be_incomplete=not self.has_resource_parameters)
         self.daemon_link = self.new_daemon_link()
@@ -220,6 +222,7 @@ class Guardian:
         finally:
             self.reloader.cancel()
             self.witness_watch.cancel()
+            self.drill_watch.cancel()
             self.cli_runner.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
         for name in ("moving", *SOCKETS):  # "moving" marks a failover in progress
             self.files.remove(name)
@@ -358,6 +361,7 @@ class Guardian:
             self.apply_reload(reload_result)
         elif (
             self.witness_watch.on_child_exit(pid)
+            or self.drill_watch.on_child_exit(pid, now)
             or self.bootstrap_record.on_child_exit(pid, now)
             or (self.logger and self.logger.on_child_exit(pid))
         ):
@@ -375,6 +379,8 @@ class Guardian:
         if self.daemon.pid:
             self.witness_watch.begin_if_due(now)
         self.daemon_link.send_witness(self.witness_watch.witness)
+        if self.reconciler.phase == "up" and self.reconciler.adopted:
+            self.drill_watch.begin_if_due(now)
         self.gateway.reconcile(self.gateway_command(), now)
         self.bootstrap_record.persist_if_due(now)
         if self.reconciler.attributes.must_retry_persist(now):
@@ -557,13 +563,14 @@ class Guardian:
     def conditions(self) -> list[Condition]:
         """Return the health problems that the guardian has found, for the daemon to show to operators.
 
-        They concern the parameters, the witness file, scheduled backups, the etcd gateway, Corosync's node list, and
-        the file which records that this node has had data.
+        They concern the parameters, the witness file, scheduled backups, the etcd gateway, Corosync's node list, the
+        last drill, and the file which records that this node has had data.
         """
         nodes = self.reconciler.nodes
         node_list_error = Code.START_WOULD_FAIL(detail=nodes.address_error) if nodes.address_error else None
         others = self.reloader.condition, self.gateway.condition, node_list_error, self.bootstrap_record.condition
-        return [*self.parameter_conditions, *filter(None, (*others, self.witness_watch.condition))]
+        watched = self.witness_watch.condition, *self.drill_watch.conditions
+        return [*self.parameter_conditions, *filter(None, (*others, *watched))]
 
     def reloadable_arguments(self, agent_parameters: dict[str, object]) -> dict[str, str]:
         """Return a value for every reloadable parameter: the agent's from `agent_parameters`, or "" if it is unset.

@@ -13,6 +13,7 @@ from support.marks import only_long
 pytestmark = pytest.mark.cluster
 
 SLOW_S = 20
+NO_SUCH_ATTRIBUTE = 105
 WORKER = "foodctl drill"
 
 
@@ -66,6 +67,25 @@ def writing(cluster, node):
     assert not [line for line in log.splitlines() if "Requesting fencing" in line and not line.count(f"node {node}")]
 
 
+def wait_stored(cluster, node):
+    """Wait until food has stored the result of the node's drill, although nobody has run `foodctl drill --result`."""
+    query = ["crm_attribute", f"--node={node}", "--lifetime=forever", "--name=food-drill-started", "--query"]
+    cluster.wait(lambda: cluster.lab.run(node, query, check=False).returncode == NO_SUCH_ATTRIBUTE, "the stored result")
+
+
+def wait_reported(cluster, node, code):
+    """Wait until every node's status has this as the only condition of `node`, and check that `check` warns."""
+    for asked in cluster.hosts:
+
+        def conditions(asked=asked):
+            status = json.loads(cluster.foodctl("status", "--output=json", node=asked).out)
+            return [one["code"] for one in status["conditions"] if one["node"] == node]
+
+        cluster.wait(lambda: conditions() == [code], code)
+        cluster.foodctl("check", node=asked, code=1)
+        assert drills.findings(cluster, asked)[0] == 1
+
+
 def pass_drill(cluster, node):
     """Run a drill that must pass and report the pause that a client saw. Return the exit code and the fields."""
     with writing(cluster, node) as load:
@@ -76,6 +96,7 @@ def pass_drill(cluster, node):
         wait_served(cluster, load)
         gap_s = load.gap_ms(frozen) / 1000
         cluster.boot(node)
+    wait_stored(cluster, node)
     code, fields = drills.result(cluster, node)
     print(f"the client saw {gap_s:.2f} s")
     assert (fields["node"], fields["passed"]) == (node, True)
@@ -124,6 +145,13 @@ def test_a_failing_device_fails_and_the_node_continues(own):
     assert own.lab.on(node)
     others = drills.result(own, peers_of(own, node)[0])[1]["others"]
     assert [other["verdict"] for other in others if other["node"] == node] == ["not-fenced"]
+    wait_reported(own, node, "drill_failed")
+    assert own.foodctl("check", "--output=json", code=1).json()["failover_ready"] == 0
+    own.foodctl("restart", "--yes", code=0, timeout_s=300)
+    for peer in peers_of(own, node):
+        own.sh(peer, "rm /run/fence-answer")
+    pass_drill(own, node)
+    own.wait(lambda: own.foodctl("check").code == 0, "a healthy cluster")
 
 
 @only_long
@@ -165,8 +193,7 @@ def test_a_lying_device_is_a_danger_until_a_drill_passes(own):
         assert drills.result(own, node)[1]["verdict"] == "lied"
     own.lab.kill(node)
     own.boot(node)
-    assert "fence-device-lied" in drills.findings(own, node)[1]
-    assert "drill-unread" in drills.findings(own, peers[0])[1]
+    wait_reported(own, node, "drill_lied")
     assert drills.result(own, node)[1]["verdict"] == "lied"
     code, found = drills.findings(own, peers[0])
     assert (code, found["fence-device-lied"]["level"]) == (1, "danger")
@@ -176,6 +203,17 @@ def test_a_lying_device_is_a_danger_until_a_drill_passes(own):
     pass_drill(own, node)
     own.settle()
     assert drills.findings(own, peers[0]) == (0, {})
+
+
+@only_long
+def test_an_operator_clears_a_result(own):
+    node = own.backups()[0]
+    result = "--update=lied started=1 lied=1"
+    own.operator("crm_attribute", f"--node={node}", "--lifetime=forever", "--name=food-drill", result)
+    wait_reported(own, node, "drill_lied")
+    own.foodctl("drill", "--clear", node=node, code=0)
+    assert drills.findings(own, own.primary()) == (0, {})
+    own.wait(lambda: own.foodctl("check").code == 0, "a healthy cluster")
 
 
 @only_long

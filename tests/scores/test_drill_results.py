@@ -1,6 +1,7 @@
 """What `foodctl setup` and the doctor make of the drills' results, on a CIB file."""
 
 import dataclasses
+import itertools
 from xml.etree import ElementTree
 
 import pytest
@@ -8,14 +9,19 @@ from lab import initial_files, layout
 from support.file_cluster import FileCluster
 from support.marks import only_long
 
+from food.client.errors import Refused
 from food.client.status import Promotion
+from food.conditions.catalog import Code
 from food.foodctl.doctor.checks import drills, failover_s
 from food.foodctl.doctor.finding import DANGER
+from food.foodctl.drill import command, limits
 from food.foodctl.facts import drill_times, fence_delays
-from food.foodctl.facts.drill_result import RESULT_ATTRIBUTE, Result, Verdict
+from food.foodctl.facts.drill_result import Result, Verdict
 from food.foodctl.facts.model import FoodResource
 from food.foodctl.interface import REFUSED
 from food.foodctl.setup import report
+from food.guardian.drill_watch import drill_conditions
+from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE
 
 DEVICE = initial_files.FENCE_DEVICE
 PROMOTED_MS = 1_000_000
@@ -102,6 +108,7 @@ def test_a_result_stops_counting_when_its_device_or_the_timeouts_change_but_a_li
     assert not drill_times.current_result(slower, "n1")
     cluster.sh(f"crm_resource --resource {DEVICE} --set-parameter power_wait --parameter-value 10")
     assert not drill_times.longest_pause_s(cluster.facts())
+    assert "n1" in findings(cluster)["drill-outdated"].text
     assert findings(cluster)["fence-device-lied"].level == DANGER
     cluster.setup("--yes", code=REFUSED)
 
@@ -115,3 +122,54 @@ def test_only_the_latest_real_loss_of_a_node_counts(cluster):
     drill(cluster, "n2", 1)
     assert not findings(cluster, slow)
     assert findings(cluster, slow._replace(at_ms=PROMOTED_MS + 1)).keys() == {"slow-failover"}
+
+
+def test_the_doctor_and_the_nodes_agree_on_every_result_even_after_the_device_has_changed(cluster):
+    names = {Code.DRILL_FAILED: "drill-failed", Code.DRILL_LIED: "fence-device-lied"}
+    facts = facts_of(cluster)
+    for earlier, verdict in itertools.product(Verdict, repeat=2):
+        result = Result(verdict, 2, "other").following(Result(earlier, 1).following(None))
+        facts.cib.permanent["n1"] = attributes = {RESULT_ATTRIBUTE: result.format()}
+        dangers = {one.name: one for one in drills.examine(facts) if one.level == DANGER}
+        assert dangers.keys() == {names[one.code] for one in drill_conditions("n1", attributes)}
+        assert dangers.keys() <= command.TOLERATED, "the drill could not be repeated"
+        is_inconclusive = verdict in (Verdict.INTERRUPTED, Verdict.NO_RECORD)
+        last_evidence = earlier if is_inconclusive else verdict
+        assert ("drill-failed" in dangers) == (last_evidence in (Verdict.NOT_FENCED, Verdict.SHUTDOWN))
+        if last_evidence is Verdict.SHUTDOWN:
+            assert "HandlePowerKey=ignore" in dangers["drill-failed"].remedy
+
+
+def test_no_drill_is_recommended_or_run_for_a_device_that_never_cuts_the_power(cluster, monkeypatch):
+    drill(cluster, "n1", 0, Verdict.LIED)
+    assert findings(cluster)["fence-device-lied"].command == "foodctl drill"
+    cluster.sh(f"""cibadmin --modify --xml-text '<primitive id="{DEVICE}" type="fence_scsi"/>'""")
+    facts = facts_of(cluster)
+    assert "fencing-test" not in dict(report.remaining_steps(facts))
+    assert findings(cluster)["fence-device-lied"].command == "foodctl drill --clear"
+    monkeypatch.setattr(command.gather, "gather_facts", lambda _: facts)
+    with pytest.raises(Refused, match="does not cut n1's power"):
+        command._inspect(None, cluster.resource())
+
+
+def test_the_wait_for_a_quorum_devices_vote_is_not_the_fence_devices_time(cluster):
+    facts = facts_of(cluster)
+    facts = dataclasses.replace(facts, corosync={**facts.corosync, "quorum.device.model": "net"})
+    assert facts.quorum_device_timeout_s == 10  # so the vote comes 4 to 12 s after the freeze
+    for vote_s in (4, 8, 12):
+        detection_s = drill_times.detection_s(facts)
+        off_s = max(vote_s, detection_s) + 1
+        times = {"off_s": off_s, "reported_s": off_s, "pause_s": off_s, "delay_s": 0, "device_s": off_s - detection_s}
+        result = Result(Verdict.PASSED, 1, drill_times.config_digest(facts, "n1"), **times)
+        facts.cib.permanent["n1"] = {RESULT_ATTRIBUTE: result.format()}
+        assert drill_times.device_times_s(facts)["n1"][0] == pytest.approx(1 if vote_s == 12 else 0)
+        assert drill_times.longest_pause_s(facts) >= 12 + 1
+
+
+def test_a_drill_watches_until_all_of_pacemakers_attempts_have_timed_out(cluster):
+    attempt_s = 1.2 * 60 + fence_delays.priority_delay_s(cluster.cib)
+    overdue_s, watch_s = limits.fencing_limits(cluster.facts(), None)
+    assert attempt_s < overdue_s < 2 * attempt_s and watch_s > 10 * attempt_s
+    cluster.sh("crm_attribute --name stonith-max-attempts --update 20")
+    assert limits.fencing_limits(cluster.facts(), None).watch_s > 20 * attempt_s
+    assert limits.fencing_limits(cluster.facts(), 15) == (15, 15)

@@ -13,7 +13,7 @@ def add_commands(commands: Commands) -> None:
         _drill,
         "Tests this node's fence device, and measures a failover. THE MACHINE IS TURNED OFF, as in a crash. It refuses "
         "unless a failover would work, and asks. It then moves the primary here, freezes Corosync, Pacemaker and food, "
-        "and waits to be fenced, for as long as Pacemaker allows the device, or for --timeout. If the machine stays "
+        "and waits to be fenced, until Pacemaker gives up, or for --timeout. If the machine stays "
         "on, it says what to do, and exits with 1. Run it as root, on one node at a time.",
         example="--result",
     )
@@ -22,8 +22,13 @@ def add_commands(commands: Commands) -> None:
     mode.add_argument(
         "--result",
         action="store_true",
-        help="after the reboot: print the result, and store it for setup and the doctor. Exit with 0 if the drill "
-        "passed and the settings cover its times, and otherwise with 1",
+        help="after the reboot: print the result. Exit with 0 if the drill passed and the settings cover its times, "
+        "and otherwise with 1",
+    )
+    mode.add_argument(
+        "--clear",
+        action="store_true",
+        help="delete this node's result, such as a failure that you have repaired and tested in another way",
     )
 
 

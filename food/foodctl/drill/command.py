@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import math
 import os
 import time
 from collections.abc import Iterator
@@ -20,14 +19,16 @@ from food.foodctl.doctor.estimate.pause import estimate_pause
 from food.foodctl.doctor.finding import DANGER
 from food.foodctl.drill import procedure
 from food.foodctl.drill.journal import locked, read_journal
+from food.foodctl.drill.limits import fencing_limits
+from food.foodctl.drill.procedure import Limits
 from food.foodctl.drill.processes import has_armed_watchdog
-from food.foodctl.drill.report import FAILED, do_result, result_fields, set_attribute, store_result
+from food.foodctl.drill.report import FAILED, do_clear, do_result, result_fields, set_attribute, store_result
 from food.foodctl.drill.verdict import Setting
 from food.foodctl.drill.worker import STATUS_S, LocalMachine, log_critical, run_detached
 from food.foodctl.facts import drill_times, fence_devices, gather
-from food.foodctl.facts.drill_result import STARTED_ATTRIBUTE, Result, Verdict
+from food.foodctl.facts.drill_result import POWER_BUTTON_REMEDY, Result, Verdict
 from food.foodctl.facts.model import Facts
-from food.foodctl.health import probe
+from food.foodctl.health import DRILL_BLOCKERS, probe
 from food.foodctl.interface import (
     OUTCOME_UNKNOWN,
     SWITCHOVER_S,
@@ -38,21 +39,29 @@ from food.foodctl.interface import (
 )
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli, instances
-from food.foodctl.pacemaker.cib import Resource, is_false, seconds
+from food.foodctl.pacemaker.cib import Resource, is_false
 from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.pacemaker.temporary_constraints import Purpose, delete_leftovers
 from food.foodctl.promoted_role import choose_target, move, read_clone
 from food.foodctl.restart.command import RollingRestart
 from food.foodctl.status_text import describe_failover_blockers
+from food.shared.cluster.drill_attributes import STARTED_ATTRIBUTE
 
 READY_S = 30.0  # for the cluster to settle, before and after the switchover
 LAST_CHECK_S = 15.0  # a peer forgets an earlier drill at its next poll of Pacemaker
 SERVE_S = 60.0  # for food to serve again after the processes have continued
-TIMEOUT_FACTOR = 1.2  # Pacemaker's fencer allows this multiple of a device's timeout
-SLACK_S = 30  # for a quorum device's vote, the election of a DC, and a busy machine
+LOCK_S = 15.0  # food holds the lock for a moment when it stores a result at its start
 # The doctor's dangers that leave the fencing of a frozen node, and the failover, intact. A drill may help to fix them.
 TOLERATED = frozenset(
-    {"certificate", "competing-delays", "fence-device-lied", "method-cycle", "missing-as-off", "no-fencing-delay"}
+    {
+        "certificate",
+        "competing-delays",
+        "drill-failed",
+        "fence-device-lied",
+        "method-cycle",
+        "missing-as-off",
+        "no-fencing-delay",
+    }
 )
 
 
@@ -74,7 +83,9 @@ def do_drill(options: argparse.Namespace) -> int:
         raise ValueError("drill acts on this machine: run it on a node, without --endpoints and --key-file")
     if os.geteuid() != 0:
         raise Refused("only root can run a drill or read its result: run `sudo foodctl drill` on a node")
-    with locked() as lock:
+    with locked(LOCK_S) as lock:
+        if options.clear:
+            return do_clear(options)
         return do_result(options, lock) if options.result else _drill(options, lock)
 
 
@@ -84,8 +95,8 @@ def _drill(options: argparse.Namespace, lock: int) -> int:
     options.id, options.timeout = resource.id, None
     with make_client(options) as client:
         cluster = _inspect(client, resource)
-        limit_s = timeout_s or _fencing_limit_s(cluster.facts)
-        for line in _describe(cluster, resource, limit_s):
+        limits = fencing_limits(cluster.facts, timeout_s)
+        for line in _describe(cluster, resource, limits.overdue_s):
             warn(line)
         confirm(options, f"Turn {node} off?")
         if not options.yes:  # the question may have waited for hours
@@ -104,7 +115,7 @@ def _drill(options: argparse.Namespace, lock: int) -> int:
             setting = _setting(cluster, started)
         except (FoodError, KeyboardInterrupt) as error:
             return _give_up(options, node, str(error) or "interrupted")
-    code = run_detached(lambda: _work(options, cluster, setting, limit_s, lock))
+    code = run_detached(lambda: _work(options, cluster, setting, limits, lock))
     if code is None:
         raise OutcomeUnknown(f"the drill was killed. If {node} is frozen and is not fenced: {_way_out(cluster)}")
     return code
@@ -125,6 +136,8 @@ def _inspect(client: Client, resource: Resource) -> Cluster:
     node, food = facts.local, facts.foods[0]
     if is_false(facts.cib.option("stonith-enabled")):
         raise Refused("fencing is disabled, so nobody would turn this node off: see foodctl doctor")
+    if why := drill_times.why_not_turned_off(facts, node):
+        raise Refused(f"a drill tests only fencing that turns the node off, but {why}: use `pcs stonith fence {node}`")
     if dangers := [one for one in run_checks(facts) if one.level == DANGER and one.name not in TOLERATED]:
         raise Refused(f"a failover might not work, so fix this first: {dangers[0].line()}")
     if node not in food.members or len(food.members) < 2:
@@ -135,7 +148,8 @@ def _inspect(client: Client, resource: Resource) -> Cluster:
     view = RollingRestart(client, facts, resource, READY_S).wait_until_ready()
     primary = view.status.primary
     assert primary
-    if blockers := describe_failover_blockers(primary):  # an unusable witness, which a restart can do without
+    # A restart can do without a usable witness, but a drill cannot.
+    if blockers := describe_failover_blockers(primary, ignored=DRILL_BLOCKERS):
         raise Refused(f"a failover would not work, so fix this first: {blockers[0]}")
     if primary.node != node:
         try:
@@ -143,19 +157,6 @@ def _inspect(client: Client, resource: Resource) -> Cluster:
         except Refused as error:
             raise Refused(f"a drill must first make {node} the primary: {error}") from None
     return Cluster(facts, primary)
-
-
-def _fencing_limit_s(facts: Facts) -> int:
-    """Return how long Pacemaker may take to try each of this node's fence devices once."""
-    node, default_s = facts.local, fence_devices.fencing_timeout_s(facts.cib)
-    timeouts_s = [
-        max(default_s, *(seconds(device.parameters.get(f"pcmk_{action}_timeout")) for action in ("off", "reboot")))
-        for level in fence_devices.usable(facts, node)
-        for device in level
-    ]
-    watchdog_s = max(seconds(facts.cib.option("stonith-watchdog-timeout")), 2 * facts.sbd.watchdog_s)
-    waits_s = drill_times.detection_s(facts) + drill_times.longest_delay_s(facts, node) + watchdog_s
-    return math.ceil(waits_s + TIMEOUT_FACTOR * (sum(timeouts_s) or default_s) + SLACK_S)
 
 
 def _has_watchdog(facts: Facts) -> bool:
@@ -214,18 +215,18 @@ def _setting(cluster: Cluster, started: int) -> Setting:
 # --- In the worker ---
 
 
-def _work(options: argparse.Namespace, cluster: Cluster, setting: Setting, limit_s: float, lock: int) -> int:
+def _work(options: argparse.Namespace, cluster: Cluster, setting: Setting, limits: Limits, lock: int) -> int:
     """Run the drill, and return the exit code if the machine is still on at its end."""
     node = setting.node
     try:
         # Its first query fetches the encryption keys from this node's daemon, which is about to be frozen.
         client = Client([*cluster.peers.values()], STATUS_S, setting.resource)
-        machine = LocalMachine(setting, client, cluster.peers, lock)
+        machine = LocalMachine(setting, client, cluster.peers, lock, _way_out(cluster))
         warn(f"freezing {node}. From now on, neither Ctrl-C nor the loss of this terminal stops the drill")
         _wait_until_ready(machine)
     except (FoodError, OSError, ValueError) as error:
         return _give_up(options, node, str(error))
-    outcome = procedure.run(machine, limit_s)
+    outcome = procedure.run(machine, limits)
     if outcome.verdict is Verdict.LIED:
         advice = (
             f"TURN {node} OFF AT ONCE, by cutting its power: the cluster has continued without it, so other resources "
@@ -236,6 +237,8 @@ def _work(options: argparse.Namespace, cluster: Cluster, setting: Setting, limit
     else:
         advice = _after_resume(options, lock)
     lines = [f"{node}: the drill failed: {outcome.verdict.text}.", f"{advice}."]
+    if outcome.verdict is Verdict.SHUTDOWN:
+        lines.append(f"{POWER_BUTTON_REMEDY}.")
     if outcome.is_frozen:
         lines.append(f"After the reboot, start the cluster on {node}, and run there: foodctl drill --result")
     log_critical(" ".join(lines))
@@ -263,5 +266,6 @@ def _after_resume(options: argparse.Namespace, lock: int) -> str:
     state = "food serves again" if serves else "food does not serve yet: see foodctl status"
     return (
         f"Pacemaker has given up, so the processes here were continued, and {state}. No failover from this node can "
-        "work until you repair its fence device. `stonith_admin --history '*'` shows the failed attempts"
+        "work until you repair its fence device. `stonith_admin --history '*'` shows the failed attempts. Then repeat "
+        "the drill"
     )

@@ -21,6 +21,7 @@ from food.foodctl.facts.drill_result import JOURNAL_FILE, Verdict
 from food.shared.files.durable import replace_file
 
 LOCK_FILE = "/run/food-drill.lock"  # contains the start time of the last drill since the machine booted
+LOCK_POLL_S = 0.1
 PROGRESS_BYTES = 512
 JOURNAL_BYTES_MAX = 65_536
 HEARTBEAT_S = 0.1
@@ -32,17 +33,26 @@ read -r _; sleep 0.2; [ -e "$JOURNAL" ] && echo ended >>"$JOURNAL" && sync "$JOU
 
 
 @contextmanager
-def locked() -> Iterator[int]:
-    """Hold the drill's lock during the block, and yield its descriptor. Raise Refused if a drill is running."""
+def locked(wait_s: float = 0.0) -> Iterator[int]:
+    """Hold the drill's lock during the block, and yield its descriptor. Raise Refused if it is not free in time."""
+    deadline = time.monotonic() + wait_s
     descriptor = os.open(LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise Refused("another foodctl drill is running on this node: wait for it") from None
+        while not _try_lock(descriptor):
+            if time.monotonic() >= deadline:
+                raise Refused("another foodctl drill is running on this node: wait for it")
+            time.sleep(LOCK_POLL_S)
         yield descriptor
     finally:
         os.close(descriptor)  # a worker that has inherited it keeps the lock
+
+
+def _try_lock(descriptor: int) -> bool:
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
 
 
 def has_rebooted(lock: int, setting: Setting) -> bool:

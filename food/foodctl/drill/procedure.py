@@ -44,6 +44,9 @@ class Machine(Protocol):
     def warn_of_silence(self, peer: str) -> None:
         """Tell the operator that a peer no longer answers, and may have been turned off in place of this node."""
 
+    def warn_of_delay(self) -> None:
+        """Tell the operator that the fencing is overdue, and how to end the pause before Pacemaker gives up."""
+
     def observe(self) -> Observation:
         """Wait a moment, and return the state of the peers and of this node's processes."""
 
@@ -51,17 +54,24 @@ class Machine(Protocol):
         """Return whether Corosync, which runs again, has formed a new membership with all of the former nodes."""
 
 
+class Limits(NamedTuple):
+    """How long the drill waits, in seconds since the freeze."""
+
+    overdue_s: float  # Pacemaker's first attempt to fence the node has ended, so the drill can no longer pass
+    watch_s: float  # its last attempt has ended, too
+
+
 class Outcome(NamedTuple):
     verdict: Verdict
     is_frozen: bool = True
 
 
-def run(machine: Machine, limit_s: float) -> Outcome:
+def run(machine: Machine, limits: Limits) -> Outcome:
     """Freeze the node, and wait for it to be fenced. This returns only if the drill fails."""
     for group in Group:
         machine.freeze(group)
     machine.start_heartbeat()
-    is_shutdown = False
+    is_shutdown = is_overdue = False
     warned: set[str] = set()
     while True:
         seen = machine.observe()
@@ -74,14 +84,18 @@ def run(machine: Machine, limit_s: float) -> Outcome:
             is_shutdown = True
             machine.record(Verdict.SHUTDOWN)  # keep watching: the device may report success before the machine is off
         if is_shutdown:
-            if seen.elapsed_s > limit_s:
+            if seen.elapsed_s > limits.overdue_s:
                 return Outcome(Verdict.SHUTDOWN)
         elif seen.corosync_runs:  # somebody has let it continue, so a promotion would no longer prove a lie
-            return _end(machine, Verdict.INTERRUPTED)
+            return _end(machine, Verdict.NOT_FENCED if is_overdue else Verdict.INTERRUPTED)
         elif seen.fencing_abandoned:
             return _resume(machine, seen.elapsed_s + REJOIN_S)
-        elif seen.elapsed_s > limit_s:
+        elif seen.elapsed_s > limits.watch_s:
             return _end(machine, Verdict.NOT_FENCED)
+        elif seen.elapsed_s > limits.overdue_s and not is_overdue:
+            is_overdue = True
+            machine.record(Verdict.NOT_FENCED)  # first, or the drill could pass when the operator cuts the power
+            machine.warn_of_delay()
 
 
 def _end(machine: Machine, verdict: Verdict) -> Outcome:

@@ -21,8 +21,7 @@ from food.foodctl.drill.verdict import Fencing, Journal, judge, local_verdict
 from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.facts import drill_times, gather
 from food.foodctl.facts.drill_result import (
-    RESULT_ATTRIBUTE,
-    STARTED_ATTRIBUTE,
+    POWER_BUTTON_REMEDY,
     Result,
     Verdict,
     stored_result,
@@ -33,6 +32,8 @@ from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.interface import OperatorClient, print_result
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli, instances
+from food.foodctl.setup import refusals
+from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
 
 FAILED = 1
 RESULT_S = 60.0  # for a node that has just booted to rejoin the cluster
@@ -41,7 +42,7 @@ HISTORY_SYNC_S = 15.0  # a node that has just joined learns the fencing history 
 MANUAL_DELEGATE = "a human"  # Pacemaker's name for `stonith_admin --confirm`
 REMEDIES = {
     Verdict.NOT_FENCED: "Repair the fence device, check that it points at {node}, and repeat the drill.",
-    Verdict.SHUTDOWN: "Make the fence device cut the power instead of pressing the power button, and repeat the drill.",
+    Verdict.SHUTDOWN: f"{POWER_BUTTON_REMEDY}. Then repeat the drill.",
     Verdict.UNVERIFIED: "To test the fence device alone, run `pcs stonith fence {node}`, and see that {node} goes off.",
     Verdict.NO_RECORD: "Run `foodctl drill --result` there again in a minute. If nothing changes, repeat the drill.",
     Verdict.INTERRUPTED: "Nothing was measured. Repeat the drill.",
@@ -67,6 +68,8 @@ def do_result(options: argparse.Namespace, lock: int) -> int:
     gaps = list(_uncovered(facts)) if result and counts else []
     lines = [*_describe(facts, node), *_times(result), *(f"Not covered: {gap}." for gap in gaps)]
     is_good = result is not None and result.verdict is Verdict.PASSED and counts and not gaps
+    if result and journal and journal.setting.started > result.started and result.has_failed:
+        lines.append("A later drill has shown nothing about the fence device, so this result stands.")
     if gaps:
         lines.append("To raise the settings, run: foodctl setup")
     elif is_good:
@@ -76,6 +79,17 @@ def do_result(options: argparse.Namespace, lock: int) -> int:
     fields = _node_fields(facts, node) | {"covered": is_good, "others": [_node_fields(facts, one) for one in others]}
     print_result(options, lines, fields)
     return 0 if is_good else FAILED
+
+
+def do_clear(options: argparse.Namespace) -> int:
+    facts = gather.read_cluster_or_explain()
+    refusals.check_quorum(facts)
+    node = facts.local
+    for name in (STARTED_ATTRIBUTE, RESULT_ATTRIBUTE):
+        set_attribute(node, name, None)
+    text = f"{node} has no drill result now. `foodctl check` may need half a minute to show that."
+    print_result(options, text, result_fields(node, None))
+    return 0
 
 
 # --- Storing the result ---
@@ -113,8 +127,8 @@ def store_result(facts: Facts, journal: Journal | None, lock: int, *, needs_reco
     previous, unread = stored_result(facts.cib, node), unread_drill(facts.cib, node)
     if unread is not None:
         started = unread
-    elif previous and previous.verdict is Verdict.NO_RECORD and journal and journal.setting.started == previous.started:
-        started = previous.started  # the record may have arrived since
+    elif previous and journal and _may_lack_record(previous, journal):
+        started = journal.setting.started  # the record may have arrived since
     else:
         return
     if journal and journal.setting.started == started:
@@ -123,9 +137,17 @@ def store_result(facts: Facts, journal: Journal | None, lock: int, *, needs_reco
         result = Result(Verdict.INTERRUPTED, started)
     if result.verdict is Verdict.NO_RECORD and needs_record:
         raise Unavailable(result.verdict.text)
-    set_attribute(node, RESULT_ATTRIBUTE, result.following(previous).format())
+    if (result := result.following(previous)) != previous:
+        set_attribute(node, RESULT_ATTRIBUTE, result.format())
     if unread is not None:
         set_attribute(node, STARTED_ATTRIBUTE, None)
+
+
+def _may_lack_record(stored: Result, journal: Journal) -> bool:
+    """Return whether the journal's drill may have been judged before the cluster's record of it had arrived."""
+    if stored.has_failed:  # such a verdict has not replaced the failure
+        return journal.setting.started > stored.started
+    return stored.verdict is Verdict.NO_RECORD and journal.setting.started == stored.started
 
 
 def set_attribute(node: str, name: str, value: str | None) -> None:
@@ -193,7 +215,8 @@ def _describe(facts: Facts, node: str) -> Iterator[str]:
         yield f"{node}: a drill has begun. Run `foodctl drill --result` there."
         return
     if result is None:
-        yield f"{node}: no drill yet. Run `foodctl drill` there."
+        can_drill = drill_times.can_drill(facts, node)
+        yield f"{node}: no drill yet. Run `foodctl drill` there." if can_drill else f"{node}: it cannot have a drill."
         return
     when = time.strftime("%Y-%m-%d %H:%M", time.localtime(result.started))
     outcome = "passed" if result.verdict is Verdict.PASSED else "did not pass"

@@ -19,9 +19,11 @@ from food.foodctl.drill.journal import JournalWriter
 from food.foodctl.drill.procedure import Group, Observation
 from food.foodctl.drill.verdict import Setting
 from food.foodctl.facts.drill_result import Verdict
+from food.foodctl.health import DRILL_BLOCKERS
 from food.foodctl.interface import OUTCOME_UNKNOWN
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli
+from food.foodctl.status_text import describe_failover_blockers
 from food.shared.cluster.cmap import parse_cmap
 from food.shared.wire.roles import Role
 
@@ -81,10 +83,13 @@ def _read_members() -> dict[str, int]:
 
 
 class LocalMachine:
-    """The `procedure.Machine` that acts on this node. `peers` has the endpoints of `client`, by node."""
+    """The `procedure.Machine` that acts on this node.
 
-    def __init__(self, setting: Setting, client: Client, peers: Mapping[str, str], lock: int) -> None:
-        self._setting, self._client, self._peers = setting, client, peers
+    `peers` has the endpoints of `client`, by node. `way_out` tells the operator how to end the pause by hand.
+    """
+
+    def __init__(self, setting: Setting, client: Client, peers: Mapping[str, str], lock: int, way_out: str) -> None:
+        self._setting, self._client, self._peers, self._way_out = setting, client, peers, way_out
         self._processes = processes.find_processes()
         self._members = _read_members()
         self._frozen_at = 0.0
@@ -111,7 +116,9 @@ class LocalMachine:
             return f"{self._setting.node} is no longer the primary"
         if any(self._setting.node in (daemon.unfenced or ()) for daemon in daemons.values()):
             return "a peer still reports an earlier loss of this node"
-        return "" if primary.failover_ready else "a failover would no longer work"
+        if primary.failover_ready is None or describe_failover_blockers(primary, ignored=DRILL_BLOCKERS):
+            return "a failover would no longer work"
+        return ""
 
     def freeze(self, group: Group) -> None:
         processes.send_signal(self._processes[group], signal.SIGSTOP)
@@ -133,6 +140,14 @@ class LocalMachine:
             f"food on {peer} has stopped answering. If {peer} is off or rebooting, the fence device of {node} points "
             f"at the wrong machine: cut {node}'s power, start the cluster on both nodes, and correct the device's "
             "address, plug or pcmk_host_map"
+        )
+        log_critical(text)
+        warn(text)
+
+    def warn_of_delay(self) -> None:
+        text = (
+            f"the drill has failed: {self._setting.node} is still on. It stays frozen while Pacemaker repeats the "
+            f"fencing, and continues once Pacemaker gives up. To end the pause sooner, {self._way_out}"
         )
         log_critical(text)
         warn(text)

@@ -7,12 +7,15 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from food.foodctl.pacemaker.cib import Cib
+from food.shared.cluster.drill_attributes import FAILED_VERDICTS, RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
 
-RESULT_ATTRIBUTE = "food-drill"
-# A drill's start time, until its result is stored. A frozen node cannot tell the others what it has found.
-STARTED_ATTRIBUTE = "food-drill-started"
 JOURNAL_FILE = "/etc/food/drill"  # on the drilled node: ../drill/journal.py
 TIMES = ("off_s", "reported_s", "pause_s", "delay_s", "device_s")
+# Many IPMI boards and cloud agents press the power button first, which systemd answers with an orderly shutdown.
+POWER_BUTTON_REMEDY = (
+    "If the fence device presses the power button, set HandlePowerKey=ignore in /etc/systemd/logind.conf on every "
+    "node, and restart systemd-logind. If it then leaves the node on, make it cut the power"
+)
 
 
 class Verdict(StrEnum):
@@ -54,8 +57,18 @@ class Result(NamedTuple):
     delay_s: float | None = None  # the part of these times that configured delays account for
     device_s: float | None = None  # from the earliest moment at which the fence device could act until `off_s`
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether the fence device did not cut the power."""
+        return self.verdict in FAILED_VERDICTS
+
     def following(self, previous: Result | None) -> Result:
-        """Return this result with `lied` set if it, or the node's previous result, still calls the device a liar."""
+        """Return the result to store in place of the node's previous one.
+
+        A drill that shows nothing about the device does not replace a failure, and only one that passes clears a lie.
+        """
+        if previous and previous.has_failed and self.verdict in (Verdict.INTERRUPTED, Verdict.NO_RECORD):
+            return previous
         inherited = previous is not None and previous.lied and self.verdict is not Verdict.PASSED
         return self._replace(lied=self.verdict is Verdict.LIED or inherited)
 

@@ -18,6 +18,7 @@ from food.foodctl.pacemaker.cib import INFINITY, Resource, seconds
 DIGEST_CHARS = 4
 UNMEASURED_PARAMETERS = {*fence_delays.DELAYS, "pcmk_host_list"}
 HEARTBEAT_SHARE = 0.8  # the interval of a quorum device's heartbeats, as a share of its timeout
+VOTE_HEARTBEATS_MAX = 1.5  # qnetd withholds its vote for this many intervals after a lost node's last heartbeat
 TOKEN_LEFT_MIN = 0.8  # an idle ring holds the token for up to a fifth of its timeout, while the timer already runs
 
 
@@ -61,6 +62,11 @@ def detection_s(facts: Facts) -> float:
     return (TOKEN_LEFT_MIN * totem.token_ms + totem.consensus_ms) / 1000 if totem else 0.0
 
 
+def longest_vote_wait_s(facts: Facts) -> float:
+    """Return the most that the wait for a quorum device's vote adds to `detection_s`. The two timers run together."""
+    return max(VOTE_HEARTBEATS_MAX * HEARTBEAT_SHARE * facts.quorum_device_timeout_s - detection_s(facts), 0.0)
+
+
 def shortest_delay_s(facts: Facts, node: str) -> float:
     """Return the least that the configured delays would add to the fencing of the node, if it were lost now."""
     # Pacemaker drops the priority's delay when it passes to a level above 1, even if there is no level 1.
@@ -81,6 +87,18 @@ def fences_itself(facts: Facts, node: str) -> bool:
     if not levels:
         return fence_devices.is_fenced_by_watchdog(facts, node)
     return all(any(device.agent in fence_agents.SBD for device in level) for level in levels)
+
+
+def why_not_turned_off(facts: Facts, node: str) -> str:
+    """Return why the node's fencing can succeed and leave it running by design, as with fence_scsi, or "".
+
+    A drill would mistake that for a lie.
+    """
+    requested = fence_devices.requested_action(facts.cib)
+    for level in _first_levels(facts, node):
+        if all(fence_agents.leaves_running(device, requested) for device in level):
+            return f"fencing through {', '.join(device.id for device in level)} does not cut {node}'s power"
+    return ""
 
 
 def _first_levels(facts: Facts, node: str) -> list[list[Resource]]:
@@ -118,12 +136,17 @@ def _timer_range_s(facts: Facts) -> float:
 
 
 def device_times_s(facts: Facts) -> dict[str, tuple[float, float]]:
-    """Return how long each node's fence device took to turn it off and to report that, if its drill passed."""
+    """Return how long each node's fence device took to turn it off and to report that, if its drill passed.
+
+    A drill cannot see when a quorum device has voted, so the longest wait for that is deducted. Too short a time does
+    no harm then: there is no fence race, and `longest_pause_s` covers the whole measured pause.
+    """
     times = {}
     for node in facts.nodes:
         result = current_result(facts, node)
         if result and result.device_s is not None and result.off_s is not None and result.reported_s is not None:
-            times[node] = result.device_s, result.device_s + max(result.reported_s - result.off_s, 0.0)
+            device_s = max(result.device_s - longest_vote_wait_s(facts), 0.0)
+            times[node] = device_s, device_s + max(result.reported_s - result.off_s, 0.0)
     return times
 
 
@@ -147,7 +170,17 @@ def why_race_is_unsafe(facts: Facts) -> str:
     )
 
 
-def can_drill(facts: Facts, food: FoodResource, node: str) -> bool:
-    """Return whether the node can become the primary, which its drill requires."""
+def can_drill(facts: Facts, node: str) -> bool:
+    """Return whether a drill of the node is possible: it can become the primary, and its fencing cuts the power.
+
+    While food does not answer, its members are unknown, and the node is assumed to be one of them.
+    """
+    if why_not_turned_off(facts, node):
+        return False
+    known = [food for food in facts.foods if food.members]
+    return not known or any(_can_fail_over(facts, food, node) for food in known)
+
+
+def _can_fail_over(facts: Facts, food: FoodResource, node: str) -> bool:
     is_banned = any(one.score == -INFINITY for one in locations.locations(facts, food.resource, node))
-    return node in food.members and not is_banned
+    return node in food.members and len(food.members) > 1 and not is_banned

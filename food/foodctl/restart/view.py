@@ -14,7 +14,7 @@ from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import from_status
 from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.health import WITNESS_OUTAGES
+from food.foodctl.health import DRILL_BLOCKERS, WITNESS_OUTAGES
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Resource
 from food.foodctl.pacemaker.instances import Instance
@@ -116,7 +116,7 @@ class View:
         for member in primary.stores:
             if member.away or (member.voting and not member.in_sync):
                 yield f"{member.node} is not in sync ({member.state})"
-        yield from describe_failover_blockers(primary, ignored=WITNESS_OUTAGES)
+        yield from describe_failover_blockers(primary, ignored=(*WITNESS_OUTAGES, *DRILL_BLOCKERS))
         # food 0.2.0 does not assess failovers. With three members or more, it is enough that all are in sync.
         if primary.failover_ready is None and len(self.food.members) == 2:
             yield f"{primary.node} does not report that a failover would work"

@@ -71,7 +71,7 @@ def remaining_steps(facts: Facts) -> Iterator[tuple[str, str]]:
 def _fencing_test(facts: Facts) -> str:
     """Return how to test the fencing of the nodes that have not passed a drill, or "" if there is none to drill."""
     passed = drill_times.device_times_s(facts)
-    nodes = [node for node in facts.nodes if node not in passed and drill_times.can_drill(facts, facts.foods[0], node)]
+    nodes = [node for node in facts.nodes if node not in passed and drill_times.can_drill(facts, node)]
     if not nodes or len(facts.foods[0].members) < 2:
         return ""
     return (

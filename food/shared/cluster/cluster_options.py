@@ -15,6 +15,7 @@ PACEMAKER_3_0_0, PACEMAKER_3_0_2 = (3, 20, 0), (3, 20, 5)
 NEW_NAMES = {
     "stonith-enabled": "fencing-enabled",
     "stonith-action": "fencing-action",
+    "stonith-max-attempts": "fencing-max-attempts",
     "stonith-timeout": "fencing-timeout",
     "stonith-watchdog-timeout": "fencing-watchdog-timeout",
 }

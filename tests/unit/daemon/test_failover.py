@@ -43,6 +43,19 @@ def test_a_healthy_cluster_survives_the_loss_of_any_node(size: int) -> None:
     assert failover_blockers(sim.node("n1").health, sim.node("n1").now) == dict.fromkeys(sim.names)
 
 
+@pytest.mark.parametrize(
+    ("size", "node", "blocks"), [(2, "n1", True), (2, "n2", True), (3, "n1", True), (3, "n2", False)]
+)
+def test_a_failed_drill_blocks_each_failover_that_needs_the_fencing(size: int, node: str, blocks: bool) -> None:
+    sim = paired() if size == 2 else bootstrapped(size)
+    sim.run(2_000)
+    scores = [sim.node(name).health.replica.desired_score for name in sim.names]
+    change(sim, node, problems=(Code.DRILL_FAILED(node=node),))
+    sim.run(2_000)
+    assert blocked(sim) == ({node: Code.BLOCKED_DRILL_FAILED(node=node).text} if blocks else {})
+    assert [sim.node(name).health.replica.desired_score for name in sim.names] == scores
+
+
 def test_only_a_primary_with_peers_reports_readiness() -> None:
     for sim, name in ((bootstrapped(3), "n2"), (bootstrapped(1), "n1")):
         assert failover_blockers(sim.node(name).health, sim.node(name).now) is None

@@ -8,30 +8,48 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from food.client.defaults import FAILOVER_S_MAX
+from food.conditions.catalog import Code
 from food.foodctl.doctor.checks import false_fencing
 from food.foodctl.doctor.estimate.failover_time import MARGIN_S, failover_s_in_effect, is_in_args
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import drill_times
-from food.foodctl.facts.drill_result import JOURNAL_FILE, Verdict, stored_result, unread_drill
+from food.foodctl.facts.drill_result import JOURNAL_FILE, POWER_BUTTON_REMEDY, Verdict, stored_result, unread_drill
 from food.foodctl.facts.model import Facts, FoodResource
 
 LOST = ("fenced", "no answer")  # what the promotion history says of a former primary whose node was lost
+CONDITIONS = (Code.DRILL_FAILED, Code.DRILL_LIED, Code.DRILL_UNREAD)  # in which the nodes report the same attributes
 
 
 def examine(facts: Facts) -> Iterator[Finding]:
     for node in facts.nodes:
-        stored, current = stored_result(facts.cib, node), drill_times.current_result(facts, node)
-        if stored and stored.lied:
-            yield _lied(facts, node, f"Repair the device, and pass a drill on {node}", "foodctl drill")
-        elif current and current.verdict in (Verdict.NOT_FENCED, Verdict.SHUTDOWN):
-            text = f"in the last drill of {node}, {current.verdict.text}"
-            remedy = f"Repair the fence device, and repeat the drill on {node}"
-            yield Finding(WARNING, "drill-failed", text, remedy, "foodctl drill")
+        yield from _examine_result(facts, node)
         if unread_drill(facts.cib, node) is not None:
             text = f"a drill has begun on {node}, and only that node knows whether its fence device has worked"
             yield Finding(WARNING, "drill-unread", text, f"When it is back, run on {node}", "foodctl drill --result")
     if text := drill_times.why_race_is_unsafe(facts):
         yield Finding(WARNING, "short-fencing-delay", text, "Raise the fencing delay", "foodctl setup")
+
+
+def _examine_result(facts: Facts, node: str) -> Iterator[Finding]:
+    """Yield the findings about a node's last drill. A failure outlasts a change of the device, which proves nothing."""
+    result = stored_result(facts.cib, node)
+    if result is None:
+        return
+    can_repeat = drill_times.can_drill(facts, node)
+    if can_repeat:
+        remedy, command = f"Repair the fence device, and pass a drill on {node}", "foodctl drill"
+    else:
+        remedy = f"{node} cannot have another drill. Test its fencing in another way, and then run there"
+        command = "foodctl drill --clear"
+    if result.lied:
+        yield _lied(facts, node, remedy, command)
+    if result.has_failed:
+        if result.verdict is Verdict.SHUTDOWN and can_repeat:
+            remedy = f"{POWER_BUTTON_REMEDY}. Then pass a drill on {node}"
+        yield Finding(DANGER, "drill-failed", f"in the last drill of {node}, {result.verdict.text}", remedy, command)
+    if result.verdict is Verdict.PASSED and can_repeat and not drill_times.current_result(facts, node):
+        text = f"the fence devices of {node} or Corosync's timeouts have changed since its drill"
+        yield Finding(WARNING, "drill-outdated", text, f"Repeat the drill on {node}", "foodctl drill")
 
 
 def examine_host(facts: Facts) -> Iterator[Finding]:
@@ -65,6 +83,8 @@ def examine_losses(facts: Facts, food: FoodResource) -> Iterator[Finding]:
         f"failover_s of {food.resource.id} is {failover_s}, but the last loss of {worst.former} stopped writes for "
         f"{pause_s} s"
     )
-    remedy = f"If you have removed the cause, measure again with `foodctl drill` on {worst.former}. Otherwise raise it"
+    remedy = "Raise it"
+    if drill_times.can_drill(facts, worst.former):
+        remedy = f"If you have removed the cause, measure with `foodctl drill` on {worst.former}. Otherwise raise it"
     command = "" if is_in_args(food) else facts.commands.parameters(food.resource, failover_s=str(needed_s))
     yield Finding(WARNING, "slow-failover", text, f"{remedy} to {needed_s}", command)

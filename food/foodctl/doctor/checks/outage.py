@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from food.conditions.catalog import Code
 from food.conditions.entry import Severity
-from food.foodctl.doctor.checks import installation
+from food.foodctl.doctor.checks import drills, installation
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import causes
 from food.foodctl.facts.model import Facts, FoodResource
@@ -32,6 +32,8 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
 def examine_conditions(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     name = food.resource.id
     for node, condition in food.conditions:
+        if condition.code in drills.CONDITIONS:  # it has a finding of its own, from the CIB
+            continue
         if condition.code is Code.SECRET_CHANGED:
             remedy, command = installation.read_secret_again(facts, food.resource)
         else:

@@ -4,9 +4,10 @@ import os
 import shutil
 import signal
 import subprocess
+import threading
 
 import pytest
-from support.waiting import eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.errors import Refused
 from food.foodctl.drill import journal, processes
@@ -22,6 +23,21 @@ def own_files(tmp_path, monkeypatch):
     monkeypatch.setattr(journal, "JOURNAL_FILE", str(tmp_path / "drill"))
     monkeypatch.setattr(journal, "LOCK_FILE", str(tmp_path / "lock"))
     monkeypatch.setattr(processes, "RUN_DIR", str(tmp_path))
+
+
+def test_a_command_waits_while_food_stores_the_result():
+    is_held, may_end = threading.Event(), threading.Event()
+
+    def hold():
+        with journal.locked():
+            is_held.set()
+            may_end.wait()
+
+    threading.Thread(target=hold).start()
+    is_held.wait()
+    threading.Timer(0.2, may_end.set).start()
+    with journal.locked(wait_s=HANG_TIMEOUT_S):
+        assert may_end.is_set()
 
 
 def test_the_journal_shows_that_its_writer_has_ended_and_the_lock_that_the_machine_has_rebooted():

@@ -8,12 +8,12 @@ import pytest
 
 from food.client.status import Promotion
 from food.foodctl.drill import procedure
-from food.foodctl.drill.procedure import Group, Observation
+from food.foodctl.drill.procedure import Group, Limits, Observation
 from food.foodctl.drill.verdict import Fencing, Journal, Setting, judge
 from food.foodctl.facts.drill_result import Verdict
 
 NEVER = math.inf
-LIMIT_S, STEP_S, PROMOTION_S = 40, 1.0, 0.5
+LIMITS, STEP_S, PROMOTION_S = Limits(overdue_s=40, watch_s=70), 1.0, 0.5
 PEER_CLOCK = 1_800_000_000  # at the freeze; this node's wall clock is never used
 SETTING = Setting("n1", "food", 7, 1, "c0de", True, 2.0, 5.0, 0.0, fences_itself=False, has_watchdog=False)
 
@@ -36,6 +36,8 @@ SCENARIOS = {
     "lying": (Events(reported=8), Verdict.LIED),
     "reports before the power goes": (Events(off=9.4, reported=8.2 - 0.1), Verdict.LIED),
     "failing": (Events(abandoned=15), Verdict.NOT_FENCED),
+    "failing slowly": (Events(abandoned=60), Verdict.NOT_FENCED),
+    "failing slowly, then lying": (Events(reported=60), Verdict.LIED),
     "failing, and Corosync stays alone": (Events(abandoned=15, rejoin_s=NEVER), Verdict.NOT_FENCED),
     "failing, then lying": (Events(abandoned=15, reported=16, rejoin_s=5), Verdict.LIED),
     "hanging": (Events(), Verdict.NOT_FENCED),
@@ -57,7 +59,7 @@ class Model:
         self.events, self._steps, self._killed_at_step = events, itertools.count(), killed_at_step
         self.now, self.frozen, self.journal = 0.0, set(), Journal(SETTING)
         self.was_killed = self._is_beating = self.was_confirmed = False
-        self._rejoined_at, self.warnings = NEVER, []
+        self._rejoined_at, self.warnings, self.delay_warnings = NEVER, [], 0
 
     def _step(self):
         if next(self._steps) == self._killed_at_step:
@@ -92,6 +94,11 @@ class Model:
         self._step()
         self.warnings.append((peer, self.now))
 
+    def warn_of_delay(self):
+        self._step()
+        assert self.journal.verdict, "the drill could pass when the operator cuts the power"
+        self.delay_warnings += 1
+
     def observe(self):
         self._step()
         events, self.now = self.events, self.now + STEP_S
@@ -124,7 +131,7 @@ class Model:
 def play(events, killed_at_step=None):
     model = Model(events, killed_at_step)
     try:
-        return model, procedure.run(model, LIMIT_S)
+        return model, procedure.run(model, LIMITS)
     except Ended:
         return model, None
 
@@ -137,7 +144,9 @@ def test_each_fence_device_gets_its_verdict(name):
     if outcome:
         assert outcome.verdict is expected
         assert model.frozen == (set(Group) if outcome.is_frozen else set())
-    assert bool(outcome and not outcome.is_frozen) == (name == "failing")
+    assert bool(outcome and not outcome.is_frozen) == (name in ("failing", "failing slowly"))
+    if name in ("failing slowly", "hanging", "too slow"):
+        assert model.delay_warnings == 1
     assert model.warnings == ([("n2", events.peer_off)] if name == "wrong machine" else [])
 
 

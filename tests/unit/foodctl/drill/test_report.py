@@ -6,26 +6,28 @@ import pytest
 
 from food.foodctl.drill import report
 from food.foodctl.drill.verdict import Journal, Setting
-from food.foodctl.facts.drill_result import RESULT_ATTRIBUTE, STARTED_ATTRIBUTE, Result, Verdict, parse_result
+from food.foodctl.facts.drill_result import Result, Verdict, parse_result
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Cib
+from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
 
 SETTING = Setting("n1", "food", 7, 5, "c0de", True, 6.0, 5.0, 0.0, fences_itself=False, has_watchdog=False)
 LIE = Journal(SETTING, 9.0, Verdict.LIED)
-EARLIER = Result(Verdict.PASSED, 4).format()
 
 
 @pytest.mark.parametrize(
-    ("started", "journal", "verdict"),
+    ("earlier", "started", "journal", "verdict"),
     [
-        ("5", LIE, Verdict.LIED),
-        ("5", None, Verdict.INTERRUPTED),  # the earlier result must not stand in for a lost journal
-        ("6", LIE, Verdict.INTERRUPTED),
-        (None, Journal(SETTING), Verdict.PASSED),  # the drill gave up before the freeze
+        (Verdict.PASSED, "5", LIE, Verdict.LIED),
+        (Verdict.PASSED, "5", None, Verdict.INTERRUPTED),  # the earlier result must not stand in for a lost journal
+        (Verdict.PASSED, "6", LIE, Verdict.INTERRUPTED),
+        (Verdict.PASSED, None, Journal(SETTING), Verdict.PASSED),  # the drill gave up before the freeze
+        (Verdict.NOT_FENCED, "5", None, Verdict.NOT_FENCED),
+        (Verdict.NOT_FENCED, None, LIE, Verdict.LIED),  # a later drill is judged again while a failure stands
     ],
 )
-def test_only_the_journal_of_the_announced_drill_counts(monkeypatch, started, journal, verdict):
-    attributes = {RESULT_ATTRIBUTE: EARLIER, STARTED_ATTRIBUTE: started}
+def test_only_the_journal_of_the_announced_drill_counts(monkeypatch, earlier, started, journal, verdict):
+    attributes = {RESULT_ATTRIBUTE: Result(earlier, 4).format(), STARTED_ATTRIBUTE: started}
     pairs = "".join(f'<nvpair name="{name}" value="{value}"/>' for name, value in attributes.items() if value)
     node = f'<node id="1" uname="n1"><instance_attributes>{pairs}</instance_attributes></node>'
     cib = Cib(ElementTree.fromstring(f"<cib><configuration><nodes>{node}</nodes></configuration></cib>"))

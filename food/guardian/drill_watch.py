@@ -1,0 +1,105 @@
+"""Report the result of this node's last `foodctl drill` as health conditions, and store it in the CIB after a reboot.
+
+Invariant: the conditions follow the same node attributes as the doctor's findings, so `foodctl check` agrees with it.
+They never affect the promotion score. A node that cannot be fenced can still serve, and must be promoted for its next
+drill.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable
+
+from food.conditions.catalog import Code, Condition
+from food.guardian.child_task import ChildTask
+from food.guardian.pacemaker import EXIT_OK, Argv, Instance, parse_xml, xpath_literal
+from food.guardian.processes import child_environment, package_command
+from food.shared.cluster.drill_attributes import FAILED_VERDICTS, RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
+
+EVERY_S = 15.0
+# The interval while a result is expected. A node that has just joined learns the fencing history after about 5 s.
+RETRY_S = 2.0
+RETRIES_MAX = 15  # after that, the condition `drill_unread` asks the operator to store the result
+COMMAND_S_MAX = 60
+
+
+class DrillWatch:
+    """Keeps `conditions` up to date. Its commands run one at a time, and no other work waits for them."""
+
+    def __init__(self, instance: Instance, log: Callable[[str, str], None]) -> None:
+        self.conditions: list[Condition] = []
+        self._instance, self._log = instance, log
+        self._task = ChildTask()
+        self._due_at = 0.0
+        self._has_read = False
+        self._started: str | None = None  # the value of STARTED_ATTRIBUTE
+        self._retries_left = 0
+        self._predates_start = False  # that drill began before food did, so no worker will store its result
+        self._must_store = False  # the next or running command stores the result, instead of reading the attributes
+
+    def begin_if_due(self, now: float) -> None:
+        if now >= self._due_at and not self._task.is_running:
+            self._due_at = now + EVERY_S
+            argv = package_command("food.foodctl.drill") if self._must_store else _query(self._instance.node)
+            self._task.start(lambda: _execute(argv))
+
+    def cancel(self) -> None:
+        self._task.cancel()
+
+    def on_child_exit(self, pid: int, now: float) -> bool:
+        """Take the output of a command. Return False if `pid` is another process."""
+        output = self._task.on_child_exit(pid)
+        if output is None:
+            return False
+        if self._must_store:
+            self._must_store, self._due_at = False, now + RETRY_S if output else now
+            if output and not self._retries_left:
+                self._log("warning", f"storing the drill's result failed: {output.strip()}")
+        elif elements := parse_xml(EXIT_OK, output)[1]:  # after a failed query, the last conditions stay
+            pairs = (fields for tag, fields, _ in elements if tag == "nvpair")
+            self._on_attributes({pair.get("name", ""): pair.get("value", "") for pair in pairs}, now)
+        return True
+
+    def _on_attributes(self, attributes: dict[str, str], now: float) -> None:
+        self.conditions = drill_conditions(self._instance.node, attributes)
+        if (started := attributes.get(STARTED_ATTRIBUTE)) != self._started:
+            self._started, self._predates_start = started, not self._has_read
+            self._retries_left = 0 if started is None else RETRIES_MAX
+        self._has_read = True
+        if self._retries_left:
+            self._retries_left -= 1
+            self._must_store = self._predates_start
+            self._due_at = now if self._must_store else now + RETRY_S
+
+
+def drill_conditions(node: str, attributes: dict[str, str]) -> list[Condition]:
+    """Return the health conditions that follow from a node's permanent attributes."""
+    verdict, *details = attributes.get(RESULT_ATTRIBUTE, "").split(" ")
+    conditions = []
+    if "lied=1" in details:
+        conditions.append(Code.DRILL_LIED(node=node))
+    if verdict in FAILED_VERDICTS:
+        conditions.append(Code.DRILL_FAILED(node=node))
+    if STARTED_ATTRIBUTE in attributes:
+        conditions.append(Code.DRILL_UNREAD(node=node))
+    return conditions
+
+
+def _query(node: str) -> Argv:
+    return ["cibadmin", "--query", "--xpath", f"/cib/configuration/nodes/node[@uname={xpath_literal(node)}]"]
+
+
+def _execute(argv: Argv) -> str:
+    """Replace a `ChildTask`'s process with a command, whose standard output becomes the task's result.
+
+    The alarm outlasts the exec, and ends a command that hangs, even if the guardian has been killed.
+    """
+    os.dup2(0, 1)
+    null = os.open(os.devnull, os.O_RDWR)
+    os.set_inheritable(null, True)  # it may be descriptor 2 itself, which dup2 would leave as it is
+    for descriptor in (0, 2):
+        os.dup2(null, descriptor)
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.alarm(COMMAND_S_MAX)
+    os.execvpe(argv[0], argv, child_environment(os.environ))
