@@ -22,7 +22,11 @@
     food_given: "{{ ({} if food_has_clone | bool else {'etcd_local': ''}) | combine(food_parameters | default({})) }}"
     food_setup: >-
       foodctl --id food --output json --timeout {{ food_timeout }} setup {{ food_setup_options | default('') }}
-      {% for name, value in food_given.items() %}{{ (name ~ '=' ~ (value | lower if value is boolean else value)) | quote }} {% endfor %}
+      {% for name, value in food_given.items() %}
+      {% set is_list = value is sequence and value is not string and value is not mapping %}
+      {% set joined = value | map('string') | map('quote') | join(' ') if is_list and name == 'args' else value | join(',') if is_list else value %}
+      {{ (name ~ '=' ~ ('' if value is none else value | lower if value is boolean else joined)) | quote }}
+      {% endfor %}
   tasks:
     - name: Check the arguments
       ansible.builtin.import_tasks: tasks/check-arguments.yml

@@ -214,7 +214,7 @@ def test_three_nodes_are_installed(tmp_path, bundle):
         cluster, ansible = Cluster(lab), Ansible(lab, tmp_path, NEWEST)
         before, default_consensus = settings(cluster), consensus_ms(cluster)
         parameters = {"port": 10002, "external": False, "etcd_port": 2379, "args": "--log-level 'notice'"}
-        variables = {"food_bundle": bundle, "food_parameters": parameters}
+        variables = {"food_bundle": bundle, "food_parameters": parameters | {"etcd_hosts": ["a.example", "b.example"]}}
         run = ansible.play("install.yml", food_short_consensus=True, **variables)
         assert failed_task(run) == "Require a cluster that suits food_short_consensus"
         run = ansible.play("install.yml", food_bundle=bundle, food_parameters={"datadir": "/var/lib/food/elsewhere"})
@@ -225,7 +225,7 @@ def test_three_nodes_are_installed(tmp_path, bundle):
         assert [finding.name for finding in doctor.report(cluster).findings] == ["etcd-open"]
         assert consensus_ms(cluster) == default_consensus
         given = {(RESOURCE, name, str(value).lower()) for name, value in parameters.items()}
-        assert before | given <= settings(cluster)
+        assert before | given | {(RESOURCE, "etcd_hosts", "a.example,b.example")} <= settings(cluster)
 
         if long.RELEASE:  # test_two_nodes_are_installed_and_upgraded does this with the oldest Ansible
             parameters["quota_mib"] = 64
