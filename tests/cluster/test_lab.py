@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 from lab import Lab, LabError, layout
+from lab.init import BOOT_SCRIPT
 from support.marks import only_long
 from support.waiting import eventually
 
@@ -62,6 +63,15 @@ def test_a_node_sees_only_itself(lab: Lab) -> None:
         assert not os.path.exists(path)
         assert lab.path("n2", path).exists()
         assert lab.run("n1", ["ls", path], check=False).returncode != 0
+
+
+def test_a_node_that_boots_later_than_the_others_is_not_fenced(lab: Lab) -> None:
+    """With a long token timeout, Corosync itself can keep a node out of the first membership for this long."""
+    lab.kill(*lab.nodes)
+    layout.write(lab.path("n3", BOOT_SCRIPT), '#!/bin/sh\nrm "$0"\nsleep 12\n', 0o755)
+    lab.start(*lab.nodes)
+    lab.wait_online()
+    assert all(map(lab.on, lab.nodes))
 
 
 def test_no_host_can_reset_the_machine_through_sysrq(lab: Lab) -> None:

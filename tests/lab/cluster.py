@@ -170,7 +170,7 @@ class Lab:
                 f"lab {self.settings.name}: booting {len(self.nodes)} nodes ({time.monotonic() - started:.1f} s)"
             )
             if self._wait:
-                self.wait_online()
+                self.wait_online(self.settings.membership_s + ONLINE_TIMEOUT_S)
                 self._print_progress(f"lab {self.settings.name}: online ({time.monotonic() - started:.1f} s)")
             if self._background:
                 self._detach()

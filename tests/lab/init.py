@@ -2,7 +2,8 @@
 
 Runs alone inside the namespaces (standard library only, nothing of the package): `init.py SPEC.json`, where SPEC
 is what nodes.py wrote. On standard output it prints `ready`, or `error` and the reason; on standard input it waits for
-`go`, which the supervisor sends when the network is ready. SIGTERM is an orderly shutdown, SIGKILL a power failure.
+`go MEMBERS`, which the supervisor sends when the network is ready. Pacemaker starts once Corosync has that many
+members. SIGTERM is an orderly shutdown, SIGKILL a power failure.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from typing import Any, NoReturn
 COROSYNC_READY_S = 30.0
 SHUTDOWN_S = 60.0
 POLL_S = 0.02
+MEMBERS_POLL_S = 0.1
 DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
 SYSRQ_TRIGGER = "/proc/sysrq-trigger"
 BOOT_SCRIPT = "/etc/food-lab.boot"  # if a test has installed it, it runs before the cluster starts
@@ -110,6 +112,27 @@ def corosync_is_ready() -> bool:
     return subprocess.call(["corosync-cfgtool", "-s"], env=ENVIRONMENT, stdout=quiet, stderr=quiet) == 0
 
 
+def count_members() -> int:
+    argv = ["corosync-cmapctl", "runtime.members."]
+    output = subprocess.run(argv, env=ENVIRONMENT, capture_output=True, text=True, check=False).stdout
+    return output.count(".status (str) = joined")
+
+
+def wait_for_members(members: int, limit_s: float) -> None:
+    """Wait until Corosync has `members` members, or for `limit_s`.
+
+    The first partition with quorum fences every node that it has not seen. A real cluster gives those the 20 s of
+    dc-deadtime, which the lab shortens to 1 s. But knet needs half a token timeout to bring a link up, and a first
+    membership whose token is lost costs a whole one more.
+    """
+    deadline = time.monotonic() + limit_s
+    while members > 1 and (present := count_members()) < members:
+        if time.monotonic() > deadline:
+            log_line(f"corosync has only {present} of {members} members after {limit_s:.0f} s")
+            return
+        time.sleep(MEMBERS_POLL_S)
+
+
 def log_line(text: str) -> None:
     print(f"{time.strftime('%H:%M:%S')} {text}", flush=True)
 
@@ -120,7 +143,7 @@ def start(argv: list[str]) -> subprocess.Popen[bytes]:
     return process
 
 
-def run_cluster(services: dict[int, str]) -> None:
+def run_cluster(services: dict[int, str], members: int, membership_s: float) -> None:
     services[start(["corosync", "-f"]).pid] = "corosync"
     deadline = time.monotonic() + COROSYNC_READY_S
     while not corosync_is_ready():
@@ -131,6 +154,7 @@ def run_cluster(services: dict[int, str]) -> None:
             log_line(f"corosync is not ready after {COROSYNC_READY_S:.0f} s")
             return
         time.sleep(POLL_S)
+    wait_for_members(members, membership_s)
     services[start(["pacemakerd"]).pid] = "pacemakerd"
 
 
@@ -174,7 +198,8 @@ def main() -> int:
         return 1
     signal.signal(signal.SIGTERM, on_terminate)
     print("ready", flush=True)
-    if sys.stdin.readline() != "go\n":
+    word, _, members = sys.stdin.readline().partition(" ")
+    if word != "go":
         return 1
     log = os.open("/var/log/init.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
     nothing = os.open(os.devnull, os.O_RDONLY)
@@ -185,7 +210,7 @@ def main() -> int:
         if os.path.exists(BOOT_SCRIPT):
             start([BOOT_SCRIPT]).wait()
         if spec["cluster"]:
-            run_cluster(services)
+            run_cluster(services, int(members), spec["membership_s"])
         while True:
             reap(0, services)
     except PowerOff:

@@ -83,7 +83,7 @@ def corosync_conf(settings: Settings, nodes: Sequence[str], names: Mapping[str, 
 def cib_xml(settings: Settings) -> str:
     """Return the initial CIB, which is the same for all nodes.
 
-    dc-deadtime is 1 s instead of 20 s to speed up the first election.
+    dc-deadtime is 1 s instead of 20 s to speed up the first election. `init.wait_for_members` makes up for that.
     """
     properties = {
         "cluster-name": settings.name,

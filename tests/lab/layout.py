@@ -78,6 +78,14 @@ class Settings:
             raise LabError(f"links={self.links}: a lab has 1 or {len(SUBNETS)} links")
 
     @property
+    def membership_s(self) -> float:
+        """A limit on the time in which nodes that boot together form one Corosync membership.
+
+        It allows for knet's links (half a token timeout), a lost token, the consensus timeout, and a busy machine.
+        """
+        return 3 * self.token_ms / 1000 + 20
+
+    @property
     def node_names(self) -> list[str]:
         return [f"n{number}" for number in range(1, self.nodes + 1)]
 

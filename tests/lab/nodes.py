@@ -69,10 +69,10 @@ class Host:
             raise
         layout.write_pid(self.pid_file, self.pid)
 
-    def start_services(self) -> None:
-        """Tell the init process that the network is ready, so that it starts the services."""
+    def start_services(self, members: int = 1) -> None:
+        """Tell the init process that the network is ready. It starts Pacemaker once Corosync has `members` members."""
         assert self._process is not None and self._process.stdin and self._process.stdout
-        self._process.stdin.write("go\n")
+        self._process.stdin.write(f"go {members}\n")
         self._process.stdin.close()
         self._process.stdout.close()
 
@@ -150,5 +150,6 @@ class Host:
             "binds": [[str(self.disk / name), target] for name, target in layout.PERSISTENT.items()],
             "fence_socket": str(self._lab / "fence.sock") if self._is_node else "",
             "cluster": self._is_node,
+            "membership_s": settings.membership_s,
         }
         layout.write(self.disk / "init.json", json.dumps(spec, indent=1))

@@ -71,8 +71,12 @@ class Supervisor:
         self.start(self._settings.first_names)
 
     def start(self, nodes: list[str]) -> Reply:
-        """Boot those of the nodes that are off. Network cuts persist across boots."""
+        """Boot those of the nodes that are off. Network cuts persist across boots.
+
+        If the whole lab was off and has no cuts, the nodes wait for each other before they start Pacemaker.
+        """
         booting = [host for host in map(self._host, nodes) if not host.on]
+        is_cold_start = not any(host.on for host in self.nodes.values()) and not any(self._cuts.values())
         for node in nodes:
             self._power_on_at.pop(node, None)
         for host in booting:
@@ -83,7 +87,7 @@ class Supervisor:
             if self._cuts[host.name]:
                 self._load_cuts(host)
         for host in booting:
-            host.start_services()
+            host.start_services(len(booting) if is_cold_start else 1)
         return {}
 
     def kill(self, nodes: list[str]) -> Reply:
@@ -250,7 +254,7 @@ def main() -> int:
     try:
         run(directory, Settings.from_json(sys.stdin.readline()))
     except (LabError, OSError) as error:
-        print(f"error {error}", flush=True)
+        print("error", *str(error).splitlines(), flush=True)  # the caller reports only the last line
         return 1
     return 0
 
