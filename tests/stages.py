@@ -52,7 +52,7 @@ STYLE = Stage("style", commands=("ruff check .", "ruff format --check .", "mypy"
 QUICK = Stage("quick", "tests/unit tests/simulator tests/manual tests/compatibility -m 'quick and not not_quick'")
 CORE = Stage("core", "tests/unit/core", is_covered=True)
 UNIT = Stage("unit", "tests/unit --ignore=tests/unit/core tests/manual tests/harness tests/compatibility")
-SIMULATOR = Stage("simulator", "tests/model tests/simulator tests/scores")
+SIMULATOR = Stage("simulator", "tests/model tests/simulator tests/search tests/scores")
 PROCESSES = Stage("processes", "tests/faults tests/processes --ignore=tests/processes/install", has_own_network=True)
 INSTALL = Stage("install", "tests/processes/install")  # pip needs the machine's network
 THREE_NODES = cluster("three-nodes", "three_nodes")

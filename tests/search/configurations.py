@@ -1,0 +1,38 @@
+"""The clusters that the search explores. Each has only faults under which guarantees.md promises safety."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from food.core.environment import SizeBounds
+from food.shared.wire.witness import NO_WITNESS
+
+TINY_BOUNDS = SizeBounds(message_bytes=1, kept_entries=4, in_sync_entries=2)
+WITNESSES = ("w1", "w2")
+LOCK_PREFIX = b"lock/"
+
+
+class Configuration(NamedTuple):
+    name: str
+    node_count: int
+    member_count: int  # at the start; the other nodes are learners
+    witness: str = NO_WITNESS  # at the start
+    fencing_lies: bool = False  # needs a witness, because any cluster can shrink to two members
+    parameters: tuple[tuple[str, Any], ...] = ()  # further fields of each node's `Environment`, with their values
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        return tuple(f"n{number}" for number in range(1, self.node_count + 1))
+
+
+FENCED_LEASES = (("fenced_prefixes", (LOCK_PREFIX,)),)
+CONFIGURATIONS = {
+    configuration.name: configuration
+    for configuration in (
+        Configuration("pair", 2, 2, parameters=FENCED_LEASES),
+        Configuration("witness", 2, 2, WITNESSES[0]),
+        Configuration("witness-and-lies", 2, 2, WITNESSES[0], fencing_lies=True, parameters=FENCED_LEASES),
+        Configuration("three", 3, 3),
+        Configuration("pair-and-learner", 3, 2),
+    )
+}

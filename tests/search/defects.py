@@ -1,0 +1,121 @@
+"""The seeded defects that the search must find. Each is a context manager that removes a rule from the real core.
+
+Only the search's tests and its command use this module. The search itself knows no defect.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from unittest.mock import patch
+
+from simulator import defects as simulated
+from simulator.defects import replaced
+from simulator.witness import Witnesses
+
+from food.core.raft.local_metadata import MembershipId
+from food.core.raft.replica_state import ReplicaState
+from food.core.replica import Replica
+from food.core.two_nodes.pair import Pair
+from food.core.two_nodes.witness import Witness
+from food.shared.wire.witness import WitnessReply
+
+
+def while_calling(target, name, change):
+    """Return a context manager under which `target.name` runs within the context manager `change()`."""
+
+    def call(original, *args, **kwargs):
+        with change():
+            return original(*args, **kwargs)
+
+    return replaced(target, name, call)
+
+
+def always_permitted():
+    return patch.object(Witness, "permits", lambda *_: True)
+
+
+def nothing_is_pending():
+    return patch.object(ReplicaState, "members_pending", False)
+
+
+def only_own_claim_counts(original, self, members):
+    claimant = original(self, members)
+    return claimant if claimant == self._local.store else ""
+
+
+def primary_records_over_a_claim(original, self, members):
+    if self._wants_claim:
+        return original(self, members)
+    with patch.object(Witness, "_claimant", lambda *_: ""):
+        return original(self, members)
+
+
+def missing_record_is_created(original, self, call):
+    self.records.setdefault(call.witness, (b"", 1))
+    return original(self, call)
+
+
+def renounced_in_memory_only(original, self, members):
+    self._local.metadata = self._local.metadata._replace(renounced=MembershipId(members.number, members.cluster))
+
+
+@contextmanager
+def any_witness_counts():
+    def with_own_id(original, self, members):
+        return original(self, members._replace(witness=self._id))
+
+    with replaced(Witness, "_own_record", with_own_id), replaced(Witness, "_next_record", with_own_id):
+        yield
+
+
+@contextmanager
+def uncommitted_pair_counts_as_committed():
+    def latest_pair(self):
+        return self.log.members if len(self.voters) == 2 else self.log.members_at(self.commit)
+
+    with (
+        patch.object(ReplicaState, "committed_members", property(latest_pair)),
+        while_calling(Pair, "membership_without_peer", nothing_is_pending),
+    ):
+        yield
+
+
+def failed_comparison_counts_as_a_claim(original, self, reply):
+    call = self._call
+    original(self, WitnessReply(reply.number, call.record, reply.revision) if call and call.record else reply)
+
+
+def promise_forgotten_at_restart(original, self, recovered, *args):
+    original(self, recovered._replace(promise=recovered.log.last.epoch), *args)
+
+
+FROM_SIMULATOR = (
+    "a_later_process_is_not_noticed", "alone_in_memory_only", "alone_in_the_former_primarys_epoch",
+    "alone_without_a_new_list", "alone_without_a_pair", "alone_without_proof", "committed_rejoin_reverted",
+    "former_pair_not_in_quorum", "paired_under_different_lists",
+)  # fmt: skip
+
+DEFECTS = {
+    "E1": lambda: replaced(ReplicaState, "__init__", promise_forgotten_at_restart),
+    "E4": simulated.restart_keeps_leading,
+    "P3": simulated.donor_not_awaited,
+    "L2": simulated.matched_not_reset,
+    "L4": simulated.old_epochs_entries_counted,
+    "C3": simulated.read_without_a_round,
+    "M4": lambda: while_calling(Replica, "change_members", nothing_is_pending),
+    "T14": always_permitted,
+    "T14_EXEMPTION": lambda: while_calling(Pair, "exempt_peer_from_quorum", always_permitted),
+    "T15": lambda: replaced(Witness, "_claimant", only_own_claim_counts),
+    "T15_COMMITTED": uncommitted_pair_counts_as_committed,
+    "T15_NEWER": lambda: patch.object(Witness, "_is_outdated", lambda *_: False),
+    "T16": lambda: replaced(Witness, "_next_record", primary_records_over_a_claim),
+    "T17": lambda: replaced(Witnesses, "execute", missing_record_is_created),
+    "T17_ID": any_witness_counts,
+    "T18": lambda: while_calling(Witness, "permits", lambda: patch.object(Witness, "renounced_number", 0)),
+    "T18_SAVED": lambda: replaced(Witness, "renounce", renounced_in_memory_only),
+    "T18_PENDING": lambda: while_calling(Pair, "renounce_before_exit", nothing_is_pending),
+    "T19": lambda: while_calling(Pair, "membership_without_peer", nothing_is_pending),
+    "T21": lambda: patch.object(Witness, "_is_confirmed", lambda *_: True),
+    "failed_comparison_counts_as_a_claim": lambda: replaced(Witness, "on_reply", failed_comparison_counts_as_a_claim),
+    **{name: simulated.DEFECTS[name] for name in FROM_SIMULATOR},
+}

@@ -1,0 +1,110 @@
+"""A cluster without faults: how it runs, how it is set up, and how it must recover once every fault is repaired."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from food.shared.wire.roles import Role
+from search.actions import Action, action, perform
+from search.clients import NoRecovery
+from search.configurations import Configuration
+from search.node import Node
+from search.world import World
+
+ROUND_MS, SLOW_ROUND_MS = 130, 300
+FAST_ROUNDS = 20  # then time passes faster
+RECOVERY_ROUNDS_MAX = 400  # two minutes, because a score can be held back for one
+SETUP_ROUNDS = 30
+EXCHANGES_MAX = 12  # in one round, of requests and replies
+
+
+def healthy_round(nodes: Sequence[Node], passed_ms: int) -> Iterator[Action]:
+    """Yield the actions that let time pass on these nodes, and complete their checks, calls and messages."""
+    for node in nodes:
+        yield "tick", node.name, passed_ms
+        if node.wanted_check:
+            yield "check_peer", node.name, node.wanted_check
+    for _ in range(EXCHANGES_MAX):
+        pending = [("receive", to.name, by.name) for to in nodes for by in nodes if to.is_up and to.inbox.get(by.name)]
+        pending += [("call_witness", node.name) for node in nodes if node.witness_calls or node.witness_reply]
+        if not pending:
+            return
+        yield from pending
+
+
+def _run_round(world: World, passed_ms: int) -> None:
+    for step in healthy_round(list(world.nodes.values()), passed_ms):
+        perform(world, step)
+
+
+def new_world(configuration: Configuration) -> World:
+    """Return a bootstrapped cluster in which n1 is primary, and one write is acknowledged."""
+    world = World(configuration)
+    members = configuration.nodes[: configuration.member_count]
+    for name in members:
+        perform(world, ("start", name))
+        perform(world, ("bootstrap", name, *members))
+    for _ in range(4):
+        _run_round(world, ROUND_MS)
+    perform(world, ("promote", "n1"))
+    for number in range(SETUP_ROUNDS):
+        _run_round(world, ROUND_MS)
+        if number == SETUP_ROUNDS // 3:
+            for name in configuration.nodes:
+                perform(world, ("start", name))
+            perform(world, ("write_in_session", "n1"))
+    perform(world, ("write", "n1"))
+    _run_round(world, ROUND_MS)
+    has_witness = all(members.witness == configuration.witness for members in world.memberships())
+    if not world.clients.writes or not has_witness:
+        raise NoRecovery("a new cluster does not serve, or does not use its witness")
+    return world
+
+
+@action
+def repair_everything(any_node: Node) -> None:
+    """End all faults, and raise NoRecovery unless a new write is acknowledged and reaches every node.
+
+    A pair that has lost a disk is exempt, because it may need `foodctl member survive` (guarantee 1).
+    """
+    world, nodes = any_node.world, list(any_node.world.nodes.values())
+    if any(len(members.members) == 2 and world.has_lost_store(members) for members in world.memberships()):
+        return
+    notes, world.notes = world.notes, None  # the rounds would bury the trace
+    for node in nodes:
+        node.crash_point = ""
+        perform(world, ("show_running", node.name))
+    old_revision, promotions = world.clients.revision, Counter[str]()
+    written_revision = 0
+    for number in range(RECOVERY_ROUNDS_MAX):
+        _manage(world, promotions)
+        if not written_revision:
+            for node in nodes:
+                if node.is_up and node.core.role == Role.PRIMARY:
+                    perform(world, ("write", node.name))
+        _run_round(world, ROUND_MS if number < FAST_ROUNDS else SLOW_ROUND_MS)
+        if not written_revision and world.clients.revision > old_revision:
+            written_revision = world.clients.revision
+        if written_revision and all(node.local.state.revision >= written_revision for node in nodes):
+            world.notes = notes
+            return
+    world.notes = notes
+    raise NoRecovery("a node does not catch up" if written_revision else "writes do not resume")
+
+
+def _manage(world: World, promotions: Counter[str]) -> None:
+    """Do what Pacemaker would: start every node, and keep one promoted that has a score. Failed nodes take turns."""
+    nodes = list(world.nodes.values())
+    for node in nodes:
+        perform(world, ("start", node.name))
+    eligible = [node for node in nodes if node.core.desired_score.score is not None]
+    promoted = [node for node in nodes if node.core.promoted]
+    for node in promoted:
+        is_replaceable = eligible and node not in eligible and not node.core.candidate
+        if node.core.deposed or is_replaceable or node is not promoted[0]:
+            perform(world, ("demote", node.name))
+    if eligible and not promoted:
+        best = min(eligible, key=lambda node: (promotions[node.name], -node.core.desired_score.score))
+        promotions[best.name] += 1
+        perform(world, ("promote", best.name))

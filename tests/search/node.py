@@ -1,0 +1,142 @@
+"""One machine: the real core, with a disk, a clock of its own, and the shell that carries out the core's effects."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from simulator.disk import Disk
+
+from food.core.environment import Environment
+from food.core.iteration import finish_iteration
+from food.core.raft.messages import ACCEPTS_NEW_FIELDS, Member, Message
+from food.core.raft.ready import Save
+from food.core.raft.replica_state import ReplicaState
+from food.core.replica import Replica
+from food.core.state.commands import LOG_VERSION
+from food.core.state.machine import Result, State
+from food.core.two_nodes.proof import PeerCheck, ProcessId
+from food.shared.wire.witness import WitnessCall, WitnessReply
+from search.clients import READ_ALL, Request
+from search.configurations import TINY_BOUNDS
+from search.pacemaker import NodeRecord
+
+if TYPE_CHECKING:
+    from search.world import World
+
+ISOLATION_MS = 1_000
+QUEUE_MAX = 16  # messages on one link; the oldest are lost
+CALLS_MAX = 2  # to the witness, in flight
+
+Envelope = tuple[Member, Message]
+
+
+class Crash(Exception):
+    """Raised to end the process in the middle of a loop iteration."""
+
+
+class Node:
+    """A node. While it is down, `core` is its next process, so that the durable state can be read in the same way."""
+
+    def __init__(self, world: World, name: str) -> None:
+        self.world, self.name = world, name
+        self.peers = tuple(other for other in world.configuration.nodes if other != name)
+        self.now_ms = 1_000
+        self.pacemaker = NodeRecord(name)
+        self.witness_parameter = world.configuration.witness
+        self.boot_count = 1
+        self.inbox: dict[str, list[Envelope]] = {peer: [] for peer in self.peers}  # by sender: messages in flight
+        self.delayed: dict[str, list[Envelope]] = {}  # by sender: messages that later ones overtake
+        self.witness_calls: list[tuple[WitnessCall, ProcessId]] = []  # in flight, each with its caller
+        self.disk_count = 0
+        self.replace_disk()
+
+    @property
+    def boot(self) -> bytes:
+        return f"{self.name} boot {self.boot_count}".encode()
+
+    @property
+    def process(self) -> ProcessId:
+        return ProcessId(self.local.store, self.local.starts)
+
+    @property
+    def leads(self) -> bool:
+        return self.is_up and self.core.primary is not None
+
+    def environment(self) -> Environment:
+        configuration = self.world.configuration
+        parameters = dict(configuration.parameters)
+        return Environment(
+            configuration.nodes,
+            ISOLATION_MS,
+            log_version=LOG_VERSION,
+            had_store=self.disk_count > 1,
+            boot=self.boot if parameters.get("fenced_prefixes") else b"",
+            witness=self.witness_parameter,
+            bounds=TINY_BOUNDS,
+        )._replace(**parameters)
+
+    def replace_disk(self) -> None:
+        self.disk_count += 1
+        self.disk = Disk(Member(self.name, f"{self.name}.{self.disk_count}"))
+        self.end_process()
+
+    def end_process(self) -> None:
+        """Forget everything that is not on disk, and prepare the next process."""
+        self.is_up = False
+        self.local = ReplicaState(self.disk.recover(), f"x{ACCEPTS_NEW_FIELDS}", self.environment())
+        self.core = Replica(self.local, self.now_ms)
+        self.crash_point = ""  # "before save" or "after save": the process dies there
+        self.wanted_check = ""  # the node about which the core has requested a peer check
+        self.slow_check: PeerCheck | None = None  # it has read its facts, and has not ended
+        self.last_checks: dict[str, PeerCheck] = {}  # by node
+        self.witness_reply: WitnessReply | None = None  # in flight
+        self._read_index = -1  # the commit index at the last stale read
+
+    def tick(self, passed_ms: int) -> None:
+        self.now_ms += passed_ms
+        self.core.tick(self.now_ms)
+        self.wanted_check = self.core.pair.start_due_peer_check(self.now_ms) or self.wanted_check
+        self.finish_iteration()
+
+    def finish_iteration(self) -> None:
+        """Carry out the core's effects. If that has changed the state, let a client read it with a stale read."""
+        try:
+            finish_iteration(self.core, self, self.now_ms)
+        except Crash:
+            self.world.note(f"{self.name} crashes {self.crash_point}")
+            self.end_process()
+            return
+        if call := self.core.witness.start_due_call(self.now_ms):
+            self.witness_calls = [*self.witness_calls, (call, self.process)][-CALLS_MAX:]
+        if self.local.commit != self._read_index:
+            self._read_index = self.local.commit
+            self.world.on_stale_read(self, self.local.query(*READ_ALL))
+
+    # --- Shell ---
+
+    def send(self, node: str, message: Message) -> None:
+        queue = self.world.nodes[node].inbox[self.name]
+        queue.append((self.disk.member, message))
+        if len(queue) > QUEUE_MAX:
+            del queue[0]
+
+    def publish(self, message: Message) -> None:
+        for peer in self.peers:
+            self.send(peer, message)
+
+    def save(self, save: Save) -> None:
+        if self.crash_point != "before save":
+            self.disk.save(save)
+        if self.crash_point:
+            raise Crash
+
+    def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
+        return self.disk.state()
+
+    def reply(self, request: Request, result: Result) -> None:
+        self.world.on_reply(self, request, result)
+
+    def log_line(self, severity: str, text: str) -> None:
+        if severity != "debug":
+            self.world.note(f"{self.name} logs: {text}")

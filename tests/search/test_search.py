@@ -1,0 +1,87 @@
+"""The search finds nothing in the real core, finds each seeded defect, and is repeatable."""
+
+from __future__ import annotations
+
+import ast
+import os
+import subprocess
+import sys
+from random import Random
+
+import pytest
+from support.long import SEED, size
+from support.marks import only_long
+from support.paths import ROOT
+
+from search import checkpoints
+from search.actions import perform
+from search.clients import Harm
+from search.configurations import CONFIGURATIONS
+from search.defects import DEFECTS
+from search.explorer import search
+from search.healthy import new_world
+from search.runs import Failure
+from search.traces import describe, replay, shrink
+from search.walks import THEMES, walk
+from search.world import World
+
+
+def explore(*arguments, hash_seed="random"):
+    argv = [sys.executable, ROOT / "tests/search/explore", *arguments]
+    return subprocess.run(argv, env=os.environ | {"PYTHONHASHSEED": hash_seed}, capture_output=True, text=True)
+
+
+def first_failure(configurations, step_count, seed):
+    try:
+        search(configurations, step_count, seed)
+    except Failure as failure:
+        return failure
+    return None
+
+
+@pytest.mark.parametrize("name", CONFIGURATIONS)
+def test_the_search_finds_no_harm(name):
+    configuration = CONFIGURATIONS[name]
+    if failure := first_failure([configuration], size(4_000, 40_000, 1_000_000), SEED):
+        actions = shrink(configuration, failure.actions, failure.error)
+        pytest.fail("\n".join([*describe(configuration, actions), str(actions)]))
+
+
+def test_the_command_prints_the_same_shrunk_trace_for_any_hash_seed_and_only_the_defect_makes_it_fail():
+    arguments = "--defect", "alone_without_proof", "--configuration", "pair", "--steps", "5000"
+    one, other = (explore(*arguments, hash_seed=hash_seed) for hash_seed in ("1", "2"))
+    assert (one.returncode, other.returncode) == (1, 1), one.stdout + one.stderr
+    assert one.stdout.partition("FOUND")[2] == other.stdout.partition("FOUND")[2]
+    actions = ast.literal_eval(one.stdout.rpartition(": ")[2])
+    assert len(actions) < 20
+    with DEFECTS["alone_without_proof"]():
+        assert isinstance(replay(new_world(CONFIGURATIONS["pair"]), actions), Harm)
+    assert replay(new_world(CONFIGURATIONS["pair"]), actions) is None
+
+
+def test_a_world_that_is_saved_and_restored_acts_like_the_original():
+    original, copy = (new_world(CONFIGURATIONS["three"]) for _ in range(2))
+    checkpoint = checkpoints.save(copy)
+    for number, step in zip(range(size(300, 3_000, 3_000)), walk(original, tuple(THEMES), Random(SEED)), strict=False):
+        if number % 10 == 0:
+            checkpoint = checkpoint.compacted(copy)
+            copy = checkpoint.restore()
+        checkpoint = checkpoint.followed_by(step)
+        original.notes, copy.notes = [], []
+        perform(original, step)
+        perform(copy, step)
+        assert copy.notes == original.notes
+        assert [node.inbox for node in copy.nodes.values()] == [node.inbox for node in original.nodes.values()]
+
+
+def test_a_configuration_sets_further_parameters_of_the_core():
+    world = World(CONFIGURATIONS["three"]._replace(parameters=(("isolation_ms", 1_234),)))
+    perform(world, ("start", "n2"))
+    assert world.nodes["n2"].core.environment.isolation_ms == 1_234
+
+
+@only_long
+@pytest.mark.parametrize("defect", DEFECTS)
+def test_the_search_finds_a_seeded_defect(defect):
+    with DEFECTS[defect]():
+        assert first_failure(CONFIGURATIONS.values(), 200_000, 1)

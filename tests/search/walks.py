@@ -1,0 +1,169 @@
+"""Random walks in phases. Each phase begins with a few interruptions, and then lets a part of the world work.
+
+Independent random actions would hardly ever let a node finish something while another one stays cut off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from random import Random
+from typing import get_args
+
+from food.core.raft.messages import Message
+from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS
+from search.actions import REMOTE, Action
+from search.configurations import WITNESSES
+from search.node import QUEUE_MAX, Node
+from search.world import World
+
+MESSAGE_TYPES = tuple(kind.__name__ for kind in get_args(Message))
+TICKS_MS = ((50, 100, 100, 300), (100, 300, 700, 1_100), (50, 100, 300, 700, 1_100, 3_100))
+
+# The possible interruptions of one node, by kind. A walk first draws the kind, so that variants do not outweigh it.
+Choices = dict[str, list[Action]]
+
+
+def _basic(node: Node) -> Iterator[list[Action]]:
+    name = node.name
+    if not node.is_up:
+        yield [("start", name)]
+        if node.pacemaker.status.process:
+            yield [("report_exit", name, how) for how in ("fenced", "fenced", "stopped", "ended")]
+        return
+    yield [("crash", name)] * 4 + [("crash_at_next_save", name, point) for point in ("before save", "after save")]
+    yield [("stop", name)]
+    yield [("check_peer", name, peer, how) for peer in node.peers for how in ("current", "current", "outdated", "slow")]
+    if node.leads:
+        yield [("write", name)] * 3 + [("write_in_session", name)]
+        yield [("write", name), ("read", name)]
+    elif not node.core.candidate:
+        yield [("promote", name)]
+    if node.core.promoted:
+        yield [("demote", name)]
+    if senders := [sender for sender, queue in node.inbox.items() if queue]:
+        yield [
+            (how, name, sender, count)
+            for sender in senders
+            for how in ("lose_messages", "delay_messages")
+            for count in (1, QUEUE_MAX)
+        ]
+    if node.delayed:
+        yield [("receive_delayed", name, sender) for sender in node.delayed]
+    if node.witness_calls:
+        yield [("call_witness", name, how) for how in ("delay reply", "lose call", "lose reply")]
+    if node.world.configuration.fencing_lies:
+        yield [("report_false_fencing" if node.pacemaker.status.process else "show_running", name)]
+
+
+def _members(node: Node) -> Iterator[list[Action]]:
+    if node.leads:
+        listed = [member.node for member in node.local.log.members.members]
+        changes = [("change_members", node.name, "remove", peer) for peer in node.peers if peer in listed]
+        changes += [("change_members", node.name, "add", peer) for peer in node.peers if peer not in listed]
+        yield changes + [("change_members", node.name, "remove", peer) for peer in node.local.log.members.away]
+
+
+def _disks(node: Node) -> Iterator[list[Action]]:
+    yield [("lose_disk", node.name)]
+    yield from _members(node)
+
+
+def _witnesses(node: Node) -> Iterator[list[Action]]:
+    values = (*WITNESSES, NO_WITNESS, UNKNOWN_WITNESS)
+    yield [("set_witness", node.name, value, *others) for value in values for others in ((), node.peers)]
+    if node.witness_parameter in node.world.witnesses.records:
+        yield [("erase_witness", node.name)]
+
+
+def _leases(node: Node) -> Iterator[list[Action]]:
+    if node.leads:
+        kind = "renew" if node.world.clients.holds_lock else "lock"
+        yield [(kind, node.name, client_node) for client_node in (REMOTE, node.name, *node.peers)]
+
+
+def _misleading_reports(node: Node) -> Iterator[list[Action]]:
+    if not node.is_up:
+        return
+    name = node.name
+    yield [("check_peer", name, peer, how) for peer in node.peers for how in ("old status", "no history", "failed")]
+    if node.pacemaker.status.process:
+        yield [("stop_pacemaker", name), ("report_false_fencing", name), ("notice_pause", name)]
+    else:
+        yield [("show_running", name)]
+    yield [("duplicate_messages", name, peer) for peer in node.peers]
+
+
+# Interruptions that most traces lack. Otherwise, the many states that they cause would crowd out the ordinary ones.
+THEMES: dict[str, Callable[[Node], Iterator[list[Action]]]] = {
+    "members": _members,
+    "disks": _disks,
+    "witnesses": _witnesses,
+    "leases": _leases,
+    "misleading reports": _misleading_reports,
+}
+
+
+def walk(world: World, themes: tuple[str, ...], rng: Random) -> Iterator[Action]:
+    """Yield actions without end. The caller must perform each one before it takes the next."""
+    while True:
+        for _ in range(rng.choice((0, 1, 1, 2, 3))):
+            yield _interruption(world, themes, rng)
+        yield from _phase(world, rng)
+
+
+def _interruption(world: World, themes: tuple[str, ...], rng: Random) -> Action:
+    nodes = world.nodes.values()
+    kinds = []
+    if themes and rng.random() < 0.4:
+        theme = THEMES[rng.choice(themes)]
+        kinds = [kind for node in nodes for kind in theme(node) if kind]
+    return rng.choice(rng.choice(kinds or [kind for node in nodes for kind in _basic(node)]))
+
+
+def _phase(world: World, rng: Random) -> Iterator[Action]:
+    """Yield ordinary actions for a while, in which only some links, clocks and parts of Pacemaker work."""
+    nodes, random = list(world.nodes.values()), rng.random
+    health = rng.choice((0.5, 0.8, 1.0))
+    all_links = [(node, sender) for node in nodes for sender in node.peers]
+    if len(nodes) > 2 and random() < 0.5:
+        isolated = rng.choice(nodes)
+        links = [(node, sender) for node, sender in all_links if isolated.name not in (node.name, sender)]
+    else:
+        links = [link for link in all_links if random() < health]
+    clocks, callers, checkers = ([node for node in nodes if random() < health] for _ in range(3))
+    restarted, managed = ([node for node in nodes if random() < health * 0.7] for _ in range(2))
+    lost_types = tuple(rng.sample(MESSAGE_TYPES, 3)) if random() < 0.25 else ()
+    batch_size, ticks_ms = rng.choice((1, 2, QUEUE_MAX, QUEUE_MAX)), rng.choice(TICKS_MS)
+    for _ in range(rng.choice((4, 12, 36))):
+        ready: list[Action] = [
+            ("receive", node.name, sender, batch_size, lost_types)
+            for node, sender in links
+            if node.inbox[sender] and node.is_up
+        ]
+        ready += [("call_witness", node.name) for node in callers if node.witness_calls or node.witness_reply]
+        ready += [("check_peer", node.name, node.wanted_check) for node in checkers if node.wanted_check]
+        ready += [("start", node.name) for node in restarted if not node.is_up]
+        ready += [step for node in managed if (step := _pacemaker_action(node))]
+        if not ready or random() < 0.1:
+            ready = [("tick", node.name, rng.choice(ticks_ms)) for node in clocks if node.is_up]
+        if not ready:
+            break
+        yield rng.choice(ready)
+    if random() < 0.5:  # otherwise, the links that did not work have only delayed their messages
+        for node, sender in all_links:
+            if node.inbox[sender] and not (node.is_up and (node, sender) in links):
+                yield "lose_messages", node.name, sender
+
+
+def _pacemaker_action(node: Node) -> Action | None:
+    """Return what a correct Pacemaker would do next about this node, if anything."""
+    if not node.is_up:
+        return ("report_exit", node.name, "fenced") if node.pacemaker.status.process else None
+    if node.core.promoted:
+        return ("demote", node.name) if node.core.deposed else None
+    if node.core.desired_score.score is None:
+        return None
+    for other in node.world.nodes.values():
+        if other.core.promoted and not other.pacemaker.status.off:
+            return None
+    return "promote", node.name
