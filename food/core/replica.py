@@ -256,7 +256,7 @@ class Replica:
             return self._refuse_request(request)
         if self.local.scrubber.damage:
             return self.local.outbox.reply(request, self.local.damage_refusal("busy"))
-        if self.donor.must_delay_write(command):
+        if self.donor.must_delay_write(command) or self.primary.join_throttle.must_delay_write(command):
             return self.local.outbox.reply(
                 request, Result("busy", {"text": "large writes are throttled while a node is catching up: try again"})
             )
@@ -417,7 +417,8 @@ class Replica:
         # Reveal this incarnation only after the peer has reported what it remembers of our store. If this store is a
         # copy, the peer's record of the original is the only evidence, and our reply would overwrite it.
         reveals_incarnation = sender.store in self.peers.known
-        reached_stores = {local.store, *self.peers.recent(now_ms, self.environment.isolation_ms)}
+        responsive = self.peers.recent(now_ms, self.environment.isolation_ms)
+        reached_stores = {local.store, *responsive}
         reply = PollReply(
             incarnation=poll.incarnation,  # the poller's, echoed; ours is `own_incarnation`
             round=poll.round,
@@ -428,7 +429,7 @@ class Replica:
             nodes=local.bootstrap.advertised_nodes,
             role=self.role,
             score=self.desired_score.score,
-            matched=self.primary is not None or (self.backup is not None and not self.backup.lag_entries),
+            matched=self.primary is not None or (self.backup is not None and self.backup.is_in_sync(responsive)),
             role_age_ms=now_ms - self.role_since_ms,
             starts=local.starts if reveals_incarnation else 0,
             own_incarnation=local.incarnation if reveals_incarnation else "",
@@ -442,6 +443,7 @@ class Replica:
             boot=self.environment.boot,
             witness=self.witness.offered_id,
             renounced=self.witness.renounced_number,
+            in_sync_index=self.primary.in_sync_bound.index if self.primary else 0,
         )
         local.outbox.send(sender.node, self.add_health(reply))
         accepts_new_fields = poll.incarnation.endswith(ACCEPTS_NEW_FIELDS)
@@ -664,6 +666,7 @@ class Replica:
             self._step_down(None)
         elif not primary.draining and not self.divergence.reason:
             two_members.update_membership(primary, self.local, self.peers, self.pair, now_ms)
+            primary.throttle_for_learners(self.peers.recent(now_ms, RESPONSIVE_MS), now_ms)
             if primary.serving:
                 primary.negotiate_log_version(self.peers.log_versions, primary.fenced_leases.demanded_log_version)
             if primary.serving and not self.local.scrubber.damage:  # it refuses renewals, so no lease may expire (D3)

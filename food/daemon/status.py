@@ -219,7 +219,10 @@ def _peer_status(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatu
     snapshot_progress = replica.donor.snapshot_progress(peer.member.store)
     # Fetches do not count here: the last poll reply may predate a restart of the node.
     reply_is_recent = age_ms <= replica.environment.isolation_ms
-    in_sync = reply.matched and reply_is_recent and not snapshot_progress
+    has_entries = reply.matched
+    if replica.primary:  # the peer does not know how much is still on its way
+        has_entries = replica.primary.is_in_sync(peer.member.store, now_ms - replica.environment.isolation_ms)
+    in_sync = has_entries and reply_is_recent and not snapshot_progress
     if (fetched_ms := replica.donor.last_fetch_ms(peer.member.store)) is not None:
         age_ms = min(age_ms, now_ms - fetched_ms)  # on a slow link, our polls queue behind snapshot chunks
     lag = max(0, replica.local.log.last.index - reply.last.index)
@@ -239,6 +242,7 @@ def _peer_status(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatu
         last=reply.last.index,
         last_epoch=reply.last.epoch.number,
         lag=lag,
+        caught_up=in_sync,
     )
     if reply_is_recent:  # otherwise its process may have exited, and its role, score and conditions are out of date
         row = replace(

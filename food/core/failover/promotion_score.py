@@ -11,6 +11,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from food.conditions.catalog import Code, Condition
+from food.core.catch_up.in_sync import IN_SYNC_MS
 from food.core.environment import Environment
 from food.core.failover.commit_stall import CommitStall
 from food.core.raft import quorum
@@ -27,7 +28,6 @@ SCORE_PRIMARY = 1000  # larger than any difference among backups, so that the ro
 SCORE_IN_SYNC = 100
 SCORE_ELIGIBLE = 10
 
-IN_SYNC_MS = 1_000  # a backup is in sync if it had all that the primary had this recently
 # A demoted node keeps its score for this long. If the score changed between demote and promote, Pacemaker would plan
 # the move again. With an old failure in the node's history, that plan can restart the node during the move (seen with
 # Pacemaker 2.1.5).
@@ -273,14 +273,14 @@ class ScoreKeeper:
         return self._pair.split_brain()
 
     def _is_in_sync(self, backup: Backup | None, caught_up_ms: int, peers: Mapping[str, Peer], now_ms: int) -> bool:
-        """Return whether this backup is caught up with the primary or, without one, with all responsive peers.
+        """Return whether this backup is in sync with the primary or, without one, has all that its peers have.
 
-        A backup still counts as caught up for IN_SYNC_MS after it last had all of the primary's entries. It also stays
-        in sync when its primary stops responding. Otherwise its promotion score would drop and rise again during the
-        failover, and each change would make Pacemaker plan the failover again.
+        Each change of a score makes Pacemaker plan again. So a backup keeps its score for IN_SYNC_MS after it last had
+        all of the primary's entries, which covers a burst of writes. It also keeps it when its primary stops
+        responding, or the score would drop and rise again during the failover.
         """
         if backup and now_ms - backup.received_ms <= self._local.environment.isolation_ms:
-            return not backup.lag_entries or now_ms - caught_up_ms <= IN_SYNC_MS
+            return backup.is_in_sync(peers) or now_ms - caught_up_ms <= IN_SYNC_MS
         return all(peer.reply.last <= self._local.log.last for peer in peers.values())
 
 

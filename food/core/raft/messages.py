@@ -146,7 +146,7 @@ class PollReply(NamedTuple):
     nodes: tuple[str, ...]  # its bootstrap nodes, sorted
     role: str
     score: int | None
-    matched: bool  # it leads, or is caught up with its primary as far as it knows; not an index, unlike in Ack
+    matched: bool  # it leads, or is in sync with its primary as far as it knows; not an index, unlike in Ack
     role_age_ms: int  # how long it has had this role
     starts: int  # its store's start count; 0 until the poller has reported what it remembers of that store
     own_incarnation: str  # of the replying process
@@ -166,6 +166,7 @@ class PollReply(NamedTuple):
     boot: bytes = b""  # the boot token of the sender's node, if the parameter fenced_leases is set there
     witness: str = ""  # the ID of the witness that the sender's parameter names: `Witness.offered_id`
     renounced: int = 0  # the number of the last membership that the sender's store has renounced
+    in_sync_index: int = 0  # from a primary: the index at which a backup is in sync (food/core/catch_up/in_sync.py)
 
 
 class Digest(NamedTuple):

@@ -6,8 +6,11 @@ reports the matched index, never the length of the local log (protocol.md, L2).
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from food.core.catch_up.fetcher import Fetcher
 from food.core.raft.messages import Ack, Append, Chunk, Epoch, FetchReply, Heartbeat, Member, Position
+from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
 from food.core.raft.snapshot import SnapshotProgress
 
@@ -31,6 +34,16 @@ class Backup:
     def lag_entries(self) -> int:
         """The number of entries in the primary's log that this backup is not yet known to hold."""
         return max(0, self.primary_last.index - self.matched)
+
+    def is_in_sync(self, responsive: Mapping[str, Peer]) -> bool:
+        """Return whether this backup has reached the index that the primary's poll reply names (catch_up/in_sync.py).
+
+        Without a recent reply that names one, it must have every entry that it knows of.
+        """
+        primary = responsive.get(self.primary.store)
+        if primary and primary.reply.promise == self.epoch and primary.reply.in_sync_index:
+            return self.matched >= primary.reply.in_sync_index
+        return not self.lag_entries
 
     @property
     def snapshot_progress(self) -> SnapshotProgress | None:

@@ -9,7 +9,7 @@ A Primary lives from the append of its barrier (the epoch's no-op entry) until i
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -17,6 +17,8 @@ import msgpack
 
 from food.conditions import advice
 from food.conditions.refusals import Reason
+from food.core.catch_up.in_sync import InSyncBound
+from food.core.catch_up.join_throttle import JoinThrottle
 from food.core.raft.log import pack_members, pack_version
 from food.core.raft.messages import COMMAND, Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
 from food.core.raft.replica_state import ReplicaState
@@ -46,7 +48,6 @@ from food.shared.wire.unpack import new
 HEARTBEAT_MS = 100
 APPEND_BYTES_MAX = 512 * 1024
 PENDING_MAX = 20_000
-IN_SYNC_ENTRIES = 1_000  # the most lag that counts as caught up: under load, every backup is some batches behind
 READ_MS_MAX = 2_000  # or `isolation_ms`, which an operator raises for slow members
 AUTH_OPS_NEEDING_KEYS = ("enable", "load", "add_key")  # auth commands that require encryption keys
 BEGIN_IMPORT_OPS = (imports.BEGIN, replacement.BEGIN)
@@ -88,6 +89,8 @@ class Primary:
         self._waiting_read_count = 0  # in both queues
         self.pending: dict[int, object] = {}  # the request that waits for an entry to be committed, by its index
         self._admission = Admission(local, quota or Quota(local))
+        self.in_sync_bound = InSyncBound(local)
+        self.join_throttle = JoinThrottle(local)
         self.leases = LeaseClock(local.state.leases)
         self.fenced_leases = FencedLeases(local)
         self._pending_grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
@@ -364,6 +367,7 @@ class Primary:
             self._last_heartbeat_ms = now_ms - HEARTBEAT_MS  # the new round's heartbeat is due at once
         if now_ms - self._last_heartbeat_ms >= HEARTBEAT_MS:
             self._last_heartbeat_ms = now_ms
+            self.in_sync_bound.record_time(now_ms)
             heartbeat = Heartbeat(self.epoch, self._last_published, self._local.commit, self._read_round)
             self._local.outbox.ready.publish.append(heartbeat)
         while self._reads_sent and self._is_oldest_read_overdue(now_ms):
@@ -476,33 +480,23 @@ class Primary:
     def is_isolated(self, now_ms: int) -> bool:
         return now_ms - self.quorum_contact_ms(now_ms) > self._local.environment.isolation_ms
 
-    @property
-    def in_sync_index(self) -> int:
-        """The log index that a backup must have reached to count as in sync.
-
-        With large writes, a backup can lag by few entries, and still need a snapshot because they were compacted.
-        """
-        log = self._local.log
-        lag_entries_max = min(IN_SYNC_ENTRIES, self._local.environment.bounds.in_sync_entries)
-        return max(log.last.index - lag_entries_max, log.base.index)
-
     def in_sync(self, since_ms: int) -> list[str]:
-        """Return the store IDs of the voters that are in sync, including this node.
+        """Return the store IDs of the voters that are in sync and sent an Ack after `since_ms`, and this node's."""
+        local = self._local
+        return [store for store in local.voters if store == local.store or self.is_in_sync(store, since_ms)]
 
-        A backup is in sync if it sent an Ack after `since_ms` and has reached `in_sync_index`.
-        """
-        matched_min = self.in_sync_index
-        last_ack_ms, matched = self._last_ack_ms, self._matched
-        return [
-            store
-            for store in self._local.voters
-            if store == self._local.store
-            or (last_ack_ms.get(store, since_ms) > since_ms and matched.get(store, -1) >= matched_min)
-        ]
+    def is_in_sync(self, store: str, since_ms: int) -> bool:
+        """Return whether the backup with this store ID is in sync, and sent an Ack after `since_ms`."""
+        return self._last_ack_ms.get(store, since_ms) > since_ms and not self.is_far_behind(store)
 
     def is_far_behind(self, store: str) -> bool:
-        """Return whether the backup with this store ID has acknowledged no entry, or is below `in_sync_index`."""
-        return self.matched(store) < max(1, self.in_sync_index)
+        """Return whether the backup with this store ID lacks too much to be in sync (catch_up/in_sync.py)."""
+        return not self.in_sync_bound.is_reached(self.matched(store))
+
+    def throttle_for_learners(self, responsive: Iterable[str], now_ms: int) -> None:
+        """Limit large writes while one of the `responsive` stores has no vote and is not in sync."""
+        learners = (store for store in responsive if store not in self._local.voters)
+        self.join_throttle.tick({store: self.matched(store) for store in learners if self.is_far_behind(store)}, now_ms)
 
     def matched(self, store: str) -> int:
         return self._matched.get(store, 0)

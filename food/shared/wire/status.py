@@ -178,6 +178,8 @@ class MemberStatus:
     state_code: Code = wire("state_code", Code.parse)
     differs: HashMismatch | None = wire("differs", optional_record(HashMismatch))
     last_epoch: int | None = wire("last_epoch", optional_int)  # of its last log entry; `epoch` is the promised one
+    # Whether its log is in sync. Unlike `state_code`, this also tells for a store without a vote.
+    caught_up: bool | None = wire("caught_up", optional_flag)
 
     @property
     def in_sync(self) -> bool:

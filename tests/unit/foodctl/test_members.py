@@ -28,7 +28,7 @@ from food.conditions.catalog import Code
 from food.foodctl import member_commands, members
 from food.foodctl.command_line import main
 from food.foodctl.members import (
-    IN_SYNC_ENTRIES,
+    LEGACY_IN_SYNC_ENTRIES,
     SURVIVE,
     ChangeStep,
     Done,
@@ -57,7 +57,7 @@ VOTER, LEARNER = row("n3", "old"), row("n3", "new", voting=False)
 GONE = row("n3", "old", answers=False)
 AWAY = row("n3", "", voting=False, answers=False, away=True)
 SILENT = row("n3", "", voting=False, answers=False)
-LATE = row("n3", "new", voting=False, lag=IN_SYNC_ENTRIES + 1)
+LATE = row("n3", "new", voting=False, lag=LEGACY_IN_SYNC_ENTRIES + 1)
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,9 @@ LATE = row("n3", "new", voting=False, lag=IN_SYNC_ENTRIES + 1)
         ("add", [{**LEARNER, "away": True}], ChangeStep("add", "n3", "new")),
         ("replace", [VOTER], Done("n3")),
         ("replace", [GONE], WaitStep("empty")),
-        ("replace", [GONE, LATE], WaitStep(str(IN_SYNC_ENTRIES + 1))),
+        ("replace", [GONE, LATE], WaitStep(str(LEGACY_IN_SYNC_ENTRIES + 1))),
+        ("replace", [GONE, {**LEARNER, "lag": 30, "caught_up": False}], WaitStep("30 entries")),
+        ("replace", [GONE, {**LATE, "caught_up": True}], ChangeStep("remove", "n3", "old")),
         ("replace", [GONE, {**LATE, "lag": None}], WaitStep("?")),
         ("replace", [GONE, LEARNER], ChangeStep("remove", "n3", "old")),
         ("replace", [LEARNER], ChangeStep("add", "n3", "new")),

@@ -9,9 +9,9 @@ from simulator.scripted import ScriptedSimulation
 from unit.core.clusters import bootstrapped
 
 from food.conditions.catalog import Code
+from food.core.catch_up import in_sync
 from food.core.raft.membership import MembershipChange, parse
 from food.core.raft.messages import Ack, Member, MemberList
-from food.core.roles import primary
 from food.shared.wire.codec import pack, unpack
 
 STORES = ("n1.1", "n2.1", "n3.1")
@@ -243,7 +243,7 @@ def leave_n3_behind(request, monkeypatch):
             sim.propose("n1", b"%d" % number)
             sim.flow("n1", "n2")
         if request.param == "many entries":
-            monkeypatch.setattr(primary, "IN_SYNC_ENTRIES", 2)
+            monkeypatch.setattr(in_sync, "IN_SYNC_ENTRIES", 2)
         else:
             sim.replica("n1").local.discard_applied_log()
             sim.run(100, "n1", "n2")

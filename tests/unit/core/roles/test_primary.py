@@ -9,6 +9,7 @@ from simulator.node import NO_SPACE
 from support.blank import blank_state
 from support.commands import command, put
 
+from food.core.catch_up import in_sync
 from food.core.raft import iteration_budget
 from food.core.raft.log import pack_members
 from food.core.raft.messages import Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
@@ -374,8 +375,9 @@ def test_heartbeats_carry_the_tail_and_the_commit_index(led: Led) -> None:
 def test_in_sync_are_those_heard_recently_that_lack_only_the_newest_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(primary_module, "IN_SYNC_ENTRIES", 1)
+    monkeypatch.setattr(in_sync, "IN_SYNC_ENTRIES", 1)
     led = Led()
+    led.local.advance(3)
     assert led.primary.in_sync(1_000) == ["a"], "nobody else was heard"
     led.ack("b", 1, now_ms=1_001)
     led.ack("c", 2, now_ms=1_001)

@@ -1,0 +1,63 @@
+"""Slow down large writes until a node without a vote is in sync, so that it can join or rejoin under any load.
+
+Writes do not wait for such a node. If it is slower than the primary, its lag would otherwise never shrink.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from food.core.catch_up.donor import BACKPRESSURE_TIMEOUT_MS, DELAYED_COMMAND_BYTES_MIN
+from food.core.catch_up.throttle import BURST_BYTES
+from food.core.raft.replica_state import ReplicaState
+
+
+class Progress(NamedTuple):
+    """How far a lagging node has come, and how much clients may therefore write."""
+
+    matched: int
+    appended_bytes_max: int  # large writes are delayed while `Log.appended_bytes` is above this
+    until_ms: int  # unless it comes further by then: a node that is stuck must not stop writes
+
+
+class JoinThrottle:
+    """A limit that lets clients write half as many bytes as each lagging node receives, valid for one epoch."""
+
+    def __init__(self, local: ReplicaState):
+        self._local = local
+        self._progress: dict[str, Progress] = {}  # by store
+        self._now_ms = 0
+
+    def tick(self, lagging: Mapping[str, int], now_ms: int) -> None:
+        """Update the limit. `lagging` has the matched index of each node without a vote that is not in sync, by store.
+
+        Only this call lifts the limit. So a node stays in sync until the same tick has had the chance to let it rejoin.
+        """
+        self._now_ms = now_ms
+        self._progress = {
+            store: self._advance(store, matched)
+            for store, matched in lagging.items()
+            if matched >= self._local.log.base.index  # the donor limits writes during a snapshot
+        }
+
+    def _advance(self, store: str, matched: int) -> Progress:
+        log, former = self._local.log, self._progress.get(store)
+        if former is None:
+            return Progress(matched, log.appended_bytes + BURST_BYTES, self._now_ms)
+        if matched == former.matched:
+            return former
+        received = log.between(max(former.matched, log.base.index), matched)
+        # Small writes are never delayed, so the debt that they cause is bounded here.
+        allowed_bytes = max(former.appended_bytes_max, log.appended_bytes - BURST_BYTES)
+        allowed_bytes += sum(len(entry.data) for entry in received) // 2
+        return Progress(matched, allowed_bytes, self._now_ms + BACKPRESSURE_TIMEOUT_MS)
+
+    def must_delay_write(self, command: bytes) -> bool:
+        if not self._progress or len(command) < DELAYED_COMMAND_BYTES_MIN:
+            return False
+        appended_bytes = self._local.log.appended_bytes
+        return any(
+            self._now_ms < progress.until_ms and appended_bytes > progress.appended_bytes_max
+            for progress in self._progress.values()
+        )
