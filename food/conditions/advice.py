@@ -24,7 +24,7 @@ PEER_MAY_BE_ALIVE = (
 SURVIVOR_IS_EMPTY = "{node} has no data: run foodctl member survive on a node that has some"
 SURVIVOR_IS_COPY = "this data directory belongs to {node}: if that node is lost for good, remove it from Corosync first"
 ABANDON_STEPS = (
-    "run pcs node standby NODE --wait for each other node with data, even a learner, and repeat this command;"
+    "run pcs node standby NODE --wait for each other node with data, and repeat this command;"
     " then move their data directories away before pcs node unstandby NODE"
 )
 OTHERS_HAVE_DATA = (

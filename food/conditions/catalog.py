@@ -151,7 +151,8 @@ class Code(Enum):
     WITNESS_CHANGE_PENDING = Entry(Kind.WITNESS, WARNING, "a new member list for the witness waits for both nodes",
         "start food on both", doc=_NO_PEER)
     WITNESS_RECORD_OPEN = Entry(Kind.WITNESS, WARNING, "the witness may still let an abandoned node continue alone",
-        "keep that node off", doc="After `foodctl member survive`, this lasts until the witness has answered.")
+        "keep that node off while it has its old data directory",
+        doc="After `foodctl member survive`, this lasts until the witness has answered.")
 
     # --- A node that cannot be promoted ---
 
@@ -169,7 +170,7 @@ class Code(Enum):
         "isolated: the old data directory of {nodes} is missing, and may hold newer writes",
         "put the old data directory back there; only if it is lost for good, run foodctl member survive on {here},"
         " which loses any writes that {here} lacks",
-        doc="All other nodes answer with empty stores, so this node has the only data. See"
+        doc="All other nodes answer with new stores, so this node has all data that is left. See"
             " [a replaced disk](guides/recovery.md#a-lost-damaged-or-copied-disk).")
     LAST_ANSWERING_STORE = Entry(Kind.ROLE, WARNING,
         "isolated: the old data directory of {nodes} is missing, and it or {silent} may hold newer writes",

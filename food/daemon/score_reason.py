@@ -160,7 +160,8 @@ def _explain_lost_stores(inputs: ScoreInputs, members: MemberList) -> Condition 
     if quorum.has_majority(members.stores, {*members.stores} - {member.store for member in replaced}):
         return None
     nodes = ", ".join(member.node for member in replaced)
-    if silent != replaced or any(peer.reply.last != START for peer in inputs.peers.values()):
+    with_data = {store for store, peer in inputs.peers.items() if peer.reply.last != START}
+    if silent != replaced or with_data - inputs.copies:
         return Code.STORE_MISSING(nodes=nodes)
     # This node's member list may be outdated, so a node that it does not list may have every acknowledged write.
     unlisted = {*inputs.environment.nodes} - inputs.responsive_nodes

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from food import __version__
 from food.conditions.catalog import Code, Condition
+from food.core.raft.membership import is_learners_copy
 from food.core.raft.messages import Member
 from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
@@ -243,6 +244,7 @@ def _peer_status(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatu
         last_epoch=reply.last.epoch.number,
         lag=lag,
         caught_up=in_sync,
+        is_copy=is_learners_copy(replica.local, peer.member.store, reply),
     )
     if reply_is_recent:  # otherwise its process may have exited, and its role, score and conditions are out of date
         row = replace(

@@ -201,13 +201,17 @@ def _no_primary(status: Status) -> str:
 
 
 def nodes_with_data(status: Status) -> list[str]:
-    """Return the sorted names of the running nodes that hold data.
+    """Return the sorted names of the running nodes that hold data, other than a learner's copy of a member's data.
 
     These are the nodes that sent foodctl their status, and the peers that those nodes report as responsive.
     """
     queried = (node.node or "?" for node in status.nodes.values() if node.member_list)
     peers = (one.node for node in status.nodes.values() for one in node.stores if one.answers and one.last)
-    return sorted(map(printable, {*queried, *peers}))
+    return sorted(map(printable, {*queried, *peers} - _nodes_with_copies(status)))
+
+
+def _nodes_with_copies(status: Status) -> set[str]:
+    return {one.node for node in status.nodes.values() for one in node.stores if one.answers and one.is_copy}
 
 
 def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn: Warn) -> Members | Done:
@@ -315,7 +319,8 @@ def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> Membe
     """
     waiting = Waiting(wait_s, warn)
     status = client.status()
-    with_data = [endpoint for endpoint, node in status.nodes.items() if node.member_list]
+    copies = _nodes_with_copies(status)
+    with_data = [endpoint for endpoint, node in status.nodes.items() if node.member_list and node.node not in copies]
     holders = nodes_with_data(status)
     names = ", ".join(holders)
     if len(holders) > 1:
@@ -336,6 +341,11 @@ def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> Membe
     endpoint = with_data[0]
     abandoned = ", ".join(map(printable, client.survive(endpoint))) or "none"
     warn(f"{names} will become the only member once it is promoted (to be removed: {abandoned})")
+    for node in sorted(map(printable, copies)):
+        warn(
+            f"the copy on {node} belongs to the abandoned cluster: afterward, run pcs node standby {node} --wait, move"
+            f" its data directory away, and run pcs node unstandby {node}"
+        )
     while True:
         if primary := _status_after_change(client).primary:
             return MembershipView.of(primary)

@@ -62,8 +62,8 @@ class Damage:
     def _operator_step(self) -> None:
         """Run `foodctl member survive` where the peer's disk is lost and the node cannot continue alone by itself.
 
-        That is so if the node was not paired when the disk was lost, or has restarted since. The command is refused
-        while another node runs with data, so a new store that has already copied some is moved away first.
+        That is so if the node was not paired when the disk was lost, or has restarted since. A new store that has
+        already copied some data would belong to the abandoned cluster, so it is moved away first.
         """
         sim = self._sim
         for node in sim.nodes:

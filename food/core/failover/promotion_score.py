@@ -16,6 +16,7 @@ from food.core.environment import Environment
 from food.core.failover.commit_stall import CommitStall
 from food.core.raft import quorum
 from food.core.raft.divergence import Divergence
+from food.core.raft.membership import is_learners_copy
 from food.core.raft.messages import START, Member, MemberList
 from food.core.raft.peers import Peer, Peers
 from food.core.raft.replica_state import ReplicaState
@@ -94,6 +95,7 @@ class ScoreInputs(NamedTuple):
     yield_reason: Condition | None = None  # why this primary offers its role although not isolated
     has_yielded: bool = False  # it gave up the role after a commit stall, and no other node has taken it yet
     witness_refusal: Condition | None = None  # why the witness would not let this member continue alone
+    copies: frozenset[str] = frozenset()  # the stores in `peers` that are learners with a part of this member's log
 
     @property
     def responsive_nodes(self) -> set[str]:
@@ -143,7 +145,7 @@ def backup_score(inputs: ScoreInputs) -> DesiredScore:
             return DesiredScore(SCORE_ELIGIBLE, Code.BOOTSTRAP_READY())
         return DesiredScore(None, Blocked(Obstacle.CANNOT_BOOTSTRAP, inputs))
     if inputs.member.store not in inputs.members.stores:
-        return DesiredScore(None, Blocked(Obstacle.NOT_VOTER, inputs))
+        return DesiredScore(None, inputs.store_conflict or Blocked(Obstacle.NOT_VOTER, inputs))
     for peer in inputs.peers.values():
         if _leads_with_newer_list(peer, inputs.members):
             return DesiredScore(None, Code.MEMBER_LIST_OUTDATED(node=peer.member.node))
@@ -251,6 +253,7 @@ class ScoreKeeper:
             yield_reason=self._yield_reason(now_ms),
             has_yielded=backup is None and self._stall.has_yielded(now_ms),
             witness_refusal=pair.witness_refusal(),
+            copies=frozenset(store for store, peer in peers.items() if is_learners_copy(local, store, peer.reply)),
         )
 
     def _yield_reason(self, now_ms: int) -> Condition | None:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from food.conditions import advice
 from food.core.raft import quorum
-from food.core.raft.messages import START, Member, MemberList
+from food.core.raft.messages import START, Member, MemberList, PollReply
 from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
 from food.core.state.machine import Result
@@ -148,13 +148,33 @@ def _refuse(text: str) -> Result:
     return Result("refused", {"text": text})
 
 
+def is_learners_copy(local: ReplicaState, store: str, reply: PollReply) -> bool:
+    """Return whether a peer's store has no vote, and provably holds nothing but a part of this member's log.
+
+    `foodctl member survive` loses nothing with such a store. When in doubt, this returns False.
+    """
+    committed, log = local.committed_members, local.log
+    if not local.is_voter or store in local.voters or (committed and store in committed.stores):
+        return False  # a member that answers is not lost, whatever it holds
+    if reply.last == START or reply.promise > local.promise:
+        return False  # it is empty, or has heard of an election that this member missed
+    # One primary wrote all entries of an epoch, so a compacted position of the base's epoch was in this log too.
+    return log.has(reply.last) or (reply.last.epoch == log.base.epoch and reply.last.index < log.base.index)
+
+
+def blocks_survive(local: ReplicaState, store: str, reply: PollReply) -> bool:
+    """Return whether a peer's poll reply refuses or cancels `foodctl member survive`, because that peer has data."""
+    return reply.last != START and not is_learners_copy(local, store, reply)
+
+
 def check_survive(local: ReplicaState, responsive: Iterable[Peer], may_lead_alone: bool) -> Result | None:
     """Return a refusal if this member must not, or need not, abandon the other members; else None."""
     if local.log.members is None:
         return _refuse(advice.SURVIVOR_IS_EMPTY.format(node=local.member.node))
     if local.copied_from:  # a copy polls nobody, so it cannot know whether the others are lost
         return _refuse(advice.SURVIVOR_IS_COPY.format(node=local.copied_from))
-    if with_data := sorted(peer.member.node for peer in responsive if peer.reply.last != START):
+    blocking = (peer for peer in responsive if blocks_survive(local, peer.member.store, peer.reply))
+    if with_data := sorted(peer.member.node for peer in blocking):
         return _refuse(advice.OTHERS_HAVE_DATA.format(nodes=", ".join(with_data)))
     return _refuse(advice.SURVIVE_NOT_NEEDED.format(node=local.member.node)) if may_lead_alone else None
 

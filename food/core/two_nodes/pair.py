@@ -30,7 +30,8 @@ from typing import NamedTuple
 
 from food.conditions import advice
 from food.conditions.catalog import Code, Condition
-from food.core.raft.messages import START, Goodbye, Member, MemberList, Poll, PollReply, Verdict, start_number
+from food.core.raft.membership import blocks_survive
+from food.core.raft.messages import Goodbye, Member, MemberList, Poll, PollReply, Verdict, start_number
 from food.core.raft.peers import Peer, Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.two_nodes.fenced_leases import FencedBoot
@@ -564,7 +565,7 @@ class Pair:
             self._refute(sender, reply, now_ms)
             self._on_verdict(sender, reply)
         # A member that replies with data is not lost, which cancels the operator's `survive` command.
-        if self.forced_membership and reply.last != START:
+        if self.forced_membership and blocks_survive(self._local, sender.store, reply):
             self.forced_membership = None
             self._local.outbox.log("warning", advice.SURVIVE_CANCELED)
 

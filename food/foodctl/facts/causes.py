@@ -58,7 +58,8 @@ def of_outage(facts: Facts, food: FoodResource) -> list[Condition]:
     causes = [*unmanaged(facts, resource)]
     is_renamed = not {*food.members} <= {*facts.nodes}  # then any node may hold that member's store
     for node in food.members if food.members and not is_renamed else hosts(facts, resource):
-        causes += of_node(facts, resource, node)
+        if node not in _must_stay_off(food):
+            causes += of_node(facts, resource, node)
     if keys_differ(facts, resource):
         causes.append(Code.KEYS_DIFFER())
     elif not food.unreachable:
@@ -91,8 +92,18 @@ def of_silent_members(facts: Facts, food: FoodResource) -> list[Condition]:
     """Return the reasons, as Pacemaker shows them, why some members are down while the primary still serves."""
     if quorum_lost := no_quorum(facts):
         return [quorum_lost]
-    causes = [cause for node in food.silent for cause in of_node(facts, food.resource, node)]
-    return causes + of_running_nodes(facts, food, food.silent)
+    silent = [node for node in food.silent if node not in _must_stay_off(food)]
+    causes = [cause for node in silent for cause in of_node(facts, food.resource, node)]
+    return causes + of_running_nodes(facts, food, silent)
+
+
+def _must_stay_off(food: FoodResource) -> list[str]:
+    """Return the nodes that `foodctl member survive` has abandoned, while the witness may still let them lead.
+
+    Whatever keeps such a node from running food is no fault, and its remedy would let both nodes write.
+    """
+    is_record_open = any(condition.code is Code.WITNESS_RECORD_OPEN for _, condition in food.conditions)
+    return food.silent if is_record_open else []
 
 
 def of_running_nodes(facts: Facts, food: FoodResource, silent: Iterable[str]) -> list[Condition]:

@@ -180,6 +180,7 @@ class MemberStatus:
     last_epoch: int | None = wire("last_epoch", optional_int)  # of its last log entry; `epoch` is the promised one
     # Whether its log is in sync. Unlike `state_code`, this also tells for a store without a vote.
     caught_up: bool | None = wire("caught_up", optional_flag)
+    is_copy: bool = wire("is_copy", flag)  # it has no vote, and holds only a part of the reporting node's log
 
     @property
     def in_sync(self) -> bool:

@@ -346,6 +346,15 @@ def test_survive_removes_other_members(monkeypatch: pytest.MonkeyPatch) -> None:
     assert re.search(r"n2.*n1", told[0]) and re.search(r"n2.* off.*pcs quorum unblock", told[1])
 
 
+def test_survive_goes_to_the_member_and_not_to_a_learner_with_its_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+    copy = {"members": [row("n1", "new", voting=False, last=7, is_copy=True)]}
+    left, told = Status(None, {A: with_data("n1"), B: with_data("n2") | copy}), list[str]()
+    client = Scripted([left, look(row("n2", "s"), number=9)], [])
+    monkeypatch.setattr(client, "survive", lambda endpoint: ["n1"] if endpoint == B else None)
+    assert survive(client, True, 5, told.append).number == 9
+    assert re.search(r"pcs node standby n1.*pcs node unstandby n1", told[1])
+
+
 def test_survive_asks_for_no_confirmation_that_the_daemon_would_refuse() -> None:
     peer = {"members": [row("n2", "s2", last=7)]}
     with pytest.raises(Refused, match="n1, n2"):

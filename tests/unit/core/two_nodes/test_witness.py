@@ -328,22 +328,15 @@ def test_survive_warns_until_it_has_closed_the_record():
     assert not try_to_write_alone(sim, "n1", "n2")
 
 
-def test_a_learner_with_a_copy_blocks_survive_until_it_is_stopped():
-    """The survivor cannot tell a copy of its own data from one with newer writes."""
+def test_a_learner_with_a_copy_does_not_block_survive():
     sim = witnessed_pair()
     sim.cut_from_witness = {"n1", "n2"}
-    sim.node("n2").crash()
     sim.node("n2").wipe()
     sim.start("n2")
     sim.run(NOTICE_MS)
-    assert sim.replica("n2").local.log.members and sim.score_code("n1") is Code.STORE_MISSING
-    sim.replica("n1").survive("refused", sim.now)
-    sim.run(100)
-    assert sim.status("refused") == "refused" and "pcs node standby" in sim.result("refused").value["text"]
-    sim.node("n2").crash()
-    sim.run(2_000, "n1")
+    assert sim.replica("n2").local.log.members and sim.score_code("n1") is Code.LAST_STORE
     sim.replica("n1").survive("accepted", sim.now)
-    sim.run(300, "n1")
+    sim.run(100)
     sim.propose("n1", b"alone")
     sim.run(100, "n1")
     assert sim.write_status(b"alone") == 0

@@ -178,6 +178,17 @@ def test_survive_is_offered_last_and_only_to_the_last_store(nodes, changes, is_o
     assert not is_offered or "n1" in last.text
 
 
+@pytest.mark.parametrize("explain", [causes.of_silent_members, causes.of_outage])
+@pytest.mark.parametrize("state", ["off", "stopped", "misconfigured"])
+def test_nobody_is_told_to_start_a_node_that_must_stay_off(explain, state: str) -> None:
+    def found(*conditions):
+        fields = {"versions": {"n1": VERSION}, "members": ["n1", "n2"], "silent": ["n2"], "conditions": conditions}
+        facts = cluster("promoted", state, **fields)
+        return explain(facts, facts.foods[0])
+
+    assert found() and not found(("n1", Code.WITNESS_RECORD_OPEN()))
+
+
 @pytest.mark.parametrize(
     ("place", "name", "value", "code"),
     [
