@@ -103,7 +103,7 @@ class FailoverAssessment:
             return self._silence_blocker(node)
         if member.store in replica.peers.not_voting:
             return Code.BLOCKED_DIVERGED(node=node)
-        if not peer.reply.matched and self._primary.is_far_behind(member.store):
+        if self._primary.is_far_behind(member.store):
             return Code.BLOCKED_CATCHING_UP(node=node)
         return None
 
