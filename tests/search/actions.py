@@ -224,7 +224,7 @@ def demote(node: Node) -> None:
 
 
 @action
-def report_exit(node: Node, how: str) -> None:
+def report_exit(node: Node, how: str = "fenced") -> None:
     """Record truthfully that a daemon has "ended" or is "stopped", or that its node was "fenced"."""
     record = node.pacemaker
     if node.is_up or record.is_lost or (how == "ended" and not record.status.process):

@@ -15,14 +15,14 @@ RARE_SHARE = 0.65  # of picks that prefer rare cells, and so go deep; the others
 class Cell:
     """The worlds whose fingerprints begin alike. The cell of a whole fingerprint holds one of them."""
 
-    __slots__ = ("by_key", "children", "depth", "origin", "picks", "visits")
+    __slots__ = ("by_key", "children", "depth", "end_games", "origin", "picks", "visits")
 
     def __init__(self, depth: int) -> None:
         self.by_key: dict[Any, Cell] = {}
         self.children: list[Cell] = []
         self.depth = depth  # of the shortest trace that has reached it
         self.origin: Origin | None = None
-        self.picks = self.visits = 0
+        self.picks = self.visits = self.end_games = 0
 
 
 def _familiarity(cell: Cell) -> int:

@@ -18,6 +18,8 @@ class Configuration(NamedTuple):
     member_count: int  # at the start; the other nodes are learners
     witness: str = NO_WITNESS  # at the start
     fencing_lies: bool = False  # needs a witness, because any cluster can shrink to two members
+    usual_themes: tuple[str, ...] = ()  # of `walks.THEMES`: those that every walk has
+    rare_themes: tuple[str, ...] = ("members", "disks", "witnesses", "leases", "misleading reports")
     parameters: tuple[tuple[str, Any], ...] = ()  # further fields of each node's `Environment`, with their values
 
     @property
@@ -32,7 +34,7 @@ CONFIGURATIONS = {
         Configuration("pair", 2, 2, parameters=FENCED_LEASES),
         Configuration("witness", 2, 2, WITNESSES[0]),
         Configuration("witness-and-lies", 2, 2, WITNESSES[0], fencing_lies=True, parameters=FENCED_LEASES),
-        Configuration("three", 3, 3),
-        Configuration("pair-and-learner", 3, 2),
+        Configuration("three", 3, 3, rare_themes=("members", "disks", "leases")),
+        Configuration("pair-and-learner", 3, 2, usual_themes=("members",), rare_themes=("disks", "witnesses")),
     )
 }

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from food.shared.wire.roles import Role
 from search.actions import Action
-from search.healthy import healthy_round
+from search.healthy import exchange, healthy_round
 from search.node import Node
 from search.world import World
 
@@ -15,36 +15,46 @@ ROUND_MS, ROUNDS_MAX = 300, 4
 
 
 def risky_failovers(world: World) -> list[tuple[str, str]]:
-    """Return the pairs of a node to lose and a node to promote, if the latter could lack a write by then."""
+    """Return each pair of a node to lose and a node to promote that do not plainly agree on the writes so far."""
+    nodes = world.nodes.values()
     return [
         (victim.name, heir.name)
-        for victim in world.nodes.values()
-        for heir in world.nodes.values()
-        if heir is not victim and heir.local.log.members and (world.lacks_write(heir) or _writes_alone(victim))
+        for victim in nodes
+        for heir in nodes
+        if heir is not victim and heir.local.is_voter and _may_disagree(victim, heir)
     ]
 
 
-def _writes_alone(node: Node) -> bool:
-    return node.leads and node.local.is_quorum({node.local.store})
+def _may_disagree(victim: Node, heir: Node) -> bool:
+    if victim.leads and (heir.leads or heir.local.log.members != victim.local.log.members):
+        return True
+    if victim.leads and victim.local.is_quorum({victim.local.store}):
+        return True
+    return victim.world.lacks_write(heir)
 
 
-def fail_over(world: World, victim: str, heir: str) -> Iterator[Action]:
-    """Let one node take a last write and be fenced. Then promote another, and read and write there."""
-    survivors, core = [node for node in world.nodes.values() if node.name != victim], world.nodes[heir]
+def fail_over(world: World, victim: str, heir: str, *, is_fenced: bool) -> Iterator[Action]:
+    """Let one node take a last write without the heir, and be cut off. Then promote the heir, and use both."""
+    survivors, promoted = [node for node in world.nodes.values() if node.name != victim], world.nodes[heir]
     yield "write", victim
+    yield from exchange([node for node in world.nodes.values() if node is not promoted])
     for node in survivors:
         if not node.is_up:
             yield "start", node.name
     yield "check_peer", heir, victim
-    yield "crash", victim
-    yield "report_exit", victim, "fenced"
+    if is_fenced:
+        yield "crash", victim
+    yield "report_false_fencing" if world.nodes[victim].is_up else "report_exit", victim
     yield "tick", heir, SILENCE_MS
     yield "check_peer", heir, victim
     yield "promote", heir
     for _ in range(ROUNDS_MAX):
         yield from healthy_round(survivors, ROUND_MS)
-        if not core.is_up or core.core.role != Role.CANDIDATE:
+        if not promoted.is_up or promoted.core.role != Role.CANDIDATE:
             break
-    if core.leads:
+    if promoted.leads:
+        yield "write", heir
         yield "read", heir
-        yield from healthy_round(survivors, ROUND_MS)
+        yield from exchange(survivors)
+        yield "read", victim
+        yield "write", victim

@@ -25,6 +25,11 @@ def healthy_round(nodes: Sequence[Node], passed_ms: int) -> Iterator[Action]:
         yield "tick", node.name, passed_ms
         if node.wanted_check:
             yield "check_peer", node.name, node.wanted_check
+    yield from exchange(nodes)
+
+
+def exchange(nodes: Sequence[Node]) -> Iterator[Action]:
+    """Yield the actions that deliver these nodes' messages to each other, and complete their calls to the witness."""
     for _ in range(EXCHANGES_MAX):
         pending = [("receive", to.name, by.name) for to in nodes for by in nodes if to.is_up and to.inbox.get(by.name)]
         pending += [("call_witness", node.name) for node in nodes if node.witness_calls or node.witness_reply]

@@ -6,6 +6,7 @@ Independent random actions would hardly ever let a node finish something while a
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import product
 from random import Random
 from typing import get_args
 
@@ -19,8 +20,9 @@ from search.world import World
 MESSAGE_TYPES = tuple(kind.__name__ for kind in get_args(Message))
 TICKS_MS = ((50, 100, 100, 300), (100, 300, 700, 1_100), (50, 100, 300, 700, 1_100, 3_100))
 
-# The possible interruptions of one node, by kind. A walk first draws the kind, so that variants do not outweigh it.
-Choices = dict[str, list[Action]]
+
+# The next functions yield one node's possible interruptions, as a list for each kind. A walk draws the kind first, so
+# that one with many variants does not outweigh the others.
 
 
 def _basic(node: Node) -> Iterator[list[Action]]:
@@ -32,7 +34,9 @@ def _basic(node: Node) -> Iterator[list[Action]]:
         return
     yield [("crash", name)] * 4 + [("crash_at_next_save", name, point) for point in ("before save", "after save")]
     yield [("stop", name)]
-    yield [("check_peer", name, peer, how) for peer in node.peers for how in ("current", "current", "outdated", "slow")]
+    if len(node.local.voters) <= 2:  # larger clusters ask Pacemaker nothing
+        variants = "current", "current", "outdated", "slow"
+        yield [("check_peer", name, peer, how) for peer in node.peers for how in variants]
     if node.leads:
         yield [("write", name)] * 3 + [("write_in_session", name)]
         yield [("write", name), ("read", name)]
@@ -41,12 +45,8 @@ def _basic(node: Node) -> Iterator[list[Action]]:
     if node.core.promoted:
         yield [("demote", name)]
     if senders := [sender for sender, queue in node.inbox.items() if queue]:
-        yield [
-            (how, name, sender, count)
-            for sender in senders
-            for how in ("lose_messages", "delay_messages")
-            for count in (1, QUEUE_MAX)
-        ]
+        variants = product(("lose_messages", "delay_messages"), senders, (1, QUEUE_MAX))
+        yield [(how, name, sender, count) for how, sender, count in variants]
     if node.delayed:
         yield [("receive_delayed", name, sender) for sender in node.delayed]
     if node.witness_calls:
@@ -134,7 +134,10 @@ def _phase(world: World, rng: Random) -> Iterator[Action]:
     restarted, managed = ([node for node in nodes if random() < health * 0.7] for _ in range(2))
     lost_types = tuple(rng.sample(MESSAGE_TYPES, 3)) if random() < 0.25 else ()
     batch_size, ticks_ms = rng.choice((1, 2, QUEUE_MAX, QUEUE_MAX)), rng.choice(TICKS_MS)
+    write_share = rng.choice((0, 0, 0, 0.2))
     for _ in range(rng.choice((4, 12, 36))):
+        if random() < write_share:
+            yield from [("write", node.name) for node in nodes if node.leads]
         ready: list[Action] = [
             ("receive", node.name, sender, batch_size, lost_types)
             for node, sender in links
