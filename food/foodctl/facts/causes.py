@@ -103,7 +103,7 @@ def _must_stay_off(food: FoodResource) -> list[str]:
     Whatever keeps such a node from running food is no fault, and its remedy would let both nodes write.
     """
     is_record_open = any(condition.code is Code.WITNESS_RECORD_OPEN for _, condition in food.conditions)
-    return food.silent if is_record_open else []
+    return [*food.silent] if is_record_open else []
 
 
 def of_running_nodes(facts: Facts, food: FoodResource, silent: Iterable[str]) -> list[Condition]:

@@ -102,12 +102,10 @@ def test_a_member_that_lacks_compacted_entries_does_not_count() -> None:
     replica = sim.node("n1").running
     sim.propose("n1", b"v")
     sim.run(300)
-    replica.local.log.compact(replica.local.commit)
     replica.primary._matched["n3.1"] = matched = replica.local.commit - 1
     assert matched > 0
     assert blocked(sim) == {}, "under load, every backup lacks some batches"
-    peer = replica.peers.known["n3.1"]
-    replica.peers.known["n3.1"] = peer._replace(reply=peer.reply._replace(matched=False))
+    replica.local.log.compact(replica.local.commit)
     assert blocked(sim) == dict.fromkeys(("n1", "n2"), no_majority(Code.BLOCKED_CATCHING_UP(node="n3")))
 
 
