@@ -25,6 +25,8 @@ _TWO_NODES = "[Two nodes: when writes wait](guides/two-node-recovery.md#when-wri
 _NEW_WITNESS_FILE = "add this cluster to the witness under a new name, see handbook/guides/third-machine.md"
 _NO_PEER = "See [a peer that cannot be started](guides/two-node-recovery.md#if-the-other-node-cannot-be-started)."
 _DIVERGED = "See [states that differ](guides/recovery.md#states-that-differ)."
+_LOST_SAVES = "the store has lost its latest saves"
+_SEE_LOST_SAVES = "See [a store that has lost saves](guides/recovery.md#a-store-that-has-lost-saves)."
 _NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
 _DETAIL = "{detail}"  # the reporting process supplies the text, which names the value and the remedy
 
@@ -212,6 +214,19 @@ class Code(Enum):
         "keep its data directory, and get {node} promoted; only if that node's data is lost for good, run"
         " foodctl member survive here",
         doc=_DIVERGED)
+    LOST_SAVES_WAITING = Entry(Kind.ROLE, WARNING, f"{_LOST_SAVES}, and does not vote before {{nodes}} has answered",
+        "start food there, or else see handbook/guides/recovery.md", doc=_SEE_LOST_SAVES)
+    LOST_SAVES_CATCHING_UP = Entry(Kind.ROLE, WARNING, f"{_LOST_SAVES}, and is not promoted before it has caught up",
+        doc="This ends by itself once another node is primary.")
+    LOST_SAVES_ON_ONLY_COPY = Entry(Kind.ROLE, WARNING, f"{_LOST_SAVES}, and no other node has them",
+        "to continue without those writes, run foodctl member survive on {node}", doc=_SEE_LOST_SAVES)
+    LOST_SAVES_ON_ALL_COPIES = Entry(Kind.ROLE, WARNING, f"{_LOST_SAVES}, and the other nodes may lack them too",
+        "to continue without those writes, run foodctl member survive on the node with the best log in foodctl status",
+        doc=_SEE_LOST_SAVES)
+    PRIMARY_LACKS_WRITES = Entry(Kind.ROLE, WARNING,
+        "this node has acknowledged writes that {primary} lacked as primary: not voting",
+        "keep its data directory, and follow handbook/guides/recovery.md",
+        doc="See [writes that the primary lacks](guides/recovery.md#writes-that-the-primary-lacks).")
     MEMORY_DAMAGED = Entry(Kind.ROLE, WARNING, "the data in {node}'s memory is damaged: {detail}",
         "food reloads it by itself, but have that machine's memory tested",
         doc="The node serves no requests until its daemon has verified the disk and restarted.")
@@ -386,7 +401,7 @@ class Code(Enum):
     BLOCKED_NEW_STORE = Entry(Kind.FAILOVER, WARNING,
         "{node} has a new data directory, so it is not a voting member yet", "{command}",
         doc="The command is shown only while the primary has a majority.")
-    BLOCKED_DIVERGED = Entry(Kind.FAILOVER, WARNING, "{node} does not vote, because its data has diverged",
+    BLOCKED_DIVERGED = Entry(Kind.FAILOVER, WARNING, "{node} does not vote, because its data differs or is incomplete",
         "see its food-state in crm_mon -A1", doc=_DIVERGED)
     BLOCKED_NO_SCORE = Entry(Kind.FAILOVER, WARNING, "{node} has no promotion score",
         "see its food-state in crm_mon -A1",

@@ -36,7 +36,9 @@ from food.core.failover.commit_stall import CommitStall
 from food.core.failover.former_primary import LONG_MS, PrimaryTracker
 from food.core.failover.promotion_score import DesiredScore, ScoreKeeper
 from food.core.raft import quorum
+from food.core.raft.commit_conflict import CommitConflict, LogMessage, contradicts_commit
 from food.core.raft.divergence import START_MS, Divergence
+from food.core.raft.lost_saves import LostSaves
 from food.core.raft.membership import (
     RESPONSIVE_MS,
     MembershipChange,
@@ -99,6 +101,8 @@ class Replica:
         self.pair = Pair(local, self.peers)  # decides when one of two members may continue alone
         self.witness = self.pair.witness
         self.divergence = Divergence(local, now_ms)  # compares state hashes with the peers
+        self.lost_saves = LostSaves(local, self.peers, self.pair)
+        self.commit_conflict = CommitConflict(local, self.pair)
         self.quota = Quota(local)
         self.donor = Donor(local, self.peers)  # sends entries and snapshots to lagging nodes
         self.commit_stall = CommitStall(local, self.peers, self.donor)
@@ -157,10 +161,20 @@ class Replica:
     def desired_score(self) -> DesiredScore:
         return self.score.hysteresis.current
 
+    @property
+    def votes(self) -> bool:
+        """Whether this node votes and acknowledges entries."""
+        return self.divergence.votes and self.lost_saves.votes and not self.commit_conflict.exists
+
+    @property
+    def _log_fault(self) -> Condition | None:
+        """Why this node must not lead with its log: that lacks saves, or conflicts with a primary's. Else None."""
+        return self.commit_conflict.reason or self.lost_saves.reason
+
     def peer_has_copy(self, now_ms: int) -> bool:
         """Return whether responsive peers hold every committed entry, so that this node's store is not needed."""
         local, responsive = self.local, self.peers.recent(now_ms, RESPONSIVE_MS)
-        if local.members_pending or not local.voters:
+        if local.members_pending or not local.voters or self.commit_conflict.exists:
             return False
         paired = self.pair.paired_peer()
         return local.is_quorum(responsive) or (paired is not None and paired.member.store in responsive)
@@ -182,7 +196,12 @@ class Replica:
         if self.candidate:
             self.candidate.deadline_ms = deadline_ms
             return
-        if blocker := self.score.store_conflict(now_ms) or self.local.damage or self.divergence.reason:
+        if (
+            blocker := self.score.store_conflict(now_ms)
+            or self.local.damage
+            or self.divergence.reason
+            or self._log_fault
+        ):
             self.failure = blocker.text
         else:
             self._become_candidate(now_ms)
@@ -199,6 +218,8 @@ class Replica:
             self.backup = None  # this member promised its own epoch: the former primary's entries do not count any more
         if candidate.failure:
             self._step_down(candidate.failure)
+        elif fault := self._log_fault:  # a reply has canceled `foodctl member survive`
+            self._step_down(fault.text)
         elif candidate.won:
             self._lead(candidate, now_ms)
 
@@ -217,6 +238,8 @@ class Replica:
         self.primary.negotiate_log_version(self.peers.log_versions)
         self.pair.on_lead()
         self.divergence.on_lead()
+        self.lost_saves.forget()  # with either record, only `foodctl member survive` gets here
+        self.commit_conflict.forget()
         self.local.outbox.log(
             "notice", f"election won: epoch {candidate.epoch.number} starts at log entry {self.primary.barrier}"
         )
@@ -337,6 +360,7 @@ class Replica:
         """
         local, pair = self.local, self.pair
         may_lead_alone = local.is_quorum({local.store}) and not pair.leadership_blocker(pair.absence_cutoff_ms(now_ms))
+        may_lead_alone = may_lead_alone and not self._log_fault
         if refusal := check_survive(local, self.peers.recent(now_ms, RESPONSIVE_MS).values(), may_lead_alone):
             return local.outbox.reply(request, refusal)
         assert local.log.members is not None
@@ -419,17 +443,19 @@ class Replica:
         reveals_incarnation = sender.store in self.peers.known
         responsive = self.peers.recent(now_ms, self.environment.isolation_ms)
         reached_stores = {local.store, *responsive}
+        is_in_sync = self.backup is not None and self.backup.is_in_sync(responsive) and self.lost_saves.votes
         reply = PollReply(
             incarnation=poll.incarnation,  # the poller's, echoed; ours is `own_incarnation`
             round=poll.round,
             promise=local.promise,
             last=local.log.last,
-            commit=local.commit,
+            # Otherwise a peer could pair with this store, and take it as proof that no write is missing (M11).
+            commit=0 if self.lost_saves.is_incomplete else local.commit,
             membership_number=local.log.members_number,
             nodes=local.bootstrap.advertised_nodes,
             role=self.role,
             score=self.desired_score.score,
-            matched=self.primary is not None or (self.backup is not None and self.backup.is_in_sync(responsive)),
+            matched=self.primary is not None or is_in_sync,
             role_age_ms=now_ms - self.role_since_ms,
             starts=local.starts if reveals_incarnation else 0,
             own_incarnation=local.incarnation if reveals_incarnation else "",
@@ -447,7 +473,9 @@ class Replica:
         )
         local.outbox.send(sender.node, self.add_health(reply))
         accepts_new_fields = poll.incarnation.endswith(ACCEPTS_NEW_FIELDS)
-        local.outbox.send(sender.node, self.divergence.digest(sender.node if accepts_new_fields else ""))
+        digest = self.divergence.digest(sender.node if accepts_new_fields else "")
+        hashes = () if self.commit_conflict.exists else digest.hashes  # those of another history prove nothing
+        local.outbox.send(sender.node, digest._replace(hashes=hashes, votes=self.votes))
         if local.state.log_version < self.environment.log_version:
             local.outbox.send(sender.node, SupportedVersion(self.environment.log_version))
 
@@ -465,11 +493,21 @@ class Replica:
 
     def _on_digest(self, sender: Member, digest: Digest, now_ms: int) -> None:
         self.peers.on_votes(sender.store, digest.votes)
+        if self.commit_conflict.exists:
+            return
         primary = self.backup.primary if self.backup else None
-        if unusable := self.divergence.on_digest(sender, digest, primary, now_ms):
+        unusable = self.divergence.on_digest(sender, digest, primary, now_ms)
+        # With another log, the majority's state may differ because it lacks writes that only this store has (L8).
+        if unusable and self._shares_log_with_majority():
             raise StoreUnusable(unusable)
         if self.candidate and self.divergence.reason:
             self._step_down(self.divergence.reason.text)
+
+    def _shares_log_with_majority(self) -> bool:
+        """Return whether the logs of a majority of the voters, without this node, end in the same epoch as ours."""
+        epoch = self.local.log.last.epoch
+        stores = [store for store, peer in self.peers.known.items() if peer.reply.last.epoch == epoch]
+        return quorum.has_majority(self.local.voters, stores)
 
     def _is_own_store_verified(self, sender: Member) -> bool:
         """Return whether peers have confirmed that our store is no stale copy, so we may vote for or follow `sender`.
@@ -497,7 +535,9 @@ class Replica:
         The vote is sent only after the promise is durable.
         """
         local = self.local
-        if epoch.candidate != sender.store or not self._is_own_store_verified(sender) or not self.divergence.votes:
+        if epoch.candidate != sender.store or not self._is_own_store_verified(sender) or not self.votes:
+            return None
+        if (last := self.lost_saves.position_for_vote(sender)) is None:
             return None
         if epoch != local.promise:
             if epoch.number <= local.promise.number:
@@ -505,7 +545,7 @@ class Replica:
             self._step_down_and_promise(sender, epoch)
             local.outbox.log("notice", f"vote granted: to {sender.node} for epoch {epoch.number}")
         return local.outbox.send(
-            sender.node, Sealed(epoch, local.log.last, local.log.members_number, local.bootstrap.advertised_nodes)
+            sender.node, Sealed(epoch, last, local.log.members_number, local.bootstrap.advertised_nodes)
         )
 
     def _step_down_and_promise(self, sender: Member, epoch: Epoch) -> None:
@@ -555,7 +595,7 @@ class Replica:
 
     def _on_append_or_heartbeat(self, sender: Member, message: Append | Heartbeat, now_ms: int) -> None:
         backup = self._follow_primary(sender, message.epoch, now_ms)
-        if backup is None:
+        if backup is None or self._stop_if_commit_conflict(sender, message):
             return
         if isinstance(message, Append):
             backup.on_append(message, now_ms)
@@ -564,6 +604,14 @@ class Replica:
         if not backup.lag_entries:
             self._caught_up_ms = now_ms
 
+    def _stop_if_commit_conflict(self, primary: Member, message: LogMessage) -> bool:
+        """Stop following `primary` for good if its message shows that it lacks committed entries; return whether so."""
+        if not contradicts_commit(self.local, message):
+            return False
+        self.commit_conflict.record(primary)
+        self.backup = None
+        return True
+
     def _follow_primary(self, sender: Member, epoch: Epoch, now_ms: int) -> Backup | None:
         """Become or remain a backup of `sender`, the primary of `epoch`; return that role, or None to ignore it.
 
@@ -571,7 +619,7 @@ class Replica:
         message is also ignored until peers have confirmed that our store is no stale copy, and in a split brain.
         """
         local = self.local
-        if epoch.candidate != sender.store or not self._is_own_store_verified(sender):
+        if epoch.candidate != sender.store or not self._is_own_store_verified(sender) or self.commit_conflict.exists:
             return None
         if epoch != local.promise:
             if epoch.number <= local.promise.number:
@@ -594,6 +642,8 @@ class Replica:
         if message.epoch != self.local.promise:
             return  # a late reply from an older epoch
         if self.backup and self.backup.primary == sender:
+            if self._stop_if_commit_conflict(sender, message):
+                return
             if isinstance(message, FetchReply):
                 self.backup.on_append(message, now_ms)
                 progress = f"log matches up to entry {self.backup.matched}, {self.backup.lag_entries} behind"
@@ -628,6 +678,10 @@ class Replica:
         """Run all timers; after a process pause, call `step` with the queued messages first."""
         self.local.record_node_name()
         self.peers.tick(now_ms)
+        if forgotten_promise := self.lost_saves.tick():
+            self._step_down("this store may have promised a newer epoch in the saves that it has lost")
+            self.backup = None
+            self.local.promise_epoch(forgotten_promise)
         self.pair.tick()
         self.quota.tick(now_ms)
         if self.pair.exempt_peer_from_quorum(now_ms) and self.primary:
@@ -683,6 +737,8 @@ class Replica:
 
     def _update_score(self, now_ms: int, role_changed: bool) -> None:
         inputs = self.score.gather(self.role, self.lost_role, self.primary, self.backup, self._caught_up_ms, now_ms)
+        if fault := self._log_fault:
+            inputs = inputs._replace(diverged=fault)
         self.score.update(inputs, now_ms, role_changed)
 
     # --- Effects ---
@@ -703,7 +759,7 @@ class Replica:
         if self.primary:
             self.primary.publish(now_ms)
             self.donor.send_throttle.record_iteration(now_ms)
-        if self.backup and self.divergence.votes:
+        if self.backup and self.votes:
             self.backup.acknowledge()
         self._refused_stores.clear()
         self.local.enforce_view_budget()
@@ -714,6 +770,8 @@ class Replica:
 
     def prepare_exit(self, now_ms: int) -> bool:
         """Prepare for a clean stop, and return whether something must be saved before the goodbye is sent."""
+        if not self.lost_saves.votes:
+            return False  # a renunciation would let the peer continue, although this store may have written alone
         follows_primary = self.backup is not None and now_ms - self.backup.received_ms <= FOLLOWING_MS
         return self.pair.renounce_before_exit(now_ms, follows_primary=follows_primary)
 

@@ -80,7 +80,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         importing=_import_progress(state),
         store=local.store,
         starts=local.starts,
-        votes=replica.divergence.votes,
+        votes=replica.votes,
         member_list=local.log.members_number,
         member_list_pending=local.members_pending,
         witness=committed.witness or None if (committed := local.committed_members) else None,

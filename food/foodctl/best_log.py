@@ -7,7 +7,14 @@ from food.client.text import printable
 from food.conditions.catalog import Code
 
 # Such a node's log is of another history, or its store cannot become the only member, or its state is suspect.
-INCOMPARABLE = (Code.SPLIT_BRAIN, Code.FOREIGN_STORE, Code.MISPLACED_STORE, Code.DIVERGED, Code.DIVERGED_EARLIER)
+INCOMPARABLE = (
+    Code.SPLIT_BRAIN,
+    Code.FOREIGN_STORE,
+    Code.MISPLACED_STORE,
+    Code.DIVERGED,
+    Code.DIVERGED_EARLIER,
+    Code.PRIMARY_LACKS_WRITES,
+)
 
 
 def describe_best_log(status: Status) -> str:

@@ -59,3 +59,4 @@ def both_have_written_alone() -> None:
             assert replica.role == "backup" and "split brain" in str(replica.failure)
             assert replica.desired_score.score is None
             assert replica.local.state.rows[b"k"].value == name.encode()
+            assert not replica.commit_conflict.exists, "it has followed its peer, and only L8 has stopped it"

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from food.core.raft.messages import Position
+
 # The stored form: (number, text) by key. Releases read each other's rows, so neither the keys nor the pairs may change.
 MetadataRows = dict[str, tuple[int, str]]
 EMPTY_ROW = (0, "")  # means the same as a missing row
@@ -36,6 +38,19 @@ class DivergenceRecord(NamedTuple):
     node: str = ""
 
 
+class LogEnd(NamedTuple):
+    """How far a log is known to have reached. If the epoch number is 0, only the index is known."""
+
+    epoch_number: int
+    log_index: int
+
+    def is_reached_by(self, last: Position) -> bool:
+        """Return whether a log that ends at `last` is at least as up to date."""
+        if not self.epoch_number:
+            return last.index >= self.log_index
+        return (last.epoch.number, last.index) >= self
+
+
 class LocalMetadata(NamedTuple):
     """One store's durable metadata. `ReplicaState.save_metadata` replaces it."""
 
@@ -47,6 +62,9 @@ class LocalMetadata(NamedTuple):
     confirmed: MembershipId  # the membership of two that this store may claim at the witness (T21)
     renounced: MembershipId  # the last membership that this store has renounced (T18)
     closed_cluster: str  # the cluster that `survive` created, once the witness's record has belonged to it (T17)
+    lost_saves: LogEnd | None  # set from a loss of saves until the store has caught up: its log's former end (M11)
+    last_lost_start: int  # the lost saves may have had the records of the starts up to this one (M11)
+    commit_conflict: DivergenceRecord  # the commit index, and the primary that lacked some of those entries (L8)
     unknown_rows: MetadataRows  # a newer release wrote them, and will need them again
 
     @classmethod
@@ -68,6 +86,7 @@ class LocalMetadata(NamedTuple):
             else:
                 continue
             del unknown[key]
+        lost_index, lost_epoch = take("lost saves")
         return cls(
             own_starts=own_starts,
             peer_starts=peer_starts,
@@ -77,6 +96,9 @@ class LocalMetadata(NamedTuple):
             confirmed=MembershipId(*take("confirmed")),
             renounced=MembershipId(*take("renounced")),
             closed_cluster=take("closed")[1],
+            lost_saves=LogEnd(int(lost_epoch), lost_index) if lost_epoch else None,
+            last_lost_start=take("lost start")[0],
+            commit_conflict=DivergenceRecord(*take("conflict")),
             unknown_rows=unknown,
         )
 
@@ -92,7 +114,11 @@ class LocalMetadata(NamedTuple):
             f"{store} confirmed": self.confirmed,
             f"{store} renounced": self.renounced,
             f"{store} closed": (0, self.closed_cluster),
+            f"{store} lost start": (self.last_lost_start, ""),
+            f"{store} conflict": self.commit_conflict,
         }
+        if lost := self.lost_saves:
+            rows[f"{store} lost saves"] = lost.log_index, str(lost.epoch_number)
         return {key: (number, text) for key, (number, text) in rows.items() if (number, text) != EMPTY_ROW}
 
     def rows_changed_since(self, former: LocalMetadata, store: str) -> MetadataRows:

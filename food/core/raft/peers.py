@@ -137,9 +137,13 @@ class Peers:
     def _was_incarnation(self, starts: int, incarnation: str) -> bool:
         """Return whether this disk records that start number `starts` of its daemon had the ID `incarnation`.
 
-        If a peer remembers a start that this disk does not, the disk was copied or rolled back.
+        If a peer remembers a start that this disk does not, the disk was copied or rolled back. The exception is a
+        start whose record is among the saves that this store is known to have lost.
         """
-        return self._local.metadata.own_starts.get(starts) == incarnation
+        metadata = self._local.metadata
+        if starts not in metadata.own_starts:
+            return starts <= metadata.last_lost_start
+        return metadata.own_starts[starts] == incarnation
 
     def on_poll(self, sender: Member, poll: Poll) -> None:
         self._record_start(sender, poll.incarnation)

@@ -14,6 +14,7 @@ from __future__ import annotations
 from food.conditions import advice
 from food.core.catch_up.fetcher import Fetcher
 from food.core.raft.bootstrap import HAD_STORE
+from food.core.raft.commit_conflict import contradicts_commit
 from food.core.raft.messages import (
     START,
     Chunk,
@@ -249,6 +250,8 @@ class Candidate:
         """
         if self._fetcher is None or self._fetcher.source != sender or message.prev.index != self._matched:
             return
+        if contradicts_commit(self._local, message):
+            return  # such a log must not replace ours: the fetch times out, and another voter is tried
         self._fetcher.on_fetch_reply(now_ms)
         matched = self._local.merge(message.prev, message.entries, self._matched)
         if matched is not None:

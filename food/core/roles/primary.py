@@ -81,6 +81,7 @@ class Primary:
         self._matched: dict[str, int] = {}
         self._acked_round: dict[str, int] = {}
         self._last_ack_ms: dict[str, int] = {}
+        self._ahead_stores: set[str] = set()  # their Acks went beyond this log, which is logged once
         self._started_ms = now_ms
         self._last_heartbeat_ms = now_ms - HEARTBEAT_MS
         self._read_round = 0  # numbers the heartbeats that confirm reads (Raft's ReadIndex)
@@ -404,8 +405,12 @@ class Primary:
         """Record a backup's matched index and read round, then commit entries and serve reads if possible."""
         store = sender.store
         if ack.matched > self._local.log.last.index:
-            cause = f"{sender.node} reports entry {ack.matched}, which was never appended"
-            return self._local.outbox.log("error", f"invalid acknowledgment ignored: {cause}; please report it")
+            if store not in self._ahead_stores:
+                self._ahead_stores.add(store)
+                cause = f"{sender.node} reports entry {ack.matched}, which this primary lacks"
+                remedy = "it may hold acknowledged writes that the other nodes have lost, so keep its data directory"
+                self._local.outbox.log("error", f"invalid acknowledgment ignored: {cause}; {remedy}")
+            return None
         self._matched[store] = max(self._matched.get(store, 0), ack.matched)
         self._acked_round[store] = max(self._acked_round.get(store, 0), ack.round)
         self._last_ack_ms[store] = now_ms

@@ -16,6 +16,9 @@ ROWS = {
     "a confirmed": (5, "cluster"),
     "a renounced": (3, "cluster"),
     "a closed": (0, "cluster"),
+    "a lost saves": (40, "0"),
+    "a lost start": (1, ""),
+    "a conflict": (45, "n3"),
     "a of a newer release": (1, "x"),
 }
 
@@ -31,6 +34,9 @@ def test_each_row_has_its_field_and_is_written_back_unchanged():
         confirmed=(5, "cluster"),
         renounced=(3, "cluster"),
         closed_cluster="cluster",
+        lost_saves=(0, 40),
+        last_lost_start=1,
+        commit_conflict=(45, "n3"),
         unknown_rows={"a of a newer release": (1, "x")},
     )
     assert metadata.to_rows("a") == ROWS
