@@ -6,6 +6,7 @@ so any part of a trace can be deleted. The conditions under which a fault is all
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from typing import Any
 
@@ -23,6 +24,7 @@ TICK_MS = 50
 PROMOTE_TIMEOUT_MS, DRAIN_MS = 5_000, 200
 PAUSE_S = 5.0
 LOST_DISKS_MAX = 2
+SHOWN_FIELDS = ("after", "matched", "commit")  # of messages, in a trace
 
 _ACTIONS: dict[str, tuple[Callable[..., None], bool]] = {}  # by name: the function, and whether it needs a process
 
@@ -32,6 +34,14 @@ def perform(world: World, step: Action) -> None:
     node = world.nodes[step[1]]
     if node.is_up or not needs_process:
         function(node, *step[2:])
+
+
+def describe_action(step: Action) -> str:
+    """Return an action's node, its name, and those of its arguments that are not the default."""
+    signature = inspect.signature(_ACTIONS[step[0]][0])
+    _, *arguments = signature.bind(*step[1:]).arguments.items()
+    shown = [f"{name}={value!r}" for name, value in arguments if value != signature.parameters[name].default]
+    return f"{step[1]}: {step[0]}({', '.join(shown)})"
 
 
 def action(function: Callable[..., None]) -> Callable[..., None]:
@@ -74,7 +84,9 @@ def receive(node: Node, sender: str, count: int = QUEUE_MAX, lost_types: tuple[s
 
 def _describe_message(message: Message) -> str:
     entries = [f"{Kind(entry.kind).name} {entry.index}" for entry in getattr(message, "entries", ())]
-    fields = [f"{name}={getattr(message, name)}" for name in ("matched", "commit") if hasattr(message, name)]
+    fields = [
+        f"{name}={value}" for name, value in message._asdict().items() if name in SHOWN_FIELDS and type(value) is int
+    ]
     return " ".join([f"<- {type(message).__name__}", *entries, *fields])
 
 

@@ -5,17 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.shared.wire.roles import Role
-from search.actions import Action
+from search.actions import REMOTE, Action
+from search.clients import TTL_MS
 from search.healthy import exchange, healthy_round
 from search.node import Node
 from search.world import World
 
 SILENCE_MS = 700
 ROUND_MS, ROUNDS_MAX = 300, 4
+LEASE_ROUND_MS, LEASE_ROUNDS = TTL_MS // 2 - 100, 3  # a lease that nobody renews ends in the last round
 
 
 def risky_failovers(world: World) -> list[tuple[str, str]]:
-    """Return each pair of a node to lose and a node to promote that do not plainly agree on the writes so far."""
+    """Return each pair of a node to lose and a node to promote if they may disagree on a write or a lease."""
     nodes = world.nodes.values()
     return [
         (victim.name, heir.name)
@@ -28,7 +30,7 @@ def risky_failovers(world: World) -> list[tuple[str, str]]:
 def _may_disagree(victim: Node, heir: Node) -> bool:
     if victim.leads and (heir.leads or heir.local.log.members != victim.local.log.members):
         return True
-    if victim.leads and victim.local.is_quorum({victim.local.store}):
+    if victim.leads and (victim.local.is_quorum({victim.local.store}) or victim.world.clients.holds_lock):
         return True
     return victim.world.lacks_write(heir)
 
@@ -54,7 +56,12 @@ def fail_over(world: World, victim: str, heir: str, *, is_fenced: bool) -> Itera
             break
     if promoted.leads:
         yield "write", heir
+        yield "write_in_session", heir
         yield "read", heir
         yield from exchange(survivors)
+        if world.clients.holds_lock:
+            for _ in range(LEASE_ROUNDS):
+                yield from healthy_round(survivors, LEASE_ROUND_MS)
+            yield "renew", victim, REMOTE
         yield "read", victim
         yield "write", victim

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from food.core.raft.messages import MemberList
 from food.shared.wire.witness import unpack_record
 from search import checkpoints
-from search.actions import Action, perform
+from search.actions import Action, describe_action, perform
 from search.clients import Harm
 from search.configurations import Configuration
 from search.healthy import new_world
@@ -65,8 +65,7 @@ def describe(configuration: Configuration, actions: list[Action]) -> Iterator[st
     for number, step in enumerate(actions, 1):
         world.notes = notes = []
         error = replay(world, [step])
-        name, node, *arguments = step
-        yield f"{number:3}. {node}: {name.replace('_', ' ')} {' '.join(map(_describe_argument, arguments))}".rstrip()
+        yield f"{number:3}. {describe_action(step)}"
         yield from (f"{'':9}{note[:NOTE_CHARS_MAX]}" for note in notes)
         former_states, states = states, _describe_states(world)
         yield from (f"{'':9}= {state}" for state in states if state not in former_states)
@@ -76,12 +75,6 @@ def describe(configuration: Configuration, actions: list[Action]) -> Iterator[st
                 yield "".join(traceback.format_tb(error.__traceback__, -3)).rstrip()
             return
     yield "These actions do not fail in a new world."
-
-
-def _describe_argument(argument: object) -> str:
-    if isinstance(argument, tuple):
-        return f"(losing {', '.join(argument)})" if argument else ""
-    return str(argument) or '""'
 
 
 def _describe_states(world: World) -> list[str]:

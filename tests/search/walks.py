@@ -38,8 +38,8 @@ def _basic(node: Node) -> Iterator[list[Action]]:
         variants = "current", "current", "outdated", "slow"
         yield [("check_peer", name, peer, how) for peer in node.peers for how in variants]
     if node.leads:
-        yield [("write", name)] * 3 + [("write_in_session", name)]
-        yield [("write", name), ("read", name)]
+        yield [("write", name), ("write_in_session", name)]
+        yield _client_requests(node)
     elif not node.core.candidate:
         yield [("promote", name)]
     if node.core.promoted:
@@ -53,6 +53,13 @@ def _basic(node: Node) -> Iterator[list[Action]]:
         yield [("call_witness", name, how) for how in ("delay reply", "lose call", "lose reply")]
     if node.world.configuration.fencing_lies:
         yield [("report_false_fencing" if node.pacemaker.status.process else "show_running", name)]
+
+
+def _client_requests(node: Node) -> list[Action]:
+    requests: list[Action] = [(kind, node.name) for kind in ("write", "write", "write_in_session", "read")]
+    if node.world.clients.holds_lock:
+        requests += [("renew", node.name, client_node) for client_node in (REMOTE, node.name, *node.peers)]
+    return requests
 
 
 def _members(node: Node) -> Iterator[list[Action]]:
@@ -134,10 +141,10 @@ def _phase(world: World, rng: Random) -> Iterator[Action]:
     restarted, managed = ([node for node in nodes if random() < health * 0.7] for _ in range(2))
     lost_types = tuple(rng.sample(MESSAGE_TYPES, 3)) if random() < 0.25 else ()
     batch_size, ticks_ms = rng.choice((1, 2, QUEUE_MAX, QUEUE_MAX)), rng.choice(TICKS_MS)
-    write_share = rng.choice((0, 0, 0, 0.2))
+    request_share = rng.choice((0, 0.2) if world.clients.holds_lock else (0, 0, 0, 0.2))
     for _ in range(rng.choice((4, 12, 36))):
-        if random() < write_share:
-            yield from [("write", node.name) for node in nodes if node.leads]
+        if random() < request_share:
+            yield from [rng.choice(_client_requests(node)) for node in nodes if node.leads]
         ready: list[Action] = [
             ("receive", node.name, sender, batch_size, lost_types)
             for node, sender in links
