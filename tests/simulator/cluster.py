@@ -146,9 +146,6 @@ class Cluster:
         if self._sim.chaos and self._rng.random() < 0.1:
             self._sim.after(self._rng.randrange(2_000), self._stop_in_maintenance, name, process)
 
-    def stop_pacemaker(self, name: str) -> None:
-        self._stop_in_maintenance(name, self._running[name])
-
     def _stop_in_maintenance(self, name: str, process: ProcessId) -> None:
         """Stop Pacemaker on a node for a while, in maintenance mode."""
         if self._running.get(name) != process or self._sim.node(name).frozen or not self._sim.chaos:

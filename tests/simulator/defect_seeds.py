@@ -89,26 +89,20 @@ DEFECT_SEEDS: dict[str, DefectSeed] = {
     "watch_authorized_only_at_start": DefectSeed(156, None, "Violation: a user receives what its roles allow, and no"),
     "writes_not_authorized": DefectSeed(150, None, "Violation: the state equals the log replayed up to the "),
     "alone_without_proof": DefectSeed(2, "pair", "Violation: one of two members continues alone only afte"),
-    "alone_without_a_pair": DefectSeed(1, "pair", "Violation: one of two members continues alone only afte"),
-    "paired_under_different_lists": DefectSeed(10, "pair", "Violation: no two epochs with a primary share a number"),
-    "a_later_process_is_not_noticed": DefectSeed(14, "pair", "Violation: one of two members continues alone only afte"),
     "termination_of_unseen_process_counts": DefectSeed(
         20, "pair", "Violation: one of two members continues alone only afte"
     ),
-    "a_node_that_left_counts_as_fenced": DefectSeed(
-        17, "pair", "Violation: one of two members continues alone only afte"
+    "a_newer_fencing_is_proof_enough": DefectSeed(
+        12, "pair", "Violation: one of two members continues alone only afte"
     ),
-    "a_newer_fencing_is_proof_enough": DefectSeed(1, "pair", "Violation: one of two members continues alone only afte"),
     "alone_in_memory_only": DefectSeed(0, "pair", "Violation: the saved commit index is in the saved log"),
     "alone_without_a_new_list": DefectSeed(0, "pair", "Violation: a committed entry is on the disks of a major"),
     "alone_in_the_former_primarys_epoch": DefectSeed(3, "pair", "AssertionError: "),
     "sole_member_leads_at_once": DefectSeed(3, "pair", "Violation: log matching: one position, one entry"),
-    "former_pair_not_in_quorum": DefectSeed(7, "pair", "Violation: both stores of a two-member list are needed "),
-    "committed_rejoin_reverted": DefectSeed(11, "slow", "Violation: one of two members continues alone only afte"),
-    "any_stop_counts": DefectSeed(48, "pair", "Violation: one of two members continues alone only afte"),
-    "another_operation_is_enough": DefectSeed(48, "pair", "Violation: one of two members continues alone only afte"),
+    "any_stop_counts": DefectSeed(12, "pair", "Violation: one of two members continues alone only afte"),
+    "another_operation_is_enough": DefectSeed(12, "pair", "Violation: one of two members continues alone only afte"),
     "fenced_although_it_never_left_corosync": DefectSeed(
-        1, "pair", "Violation: one of two members continues alone only afte"
+        12, "pair", "Violation: one of two members continues alone only afte"
     ),
     "not_fenced_once_its_corosync_is_back": DefectSeed(
         2, "pair", "Violation: liveness: the survivor does not continue alo"

@@ -9,8 +9,6 @@ from __future__ import annotations
 from random import Random
 from typing import NamedTuple
 
-from food.core.raft.messages import Member, Message
-
 
 class LinkQuality(NamedTuple):
     """Link quality during the fault phase, as probabilities per message."""
@@ -32,20 +30,12 @@ class Queue:
         self.capacity, self.until_ms = capacity, until_ms
 
 
-class Held(NamedTuple):
-    """A message that `Network.hold` has intercepted."""
-
-    target: str
-    item: tuple[Member, Message]
-
-
 class Network:
     def __init__(self, rng: Random) -> None:
         self._rng = rng
         self.quality = RELIABLE
         self.cuts: dict[tuple[str, str], None] = {}  # (from, to); a dict, because its order is fixed
         self.queues: dict[tuple[str, str], Queue] = {}
-        self.held: dict[tuple[str, type], list[Held]] = {}  # by sender and kind of message
         self.lost = self.doubled = self.slowed = self.dropped = 0
 
     def delays(self, source: str, target: str) -> list[int]:
@@ -79,14 +69,6 @@ class Network:
     def fill(self, source: str, target: str, capacity: int, until_ms: int) -> None:
         """Stop the subscriber from reading until `until_ms`, with a queue of `capacity` messages."""
         self.queues[source, target] = Queue(capacity, until_ms)
-
-    def hold(self, source: str, kind: type) -> None:
-        """Intercept all further messages of this kind from `source`."""
-        self.held[source, kind] = []
-
-    def release(self, source: str, kind: type) -> list[Held]:
-        """End `hold` and return the intercepted messages, which are lost unless the caller delivers them."""
-        return self.held.pop((source, kind))
 
     def _delay(self, quality: LinkQuality) -> int:
         chance = self._rng.random()

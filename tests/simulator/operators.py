@@ -62,9 +62,6 @@ class Operators:
         if rng.random() < 0.3:
             self.send(change, rng.randrange(DELAY_MS))
 
-    def remove_any(self, members: MemberList) -> None:
-        self.send(MembershipChange(members.number, "remove", self.sim.rng.choice(members.members), False), 0)
-
     def send(self, change: MembershipChange, delay_ms: int) -> None:
         self.requested_changes.add((change.number, change.op, change.member))
         sim = self.sim

@@ -26,7 +26,7 @@ from simulator.faults import Faults
 from simulator.invariants import Invariants, Violation
 from simulator.limits import MEDIUM, SMALL, Limits, bounded, sessions
 from simulator.manager import Manager
-from simulator.network import RELIABLE, Held, Network
+from simulator.network import RELIABLE, Network
 from simulator.node import TICK_MS, Node
 from simulator.operators import Operators
 from simulator.profiles import Profile, profile
@@ -144,9 +144,6 @@ class Simulation:
 
     def carry(self, source: Node, target: str, message: Message, published: bool = False) -> None:
         receiver, network = self._by_name[target], self.network
-        if network.held and (held := network.held.get((source.name, type(message)))) is not None:
-            held.append(Held(target, (source.disk.member, message)))
-            return
         if published and network.queues:
             delays = network.published(source.name, target, self.now)
         else:
@@ -356,7 +353,7 @@ class Simulation:
         self.cluster.settle()
         donor.RANGE_BYTES_MAX = 2_000  # a backup must be able to catch up with the clients
         network = self.network
-        network.cuts, network.queues, network.held, network.quality = {}, {}, {}, RELIABLE
+        network.cuts, network.queues, network.quality = {}, {}, RELIABLE
         if self.versions:
             self.versions.finish()
         self.corosync = self.names

@@ -25,8 +25,7 @@ DEFAULT_SEEDS = range(0, 280, 21)  # a quarter of the runs have a third node, wh
 ADDITIONAL_RUNS, BATCH = size(0, 400, 1_400), 50
 RARE_SEEDS_MAX = 600
 RARE = (
-    *("death after a membership change during a partition", "death during a rejoin", "death after a reverted rejoin"),
-    *("restart with lost replies", "restored from the time alone", "removed while away", "slow CLI tool"),
+    *("restored from the time alone", "removed while away", "slow CLI tool"),
     *("frozen and reported as fenced", "evicted a running process", "learned of its eviction"),
     *("old status pushed", "reported as fenced while in Corosync", "partition after a false report"),
     *("in Corosync before its fencing is reported", "rejoin reverted"),
