@@ -84,7 +84,7 @@ def _salvage(data_dir: Path, path: str, *, allow_damage: bool) -> list[str]:
 def _describe_damage(store: DamagedSalvage) -> Iterator[str]:
     yield from (f"DAMAGE: {loss}" for loss in store.losses)
     if store.suspect_keys:
-        yield "DAMAGE: these keys were saved as they were read, and at least one of them is probably wrong:"
+        yield "DAMAGE: these keys were saved as they were read, and may be wrong:"
         yield from (f"  {display_text(key)}" for key in sorted(store.suspect_keys))
 
 

@@ -6,11 +6,10 @@ violated invariant: the process exits with a reason, and the next one starts fro
 
 from __future__ import annotations
 
-import contextlib
 import secrets
 import signal
-import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -45,9 +44,9 @@ from food.daemon.net.wire import ACCEPTS_NEW_FIELDS, decode, encode
 from food.daemon.scrub.record import DISK, ScrubRecord
 from food.daemon.scrub.scrubber import Scrubber
 from food.daemon.status import keys_text
-from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreUnreadable, salvage_advice
-from food.daemon.storage.mending import MendedStore
-from food.daemon.storage.store import Store, quarantine
+from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.opening import open_store, quarantine_and_log
+from food.daemon.storage.store import Store
 from food.daemon.ticks import LIMIT_MS_MIN, TICK_MS, TickScheduler
 from food.daemon.witness_client import UNKNOWN, WitnessClient
 from food.shared.files.boot_token import ensure_boot_token, remove_boot_token
@@ -148,26 +147,12 @@ class Daemon:
 
         With `low_memory`, the watch history is deleted instead of loaded.
         """
-        budget = self._memory.full_budget
-        try:
-            return Store(self._data_dir, self._node, self._feed_watchdog, budget, low_memory=low_memory)
-        except StoreCorrupt as error:
-            damage = str(error)  # leave the handler first: the exception's frames hold a part of the state
-        self._scrub_record.add_finding(DISK, damage)
-        with contextlib.suppress(StoreCorrupt):
-            store = MendedStore(self._data_dir, self._node, self._feed_watchdog, budget, low_memory=low_memory)
-            self._logger.notice("damage repaired: it affected only obsolete data, which has been dropped")
-            return store
-        self._quarantine(damage)
-        return Store(self._data_dir, self._node, self._feed_watchdog, budget)
 
-    def _quarantine(self, why: str, empty: bool = False) -> None:
-        location = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
-        self._logger.error(
-            f"{why}; the store was moved to {location}; this node restarts as an empty learner,"
-            f" and can copy the data only if another node is primary; if none has the data, {salvage_advice(location)}:"
-            " see handbook/guides/recovery.md"
-        )
+        def open_as(kind: type[Store]) -> Store:
+            budget = self._memory.full_budget
+            return kind(self._data_dir, self._node, self._feed_watchdog, budget, low_memory=low_memory)
+
+        return open_store(self._data_dir, open_as, self._logger, partial(self._scrub_record.add_finding, DISK))
 
     def _feed_watchdog(self) -> None:
         self._pipe.feed_watchdog(monotonic_ms())
@@ -186,12 +171,10 @@ class Daemon:
 
     def run(self) -> None:
         """Run the event loop until SIGTERM, then tell the peer of a two-node cluster that this process exits."""
-        try:
+        with self._scrubber.rescuing_memory():
             self._loop()
-        except (StoreCorrupt, StoreUnreadable) as error:
-            raise self._scrubber.rescue_after_failed_save(error) from error
-        self.send_goodbye()
-        self._scrubber.check_before_stop()
+            self.send_goodbye()
+            self._scrubber.check_before_stop()
 
     def _loop(self) -> None:
         transport, replica, agent_requests, ticks = self._transport, self.replica, self._agent_requests, self._ticks
@@ -327,7 +310,7 @@ class Daemon:
         """
         self.close()
         try:
-            self._quarantine(why, empty=self.replica.local.log.members is None)
+            quarantine_and_log(self._data_dir, why, self._logger, empty=self.replica.local.log.members is None)
         except StoreBroken as error:
             return str(error)
         return why

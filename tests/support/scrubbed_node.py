@@ -26,11 +26,18 @@ class ScrubbedNode:
 
     def __init__(self, directory):
         self.now_ms, self.errors, self.warnings = 0, [], []
-        logger = SimpleNamespace(error=self.errors.append, warning=self.warnings.append, notice=lambda text: None)
-        self.store, self.record = Store(directory, "n1"), ScrubRecord(directory, logger.error)
-        self.local = ReplicaState(self.store.recovered, "nonce", Environment(("n1",), 1_500, log_version=LOG_VERSION))
+        self.logger = SimpleNamespace(error=self.errors.append, warning=self.warnings.append, notice=lambda text: None)
+        self.record = ScrubRecord(directory, self.logger.error)
+        self.store, environment = self.open(directory), Environment(("n1",), 1_500, log_version=LOG_VERSION)
+        self.local = ReplicaState(self.store.recovered, "nonce", environment)
         self.replica = Replica(self.local, 0)
-        self.scrubber = Scrubber(self.replica, self.store, self.record, logger, 0)
+        self.scrubber = Scrubber(self.replica, self.store, self.record, self.logger, 0)
+        self.begin()
+
+    def open(self, directory):
+        return Store(directory, "n1")
+
+    def begin(self):
         self.iterate()
         self.replica.promote(self.now_ms, self.now_ms + 10_000)
         self.run_until(lambda: self.replica.primary and self.local.state.log_version > 1)

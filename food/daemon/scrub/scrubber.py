@@ -5,7 +5,10 @@ food/core/integrity/repair.py has that decision and its invariant.
 
 from __future__ import annotations
 
+import contextlib
 import time
+from collections.abc import Iterator
+from pathlib import Path
 
 from food.conditions.catalog import Code, Condition
 from food.core.integrity.memory_scrubber import URGENT_STEP_BYTES
@@ -16,7 +19,9 @@ from food.core.state.machine import Changes
 from food.daemon.scrub.disk_scrubber import BEFORE_RESTART, BEFORE_STOP, DiskScrubber, Outcome
 from food.daemon.scrub.pace import Pace, disk_share, is_small, memory_share
 from food.daemon.scrub.record import DISK, MEMORY, ScrubRecord
+from food.daemon.storage.defragmenter import feeding_watchdog
 from food.daemon.storage.errors import (
+    DatabaseRemoved,
     StoreBroken,
     StoreCorrupt,
     StoreUnreadable,
@@ -315,6 +320,52 @@ class Scrubber:
         lost = f"this node has no good copy of {describe_keys(failure.keys)}" if failure.keys else str(failure)
         return f"{lost}; if no other node has the data, {salvage_advice(failure.rescued or self._store.path.parent)}"
 
+    @contextlib.contextmanager
+    def rescuing_memory(self) -> Iterator[None]:
+        """Save the copy in memory if the store's files make the block fail, and raise the reason for the exit."""
+        try:
+            try:
+                yield
+            except (StoreCorrupt, StoreUnreadable) as error:
+                raise self.rescue_after_failed_save(error) from error
+        except DatabaseRemoved as error:
+            raise self._rescue_after_removal(error) from error
+
+    def _rescue_after_removal(self, error: DatabaseRemoved) -> StoreBroken:
+        """Make sure that a complete store outlives this process, and return the reason for the exit.
+
+        No new database takes the place of the removed one. That may only have been moved, even if it looks deleted,
+        and two stores with one ID could both vote.
+        """
+        self._disk.close()
+        self._abandon_rewrite()
+        database, is_damaged = self._store.database, self._disk_verdict in (Verdict.DAMAGED, Verdict.UNREPAIRABLE)
+        with feeding_watchdog(database):
+            if self._local.needs_state_load or (not is_damaged and database.complete_moved_file()):
+                return error
+        try:
+            copy = self._set_memory_aside(f"{error}; this is a complete copy of the store, written from memory")
+        except CannotRewrite as failure:
+            return StoreBroken(f"{error}; saving the data from memory failed: {self._describe_loss(failure)}")
+        database.delete_wal()
+        return StoreBroken(
+            f"{error}; all data has been saved from memory in {copy}: if no other node has it, bring it back from"
+            " there (handbook/guides/recovery.md)"
+        )
+
+    def _set_memory_aside(self, why: str) -> Path:
+        """Write the copy in memory as a quarantined store, and return its directory. Raises CannotRewrite."""
+        with contextlib.suppress(OSError):  # the rewrite reports that
+            self._store.path.parent.mkdir(0o700, exist_ok=True)
+        try:
+            return Rewrite(self._store, self._local).set_aside(why)
+        except CannotRewrite as failure:
+            if failure.rescued:
+                raise
+        with feeding_watchdog(self._store.database):
+            self._store.close()  # a deleted file keeps its space for as long as it is open
+        return Rewrite(self._store, self._local, may_fill_disk=True).set_aside(why)
+
     def rescue_after_failed_save(self, error: StoreBroken) -> Exception:
         """Write the store again from memory, because damage has made a save fail. Return the reason for the exit.
 
@@ -345,6 +396,8 @@ class Scrubber:
 
     def check_before_stop(self) -> None:
         """Repair the disk if it is damaged, because a stop discards the copy in memory. Raises StoreBroken."""
+        with contextlib.suppress(OSError):  # the checks below deal with a failing disk
+            self._store.database.check_in_place()
         self._collect_findings()
         if self._disk.is_running and not self._check_attempts:
             self._record.position = self._disk.position

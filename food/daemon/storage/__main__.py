@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgpack
 
 from food.core.raft.messages import START, Epoch, Position
-from food.daemon.storage.database import FILES
+from food.daemon.storage.database import FILES, Database
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.store import Store, unpack_log_row
 
@@ -61,7 +61,8 @@ def _summarize(directory: Path) -> _Summary | None:
 
 def _summarize_checkpointed(path: Path) -> _Summary:
     """Read the database file alone, which needs no lock and leaves the write-ahead log as it is."""
-    with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?immutable=1", uri=True)) as database:
+    with contextlib.closing(Database(path)) as database:
+        database.open_checkpointed()
         meta = dict(database.execute("SELECT name, value FROM meta WHERE name IN ('store', 'base')"))
         last_row = database.execute("SELECT first, data FROM log ORDER BY first DESC LIMIT 1").fetchone()
     (epoch, index), _ = msgpack.unpackb(meta["base"])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import shutil
 import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,49 +14,49 @@ from food.core.raft.messages import Entry, Epoch, Position
 from food.core.state.leases import unpack_record
 from food.core.state.machine import IMPORT, USERS, State
 from food.core.state.rows import StateBuilder, StateMetadata, is_same_hash
-from food.daemon.storage import sqlite_wal
+from food.daemon.storage import damaged_segments, sqlite_wal
+from food.daemon.storage.damaged_copy import copy_readable
 from food.daemon.storage.database import FILES, Database, checksum
-from food.daemon.storage.errors import StoreCorrupt
+from food.daemon.storage.errors import StoreCorrupt, classify
 from food.daemon.storage.salvage import DiskRows, Salvage, ScratchFailed
-from food.daemon.storage.segments import KEY, Segments, StateRow
-from food.daemon.storage.store import unpack_log_row
+from food.daemon.storage.segments import KEY, REVISION, StateRow
+from food.daemon.storage.store import FORMAT, META_DEFAULTS, unpack_log_row
 
-# The start of every store's file: SQLite's signature, and at offset 18 the versions that select a write-ahead log.
-SIGNATURE, WAL_VERSIONS, WAL_VERSIONS_OFFSET = b"SQLite format 3\0", b"\2\2", 18
-
-
-class _UncheckedDatabase(Database):
-    def _check_wal(self) -> None:
-        pass
+# What it means if a table has lost rows. For the segments, the state hash tells whether any of them was current.
+LOST_ROWS = {
+    "log": "a part of the log is lost, so the latest writes may be missing",
+    "sessions": "some sessions, leases or users are lost: after a restore, check `foodctl auth status`",
+}
 
 
 class DamagedSalvage(Salvage):
     """A `Salvage` that continues after damage. It works on a copy, because SQLite drops a damaged write-ahead log.
 
     Afterward, `suspect_keys` has the keys that were read from a damaged segment, and `losses` describes other damage.
-    Both are empty if the damage did not affect the result.
+    If both are empty, the damage did not affect the result.
     """
 
     def __init__(self, directory: Path, rows: DiskRows, scratch: Path):
         self.suspect_keys: set[bytes] = set()
         self.losses: list[str] = []
         self._copy = scratch / FILES[0]
+        self._newest_revision = 0  # of the rows in intact segments
+        self._knows_applied_index = True
         super().__init__(directory, rows)
+        if self.losses and not rows:
+            raise StoreCorrupt(f"no key is left in {self.path}: use another node's store, or restore a backup")
 
     def _database(self) -> Database:
+        if sqlite_wal.find_damage(self.path.with_name(FILES[1])) is not None:
+            self.losses.append("the write-ahead log is damaged, so the latest writes are missing")
         try:
-            for name in FILES[:2]:
-                with contextlib.suppress(FileNotFoundError):
-                    shutil.copyfile(self.path.with_name(name), self._copy.with_name(name))
-            with self._copy.open("r+b") as file:
-                file.write(SIGNATURE)
-                file.seek(WAL_VERSIONS_OFFSET)
-                file.write(WAL_VERSIONS)
+            tables = copy_readable(self.path, self._copy)
         except OSError as error:
             raise ScratchFailed(str(error)) from error
-        if sqlite_wal.find_damage(self._copy.with_name(FILES[1])) is not None:
-            self.losses.append("the write-ahead log is damaged, so the latest writes are missing")
-        return _UncheckedDatabase(self._copy)
+        except sqlite3.Error as error:
+            raise classify(self.path, error) from error
+        self.losses += [loss for table, loss in LOST_ROWS.items() if table in tables]
+        return Database(self._copy)
 
     def _run_sqlite_quick_check(self) -> None:
         try:
@@ -66,20 +65,28 @@ class DamagedSalvage(Salvage):
             self.losses.append("SQLite's own pages are damaged, so the latest writes may be missing")
 
     def _get_meta(self, name: str) -> Any:
-        try:
+        """Return a row of the metadata even if its checksum is wrong, or a substitute if it cannot be read."""
+        with contextlib.suppress(ValueError, TypeError, sqlite3.DatabaseError):
             return super()._get_meta(name)
-        except ValueError as error:
-            row = self._db.execute("SELECT value FROM meta WHERE name = ?", name).fetchone()
-            if row is None:
-                raise StoreCorrupt(f"{self.path}: {error}") from None
-            self.losses.append(f"{error}, so the revision and the position may be wrong")
-            return msgpack.unpackb(row[0])
+        with contextlib.suppress(ValueError, TypeError, sqlite3.DatabaseError):
+            value = msgpack.unpackb(self._db.execute("SELECT value FROM meta WHERE name = ?", name).fetchone()[0])
+            self.losses.append(f"the checksum of {name} does not match, so the revision and the position may be wrong")
+            return value
+        if name == "state":
+            self._knows_applied_index = False
+            self.losses.append(
+                "the metadata is lost, so the last second's writes may be missing, and the position is 0"
+            )
+            return [0, self._newest_revision, "0"]
+        return {"format": FORMAT, "store": "", **META_DEFAULTS}[name]
 
     def _segment_rows(self) -> Iterator[StateRow]:
-        for _, is_intact, rows in Segments(self._db).unverified_newest_first():
-            if not is_intact:
-                self.suspect_keys |= {row[KEY] for row in rows or () if not self.rows.has_row_or_deletion(row[KEY])}
-            yield from rows or ()
+        for _, is_intact, rows in damaged_segments.read_newest_first(self._db):
+            if is_intact:
+                self._newest_revision = max([self._newest_revision, *(row[REVISION] for row in rows)])
+            else:
+                self.suspect_keys |= {row[KEY] for row in rows if not self.rows.has_row_or_deletion(row[KEY])}
+            yield from rows
 
     def _restore_state(self, state: State, builder: StateBuilder) -> None:
         """Restore the state from the intact records. If it has the stored hash, no key is suspect after all."""
@@ -97,7 +104,7 @@ class DamagedSalvage(Salvage):
         state.restore(applied, metadata, builder, verify=False)
         if is_same_hash(state.hash, metadata.hash):
             self.suspect_keys.clear()
-        else:
+        elif self._knows_applied_index:
             self.losses.append("the checksum over all keys does not match, so some are wrong, outdated or missing")
 
     def _drop_keys_of_lost_leases(self, builder: StateBuilder) -> None:
@@ -111,6 +118,8 @@ class DamagedSalvage(Salvage):
 
     def _saved_entries(self) -> Iterator[tuple[int, tuple[Entry, ...]]]:
         """Yield the rows of the log that the keys do not reflect yet, up to the first damaged one."""
+        if not self._knows_applied_index:  # an entry that is applied twice could invent a value
+            return
         next_index = self._state.applied + 1
         start = "SELECT coalesce(max(first), 0) FROM log WHERE first <= ?"
         query = f"SELECT first, data, sum FROM log WHERE first >= ({start}) ORDER BY first"

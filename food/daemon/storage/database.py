@@ -15,14 +15,24 @@ from pathlib import Path
 from typing import Any
 
 from food.daemon.storage import sqlite_wal
-from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreUnreadable, describe, is_damage, is_read_error
+from food.daemon.storage.errors import (
+    DatabaseRemoved,
+    StoreBroken,
+    StoreCorrupt,
+    StoreUnreadable,
+    describe,
+    is_damage,
+    is_read_error,
+)
 
 FILES = ("food.db", "food.db-wal", "food.db-shm", "food.db-journal")
+PAGE_BYTES = 4096  # SQLite's default
 READ_BYTES = 1024 * 1024  # bytes read from a file between two watchdog heartbeats
 # A checkpoint copies the write-ahead log into the database. It runs between saves, so its two fsyncs delay no reply.
 CHECKPOINT_BYTES = 8 * 1024 * 1024
 CHECKPOINT_LOW_SPACE_BYTES = 1024 * 1024  # earlier while the disk is nearly full: the log's space is reused sooner
 WAL_KEPT_BYTES_MAX = 2 * CHECKPOINT_BYTES
+REMOVED = "was moved, deleted or replaced while food ran: stop food before you move its files"
 
 
 class Database:
@@ -61,7 +71,8 @@ class Database:
         This ignores the write-ahead log, and so shows the last checkpoint. What is read during the next one is invalid.
         """
         self._check_header()
-        self._connection = sqlite3.connect(f"{self.path.absolute().as_uri()}?immutable=1", uri=True)
+        # Without mode=ro, SQLite would create a missing file, and an unmounted disk would then seem to have a store.
+        self._connection = sqlite3.connect(f"{self.path.absolute().as_uri()}?mode=ro&immutable=1", uri=True)
 
     def open_in_memory(self) -> None:
         """Open an empty in-memory database instead of the file."""
@@ -135,6 +146,10 @@ class Database:
         assert self._connection is not None
         self._connection.executemany(statement, rows)
 
+    def open_blob(self, table: str, column: str, row: int) -> sqlite3.Blob:
+        assert self._connection is not None
+        return self._connection.blobopen(table, column, row, readonly=True)
+
     def tables(self) -> list[str]:
         return [name for (name,) in self.execute("SELECT name FROM sqlite_master WHERE type = 'table'")]
 
@@ -172,6 +187,10 @@ class Database:
         self.checkpoints += 1
         try:
             self.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+            if self.uncheckpointed_bytes:
+                # Only a write makes the copied frames invalid. Until then, a start would apply whatever is left of a
+                # truncated log, and so overwrite a complete database with older pages.
+                self.execute("PRAGMA user_version=0")
         except sqlite3.Error as error:
             raise self.fatal_error("checkpointing SQLite's write-ahead log", error) from error
         self.uncheckpointed_bytes = 0
@@ -186,19 +205,43 @@ class Database:
         self._opened = {path: path.stat() for path in (self.path, self._wal_path)}
 
     def check_files(self) -> None:
-        """Raise StoreBroken if a database file was moved, deleted or replaced. May also raise OSError.
+        """Raise DatabaseRemoved or StoreUnreadable if a file was moved, deleted or replaced. May also raise OSError.
 
         SQLite would keep writing to the old file, and the next start would find none of those writes. If only the
         write-ahead log is gone, the error is StoreUnreadable, which gets the store written again from memory.
         Otherwise the database would open as an older version of this store, and vote.
         """
-        for path, opened in self._opened.items():
-            with contextlib.suppress(FileNotFoundError):
-                if os.path.samestat(opened, path.stat()):
-                    continue
-            raise (StoreBroken if path == self.path else StoreUnreadable)(
-                f"{path} was moved, deleted or replaced while food ran: stop food before you move its files"
-            )
+        self.check_in_place()
+        if self._is_removed(self._wal_path):
+            raise StoreUnreadable(f"{self._wal_path} {REMOVED}")
+
+    def check_in_place(self) -> None:
+        """Raise DatabaseRemoved if the database file was moved, deleted or replaced. May also raise OSError."""
+        if self._is_removed(self.path):
+            raise DatabaseRemoved(f"{self.path} {REMOVED}")
+
+    def _is_removed(self, path: Path) -> bool:
+        try:
+            return path in self._opened and not os.path.samestat(self._opened[path], path.stat())
+        except FileNotFoundError:
+            return True
+
+    def complete_moved_file(self) -> bool:
+        """Empty the write-ahead log into a database file that was moved, so that this file alone is the whole store.
+
+        Return False if that fails, or if the file no longer has any name, as after a move to another file system.
+        """
+        with contextlib.suppress(sqlite3.Error, OSError):
+            if _has_name(self._opened[self.path]):
+                self.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+                return True
+        return False
+
+    def delete_wal(self) -> None:
+        """Delete the write-ahead log of a removed database, or SQLite might apply it to another one."""
+        with contextlib.suppress(OSError):
+            if not self._is_removed(self._wal_path):
+                self._wal_path.unlink()
 
     def check_readable(self) -> None:
         """Read every file of the store from the device, and raise StoreBroken if that fails.
@@ -240,6 +283,24 @@ class Database:
                 return StoreUnreadable(f"{text}; {check_error}")
             return StoreBroken(f"{text}; {check_error}")
         return StoreCorrupt(f"{text}: {finding}") if damaged else StoreBroken(text)
+
+
+def check_not_emptied(path: Path) -> None:
+    """Raise StoreCorrupt if only a database's write-ahead log is left, which SQLite would delete. May raise OSError."""
+    database_bytes, wal_bytes = (
+        file.stat().st_size if file.exists() else 0 for file in (path, path.with_name(FILES[1]))
+    )
+    if database_bytes < PAGE_BYTES and wal_bytes:
+        raise StoreCorrupt(f"{path} was deleted, moved or emptied: only its write-ahead log is left")
+
+
+def _has_name(opened: os.stat_result) -> bool:
+    """Return whether a file that this process has open is still in some directory. Raises OSError."""
+    for descriptor in os.listdir("/proc/self/fd"):  # Python does not reveal SQLite's descriptor
+        with contextlib.suppress(OSError):
+            if os.path.samestat(opened, current := os.fstat(int(descriptor))):
+                return current.st_nlink > 0
+    return False
 
 
 def _is_malformed(error: Exception) -> bool:

@@ -61,6 +61,10 @@ class StoreUnreadable(StoreBroken):
     """The disk failed to read a part of the store. That may be a bad sector, or may pass."""
 
 
+class DatabaseRemoved(StoreBroken):
+    """The open database was moved, deleted or replaced, so the next start would not find what is saved in it."""
+
+
 def is_read_error(error: BaseException) -> bool:
     """Return whether an OS or SQLite error says that the device could not return the data."""
     if isinstance(error, OSError):

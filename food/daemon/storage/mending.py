@@ -14,6 +14,7 @@ from food.core.raft.log import unpack_members
 from food.core.raft.messages import MEMBERS, Entry, Epoch, Position
 from food.core.raft.replica_state import Recovered
 from food.core.state.rows import Row
+from food.daemon.storage import damaged_segments
 from food.daemon.storage.database import checksum
 from food.daemon.storage.segments import KEY, VALUE, StateRow
 from food.daemon.storage.store import FORMAT, FORMATS_READ, Store, unpack_log_row
@@ -30,9 +31,9 @@ class MendedStore(Store):
         self._format = stored_format
         self._drop_damaged_applied_entries()
         damaged: dict[int, list[StateRow]] = {}
-        for number, is_intact, rows in self._segments.unverified_newest_first():
+        for number, is_intact, rows in damaged_segments.read_newest_first(self._db):
             if not is_intact:
-                damaged[number] = rows or []
+                damaged[number] = rows
             if len(damaged) > SEGMENTS_MAX:
                 raise ValueError("too many segments of the state are damaged")
         for number, rows in damaged.items():

@@ -10,9 +10,11 @@ Invariant: the damaged database is replaced only by rows that have been hashed a
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import shutil
 import sqlite3
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,14 +23,17 @@ from food.core.raft.ready import Save
 from food.core.raft.replica_state import ReplicaState
 from food.core.state.machine import Changes, State
 from food.core.state.rows import ROW_HEADER_BYTES, VIEW_STRIDE_KEYS, Row, StateBuilder, is_intact, stored_rows
+from food.daemon.storage import damaged_segments
 from food.daemon.storage.database import WAL_KEPT_BYTES_MAX
 from food.daemon.storage.defragmenter import feeding_watchdog
 from food.daemon.storage.errors import StoreBroken, describe
 from food.daemon.storage.segments import KEY, ROW_BYTES, VALUE
-from food.daemon.storage.store import REWRITE_DIRECTORY, Store
+from food.daemon.storage.store import QUARANTINE_PREFIX, REWRITE_DIRECTORY, Store
+from food.shared.files.durable import sync_path
 
 STEP_BYTES = MIB
 RESCUE_DIRECTORY = "rescued"  # holds the rows that verified, if some had no good copy
+STAMP_FORMAT = "%Y%m%d-%H%M%S"  # in the name of a quarantined store
 
 
 class CannotRewrite(Exception):
@@ -43,7 +48,7 @@ class CannotRewrite(Exception):
 class Rewrite(Store):
     """A new database that is being filled. Call `step` until it returns True, and `on_flush` after every flush."""
 
-    def __init__(self, store: Store, local: ReplicaState):
+    def __init__(self, store: Store, local: ReplicaState, *, may_fill_disk: bool = False):
         """Begin with the current state. Raises CannotRewrite.
 
         If this process is to continue with the new database, no changed key may be waiting for a flush. Otherwise the
@@ -53,7 +58,8 @@ class Rewrite(Store):
         state, directory = local.state, store.path.with_name(REWRITE_DIRECTORY)
         with self._failures_abort(directory):
             shutil.rmtree(directory, ignore_errors=True)
-            _check_space(directory.parent, state.bytes + ROW_BYTES * len(state.rows))
+            if not may_fill_disk:
+                _check_space(directory.parent, state.bytes + ROW_BYTES * len(state.rows))
             directory.mkdir(0o700)
             super().__init__(directory, local.member.node, store.database.feed_watchdog)
         self._view = state.open_view(records=False)
@@ -83,6 +89,30 @@ class Rewrite(Store):
         Call this only when everything in memory has been saved. Raises CannotRewrite, or StoreBroken if the process
         must exit.
         """
+        if not self._write_next_rows():
+            return False
+        with feeding_watchdog(self._db):  # this syncs a dozen times, and frees a file of any size
+            self._close_complete()
+            with contextlib.suppress(OSError):  # the replacement reports that
+                self._damaged.database.check_in_place()  # a store that was moved away must not get a live twin
+            self._damaged.replace_database(self)
+        return True
+
+    def set_aside(self, why: str) -> Path:
+        """Write all rows at once, and keep them as a quarantined store, which no start opens. Return its directory.
+
+        Raises CannotRewrite.
+        """
+        while not self._write_next_rows():
+            pass
+        with feeding_watchdog(self._db):
+            self._close_complete()
+            with self._failures_abort(self.path.parent):
+                self.path.with_name("why").write_text(why + "\n")
+                return self._rename_directory(QUARANTINE_PREFIX + time.strftime(STAMP_FORMAT))
+
+    def _write_next_rows(self) -> bool:
+        """Write the next rows in one transaction, and return whether the new database is complete."""
         with self._failures_abort(self.path.parent):
             self._db.execute("BEGIN IMMEDIATE")
             if not self._view.exhausted:
@@ -96,14 +126,21 @@ class Rewrite(Store):
             self._db.execute("COMMIT")
             self._db.feed_watchdog()
             self._db.checkpoint_if_due()
-        if not is_complete:
-            return False
-        with feeding_watchdog(self._db):  # this syncs a dozen times, and frees a file of any size
-            with self._failures_abort(self.path.parent):
-                self._db.checkpoint()  # closing ignores a failure to do that
-                self.close()
-            self._damaged.replace_database(self)
-        return True
+        return is_complete
+
+    def _close_complete(self) -> None:
+        with self._failures_abort(self.path.parent):
+            self._db.checkpoint()  # closing ignores a failure to do that
+            self.close()
+
+    def _rename_directory(self, prefix: str) -> Path:
+        """Give the new database's directory an unused name, so that the next start does not delete it."""
+        data_dir = self._damaged.path.parent
+        candidates = (data_dir / f"{prefix}-{number}" for number in itertools.count(1))
+        sync_path(self.path.parent)
+        target = self.path.parent.rename(next(path for path in candidates if not path.exists()))
+        sync_path(data_dir)
+        return target
 
     def abandon(self) -> None:
         if hasattr(self, "_view"):
@@ -167,8 +204,8 @@ class Rewrite(Store):
         found: dict[bytes, Row] = {}
         with contextlib.suppress(sqlite3.Error):
             self._damaged.database.empty_cache()
-            for _, _, rows in self._damaged.segments.unverified_newest_first():
-                for fields in rows or ():
+            for _, _, rows in damaged_segments.read_newest_first(self._damaged.database):
+                for fields in rows:
                     if fields[VALUE] is not None and (damaged := self._damaged_rows.get(fields[KEY])):
                         row = Row.of(*fields)
                         if row.hash == damaged.hash or row.stored == damaged.stored:
@@ -179,14 +216,12 @@ class Rewrite(Store):
 
     def _keep_rescued(self) -> Path | None:
         """Keep the incomplete database, because memory had the last good copy of some of its rows. Return its place."""
-        target = self._damaged.path.with_name(RESCUE_DIRECTORY)
-        with contextlib.suppress(OSError, sqlite3.Error, StoreBroken, StopIteration):
+        with contextlib.suppress(OSError, sqlite3.Error, StoreBroken):
             self._segments.append(stored_rows(self._flushed_rows))
             self._write_log_and_metadata()
             self._db.execute("COMMIT")
             self.close()
-            candidates = (target.with_name(f"{RESCUE_DIRECTORY}-{number}") for number in range(1, 100))
-            return self.path.parent.rename(next(path for path in candidates if not path.exists()))
+            return self._rename_directory(RESCUE_DIRECTORY)
         return None
 
     def _copy_flushed_rows(self) -> None:

@@ -21,7 +21,7 @@ from food.core.state.leases import count_leased_keys
 from food.core.state.machine import State
 from food.core.state.rows import Row, StateBuilder
 from food.daemon.storage import watermark
-from food.daemon.storage.database import Database
+from food.daemon.storage.database import FILES, Database, check_not_emptied
 from food.daemon.storage.errors import StoreBroken, classify
 from food.daemon.storage.segments import Segments, StateRow
 from food.daemon.storage.store import FORMAT, FORMATS_READ, Store
@@ -146,7 +146,7 @@ class Salvage(Store):
         Raises StoreBroken, StoreCorrupt, LogTooNew, or ScratchFailed if `rows` cannot be written.
         """
         self.path, self.rows = directory / "food.db", rows
-        if not self.path.is_file():
+        if not any((directory / name).is_file() for name in FILES[:2]):
             raise StoreBroken(
                 f"{self.path} does not exist: the path must be food's data directory, such as /var/lib/food/food"
             )
@@ -181,6 +181,7 @@ class Salvage(Store):
         self.leased_keys = count_leased_keys(self._state.leases)
 
     def _database(self) -> Database:
+        check_not_emptied(self.path)
         return Database(self.path)
 
     def _segment_rows(self) -> Iterator[StateRow]:

@@ -7,7 +7,6 @@ would rewrite a page (Rosenblum and Ousterhout, The Design and Implementation of
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any
@@ -16,9 +15,9 @@ import msgpack
 
 from food.core.state.machine import Changes
 from food.core.state.rows import Row, StateBuilder, is_intact, stored_rows
+from food.daemon.storage.damaged_segments import decode_rows
 from food.daemon.storage.database import Database, checksum, verify
 from food.daemon.storage.errors import describe_keys
-from food.shared.wire.unpack import is_int64, is_uint63
 
 SEGMENT_ROWS_MAX = 1_000
 SEGMENT_BYTES_MAX = 1024 * 1024
@@ -82,31 +81,6 @@ class Segments:
         """
         for segment in self._newest_segments():
             yield from _unpack(*segment)
-
-    def unverified_newest_first(self) -> Iterator[tuple[int, bool, list[StateRow] | None]]:
-        """Yield each segment's number, whether its checksum matches, and its rows, or None if it cannot be decoded.
-
-        Segments that SQLite cannot read are yielded with None, too.
-        """
-        query = f"SELECT (SELECT min(number) FROM {self._table}), (SELECT max(number) FROM {self._table})"
-        first, number = self._db.execute(query).fetchone()
-        while first is not None and number >= first:
-            yield number, *self._read_unverified(number)
-            self._db.feed_watchdog()
-            try:
-                query = f"SELECT max(number) FROM {self._table} WHERE number < ?"
-                earlier = self._db.execute(query, number).fetchone()[0]
-            except sqlite3.DatabaseError:
-                earlier = None
-            number = earlier if earlier is not None and earlier < number else number - 1
-
-    def _read_unverified(self, number: int) -> tuple[bool, list[StateRow] | None]:
-        try:
-            query = f"SELECT data, sum FROM {self._table} WHERE number = ?"
-            data, stored_sum = self._db.execute(query, number).fetchone()
-            return stored_sum == checksum(number, data), _decode_unverified(data)
-        except (sqlite3.DatabaseError, TypeError):
-            return False, None
 
     def _newest_segments(self) -> Iterator[tuple[int, bytes, bytes]]:
         return self._db.execute(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC")
@@ -220,23 +194,6 @@ def _is_damaged(key: bytes, rows: Mapping[bytes, Row]) -> bool:
     return row is not None and is_intact(key, row)
 
 
-def _decode_unverified(data: bytes) -> list[StateRow] | None:
-    """Return the well-formed rows of a segment that may be damaged, or None if it cannot be decoded."""
-    try:
-        return [row for row in msgpack.unpackb(data, use_list=False) if _is_well_formed(row)]
-    except (ValueError, TypeError):
-        return None
-
-
-def _is_well_formed(row: object) -> bool:
-    match row:
-        case (bytes(), None, 0):
-            return True
-        case (bytes(), bytes(), *numbers) if len(numbers) in (1, 4):
-            return all(map(is_uint63, numbers[:3])) and all(map(is_int64, numbers[3:]))
-    return False
-
-
 def _pack(rows: Iterable[StateRow]) -> Iterator[bytes]:
     """Encode rows as msgpack batches (segments), each limited in its bytes and its number of rows."""
     batch: list[StateRow] = []
@@ -255,7 +212,7 @@ def _unpack(number: int, data: bytes, stored_sum: bytes) -> tuple[StateRow, ...]
     try:
         verify(number, data, stored_sum, f"segment {number} of the state")
     except ValueError as error:
-        if keys := [row[KEY] for row in _decode_unverified(data) or ()]:
+        if keys := [row[KEY] for row in decode_rows(data)]:
             raise ValueError(f"{error}; it holds {describe_keys(keys)}") from None
         raise
     rows: tuple[StateRow, ...] = msgpack.unpackb(data, use_list=False)

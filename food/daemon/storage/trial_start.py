@@ -20,7 +20,8 @@ class TrialStart(Store):
     def __init__(self, db: Database):
         self.path, self.budget, self.low_memory, self._db = db.path, LARGE, True, db
         self._format = self._get_meta("format")
-        self._recover(Member("", self._get_meta("store")), self._get_meta("starts"))
+        self.store_id, self.starts = self._get_meta("store"), self._get_meta("starts")
+        self._recover(Member("", self.store_id), self.starts)
 
     def _recover_state(self) -> State:
         builder, seen = StateBuilder(), set[int]()
