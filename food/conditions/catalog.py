@@ -152,6 +152,12 @@ class Code(Enum):
         f"its rejoin. {_NO_PEER}")
     WITNESS_CHANGE_PENDING = Entry(Kind.WITNESS, WARNING, "a new member list for the witness waits for both nodes",
         "start food on both", doc=_NO_PEER)
+    WITNESS_ON_MEMBER = Entry(Kind.WITNESS, WARNING, "the witness has an address of {node}, and would fail with it",
+        "move the witness to a third host", doc="The other node cannot continue alone without the witness.")
+    WITNESS_COPIED = Entry(Kind.WITNESS, WARNING,
+        "{node} does not see its primary's writes to the witness, so two copies of the witness seem to run",
+        "stop one copy, and give both nodes the same witness file",
+        doc="With a copy each, both nodes can write after a false fencing report.")
     WITNESS_RECORD_OPEN = Entry(Kind.WITNESS, WARNING, "the witness may still let an abandoned node continue alone",
         "keep that node off while it has its old data directory",
         doc="After `foodctl member survive`, this lasts until the witness has answered.")
@@ -282,6 +288,10 @@ class Code(Enum):
     MEMBER_AWAY = Entry(Kind.MEMBERS, WARNING, "{node} {state}",
         doc="The primary continued without this node (`fenced`, `stopped`, `replaced` or `away`). The node rejoins by"
             " itself after `catching up`.")
+    NON_MEMBER_UNREACHABLE = Entry(Kind.LINKS, WARNING,
+        "Pacemaker also runs food on {nodes}, which does not answer and is not a member",
+        "open food's ports in the firewall, check the network and foodctl doctor, then use foodctl member add",
+        doc="The node receives no data, and cannot take over.")
     AWAY_MEMBER_DEPARTED = Entry(Kind.MEMBERS, WARNING, "{node} left Corosync", "foodctl member remove {node}",
         doc="The node cannot rejoin, because it is not in Corosync's node list.")
     MEMBER_DEPARTED = Entry(Kind.MEMBERS, WARNING, "{node} left Corosync, but is still a voter",

@@ -2,7 +2,8 @@
 
 The daemon alone cannot distinguish a constraint from a slow failover or slow fencing. A backup that has a promotion
 score therefore asks the guardian to poll the cluster status (food/guardian/controllers/cluster_status.py), and polls
-more often while it could be primary and no node is.
+more often while it could be primary and no node is. A primary polls only while a node that is no member does not
+answer, to learn whether food is meant to run there.
 
 This module does no I/O: the time is passed in, and the core is only read.
 """
@@ -34,6 +35,9 @@ class ClusterStatusPoller:
         # The lost nodes that Pacemaker has failed to fence, and no longer tries to. `foodctl drill` relies on this.
         self.unfenced: tuple[str, ...] = ()
         self._last_unfenced: dict[str, str] = {}  # as the last poll has found them
+        # The nodes that are no members and do not answer this primary, although Pacemaker runs food there.
+        self.unreachable_nodes: tuple[str, ...] = ()
+        self._last_unreachable: set[str] = set()  # as the last poll has found them
         self._health = health
         self._polled_ms = now_ms
         self._no_primary_since_ms: int | None = None  # since when this node has been ready while there is no primary
@@ -44,8 +48,8 @@ class ClusterStatusPoller:
     def start_poll_if_due(self, now_ms: int) -> bool:
         """Return whether to query Pacemaker's cluster status now; if so, restart the polling interval.
 
-        Only a backup with a promotion score polls. This also clears the reasons against promotion that no longer
-        apply. Call it every tick, and pass each query's result to `on_result`.
+        This also clears the results that no longer apply. Call it every tick,
+        and pass each query's result to `on_result`.
         """
         replica = self._health.replica
         is_eligible = _is_backup_with_score(self._health)
@@ -54,9 +58,14 @@ class ClusterStatusPoller:
             self.unpromoted, self._last_unpromoted, self._no_primary_since_ms = None, None, None
         elif self._no_primary_since_ms is None:
             self._no_primary_since_ms = self._polled_ms = now_ms
-        if not is_eligible:  # restarting the interval at every tick keeps it from polling
-            self.promotion_blocker, self._blocked_since_ms, self._polled_ms = None, None, now_ms
+        silent = _silent_non_members(replica, now_ms)
+        self._last_unreachable &= silent
+        self.unreachable_nodes = tuple(node for node in self.unreachable_nodes if node in silent)
+        if not is_eligible:
+            self.promotion_blocker, self._blocked_since_ms = None, None
             self.unfenced, self._last_unfenced = (), {}
+        if not is_eligible and not silent:  # restarting the interval at every tick keeps it from polling
+            self._polled_ms = now_ms
         urgent = any(
             since is not None and now_ms - since < FAST_POLLING_MS
             for since in (self._no_primary_since_ms, self._blocked_since_ms)
@@ -74,6 +83,13 @@ class ClusterStatusPoller:
         """
         node = self._health.replica.local.member.node
         self._polled_ms = now_ms
+        # Require two equal results: a daemon that has just started may not have answered yet.
+        running = {name.lower() for name in status.get("running", ())} if status else set()
+        unreachable = {name for name in _silent_non_members(self._health.replica, now_ms) if name.lower() in running}
+        self.unreachable_nodes, self._last_unreachable = (
+            tuple(sorted(unreachable & self._last_unreachable)),
+            unreachable,
+        )
         self.promotion_blocker = _promotion_blocker(status, node) if status else None
         # Require two equal results: no fencing is pending between two attempts, either.
         unfenced = status.get("unfenced", {}) if status else {}
@@ -97,6 +113,15 @@ def _is_backup_with_score(health: NodeHealth) -> bool:
     replica = health.replica
     backup = replica.role == Role.BACKUP and not replica.promoted
     return backup and replica.desired_score.score is not None and not health.cib_update_error
+
+
+def _silent_non_members(replica: Replica, now_ms: int) -> set[str]:
+    """Return the nodes in Corosync's list that are no members and do not answer; none unless this node is primary."""
+    local, members = replica.local, replica.local.log.members
+    if replica.primary is None or members is None:
+        return set()
+    others = {*local.nodes} - {local.member.node, *members.away, *(member.node for member in members.members)}
+    return others and others - {peer.member.node for peer in replica.peers.recent(now_ms, IDLE_INTERVAL_MS).values()}
 
 
 def _has_termination_proof_if_needed(replica: Replica, now_ms: int) -> bool:

@@ -10,6 +10,7 @@ from food.conditions.catalog import Code, Condition
 from food.core.raft import quorum
 from food.core.raft.messages import Member, MemberList
 from food.core.raft.peers import Peer
+from food.core.replica import Replica
 from food.core.roles.primary import Primary
 from food.daemon.food_state import NodeHealth, write_stall_condition
 from food.daemon.score_reason import join_command
@@ -30,11 +31,30 @@ def failover_blockers(health: NodeHealth, now_ms: int) -> dict[str, Condition | 
         return {node: Code.BLOCKED_ALONE(node=node, peers=away)}
     assessment = FailoverAssessment(health, primary, members, now_ms)
     stall_cause = replica.commit_stall.why if replica.commit_stall.has_specific_cause else None
-    # A failed drill comes last: a restart and the next drill ignore it, so it must not hide another reason.
+    # A restart ignores the last two, and the next drill the last one, so they must not hide another reason.
     return {
-        assessment.name(member): assessment.loss_blocker(member) or stall_cause or assessment.drill_blocker(member)
+        assessment.name(member): assessment.loss_blocker(member)
+        or stall_cause
+        or assessment.witness_host_blocker(member)
+        or assessment.drill_blocker(member)
         for member in members.members
     }
+
+
+def is_indispensable(replica: Replica, now_ms: int) -> bool:
+    """Return whether the other members have reported that they could not continue if this daemon died now.
+
+    Their promotion scores do not show that, because they can still take the role over while this daemon votes.
+    """
+    local = replica.local
+    members, recent = local.log.members, replica.peers.recent(now_ms, replica.environment.isolation_ms)
+    replies = [recent[store].reply for store in local.voters if store in recent]
+    # Without a majority, this node may be the one that is cut off, and knows nothing about the rest.
+    if members is None or not replies or not local.is_quorum({local.store, *recent}):
+        return False
+    if len(members.members) == 2:
+        return bool(members.witness) and any(reply.witness != members.witness for reply in replies)
+    return replica.primary is not None and not any(reply.independent for reply in replies)
 
 
 class FailoverAssessment:
@@ -83,6 +103,12 @@ class FailoverAssessment:
         else:
             return None  # a majority continues without a backup, whether or not that is fenced
         return Code.BLOCKED_DRILL_FAILED(node=self.name(lost)) if has_failed else None
+
+    def witness_host_blocker(self, lost: Member) -> Condition | None:
+        """Return a failover blocker if this node, or the member itself, has found that the witness runs on its node."""
+        peer, node = self._replica.peers.known.get(lost.store), self.name(lost)
+        is_reported = peer is not None and str(Code.WITNESS_ON_MEMBER) in peer.reply.condition_codes
+        return Code.WITNESS_ON_MEMBER(node=node) if is_reported or self._health.member_with_witness == node else None
 
     def _rename_blocker(self, member: Member) -> Condition | None:
         """Return a failover blocker if this member of a two-node cluster has a renamed node, otherwise None.

@@ -46,6 +46,10 @@ class NodeHealth:
         self.promotion_blocker: Condition | None = None  # why Pacemaker would not promote this backup
         self.unpromoted: Condition | None = None  # set if Pacemaker promotes no node although this one is ready
         self.unfenced: tuple[str, ...] = ()  # the lost nodes that Pacemaker neither has fenced nor is fencing
+        self.unreachable_nodes: tuple[str, ...] = ()  # no members, and silent although Pacemaker runs food there
+        self.witness_address = ""  # as this node's witness file has it
+        self.witness_host = ""  # the node that has the witness's address, if any
+        self.boot_token_fault: Condition | None = None  # why fenced_leases does not apply to this node's clients
         self.fencing_command = ""  # turns fencing on, if it is disabled; "" if the guardian does not say
         self.problems: tuple[Condition, ...] = ()  # the conditions in food-state that are not OK
         replica.add_health = self._add_to_poll_reply
@@ -54,14 +58,25 @@ class NodeHealth:
     def score_reason(self) -> Condition:
         return explain(self.replica.desired_score.reason, self.recovery_commands, self.orphan_commands)
 
+    @property
+    def member_with_witness(self) -> str:
+        """The one of two members on whose node their witness runs, or ""."""
+        members = self.replica.local.committed_members
+        nodes = [member.node for member in members.members] if self.witness_host and members and members.witness else []
+        return self.witness_host if len(nodes) == 2 and self.witness_host in nodes else ""
+
     def conditions(self, now_ms: int) -> list[Condition]:
         """Return the node's role and all of its health conditions, in the order of food-state."""
         core, witness_problem = core_conditions(self, now_ms), self.replica.witness.problem()
         if witness_problem and any(condition.code is witness_problem.code for condition in core):
             witness_problem = None  # it is the reason why writes wait
+        node, unreachable = self.replica.local.member.node, ", ".join(self.unreachable_nodes)
         conditions = [
             *core,
+            Code.NON_MEMBER_UNREACHABLE(nodes=unreachable) if unreachable else None,
             witness_problem,
+            Code.WITNESS_ON_MEMBER(node=node) if self.member_with_witness == node else None,
+            self.boot_token_fault,
             false_proof_warning(self.replica, now_ms),
             *self.damage,
             self.misconfigured,
@@ -83,11 +98,18 @@ class NodeHealth:
             return Code.BLOCKED_NOT_ADOPTED(node=node)
         if environment.agent_broken and not replica.primary:  # a primary continues without a promote
             return Code.BLOCKED_AGENT_BROKEN(node=node)
-        blocker = self.cib_update_error or replica.pair.failover_blocker() or self.promotion_blocker
+        blocker = self.cib_update_error or replica.pair.failover_blocker()
         if blocker and blocker.code is Code.BLOCKED_FENCING_DISABLED and self.fencing_command:
             return Code.BLOCKED_FENCING_DISABLED(command=self.fencing_command)
-        if not blocker and environment.no_space and not replica.primary:  # a primary is no worse off without a backup
+        if blocker and blocker.kind is not Kind.WITNESS:
+            return blocker
+        if self.promotion_blocker:
+            return self.promotion_blocker
+        if environment.no_space and not replica.primary:  # a primary is no worse off without a backup
             return Code.BLOCKED_NO_SPACE(node=node)
+        # A restart ignores the witness's faults, so they must not hide another reason.
+        if not blocker and self.member_with_witness not in ("", node):
+            return Code.WITNESS_ON_MEMBER(node=self.member_with_witness)
         return blocker
 
     def _add_to_poll_reply(self, reply: PollReply) -> PollReply:

@@ -17,6 +17,7 @@ from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId
 from food.daemon import food_state
 from food.daemon.cluster_status import ClusterStatusPoller
 from food.daemon.condition_log import ConditionLog
+from food.daemon.failover import is_indispensable
 from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.status import store_text
@@ -58,6 +59,7 @@ class GuardianClient:
         self._log = log
         self._condition_log = ConditionLog(log)
         self._members: MemberList | None = None  # as last sent to the guardian
+        self._is_indispensable = False  # as last sent to the guardian
         self._score: DesiredScore | None = None  # as last requested
         self._score_request_number = 0  # of the latest request to write the score
         self._conditions: list[Condition] = []
@@ -106,6 +108,9 @@ class GuardianClient:
         """
         self._now_ms = now_ms
         self._report_members()
+        if (is_needed := is_indispensable(self._replica, now_ms)) != self._is_indispensable:
+            self._is_indispensable = is_needed
+            self._pipe.send(indispensable=is_needed)
         if self._replica.role != self.reported_role:
             self.reported_role = self._replica.role
             self._pipe.send(role=self.reported_role)
@@ -144,6 +149,7 @@ class GuardianClient:
         if poller.start_poll_if_due(now_ms) and self.is_adopted:
             self._pipe.request(survey=True)  # run crm_mon; unrelated to the polls between daemons
         self.health.promotion_blocker = poller.promotion_blocker or self._pending_restart_blocker()
+        self.health.unreachable_nodes = poller.unreachable_nodes
         self.health.unpromoted, self.health.unfenced = poller.unpromoted, poller.unfenced
 
     def _pending_restart_blocker(self) -> Condition | None:

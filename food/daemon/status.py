@@ -85,6 +85,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         member_list_pending=local.members_pending,
         witness=committed.witness or None if (committed := local.committed_members) else None,
         witness_offered=replica.witness.offered_id,
+        witness_address=health.witness_address or None,
         had_store=None if members else environment.had_store,
         members=tuple(_member_status(health, transport, member, now_ms) for member in _listed_members(replica)),
         score=replica.desired_score.score,

@@ -30,7 +30,14 @@ READ_KEY = b"foodctl check"  # the key need not exist
 PERFDATA_NAMES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size", "quota", "certificate_days")
 READY = (Code.IN_SYNC, Code.CATCHING_UP)
 # These block a failover, but no restart: a member that stops cleanly lets its peer continue (protocol.md, T18).
-WITNESS_OUTAGES = (Code.WITNESS_UNREACHABLE, Code.WITNESS_RECORD_LOST, Code.WITNESS_RECORD_AHEAD, Code.WITNESS_DIFFERS)
+WITNESS_OUTAGES = (
+    Code.WITNESS_UNREACHABLE,
+    Code.WITNESS_RECORD_LOST,
+    Code.WITNESS_RECORD_AHEAD,
+    Code.WITNESS_DIFFERS,
+    Code.WITNESS_ON_MEMBER,
+    Code.WITNESS_COPIED,
+)
 DRILL_BLOCKERS = (Code.BLOCKED_DRILL_FAILED,)  # a restart needs no fencing, and only another drill can end this
 NO_PROMOTION_HINT = "Pacemaker has not promoted a node yet: crm_mon -A1 shows what it is doing"
 
@@ -184,6 +191,7 @@ def summary(status: Status) -> dict[str, Any]:
             for one in conditions
         ],
         "failover": _failover(primary),
+        "witness": status.best_informed.witness if status.best_informed else None,
         "size": usage.size if usage else None,
         "quota": usage.quota if usage else None,
         "full": usage.full if usage else None,

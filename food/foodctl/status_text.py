@@ -46,7 +46,7 @@ def describe(status: Status) -> str:
         parts.append(f"Import: {unfinished}.")
     parts.append("\n".join(f"{text}." for text in other_conditions(status)))
     parts.append("\n".join(filter(None, [_size(status.best_informed), _last_checks(status.nodes.values())])))
-    parts.append(_failover(status.primary))
+    parts.append("\n".join(filter(None, [_witness(status), _failover(status.primary)])))
     parts.append("\n".join(_unanswered(status)))
     parts.append("\n".join(f"{printable(member.advice)}." for member in members if member.advice))
     parts += [printable(node.no_space, NO_SPACE_CHARS_MAX) for node in status.nodes.values() if node.no_space]
@@ -214,6 +214,17 @@ def _last_checks(nodes: Iterable[NodeStatus]) -> str:
 def _format_usage(usage: Usage) -> str:
     size, quota, reason = usage.size / MIB, usage.quota / MIB, printable(usage.reason, STATE_CHARS_MAX)
     return f"{size:.1f} MiB, {usage.percent} % of the quota of {quota:.1f} MiB, {reason}"
+
+
+def _witness(status: Status) -> str:
+    """Return which witness the cluster uses, and which nodes can use it now, or "" if it has none."""
+    witness = status.best_informed.witness if status.best_informed else None
+    if not witness:
+        return ""
+    users = [node for node in status.nodes.values() if node.witness_offered == witness]
+    addresses = " or ".join(sorted({printable(node.witness_address) for node in users if node.witness_address}))
+    names = " and ".join(sorted({_name(node.node) for node in users})) or "no node that answered"
+    return f"Witness: {_name(witness)}{f' at {addresses}' if addresses else ''}, in contact with {names}."
 
 
 def _failover(primary: NodeStatus | None) -> str:

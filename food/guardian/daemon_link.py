@@ -86,6 +86,8 @@ class DaemonLink:
             if not isinstance(message["needed"], int):
                 raise ValueError("the field 'needed' in the daemon's packet must be an integer")
             self._reconciler.members_changed(voters, message["needed"], away)
+        if "indispensable" in message:
+            self._reconciler.stalls.is_indispensable = bool(message["indispensable"])
         if "role" in message:
             self._reconciler.role_changed(str(message["role"]), now)
         if "exiting" in message:

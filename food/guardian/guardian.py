@@ -391,7 +391,10 @@ class Guardian:
             self.last_good.persist(self.parameters, now)  # as the fallback for invalid values at a later start
             self.start_check.begin_if_due(self.arguments, self.parameters, self.daemon_link.keys, now)
         if self.reconciler.decide_kill(now):
-            if self.reconciler.phase == "up" and self.reconciler.role == "primary" and self.reconciler.adopted:
+            is_promoted = (
+                self.reconciler.phase == "up" and self.reconciler.role == "primary" and self.reconciler.adopted
+            )
+            if is_promoted and not self.reconciler.must_restart_first:
                 # Tell the agent that a failover begins. Do not wait for the exit, which a hanging disk may delay.
                 self.files.write_failover_marker(now)
             self.daemon.signal(signal.SIGKILL)
@@ -489,12 +492,12 @@ class Guardian:
     def serialize_state(self) -> bytes:
         """Serialize the state that the crash reporter needs to take over if this guardian is killed.
 
-        That is the daemon's role, why it died, the node attributes to set after its death, and whether to stop.
+        That is the daemon's role, why it died, the node attributes to set after its death, whether to stop, and whether
+        the other members need this one.
         """
         reconciler = self.reconciler
-        return json.dumps(
-            [reconciler.role, reconciler.reason, reconciler.attributes.exit_attributes, self.stop_requested]
-        ).encode()
+        state = [reconciler.role, reconciler.reason, reconciler.attributes.exit_attributes, self.stop_requested]
+        return json.dumps([*state, reconciler.stalls.is_indispensable]).encode()
 
     def take_over(self, guardian_socket: socket.socket) -> int:
         """Wait in the forked crash reporter for the guardian to die, then take its place. Return the exit status.
@@ -526,7 +529,7 @@ class Guardian:
         promotion score and to report the failure to Pacemaker.
         """
         locks.write_holder(self.lock, os.getpid())
-        role, reason, exit_attributes, stop_requested = json.loads(guardian_state)
+        role, reason, exit_attributes, stop_requested, is_indispensable = json.loads(guardian_state)
         self.log("error", "food's supervisor (guardian) died, which stops food: the crash reporter takes over")
         self.wait_for_daemon_death()
         # A tool of the killed guardian may still set what is deleted now. Then the agent's stop has to clear once more.
@@ -535,6 +538,7 @@ class Guardian:
         now = time.monotonic()
         self.reconciler.role_changed(role, now)
         self.reconciler.attributes.exit_attributes = exit_attributes
+        self.reconciler.stalls.is_indispensable = is_indispensable
         if stop_requested:
             self.stop(now)
         self.begin_reporting_daemon_death(reason or "its guardian was killed", now)

@@ -18,7 +18,7 @@ from food.guardian.controllers.base import RETRY_S_MAX, Job, JobResult, Outbox
 from food.guardian.controllers.cluster_status import ClusterStatusController, get_crm_mon, get_fence_events
 from food.guardian.controllers.corosync import NodeListController
 from food.guardian.controllers.default_score import DefaultScoreController
-from food.guardian.controllers.failure_report import FailureReportController
+from food.guardian.controllers.failure_report import ROLE_MOVE_LIMIT_S, FailureReportController
 from food.guardian.controllers.peer_check import PeerCheckController
 from food.guardian.controllers.score import ScoreController
 from food.guardian.controllers.stall import StallController
@@ -337,9 +337,21 @@ class Reconciler:
         if self.phase == "up" and self.adopted:
             # Do not wait for the exit: with a dead disk, the process may hang in the kernel. It runs no more code, so
             # its role can move, and the peer in a two-member cluster may continue alone.
-            self.score.daemon_died()
-            self.attributes.daemon_died()
+            self._withdraw_score_and_announce_death(now)
         return True
+
+    @property
+    def must_restart_first(self) -> bool:
+        """Whether the daemon is a primary that Pacemaker must restart, if it dies, before it promotes another node.
+
+        That promotion would fail without this node's vote, and Pacemaker would then restart the healthy node too.
+        """
+        return self.role == "primary" and self.stalls.is_indispensable
+
+    def _withdraw_score_and_announce_death(self, now: float) -> None:
+        # Pacemaker promotes another node as soon as the score is gone, unless it has learned of the failure by then.
+        self.score.daemon_died(keep_until=now + ROLE_MOVE_LIMIT_S if self.must_restart_first else 0.0)
+        self.attributes.daemon_died()
 
     def daemon_died(self, exit_description: str, now: float) -> None:
         """Handle the daemon's exit: schedule deleting its score, writing its exit attributes and reporting the failure.
@@ -361,16 +373,15 @@ class Reconciler:
             # fails with the reason, or Pacemaker does not know this daemon.
             self.stop(now)
             return
-        self.score.daemon_died()
-        self.attributes.daemon_died()
-        self.failure_report.daemon_died(self.role, self.reason, now)
+        self._withdraw_score_and_announce_death(now)
+        self.failure_report.daemon_died(self.role, self.reason, now, restart_first=self.must_restart_first)
         if was_releasing:
             self.failure_report.cancel("failure report canceled: the resource is being stopped")
         self._exit_at = now + EXIT_DELAY_S if self.external else None
 
     def awaits_demote(self) -> bool:
-        """Return whether the daemon died as the primary and Pacemaker has not demoted it yet."""
-        return self.phase == "dead" and self.role == "primary" and not self._demoted
+        """Return whether the daemon died as the primary, and Pacemaker has yet to demote it to move the role."""
+        return self.phase == "dead" and self.role == "primary" and not self._demoted and not self.must_restart_first
 
     def on_demoted(self, now: float) -> None:
         """Record that Pacemaker has demoted the dead primary, and delay `crm_resource --fail` for the promote."""

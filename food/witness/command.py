@@ -21,7 +21,7 @@ from food.witness.directory import Directory
 PORT = 10_001  # the port of food's clients, which the firewalld service food-client opens
 PORTS = Integer(server.CLIENT_PORT_OFFSET + 1, 65_535)
 TIMEOUT_S = 30.0
-COLUMNS = ("NAME", "WITNESS ID", "CLUSTER ID", "MEMBERSHIP", "COMMIT INDEX", "CLAIMED BY")
+COLUMNS = ("NAME", "WITNESS ID", "CLUSTER ID", "MEMBERSHIP", "COMMIT INDEX", "CLAIMED BY", "LAST CONTACT")
 
 
 def parser() -> argparse.ArgumentParser:
@@ -35,7 +35,7 @@ def parser() -> argparse.ArgumentParser:
     for name, run, text in (
         ("serve", _serve, "Run the witness. DIR is created if it does not exist."),
         ("add", _add, "Add a cluster, and print its witness file. For an existing cluster, only print the file again."),
-        ("list", _list, "Show each cluster's record."),
+        ("list", _list, "Show each cluster's record, and when one of its nodes last called."),
         ("remove", _remove, "Remove a cluster. If it still uses this witness, it can no longer fail over."),
     ):
         command = commands.add_parser(name, help=text, description=text, allow_abbrev=False)
@@ -84,10 +84,16 @@ def _add(directory: Directory, args: argparse.Namespace) -> None:
 
 def _list(directory: Directory, args: argparse.Namespace) -> None:
     with _connect(directory) as client:
-        rows = [COLUMNS, *map(_row, clusters.list_all(client))]
+        listed, primary = clusters.list_all(client), client.status().primary
+    contacts_s = primary.witness_contacts if primary else {}
+    rows = [COLUMNS, *((*_row(cluster), _describe_contact(contacts_s.get(cluster.witness))) for cluster in listed)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+
+
+def _describe_contact(age_s: int | None) -> str:
+    return "none since the witness started" if age_s is None else f"{age_s} s ago"
 
 
 def _row(cluster: clusters.Cluster) -> tuple[str, ...]:

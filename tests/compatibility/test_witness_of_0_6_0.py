@@ -55,7 +55,8 @@ def test_each_cluster_reads_its_record_with_its_released_file(command, tmp_path)
             assert [*unpack_record(call.until_answered().record)][: len(expected)] == expected
         printed_again = command("add", name, "--address", "127.0.0.1")
         assert settings(printed_again).items() >= settings((SAMPLE / name).read_text()).items()
-    assert command("list") == (SAMPLE / "list.txt").read_text()
+    rows = zip(command("list").splitlines(), (SAMPLE / "list.txt").read_text().splitlines(), strict=True)
+    assert all(row == released or row.startswith(f"{released}  ") for row, released in rows)  # columns may be appended
 
 
 def test_commands_and_requests(command, tmp_path):

@@ -344,6 +344,7 @@ def test_a_witness_is_tried_first_and_makes_unverified_fencing_acceptable(cluste
         return "ab"
 
     monkeypatch.setattr(witness, "check", check)
+    monkeypatch.setattr(witness, "check_location", lambda *_: None)
     cluster.load(new_cib(device={"method": "cycle"}))
     cluster.setup("--yes", code=REFUSED)
     cluster.setup("--yes", "witness=/down", code=UNAVAILABLE)

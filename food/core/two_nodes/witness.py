@@ -13,6 +13,7 @@ from food.conditions.catalog import Code, Condition
 from food.core.raft.local_metadata import MembershipId
 from food.core.raft.messages import Member, MemberList, PollReply
 from food.core.raft.replica_state import ReplicaState
+from food.shared.wire.roles import Role
 from food.shared.wire.witness import (
     NO_WITNESS,
     UNKNOWN_WITNESS,
@@ -25,6 +26,7 @@ from food.shared.wire.witness import (
 
 CALL_INTERVAL_MS = 3_000  # a primary records its commit index this often, and a backup reads the record
 CALL_TIMEOUT_MS = 3_000
+UNCHANGED_READS_MAX = 5  # of a record that the primary says it writes; then it must be writing to a copy
 RETRY_MS = 250  # after a failed call, while a claim is wanted
 
 
@@ -42,6 +44,8 @@ class Witness:
         self._call_count = 0
         self._wants_claim = self._is_serving = False
         self._is_ahead_of_both = False  # the peer's last poll reply showed that it also lacks what the record shows
+        self._is_primary_writing = False  # since the last call, a primary has reported that it uses the same witness
+        self._unchanged_reads = 0  # in a row, although the primary was writing
         self._renunciations: dict[str, int] = {}  # by store: the last membership that a peer has renounced
 
     # --- Permission ---
@@ -100,6 +104,7 @@ class Witness:
         """Record what a peer has renounced, and whether the record is ahead of both members."""
         self.on_renunciation(sender, reply.renounced)
         if (members := self._local.committed_members) and sender.store in members.stores:
+            self._is_primary_writing = reply.role == Role.PRIMARY and reply.witness == members.witness == self._id
             is_peer_outdated = _is_ahead(self._own_record(members), reply.membership_number, reply.last.index)
             self._is_ahead_of_both = is_peer_outdated and self._is_outdated(members)
 
@@ -172,6 +177,8 @@ class Witness:
         if members is None or (not members.witness and configured in (NO_WITNESS, UNKNOWN_WITNESS)):
             return None
         fault = self._fault(members) if self._error is not None else None
+        if not fault and self._unchanged_reads >= UNCHANGED_READS_MAX:
+            fault = Code.WITNESS_COPIED(node=self._local.member.node)
         if members.witness and members.replaces and len(members.members) == 1 and not self._has_closed(members):
             return Code.WITNESS_RECORD_OPEN().followed_by(fault)
         is_in_effect = configured == members.witness or self._local.members_pending
@@ -239,6 +246,10 @@ class Witness:
         self._call, self._error = None, reply.error
         if reply.error:
             return
+        # A serving primary rewrites an unclaimed record at every call, which raises its revision.
+        is_unchanged = reply.revision == self._revision and self._record is not None and not self._record.claimant
+        self._unchanged_reads = self._unchanged_reads + 1 if is_unchanged and self._is_primary_writing else 0
+        self._is_primary_writing = False
         former, self._revision = self._record, reply.revision
         self._record = record = _parse(reply.record)
         members = self._local.committed_members

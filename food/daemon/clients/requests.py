@@ -107,6 +107,7 @@ class ClientRequests:
         self.failover_s: int | None = None  # the resource parameter, only for the status
         # On a witness, roles alone would let a cluster take what all share: the quota, sessions, leases and exports.
         self.is_witness = False
+        self._witness_contacts_ms: dict[str, int] = {}  # by witness ID: when that cluster last called
         self._cached_status: Result | None = None
         # Bytes of log entries that were appended and already applied, cached per iteration.
         self._applied_bytes: int | None = None
@@ -130,6 +131,14 @@ class ClientRequests:
         if not is_witness_call(kind, body):
             return ONLY_WITNESS_CALLS
         return WITNESS_FULL if self._replica.environment.no_space else None
+
+    def _record_witness_contact(self, caller: bytes, now_ms: int) -> None:
+        """Record the time of a cluster's call. A cluster is the user that is named like its witness ID."""
+        access, contacts_ms = self._replica.local.state.access, self._witness_contacts_ms
+        if witness_id := access.by_key.get(callers.parse_caller(caller)[0]):
+            contacts_ms[witness_id] = now_ms
+        if len(contacts_ms) > len(access.by_key):  # clusters were removed
+            self._witness_contacts_ms = {name: ms for name, ms in contacts_ms.items() if name in access.table.users}
 
     def begin_iteration(self) -> None:
         """Record one arrival time for all requests of this loop iteration, and reset the shared reply time.
@@ -162,9 +171,11 @@ class ClientRequests:
         received_s, size = self._received_s, sum(map(len, frames))
         # `new` builds the tuple faster than its constructor. The last fields are `reserved`, `batch` and `boot`.
         request = new(ClientRequest, (socket, route, request_id, kind, received_s, reader, caller, 0, None, b""))
-        if self.is_witness and socket is self._transport.clients and (refusal := self._witness_refusal(kind, body)):
-            self.reply(request, refusal)
-            return 1
+        if self.is_witness and socket is self._transport.clients:
+            self._record_witness_contact(caller, now_ms)
+            if refusal := self._witness_refusal(kind, body):
+                self.reply(request, refusal)
+                return 1
         is_batch = kind == "b" and type(body) is list and 0 < len(body) <= BATCH_PARTS_MAX
         if not (is_batch and all(map(_is_request, body))):
             self._dispatch(request, self._handlers, body, size, now_ms)  # this also refuses a malformed batch
@@ -310,6 +321,7 @@ class ClientRequests:
             failures=self.failure_count,
             failover_s=self.failover_s,
             denied=self.denials.total,
+            witness_contacts={name: (now_ms - ms) // 1000 for name, ms in self._witness_contacts_ms.items()},
         )
         return Result(0, to_wire(status))
 

@@ -61,7 +61,7 @@ MEANINGS = {
     "migration-threshold": "`migration-threshold` is below 5.",
     "missing-as-off": "A fence device reports success for a machine that it cannot find.",
     "no-answer": "No daemon replies, so versions and members were not checked.",
-    "no-failover": "In a simulation with Pacemaker's scheduler, food does not recover from a failure.",
+    "no-failover": "food would not recover from a failure, by its daemons' word or in a simulation of Pacemaker.",
     "no-failover-s": "`failover_s` is not set, or has no effect yet.",
     "no-fence-device": "No other node can power off the named node.",
     "no-fencing-delay": "Two nodes can fence each other at the same moment.",

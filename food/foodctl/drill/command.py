@@ -58,6 +58,7 @@ TOLERATED = frozenset(
         "competing-delays",
         "drill-failed",
         "fence-device-lied",
+        "fenced-leases",
         "method-cycle",
         "missing-as-off",
         "no-fencing-delay",

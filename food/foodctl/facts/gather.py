@@ -16,6 +16,7 @@ from food.client.compat import predates_codes
 from food.client.errors import FoodError, Unavailable
 from food.client.status import Status
 from food.client.users import ROOT, SHARED
+from food.conditions.catalog import Code
 from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
 from food.foodctl.facts import causes, fence_devices, sbd_config, scheduler
 from food.foodctl.facts.model import Certificates, Facts, FoodResource, food_resources
@@ -37,6 +38,15 @@ from food.shared.wire.status import NodeStatus
 DAEMONS_S = 3.0
 FAILOVER_S = 20.0  # food that does not serve for longer has an outage
 POLL_S = 0.5
+# These failover blockers are normal for a few seconds after a start or a change.
+BRIEF_BLOCKERS = (
+    Code.BLOCKED_NOT_PAIRED,
+    Code.BLOCKED_PEER_NOT_SHOWN,
+    Code.BLOCKED_PEER_CHECK_FAILS,
+    Code.BLOCKED_NO_SCORE,
+    Code.BLOCKED_CATCHING_UP,
+    Code.WITNESS_CHANGE_PENDING,
+)
 # It exists on a node that has held data: food/guardian/startup/bootstrap_record.py
 BOOTSTRAP_RECORD = "/etc/food/{}.founded"
 # attrd_updater's exit codes for an attribute that no node has (78 in Pacemaker 2.1.5)
@@ -53,11 +63,16 @@ def gather_facts(resource: str | None, timeout_s: float | None = None) -> Facts:
         raise Unavailable("only root can read the cluster's configuration: run `sudo foodctl doctor` on a node")
     deadline = time.monotonic() + (timeout_s or FAILOVER_S)
     facts = _read_with_daemons(resource, timeout_s or DAEMONS_S)
-    while any(causes.may_be_failing_over(facts, food) for food in facts.foods) and time.monotonic() < deadline:
+    while any(_is_settling(facts, food) for food in facts.foods) and time.monotonic() < deadline:
         time.sleep(POLL_S)
         facts = _read_with_daemons(resource, timeout_s or DAEMONS_S)
     foods = [food._replace(hidden_failures=hidden_failures(facts.cib, food.resource)) for food in facts.foods]
     return add_surroundings(dataclasses.replace(facts, foods=foods))
+
+
+def _is_settling(facts: Facts, food: FoodResource) -> bool:
+    is_blocked_briefly = any(blocker.code in BRIEF_BLOCKERS for blocker in food.failover_blockers.values())
+    return is_blocked_briefly or causes.may_be_failing_over(facts, food)
 
 
 def add_surroundings(facts: Facts) -> Facts:
@@ -220,6 +235,7 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
         failover_s=max((daemon.failover_s or 0 for daemon in status.nodes.values()), default=0),
         cluster=(status.best_informed and status.best_informed.cluster) or "",
         witness=(status.best_informed and status.best_informed.witness) or "",
+        failover_blockers=status.primary.failover_blockers if status.primary else {},
         witness_offers={
             one.node: one.witness_offered
             for one in status.nodes.values()

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 from xml.etree.ElementTree import Element
 
+from food.conditions.catalog import Code
 from food.foodctl.facts.model import Facts, FoodResource, Location
 from food.foodctl.pacemaker.cib import INFINITY, PROMOTED, Cib, Resource, is_false, score
 from food.shared.cluster.deliberate_bans import is_deliberate_ban
@@ -97,9 +98,10 @@ def is_pair(facts: Facts, food: FoodResource) -> bool:
 
 
 def has_witnesses(facts: Facts) -> bool:
-    """Return whether there are food resources of two members, and each of them is known to use a witness."""
+    """Return whether there are food resources of two members, and each of them is known to use one witness."""
     pairs = [food for food in facts.foods if is_pair(facts, food)]
-    return bool(pairs) and all(food.witness for food in pairs)
+    is_copied = any(condition.code is Code.WITNESS_COPIED for food in pairs for _, condition in food.conditions)
+    return bool(pairs) and all(food.witness for food in pairs) and not is_copied
 
 
 def followers(facts: Facts, food: Resource) -> list[Resource]:

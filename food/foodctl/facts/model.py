@@ -51,6 +51,7 @@ class FoodResource(NamedTuple):
     promotions: Sequence[Promotion] = ()  # oldest first; empty if they could not be queried
     cluster: str = ""  # the cluster ID; empty if unknown
     witness: str = ""  # the ID of the witness in the committed membership; empty without one, or if unknown
+    failover_blockers: Mapping[str, Condition] = {}  # by node: why the primary says that its loss would stop writes
     witness_offers: Mapping[str, str] = {}  # by node: its status field `witness_offered`, which older versions lack
 
 

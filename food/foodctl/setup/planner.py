@@ -45,6 +45,8 @@ class Planner:
         if witness.PARAMETER in self._request.parameters:
             self._check_witness()
         self._facts = gather.add_surroundings(self._facts)
+        if self._witness:
+            witness.check_location(self._request.parameters[witness.PARAMETER], self._facts)
         self._request = self._request._replace(fence_times=measured.fence_times(self._facts, self._request.fence_times))
         examined = self._draft.cib
         for step in SETTINGS:

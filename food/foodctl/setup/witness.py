@@ -12,9 +12,10 @@ import zmq
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
 from food.conditions.entry import Kind
-from food.foodctl.facts.locations import is_pair
+from food.foodctl.facts.locations import hosts, is_pair
 from food.foodctl.facts.model import Facts, FoodResource
 from food.foodctl.setup.request import Request
+from food.shared.net.witness_host import find_witness_host
 from food.shared.security.witness_file import WitnessFile, read_witness_file
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, WitnessCall, WitnessReply, unpack_record
 from food.shared.witness_link import HANDSHAKE_FAILED, KEY_REFUSED, WitnessLink
@@ -48,6 +49,17 @@ def check(path: str, food: FoodResource | None) -> str:
     if record.cluster not in ("", food and food.cluster):
         raise Refused(f"nothing was changed: {path} belongs to another cluster, {record.cluster!r:.70}. {NEW_FILE}")
     return file.id
+
+
+def check_location(path: str, facts: Facts) -> None:
+    """Raise Refused if the witness in the file `path` runs on a node that is meant to run food."""
+    file, links = read_witness_file(path), {}
+    for node, position in zip(facts.nodes, facts.node_positions, strict=True):
+        prefix = f"nodelist.node.{position}.ring"
+        links[node] = [address for key, address in facts.corosync.items() if key.startswith(prefix)]
+    host = find_witness_host(file.resolve(), links, facts.local)
+    if host in (facts.foods[0].members or hosts(facts, facts.foods[0].resource)):
+        raise Refused(f"nothing was changed: {Code.WITNESS_ON_MEMBER(node=host)}")
 
 
 def check_removal(food: FoodResource | None) -> None:

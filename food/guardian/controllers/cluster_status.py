@@ -97,6 +97,7 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
     promoted_resources: list[Fields] = []  # food's promoted instances, on any node
     own_resource: Fields = {}  # food's instance on this node
     own_ancestors: dict[str, Fields] = {}  # that instance and the group and clone around it, by tag
+    running: list[str] = []
     busy = False  # an action, a fencing or a node's join is pending
     for tag, fields, ancestors in elements:
         parent, parent_fields = ancestors[-1] if ancestors else ("", {})
@@ -112,6 +113,8 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
             # crm_mon lists each instance as a resource element, with the node that it runs on as a child.
             if parent_fields.get("role") in PROMOTED:
                 promoted_resources.append(parent_fields)
+            if "pending" not in parent_fields and parent_fields.get("failed") != "true":
+                running.append(fields.get("name", ""))
             if fields.get("name", "").lower() == instance.node.lower():
                 own_resource, own_ancestors = parent_fields, dict(ancestors)
     enclosing_ids = {_plain_id(fields) for fields in own_ancestors.values()}
@@ -126,6 +129,7 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
         "quorum": dc.get("with_quorum") == "true",
         "promoted": bool(promoted_resources),
         "ban": own_ban_id,
+        "running": running,
     }
 
 

@@ -46,10 +46,10 @@ class FailureReportController(Controller):
         self._pending_requests.append(request_id)
         self._schedule_report(why, now, delay_s=0.0)
 
-    def daemon_died(self, role: str, why: str, now: float) -> None:
+    def daemon_died(self, role: str, why: str, now: float, *, restart_first: bool = False) -> None:
         self._daemon_died = True
         delay_s = {"primary": ROLE_MOVE_LIMIT_S, "candidate": CANDIDATE_DELAY_S}.get(role, 0.0)
-        self._schedule_report(why, now, delay_s)
+        self._schedule_report(why, now, 0.0 if restart_first else delay_s)
 
     def on_demoted(self, now: float) -> None:
         """Postpone `crm_resource --fail` after Pacemaker demoted the dead primary, so it can promote another node.

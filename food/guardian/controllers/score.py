@@ -58,6 +58,7 @@ class ScoreController(Controller):
         self._backoff = Backoff("writing the promotion score", outbox)
         self._unmarked_score: int | None = None  # the daemon's score, while `desired` is one less to mark a stall
         self._written_at = 0.0
+        self._kept_until = 0.0  # the score of a dead daemon is not deleted before then, except by a stop
         self._check_started_at = 0.0
         self._check_at = 0.0  # when to read the score back from the CIB next
         self._mismatches = 0  # consecutive checks that found a score other than the one written
@@ -120,11 +121,12 @@ class ScoreController(Controller):
         return "" if self._is_converged() else self._backoff.persistent_error
 
     def clear(self) -> None:
+        self._kept_until = 0.0
         self._set_desired(None, self._why)
 
-    def daemon_died(self) -> None:
+    def daemon_died(self, keep_until: float = 0.0) -> None:
         """Schedule the deletion of the score, even if none was observed: a tool killed now may still have set it."""
-        self._pending_request = None
+        self._pending_request, self._kept_until = None, keep_until
         self._set_desired(None, "the daemon has exited")
         self.observed = UNKNOWN
 
@@ -154,7 +156,7 @@ class ScoreController(Controller):
     # Jobs
 
     def writes(self, now: float) -> Iterator[Job]:
-        if self._is_converged() or now < self._backoff.retry_at:
+        if self._is_converged() or now < max(self._backoff.retry_at, self._kept_until):
             return
         if isinstance(self.desired, int) and self.observed is not LOST:
             yield Job("set_score", value=self.desired)
@@ -183,7 +185,7 @@ class ScoreController(Controller):
             self.observed = UNKNOWN
 
     def wake_times(self) -> Iterator[float]:
-        yield self._backoff.retry_at
+        yield max(self._backoff.retry_at, self._kept_until)
         if self._clear_if_replaceable:
             yield self._peer_query_at
         if self.desired is not UNKNOWN:

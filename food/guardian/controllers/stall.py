@@ -39,6 +39,7 @@ class StallController(Controller):
         self._voters: list[str] = []  # the nodes of the other voting members
         self._voters_needed = 1  # how many of them are needed to continue without this node
         self.is_primary = False
+        self.is_indispensable = False  # whatever their scores say, the others could not continue without this node
         self.stalled = False
         self._reset_queries(0.0)
 
@@ -93,7 +94,7 @@ class StallController(Controller):
         if not self.stalled or self._running_query or now < self._next_query_at:
             return
         voters = self._other_voters()
-        if len(voters) < self._voters_needed or self._peers_unpromotable:
+        if len(voters) < self._voters_needed or self._peers_unpromotable or self.is_indispensable:
             self._postpone_kill(now)
         elif self.is_primary and self._peers_unpromotable is None:
             yield Job("get_bans")

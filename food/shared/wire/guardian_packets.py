@@ -26,6 +26,7 @@ class Report(TypedDict, total=False):
     voters: list[str]  # the other members' nodes; sent with `needed` and `away`
     needed: int  # how many of them are needed to continue without this node
     away: list[str]
+    indispensable: bool  # the other members have reported that they could not continue without this daemon
     had_store: bool
     reload: AgentParameters
     monitored: AgentParameters  # to be reloaded if they differ
@@ -112,6 +113,7 @@ class ClusterStatus(TypedDict):
     quorum: bool
     promoted: bool  # an instance counts as promoted, on any node
     ban: str  # the ID of a constraint that bans the Promoted role from this node
+    running: NotRequired[list[str]]  # the nodes on which the start of an instance has completed
     # The unclean nodes whose last fencing has failed, each with a text that changes with every attempt.
     unfenced: NotRequired[dict[str, str]]
 

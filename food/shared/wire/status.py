@@ -227,6 +227,9 @@ class NodeStatus:
     witness: str | None = wire("witness", optional_text, IfEmpty.OMIT)  # its ID, in the committed membership
     # The ID in this node's witness file: "" without the parameter, "?" while that witness cannot be used.
     witness_offered: str | None = wire("self.witness_offered", optional_text)
+    witness_address: str | None = wire("self.witness_address", optional_text, IfEmpty.OMIT)  # in that file
+    # Only from a witness: by witness ID, how many seconds ago that cluster last called this process.
+    witness_contacts: Mapping[Any, Any] = wire("witness_contacts", mapping, IfEmpty.OMIT)
     had_store: bool | None = wire("had_store", optional_flag, IfEmpty.OMIT)  # sent only by an empty node
     members: tuple[MemberStatus, ...] = wire("members", _members)
 

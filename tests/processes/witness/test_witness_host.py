@@ -156,3 +156,11 @@ def test_bad_arguments_are_named(host, tmp_path, capsys):
         assert main(argv) == 1
         assert named in capsys.readouterr().err
     assert host.records() == {}
+
+
+def test_the_list_shows_which_clusters_have_called(host):
+    called, _ = host.add("called", "idle")
+    with Caller(called) as call:
+        call.until_answered()
+    _, called_row, idle_row = host.run("list").stdout.splitlines()
+    assert called_row.endswith(" s ago") and not idle_row.endswith(" s ago")

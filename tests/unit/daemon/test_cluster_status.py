@@ -169,3 +169,17 @@ def test_a_node_counts_as_unfenced_only_while_two_polls_in_a_row_find_the_same_a
         watched.surveys.on_result(None if unfenced is None else IDLE | {"unfenced": unfenced}, watched.node.now)
         found.append(watched.surveys.unfenced)
     assert found == [(), (), ("n1",), (), (), ("n1",), ()]
+
+
+@pytest.mark.parametrize("running", [["n2"], ["n2", "N1"]])
+def test_a_primary_names_a_silent_node_that_is_no_member_only_if_pacemaker_runs_food_there(running) -> None:
+    sim = ScriptedSimulation(2)
+    sim.node("n1").crash()
+    sim.set_bootstrap_nodes("n2", "n2")
+    sim.promote("n2")
+    watched, survey = Watched(sim), IDLE | {"running": running}
+    assert watched.run(IDLE_INTERVAL_MS + 500, survey) == 1 and not watched.surveys.unreachable_nodes
+    watched.run(IDLE_INTERVAL_MS, survey)
+    assert watched.surveys.unreachable_nodes == (("n1",) if len(running) == 2 else ())
+    sim.start("n1")
+    assert watched.run(IDLE_INTERVAL_MS + 500, survey) == 0 and not watched.surveys.unreachable_nodes

@@ -196,6 +196,15 @@ def test_a_warning_says_whether_the_witness_is_its_only_cause(codes: list[str], 
     assert evaluate_status(primary(ITSELF, peer)).only_witness is only_witness
 
 
+def test_a_healthy_status_names_its_witness() -> None:
+    answer = primary(ITSELF, member("n2")).answers[A]
+    assert "Witness" not in describe(Status(A, {A: answer}))
+    own = {"witness_offered": "ab12", "witness_address": "third.example:10001"}
+    status = Status(A, {A: answer | {"witness": "ab12", "self": answer.get("self", {}) | own}})
+    assert "Witness: ab12 at third.example:10001, in contact with n1." in describe(status)
+    assert summary(status)["witness"] == "ab12"
+
+
 def test_each_nodes_witness_error_is_shown_once() -> None:
     errors = {node: Code.WITNESS_UNREACHABLE(node=node, detail="refused").text for node in ("n1", "n2")}
     nodes = [

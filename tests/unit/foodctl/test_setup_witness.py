@@ -1,11 +1,16 @@
 """Tests for when `foodctl setup` considers a witness to be in use, and for what it refuses without calling it."""
 
+from contextlib import nullcontext
+from xml.etree.ElementTree import Element
+
 import pytest
 
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
-from food.foodctl.facts.model import FoodResource
+from food.foodctl.facts.model import Facts, FoodResource
+from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.setup import witness
+from food.shared.net import witness_host
 from food.shared.security.encryption_keys import ClientKeys
 from food.shared.security.witness_file import WitnessFile
 from food.shared.wire.witness import Record, WitnessReply, pack_record
@@ -73,3 +78,15 @@ def test_a_witness_is_removed_only_while_both_members_run():
         witness.check_removal(food)
     with pytest.raises(Unavailable, match="n2"):
         witness.check_removal(without_peer._replace(witness=ID))
+
+
+@pytest.mark.parametrize(("address", "is_refused"), [("192.0.2.2", True), ("192.0.2.3", False), ("127.0.0.1", False)])
+def test_a_witness_must_not_run_on_a_member(address, is_refused, tmp_path, monkeypatch):
+    monkeypatch.setattr(witness_host, "_is_local", lambda _: False)
+    (path := tmp_path / "witness").touch(0o600)
+    path.write_text(WitnessFile(ID, address, 1, ClientKeys(bytes(32), bytes(32))).format())
+    corosync = {f"nodelist.node.{number}.name": f"n{number}" for number in (1, 2, 3)}
+    corosync |= {f"nodelist.node.{number}.ring1_addr": f"192.0.2.{number}" for number in (1, 2, 3)}
+    corosync |= {"nodelist.local_node_pos": "1", "nodelist.node.1.ring0_addr": "127.0.0.1"}
+    with pytest.raises(Refused, match="n2") if is_refused else nullcontext():
+        witness.check_location(str(path), Facts(Cib(Element("cib")), corosync, [PAIR], 0, ""))

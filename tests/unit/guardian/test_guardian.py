@@ -84,7 +84,7 @@ def test_the_gateway_is_told_every_link(tmp_path: Path) -> None:
 def test_the_crash_reporter_continues_a_stop_that_the_killed_guardian_began(tmp_path: Path, was_stopping: bool) -> None:
     guardian = new(tmp_path)
     guardian.lock = locks.acquire(str(tmp_path / locks.GUARDIAN_LOCK))
-    guardian.replace_killed_guardian(json.dumps(["backup", "", {}, was_stopping]).encode())
+    guardian.replace_killed_guardian(json.dumps(["backup", "", {}, was_stopping, False]).encode())
     os.close(guardian.lock)
     assert guardian.stop_requested == (guardian.reconciler.phase == "stopping") == was_stopping
 

@@ -224,6 +224,18 @@ def test_a_dead_primary_loses_its_score_at_once_even_beside_a_running_cli_tool()
     assert "fail" in " ".join(run(reconciler, 5.3 + ROLE_MOVE_LIMIT_S)), "no monitor has found it"
 
 
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_an_indispensable_primary_is_reported_before_it_loses_its_score(is_stopped: bool) -> None:
+    reconciler = up("primary", 1000)
+    reconciler.stalls.is_indispensable = True
+    reconciler.daemon_died("killed", 5.0)
+    assert run(reconciler, 5.0) == ["get_history", "fail killed"]
+    assert not reconciler.awaits_demote(), "the monitor must not hide the failure"
+    if is_stopped:
+        reconciler.stop(5.1)
+    assert DELETE_AFTER_DEATH in run(reconciler, 5.1 if is_stopped else 5.0 + ROLE_MOVE_LIMIT_S)
+
+
 def test_a_dead_primary_whose_role_does_not_move_is_reported() -> None:
     reconciler = up("primary", 1000)
     reconciler.daemon_died("killed by signal 9", 5.0)

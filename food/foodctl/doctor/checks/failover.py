@@ -1,6 +1,6 @@
-"""Findings for failovers that Pacemaker's scheduler would not perform.
+"""Findings for failovers that Pacemaker's scheduler would not perform, or that food's daemons could not complete.
 
-The simulation decides whether a failover works. The settings that this module knows only select the remedy.
+The simulation decides what the scheduler would do. The settings that this module knows only select the remedy.
 """
 
 from __future__ import annotations
@@ -8,7 +8,9 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Sequence
 
+from food.conditions.catalog import Code
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+from food.foodctl.facts import causes
 from food.foodctl.facts.locations import hosts
 from food.foodctl.facts.model import Facts, FoodResource
 from food.foodctl.pacemaker.cib import Resource, is_true, score
@@ -18,6 +20,14 @@ from food.foodctl.pacemaker.commands import crm_resource
 EXPLAINING = frozenset(
     {"ban", "colocation", "disabled", "failed", "left-by-move", "maintenance", "no-fence-device", "not-promotable"}
     | {"preference", "standby"}
+)
+# The doctor reads these failover blockers from the CIB. The daemons' copy can outlast a remedy by 10 s.
+BLOCKERS_IN_CIB = (
+    Code.BLOCKED_BANNED,
+    Code.BLOCKED_UNMANAGED,
+    Code.BLOCKED_MAINTENANCE,
+    Code.BLOCKED_FENCING_DISABLED,
+    Code.BLOCKED_DRILL_FAILED,
 )
 # The clone's options that limit its instances, with the minimum that food needs.
 LIMITS = {"promoted-max": 1, "promoted-node-max": 1, "master-max": 1, "master-node-max": 1, "clone-node-max": 1}
@@ -41,6 +51,14 @@ def examine(facts: Facts, food: FoodResource, others: Sequence[Finding]) -> Iter
             yield Finding(DANGER, "one-member", text, "Add that node as a voting member", add)
         else:
             yield Finding(DANGER, "one-member", text, "Add that node as a voting member once there is a primary")
+    elif len(food.members) == 1 and food.primary:
+        others_in_corosync = (node for node in facts.nodes if node != food.primary)
+        for cause in causes.of_running_nodes(facts, food, others_in_corosync):
+            text = f"{food.primary} is the only member of {food.resource.id}, so there is no failover: {cause}"
+            add = shlex.join(["foodctl", "--id", food.resource.id, "member", "add", "NODE"])
+            yield Finding(DANGER, "one-member", text, "Once the node answers, add it as a voting member", add)
+    if not (facts.forecast and facts.forecast.outages[food.resource.id]):
+        yield from _reported_blockers(food)
     if facts.locations is None:
         text = (
             "crm_resource failed or timed out, or TMPDIR is not writable, so the location constraints were not checked"
@@ -57,6 +75,16 @@ def examine(facts: Facts, food: FoodResource, others: Sequence[Finding]) -> Iter
             show = shlex.join(["crm_simulate", "--live-check", "--run", "--show-scores", *event])
             remedies = [("Look for the cause in the scheduler's plan", show)]
         yield from (Finding(DANGER, "no-failover", text, *remedy) for remedy in remedies)
+
+
+def _reported_blockers(food: FoodResource) -> Iterator[Finding]:
+    """Yield a finding for the nodes whose loss the primary knows that food would not survive."""
+    blockers = {node: one for node, one in food.failover_blockers.items() if one.code not in BLOCKERS_IN_CIB}
+    for blocker in dict.fromkeys(blockers.values()):
+        nodes = " or ".join(node for node in blockers if blockers[node] == blocker)
+        text = f"losing {nodes} would stop the writes of {food.resource.id}: {blocker}"
+        status = shlex.join(["foodctl", "--id", food.resource.id, "status"])
+        yield Finding(DANGER, "no-failover", text, "To see all nodes", status)
 
 
 def _remedies(facts: Facts, food: FoodResource) -> Iterator[tuple[str, str]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from food.conditions.catalog import Code
 from food.foodctl.doctor.finding import DANGER, NOTE, Finding
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.locations import is_pair
@@ -11,7 +12,7 @@ from food.foodctl.facts.model import Facts, FoodResource
 
 PARAMETER = "fenced_leases"
 # The findings which say that fencing can report success while the node runs.
-UNVERIFIED_FENCING = ("node-left-running", "method-cycle", "missing-as-off")
+UNVERIFIED_FENCING = ("node-left-running", "method-cycle", "missing-as-off", "fence-device-lied", "watchdog-trusted")
 NO_EFFECT = f"{PARAMETER} has no effect, because {{name}} does not have exactly two members"
 
 
@@ -22,7 +23,12 @@ def examine(facts: Facts, food: FoodResource, fencing_findings: Iterable[Finding
     unset = facts.commands.parameters(food.resource, **{PARAMETER: ""}) if PARAMETER in food.resource.parameters else ""
     if not is_pair(facts, food):
         yield Finding(NOTE, "fenced-leases", NO_EFFECT.format(name=name), "Leases expire after their TTL")
-    elif causes := sorted({finding.name for finding in fencing_findings} & {*UNVERIFIED_FENCING}):
+        return
+    if older := ", ".join(node for node in food.versions if food.witness_offers and node not in food.witness_offers):
+        text = f"{PARAMETER} has no effect, because {older} runs a version of {name} that is older than 0.6.0"
+        yield Finding(NOTE, "fenced-leases", text, "Leases expire after their TTL until that node is upgraded")
+    reports = {str(condition.code) for _, condition in food.conditions if condition.code is Code.FALSE_FENCING_REPORT}
+    if causes := sorted({finding.name for finding in fencing_findings} & {*UNVERIFIED_FENCING} | reports):
         text = (
             f"{name} has {PARAMETER}, but fencing can report success while the node runs ({', '.join(causes)}), "
             "so a lock can have two holders"

@@ -39,7 +39,7 @@ def run_checks(facts: Facts, *, include_host: bool = False) -> list[Finding]:
         findings = [*outage.examine(facts, food), *findings]
         findings += [*own, *failover.examine(facts, food, general + own), *installation.examine(facts, food)]
         findings += [*outage.examine_conditions(facts, food), *failover_s.examine(facts, food)]
-        findings += [*drills.examine_losses(facts, food), *fenced_leases.examine(facts, food, general)]
+        findings += [*drills.examine_losses(facts, food), *fenced_leases.examine(facts, food, findings)]
     return sorted(dict.fromkeys(findings), key=lambda finding: LEVELS.index(finding.level))
 
 

@@ -1,5 +1,8 @@
 """Scripted tests of the witness's rules (protocol.md, T14 to T21)."""
 
+from copy import deepcopy
+from types import SimpleNamespace
+
 import pytest
 from simulator.scripted import paired
 from simulator.witness import witnessed_pair
@@ -11,7 +14,7 @@ from food.core.raft.log import pack_members, unpack_members
 from food.core.raft.messages import Fetch, FetchReply, Heartbeat
 from food.core.state.commands import ON_DEMAND_VERSION, WITNESS_VERSION
 from food.core.two_nodes.pair import FencingOutlook
-from food.core.two_nodes.witness import CALL_INTERVAL_MS, CALL_TIMEOUT_MS
+from food.core.two_nodes.witness import CALL_INTERVAL_MS, CALL_TIMEOUT_MS, UNCHANGED_READS_MAX
 from food.daemon.failover import failover_blockers
 from food.daemon.score_reason import explain
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, Record, WitnessReply, pack_record
@@ -468,3 +471,17 @@ def test_a_record_that_is_ahead_of_one_member_is_not_blamed():
     sim.run(1_000)
     assert sim.replica("n2").pair.witness_refusal().code is Code.WITNESS_REFUSES
     assert Code.WITNESS_RECORD_AHEAD not in codes(sim, "n1") | codes(sim, "n2")
+
+
+def test_a_backup_notices_that_it_reads_a_deepcopy_the_witness():
+    sim = witnessed_pair()
+    long_enough_ms = (UNCHANGED_READS_MAX + 2) * CALL_INTERVAL_MS
+    sim.run(long_enough_ms)
+    assert sim.replica("n2").witness.problem() is None
+    copy, original = deepcopy(sim.witnesses), sim.witnesses
+    sim.witnesses = SimpleNamespace(execute=lambda call: (copy if sim.calls[-1][0] == "n2" else original).execute(call))
+    sim.run(long_enough_ms)
+    assert Code.WITNESS_COPIED in codes(sim, "n2")
+    sim.witnesses = original
+    sim.run(NOTICE_MS)
+    assert sim.replica("n2").witness.problem() is None

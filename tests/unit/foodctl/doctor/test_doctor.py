@@ -112,6 +112,27 @@ def test_one_member_beside_a_learner_has_no_failover() -> None:
     assert not names(with_food(facts, members=["n1", "n2"], failover_s=30))
 
 
+@pytest.mark.parametrize(("operation", "is_found"), [("start", True), ("stop", False)])
+def test_one_member_beside_an_unreachable_instance_has_no_failover(operation, is_found) -> None:
+    state = (
+        '<node_state uname="n2" in_ccm="true" crmd="online"><lrm><lrm_resources><lrm_resource id="food">'
+        f'<lrm_rsc_op operation="{operation}" call-id="1" rc-code="0"/>'
+        "</lrm_resource></lrm_resources></lrm></node_state>"
+    )
+    facts = changed(TWO, "<status />", f"<status>{state}</status>")
+    facts = with_food(facts, members=["n1"], primary="n1", versions={"n1": VERSION})
+    assert ("danger one-member" in names(facts)) == is_found
+
+
+def test_fenced_leases_needs_true_fencing_and_two_new_nodes() -> None:
+    facts = with_food(case(TWO), members=["n1", "n2"], witness="ab", witness_offers={"n1": "ab", "n2": "ab"})
+    facts.foods[0].resource.parameters["fenced_leases"] = "/service/"
+    assert "fenced-leases" not in names(facts)
+    assert "note fenced-leases" in names(with_food(facts, witness_offers={"n1": ""}))
+    false_report = Code.FALSE_FENCING_REPORT(node="n2", restart="")
+    assert "danger fenced-leases" in names(with_food(facts, conditions=[("n1", false_report)]))
+
+
 def test_shared_with_the_role_root_is_a_warning_unless_a_restore_needs_it() -> None:
     facts = with_food(case(TWO), shared_is_root=True)
     assert names(facts) == "warning shared-is-root"

@@ -12,7 +12,8 @@ from food.guardian.reconciler import Reconciler
 from food.shared.wire.guardian_packets import ClusterStatus
 
 BAN = "cli-ban-food-clone-on-n2"
-IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban=BAN)
+IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban=BAN, running=["n2"])
+BOTH_RUN = {"running": ["n1", "n2"]}
 
 
 def printed(name: str) -> str:
@@ -39,8 +40,8 @@ def surveyed(output: str, node: str = "n2") -> ClusterStatus:
     ("name", "survey"),
     [
         ("banned", IDLE),
-        ("promoted", IDLE | {"promoted": True}),
-        ("maintenance", IDLE | {"promoted": True, "managed": False}),
+        ("promoted", IDLE | BOTH_RUN | {"promoted": True}),
+        ("maintenance", IDLE | BOTH_RUN | {"promoted": True, "managed": False}),
     ],
 )
 def test_recorded_output_is_parsed(name: str, survey: ClusterStatus) -> None:
@@ -60,7 +61,8 @@ def test_recorded_output_is_parsed(name: str, survey: ClusterStatus) -> None:
         ('node="n2"', 'node="n1"', {"ban": ""}),
         ('weight="-1000000"', 'weight="-5"', {"ban": ""}),
         ('id="food"', 'id="food:0"', {}),
-        ('"n2"', '"N2"', {}),
+        ('"n2"', '"N2"', {"running": ["N2"]}),
+        ('role="Unpromoted"', 'role="Unpromoted" pending="Starting"', {"busy": True, "running": []}),
     ],
 )
 def test_each_xml_attribute_affects_the_status(old: str, new: str, change: dict[str, object]) -> None:
@@ -83,7 +85,7 @@ def with_unclean_node(*events: tuple[str, str], status: int = 0) -> ClusterStatu
 
 
 def test_an_unclean_node_is_unfenced_only_if_the_history_ends_with_a_failed_fencing() -> None:
-    assert with_unclean_node(status=102) == IDLE | {"promoted": True, "busy": True}
+    assert with_unclean_node(status=102) == IDLE | BOTH_RUN | {"promoted": True, "busy": True}
     assert with_unclean_node(("n1", "failed"), ("N1", "pending"))["unfenced"] == {}
     assert with_unclean_node()["unfenced"] == with_unclean_node(("n1", "failed"), ("n1", "success"))["unfenced"] == {}
     assert "n1" in with_unclean_node(("n1", "success"), ("n1", "failed"))["unfenced"]

@@ -63,6 +63,13 @@ def test_a_daemon_that_hangs_for_good_is_killed_in_any_case(watchdog_ms, after_s
     assert bool(guardians.ran("get_stall_score")) == (watchdog_ms == 1500), "it asks only if the answer matters"
 
 
+def test_an_indispensable_daemon_is_spared_although_its_peer_has_a_score():
+    guardians = Guardians(2).run(BEGIN_S)
+    guardians.of["n1"].stalls.is_indispensable = True
+    guardians.stall(60.0, "n1")
+    assert killed_after(guardians.run(12.0)) == {"n1": EXTENDED_TIMEOUT_S}
+
+
 def test_daemons_need_not_wake_at_the_same_moment():
     guardians = Guardians(2).run(BEGIN_S)
     guardians.stall(4.0, "n1")
