@@ -94,7 +94,8 @@ class Daemon:
             )
         self._scrub_record = ScrubRecord(self._data_dir, self._logger.error)
         self._store = self._open_store(low_memory)
-        self._former_store = FormerStore(self._settings, bool(hello.get("had_store")), hello.get("orphaned_stores", {}))
+        had_store, orphaned_stores = bool(hello.get("had_store")), hello.get("orphaned_stores", {})
+        self._former_store = FormerStore(self._settings, had_store, orphaned_stores, self._store.recovered)
         address = self._settings.get("address") or self._addresses[self._node]
         run_dir = Path(self._settings["run_dir"])
         port = self._settings["port"]

@@ -13,8 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from food.conditions.catalog import Code
+from food.core.raft.local_metadata import LocalMetadata
+from food.core.raft.replica_state import Recovered
 from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.storage import watermark
 from food.daemon.storage.errors import StoreBroken, salvage_advice
 from food.daemon.storage.store import latest_quarantined
 from food.shared.unit_options import PATH as OPTIONS_PATH
@@ -24,22 +27,29 @@ AWAITING_OPERATOR = (Code.ALL_STORES_LOST, Code.ORPHANED_STORE)
 
 
 class FormerStore:
-    def __init__(self, settings: Mapping[str, Any], recorded: bool, orphaned_stores: Mapping[str, str]):
+    def __init__(
+        self, settings: Mapping[str, Any], recorded: bool, orphaned_stores: Mapping[str, str], current: Recovered
+    ):
         """Find out whether this node ever held a cluster's data, and if so build the commands to restore it.
 
-        The evidence is a quarantined store in the data directory, or `recorded`, which says that the guardian (the
-        daemon's supervisor) has recorded one. `orphaned_stores` has the data directory, or "", of each resource that
-        no longer exists. Call this once the current store is open.
+        The evidence is a quarantined store or another store's watermark in the data directory, or `recorded`, which
+        says that the guardian (the daemon's supervisor) has recorded one. `orphaned_stores` has the data directory, or
+        "", of each resource that no longer exists. `current` is the content of the store that is open.
 
-        Raises StoreBroken on a witness that has lost its store, because outdated records must never come back.
+        Raises StoreBroken on a witness that has lost its store or some saves, because outdated records must never come
+        back.
         """
-        quarantined = latest_quarantined(Path(settings["data_dir"]))
-        if quarantined and settings.get("is_witness"):
+        directory, store_id = Path(settings["data_dir"]), current.member.store
+        quarantined = latest_quarantined(directory)
+        has_vanished = bool(quarantined) or watermark.shows_vanished_store(directory, store_id)
+        has_lost_saves = LocalMetadata.from_rows(store_id, current.metadata_rows).lost_saves is not None
+        if (has_vanished or has_lost_saves) and settings.get("is_witness"):
+            cause = f"see {quarantined}/why" if quarantined else f"a file in {directory} was deleted or cut short"
             raise StoreBroken(
-                f"the witness has lost its records (see {quarantined}/why). Do not restore them: move the witness's"
+                f"the witness has lost its records ({cause}). Do not restore them: move the witness's"
                 " directory away, start it again, and give each cluster a new file (handbook/guides/third-machine.md)"
             )
-        self._had_own_store = recorded or bool(quarantined)
+        self._had_own_store = recorded or has_vanished
         had_any_store = self._had_own_store or orphaned_stores
         self.recovery_commands = recovery_commands(settings, quarantined) if had_any_store else ""
         self.orphan_commands = "" if self._had_own_store else orphan_commands(settings, orphaned_stores)

@@ -331,6 +331,8 @@ def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> Membe
     if not with_data:
         hint = f"run this on {names}, which has data" if names else DOCTOR_HINT
         raise Refused(f"`foodctl member survive` changed nothing, because no node that has data answers; {hint}")
+    if not confirmed and status.nodes[with_data[0]].why_code is Code.LOST_SAVES_ON_ONLY_COPY:
+        raise Refused(f"{names} would continue without the writes that its store has lost: add --yes to give them up")
     if not confirmed:
         has_witness = status.nodes[with_data[0]].witness
         alternative = f". {names} continues by itself if it reaches its witness and has all writes: see foodctl status"

@@ -28,6 +28,7 @@ from compatibility.released import (
 )
 from support.daemons import Cluster
 from support.marks import only_long
+from support.stores import lost_saves, reopen
 from support.waiting import eventually
 
 from food import Client, Refused, salvage
@@ -35,7 +36,6 @@ from food.client.retry import Requester
 from food.core.state.commands import LOG_VERSION
 from food.daemon.scrub.disk_scrubber import PASS
 from food.daemon.scrub.record import MEMORY, ScrubRecord
-from food.daemon.storage.errors import StoreCorrupt
 from food.daemon.storage.store import FORMATS_READ, Store, latest_quarantined
 from food.foodctl.backups import alarm
 from food.foodctl.backups import directory as backup_directory
@@ -352,13 +352,11 @@ def test_interrupted_repair_is_finished(tmp_path):
 
 
 @pytest.mark.quick
-def test_released_watermark_refuses_only_a_store_that_has_lost_saves(tmp_path):
+def test_released_watermark_marks_only_a_store_that_has_lost_saves(tmp_path):
     for name in ("whole", "older"):
         thaw(SAMPLES / "bfdafe9e/watermark", tmp_path / name)
-    Store(tmp_path / "whole", "n1").close()
     (tmp_path / "older/food.db-wal").unlink()
-    with pytest.raises(StoreCorrupt, match="lost its latest saves"):
-        Store(tmp_path / "older", "n1")
+    assert lost_saves(reopen(tmp_path / "older")) and not lost_saves(reopen(tmp_path / "whole"))
 
 
 @only_long

@@ -39,6 +39,7 @@ NOTICED_BY = {
     "a_save_is_two_transactions": 0,
     "the_write_ahead_log_is_quarantined_first": 0,
     "a_torn_tail_is_called_damage": 0,
+    "the_watermark_is_written_before_the_save": 0,
     "a_failed_save_is_ignored": 0,
     "data_that_was_not_synced_is_trusted": 2,
     "a_failed_sync_of_the_directory_is_ignored": 0,

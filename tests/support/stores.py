@@ -12,6 +12,7 @@ import pytest
 from support.commands import put
 from support.paths import ROOT
 
+from food.core.raft.local_metadata import LocalMetadata, LogEnd
 from food.core.raft.log import Log, pack_members
 from food.core.raft.messages import Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.raft.ready import Save
@@ -40,6 +41,11 @@ def entries_of(log: Log) -> list[Entry]:
 def reopen(directory: Path) -> Recovered:
     with closing(Store(directory, "n1")) as store:
         return store.recovered
+
+
+def lost_saves(found: Recovered) -> LogEnd | None:
+    """Return how far the log had reached if the store is marked as having lost saves, else None."""
+    return LocalMetadata.from_rows(found.member.store, found.metadata_rows).lost_saves
 
 
 def save_and_reopen(directory: Path, *saves: Save) -> Recovered:

@@ -11,7 +11,7 @@ checks.py            verifies the files of a running daemon, from another proces
 trial_start.py       the most thorough of those checks
 mending.py           opens a store whose damage is only in obsolete data
 rewrite.py           replaces a damaged database with one written from memory
-watermark.py         keeps a store that has lost saves from opening
+watermark.py         shows whether a store has lost saves
 salvage.py           reads a store offline, for `food salvage`
 damaged_salvage.py   the same for a damaged store
 __main__.py          identifies and compares stores, for the guardian

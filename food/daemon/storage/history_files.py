@@ -3,14 +3,17 @@
 The history is kept in files beside the database, so a failure here never harms the store. Whatever cannot be read
 or written is discarded, and watches get "compacted".
 
-    file     HEADER, then msgpack values, three at a time: a change, a jump or a mark
-    change   revision, key, the previous row as encoded by `Row`, or nil
-    jump     from, nil, to
-    mark     revision, nil, a signature and the checksum so far: the history is complete up to this revision
+    file       HEADER, then msgpack values, three at a time: a change, a jump, a watermark or a mark
+    change     revision, key, the previous row as encoded by `Row`, or nil
+    jump       from, nil, to
+    watermark  0, nil, a signature, the store's `Watermark` and the checksum so far; older versions skip it
+    mark       revision, nil, a signature and the checksum so far: the history is complete up to this revision
 
 A mark is durable before the state's tables advance to its revision. So startup finds one for the state's revision,
 unless an older version ran in between. Anything after that mark is truncated, because the log replay recreates it. Each
 file's header has the checksum of the whole previous file, so that a missing file is detected.
+
+A mark may be ahead of the database after a power loss. A watermark never is, because it describes only earlier saves.
 """
 
 from __future__ import annotations
@@ -32,12 +35,15 @@ import msgpack
 
 from food.core.state.machine import State
 from food.core.state.recent_changes import RevisionJump, SavedHistory, UnsavedHistory
+from food.daemon.storage.watermark import Watermark
 
 PREFIX = "changes-"
 MAGIC = b"food changes 1\n"
 # MAGIC, the store, whether it follows a file, that one's checksum, `since` of `SavedHistory`
 HEADER = struct.Struct(">15s32s?IQ")
 MARK = struct.Struct(">BQ3s8s")  # msgpack of a fixed size; the checksum follows
+WATERMARK = struct.Struct(">12s5Q")  # likewise
+WATERMARKS_TRIED_MAX = 4  # per file: only the last can be torn, but values can imitate the signature
 CHECKSUM = struct.Struct(">I")
 FILE_BYTES = 2 * 1024 * 1024  # a new file starts at this size; old changes are deleted a file at a time
 PART_CHANGES, PART_BYTES = 2_000, 1024 * 1024  # limits on the changes encoded at a time
@@ -84,6 +90,25 @@ class HistoryFiles:
 
     # --- Recovery at startup ---
 
+    def read_watermark(self) -> Watermark | None:
+        """Return the last intact watermark in the newest files, or None. Call this before `recover` truncates them."""
+        for path in self._paths_newest_first()[:2]:  # the newest may have been created just before a crash
+            data = self._read(path)
+            start = len(data)
+            for _ in range(WATERMARKS_TRIED_MAX):
+                if (start := data.rfind(self._watermark_signature, 0, start)) < 0:
+                    break
+                if _has_checksum_at(data, start + WATERMARK.size):
+                    return Watermark(*WATERMARK.unpack_from(data, start)[1:])
+        return None
+
+    @property
+    def _watermark_signature(self) -> bytes:
+        return b"\x00\xc0\xc4\x34" + self._store[:8]
+
+    def _paths_newest_first(self) -> list[Path]:
+        return sorted(self._directory.glob(f"{PREFIX}{'[0-9]' * 12}"), reverse=True)
+
     def recover(self, state: State, load: bool = True) -> None:
         """Load into `state` the contiguous watch history that leads up to its revision, and delete all other files.
 
@@ -93,7 +118,7 @@ class HistoryFiles:
         gc_was_enabled = gc.isenabled()
         gc.disable()  # it would scan the state repeatedly, and there are no cycles
         try:
-            paths = sorted(self._directory.glob(f"{PREFIX}{'[0-9]' * 12}"), reverse=True)
+            paths = self._paths_newest_first()
             self._last_file_number = int(paths[0].name.removeprefix(PREFIX)) if paths else 0
             if load:
                 state.recent.restore(self._recover_newest_first(paths, state.revision), state.rows, state.compacted)
@@ -125,7 +150,7 @@ class HistoryFiles:
                 if mark_start < 0:
                     continue
                 mark_end = mark_start + len(mark)
-                if data[mark_end : mark_end + CHECKSUM.size] != CHECKSUM.pack(crc32(memoryview(data)[:mark_end])):
+                if not _has_checksum_at(data, mark_end):
                     self.unlogged_warning = f"{path} is damaged"
                     return
                 data = data[: mark_end + CHECKSUM.size]
@@ -159,8 +184,8 @@ class HistoryFiles:
 
     # --- Saving ---
 
-    def save(self, unsaved: UnsavedHistory, bytes_max: int) -> None:
-        """Append new watch history durably, or discard all history files if that fails.
+    def save(self, unsaved: UnsavedHistory, bytes_max: int, watermark: Watermark | None = None) -> None:
+        """Append new watch history and the store's watermark durably, or discard all history files if that fails.
 
         This also schedules the oldest files for deletion once they are obsolete, or the files exceed `bytes_max` by
         more than some slack. That limit is needed because the files' end markers do not count toward the history's
@@ -177,7 +202,7 @@ class HistoryFiles:
         has_changes = unsaved.changes or not self._ends_with_mark or unsaved.revision != self._last_revision
         if not self._paused and has_changes:
             try:
-                self._append(unsaved)
+                self._append(unsaved, watermark)
                 self._failing = False
             except (OSError, MemoryError) as error:
                 if not self._failing:
@@ -189,7 +214,7 @@ class HistoryFiles:
         last_changed = unsaved.changes[-1][0] if unsaved.changes else 0
         self._last_revision = max(self._last_revision, last_changed, unsaved.revision or 0)
 
-    def _append(self, unsaved: UnsavedHistory) -> None:
+    def _append(self, unsaved: UnsavedHistory, watermark: Watermark | None) -> None:
         with contextlib.ExitStack() as opened:
             descriptor = -1
             for data, revision in _parts(unsaved):
@@ -200,9 +225,10 @@ class HistoryFiles:
                 self._write(descriptor, data)
                 self._last_revision = max(self._last_revision, revision)
             self._ends_with_mark = unsaved.revision is not None
+            if watermark:
+                self._write_with_checksum(descriptor, WATERMARK.pack(self._watermark_signature, *watermark))
             if unsaved.revision is not None:
-                mark = self._pack_mark(unsaved.revision)
-                self._write(descriptor, mark + CHECKSUM.pack(crc32(mark, self._checksum)))
+                self._write_with_checksum(descriptor, self._pack_mark(unsaved.revision))
 
     def _start_file(self, opened: contextlib.ExitStack) -> int:
         self._last_file_number += 1
@@ -214,6 +240,9 @@ class HistoryFiles:
         self._checksum = 0
         self._write(descriptor, header)
         return descriptor
+
+    def _write_with_checksum(self, descriptor: int, data: bytes) -> None:
+        self._write(descriptor, data + CHECKSUM.pack(crc32(data, self._checksum)))
 
     def _write(self, descriptor: int, data: bytes | memoryview) -> None:
         self._checksum = self._files[-1].checksum = crc32(data, self._checksum)
@@ -251,6 +280,11 @@ class HistoryFiles:
     def _discard_all(self) -> None:
         self._obsolete.extend(file.path for file in self._files)
         self._files.clear()
+
+
+def _has_checksum_at(data: bytes, offset: int) -> bool:
+    """Return whether a file's content has the checksum of all earlier bytes at `offset`."""
+    return data[offset : offset + CHECKSUM.size] == CHECKSUM.pack(crc32(memoryview(data)[:offset]))
 
 
 def _open_to_sync(opened: contextlib.ExitStack, path: Path, flags: int) -> int:

@@ -12,6 +12,9 @@ from collections.abc import Iterator, MutableMapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
+import msgpack
+
+from food.core.raft.local_metadata import LocalMetadata, LogEnd
 from food.core.raft.log import unpack_members, unpack_version
 from food.core.raft.messages import COMMAND, MEMBERS, VERSION, Entry, Epoch, MemberList, Position
 from food.core.raft.replica_state import LOST_REVISIONS, LogTooNew
@@ -20,11 +23,10 @@ from food.core.state.commands import LOG_VERSION
 from food.core.state.leases import count_leased_keys
 from food.core.state.machine import State
 from food.core.state.rows import Row, StateBuilder
-from food.daemon.storage import watermark
-from food.daemon.storage.database import FILES, Database, check_not_emptied
+from food.daemon.storage.database import FILES, Database, check_not_emptied, checksum
 from food.daemon.storage.errors import StoreBroken, classify
 from food.daemon.storage.segments import Segments, StateRow
-from food.daemon.storage.store import FORMAT, FORMATS_READ, Store
+from food.daemon.storage.store import FORMAT, FORMATS_READ, METADATA_PREFIX, Store
 
 
 class ScratchFailed(Exception):
@@ -234,14 +236,24 @@ class Salvage(Store):
         return last
 
     def _check_log_end(self) -> None:
-        """Raise ValueError if the log had gone further when the daemon found damage."""
-        if not watermark.files(self.path.parent):
-            return
-        saved = watermark.read(self.path.parent, self._get_meta("store"))
-        if saved and (self.last.epoch.number, self.last.index) < (saved.last_epoch, saved.last_index):
-            raise ValueError(
-                f"the writes after log entry {self.last.index}, up to entry {saved.last_index}, are missing"
-            )
+        """Raise ValueError if the log had once gone further, according to the watermark or to an earlier start."""
+        store_id = self._get_meta("store")
+        lost = self._recorded_loss(store_id)
+        saved = self._read_watermark(store_id)
+        # Under a later promise, another primary's log may have replaced the entries that the watermark counts.
+        if not lost and saved and self._get_meta("promise")[0] <= saved.promised_epoch:
+            lost = saved.log_end
+        if lost and not lost.is_reached_by(self.last):
+            raise ValueError(f"the writes after log entry {self.last.index}, up to entry {lost.log_index}, are missing")
+
+    def _recorded_loss(self, store_id: str) -> LogEnd | None:
+        """Return how far the log had reached if a start has marked the store as having lost saves, else None."""
+        rows = {}
+        with contextlib.suppress(sqlite3.DatabaseError):  # other checks report a damaged table
+            for name, value, stored_sum in self._db.execute("SELECT name, value, sum FROM meta"):
+                if str(name).startswith(METADATA_PREFIX) and stored_sum == checksum(name, value):
+                    rows[name.removeprefix(METADATA_PREFIX)] = tuple(msgpack.unpackb(value))
+        return LocalMetadata.from_rows(store_id, rows).lost_saves
 
     def _apply(self, entry: Entry) -> None:
         """Apply one log entry to the salvaged state as a running node would, unless the state already includes it."""

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from food.core.memory_budget import LARGE, MemoryBudget
+from food.core.raft.local_metadata import LocalMetadata, MetadataRows
 from food.core.raft.log import Log, pack_members, unpack_members, unpack_version
 from food.core.raft.messages import MEMBERS, NO_EPOCH, START, VERSION, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.raft.promotions import Promotion
@@ -46,6 +47,7 @@ from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, desc
 from food.daemon.storage.history_files import HistoryFiles
 from food.daemon.storage.segments import Segments
 from food.daemon.storage.staging import SEGMENTS, SESSIONS, Staging
+from food.daemon.storage.watermark import Watermark, WatermarkFile
 from food.shared.files.durable import sync_path
 from food.shared.host.blake2b_check import blake2b_error
 
@@ -131,9 +133,11 @@ class Store:
         self._finish_replacement()
         self.recovered = self._open(node)
         self.flushed_index = self.recovered.state.applied  # the state's tables reflect the log up to here
-        self._id, self._saved = self.recovered.member.store, watermark.Watermark.of(self.recovered)
+        store_id = self.recovered.member.store
+        saved = Watermark.of(self.recovered).after(Save(commit=self.recovered.commit), store_id)
+        self._watermark = WatermarkFile(self.path, store_id, saved)
         self._discard_repair_files()  # only now that this process holds the lock
-        self.history = HistoryFiles(directory, self.recovered.member.store)
+        self.history = HistoryFiles(directory, store_id)
         self.recovered.state.recent.resize(self.budget.history)
         # An import has no history. Files from before it may have outlived a snapshot, and would not fit its rows.
         self.history.recover(self.recovered.state, load=not low_memory and not self.recovered.state.imported.is_partial)
@@ -143,7 +147,6 @@ class Store:
     # --- Opening ---
 
     def _discard_repair_files(self) -> None:
-        watermark.remove(self.path.parent, self._id)
         shutil.rmtree(self.path.with_name(REWRITE_DIRECTORY), ignore_errors=True)
         with contextlib.suppress(OSError):
             self.path.with_name(REWRITTEN_FILE).unlink()
@@ -179,10 +182,13 @@ class Store:
             self._db.open()
             self._db.execute("BEGIN EXCLUSIVE")
             recovered = self._load(node)
-            self._check_watermark(recovered)
+            if saved := self._watermark_above(recovered):
+                recovered = self._record_lost_saves(recovered, saved)
             self._db.execute("COMMIT")
             # SQLite syncs the directory for a new write-ahead log, but ignores a failure.
             sync_path(self.path.parent)
+            if saved:  # this process replaces the evidence, so the record must not depend on the write-ahead log
+                self._db.checkpoint()
             self._db.record_file_identities()
             return recovered
         except StoreBroken:  # raising it from itself would make a reference cycle, which keeps the callers' frames
@@ -217,14 +223,32 @@ class Store:
         self._put_meta("format", self._format)  # only known after the memberships were read
         return recovered
 
-    def _check_watermark(self, recovered: Recovered) -> None:
-        """Raise ValueError if the store lacks something that it had saved when an earlier process found damage."""
-        found = watermark.Watermark.of(recovered)._replace(starts=recovered.starts - 1)  # without this start
-        if (saved := watermark.read(self.path.parent, recovered.member.store)) and found < saved:
-            raise ValueError(
-                "it has lost its latest saves, as happens if food.db-wal is deleted or truncated: its log ends at entry"
-                f" {found.last_index}, and had reached entry {saved.last_index}"
-            )
+    def _watermark_above(self, recovered: Recovered) -> Watermark | None:
+        """Return the store's watermark if it proves that the database has lost saves, else None."""
+        found = Watermark.of(recovered)._replace(starts=recovered.starts - 1)  # without this start
+        saved = self._read_watermark(recovered.member.store)
+        return saved if saved and saved > found else None
+
+    def _read_watermark(self, store_id: str) -> Watermark | None:
+        directory = self.path.parent
+        evidence = watermark.read(directory, store_id), HistoryFiles(directory, store_id).read_watermark()
+        return max(filter(None, evidence), default=None)
+
+    def _record_lost_saves(self, recovered: Recovered, saved: Watermark) -> Recovered:
+        """Mark the store as incomplete in the current transaction, and return its new content (protocol.md, M11)."""
+        member = recovered.member
+        if recovered.log.members is None:
+            # Nothing is left to keep. With a new ID it is a learner, and the former watermark prevents a bootstrap.
+            WatermarkFile(self.path, member.store, saved).sync()
+            self._put_meta("store", store_id := uuid.uuid4().hex)
+            return recovered._replace(member=Member(member.node, store_id))
+        former = LocalMetadata.from_rows(member.store, recovered.metadata_rows)
+        log_end = max(saved.log_end, former.lost_saves or saved.log_end)
+        metadata = former._replace(lost_saves=log_end, last_lost_start=saved.starts)
+        rows = metadata.rows_changed_since(former, member.store)
+        self._put_metadata_rows(rows)
+        self._put_meta("starts", saved.starts + 1)  # peers tell the processes of a store apart by this number
+        return recovered._replace(starts=saved.starts + 1, metadata_rows=recovered.metadata_rows | rows)
 
     def _create(self) -> None:
         self._create_tables()
@@ -379,7 +403,7 @@ class Store:
         """
         started_s = time.monotonic()
         if save.history:
-            self.history.save(save.history, self.budget.history)
+            self.history.save(save.history, self.budget.history, self._watermark.saved)
             self._db.feed_watchdog()
         try:
             if self.history.unlogged_warning:  # a moved directory's state must not pass its history's last mark
@@ -391,7 +415,7 @@ class Store:
             raise self._db.fatal_error("saving", error) from error
         except ValueError as error:
             raise classify(self.path, error) from error
-        self._saved = self._saved.after(save, self._id)
+        self._watermark.on_saved(save, self._db.checkpoints)
         self._db.uncheckpointed_bytes += SAVE_BYTES_MIN
         self.save_latency.observe(time.monotonic() - started_s)
 
@@ -407,8 +431,7 @@ class Store:
             self._append(row, save.commit)
         if save.promise:
             self._put_meta("promise", save.promise)
-        for key, value in save.metadata_rows.items():
-            self._put_meta(METADATA_PREFIX + key, value)
+        self._put_metadata_rows(save.metadata_rows)
         if save.promotions:
             self._put_meta(PROMOTION_HISTORY, save.promotions)
         if changes := save.changes:
@@ -475,6 +498,10 @@ class Store:
         self._put_meta("base", [position, pack_members(members)])
         self._base_index = position.index
 
+    def _put_metadata_rows(self, rows: MetadataRows) -> None:
+        for key, value in rows.items():
+            self._put_meta(METADATA_PREFIX + key, value)
+
     def _get_meta(self, name: str) -> Any:
         row = self._db.execute("SELECT value, sum FROM meta WHERE name = ?", name).fetchone()
         if row is None:
@@ -490,10 +517,11 @@ class Store:
     # --- Between saves ---
 
     def checkpoint_if_due(self) -> None:
-        """Checkpoint the write-ahead log if it is due, and delete one obsolete history file. Raises StoreBroken.
+        """Update the watermark and checkpoint the write-ahead log if they are due; delete an obsolete history file.
 
-        Call this after a loop iteration's saves, when nothing is waiting for the disk.
+        Call this after a loop iteration's saves, when nothing is waiting for the disk. Raises StoreBroken.
         """
+        self._watermark.rename_if_due()
         self._db.checkpoint_if_due()
         self.history.delete_one_obsolete_file()
 
@@ -562,8 +590,8 @@ class Store:
         return self._staging.is_receiving
 
     def write_watermark(self) -> None:
-        """Keep the next start from opening this store if it lacks anything that has been saved. Raises OSError."""
-        watermark.write(self.path.parent, self._id, self._saved)
+        """Make sure that the next start notices the loss of anything that has been saved so far. Raises OSError."""
+        self._watermark.sync()
 
     def replace_database(self, rewritten: Store) -> None:
         """Delete this store's damaged database, and continue with that of `rewritten`, which must be closed.

@@ -1,24 +1,30 @@
-"""Tells the next start how much a damaged store had saved, because a lost write-ahead log leaves a valid, older store.
+"""Records outside the database how much a store has saved, because a lost write-ahead log leaves a valid, older store.
 
-Invariant: once the daemon has found damage on the disk, the store does not open with less than it had saved by then.
+Invariant: a watermark is written only after the saves that it describes are durable, and a store's watermark only
+rises. So a store that is below its watermark has lost saves, whichever of the watermarks a power loss has kept.
 
-The watermark is the name of an empty file beside the database. Creating that is atomic, and needs no free block. Older
-versions ignore the file.
+It is kept in two places, and neither adds a sync to a write:
+
+- In the name of an empty file beside the database. Renaming that is atomic, and needs no free block. The name outlasts
+  a crash of the process, but a power loss may bring back an earlier one.
+- In the history files, which are synced about once a second while keys change (history_files.py).
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
+import time
 from pathlib import Path
 from typing import NamedTuple
 
-from food.core.raft.local_metadata import LocalMetadata, MetadataRows
-from food.core.raft.messages import Epoch, Position
+from food.core.raft.local_metadata import LocalMetadata, LogEnd
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import Recovered
 from food.shared.files.durable import sync_path
 
 PREFIX = "food.db-saved-"  # the recovery steps move food.db*, and so keep the file with its store
+RENAME_INTERVAL_S = 0.2
 
 
 class Watermark(NamedTuple):
@@ -32,26 +38,82 @@ class Watermark(NamedTuple):
 
     @classmethod
     def of(cls, store: Recovered) -> Watermark:
-        return cls(store.starts, 0, 0, 0, 0)._with(
-            store.member.store, store.promise, store.metadata_rows, store.log.last
-        )
+        renounced = LocalMetadata.from_rows(store.member.store, store.metadata_rows).renounced
+        last = store.log.last
+        return cls(store.starts, store.promise.number, renounced.number, last.epoch.number, last.index)
 
     def after(self, save: Save, store_id: str) -> Watermark:
         """Return the watermark of the store once it has committed `save`."""
-        last = save.snapshot.at if save.snapshot else None
-        if save.entries:
-            last = Position(save.entries[-1].epoch, save.entries[-1].index)
-        return self._with(store_id, save.promise, save.metadata_rows, last)
+        starts, promised_epoch, renounced, last_epoch, last_index = self
+        if save.promise:
+            promised_epoch = save.promise.number
+        if save.metadata_rows:
+            renounced = max(renounced, LocalMetadata.from_rows(store_id, save.metadata_rows).renounced.number)
+        if last := save.entries[-1] if save.entries else save.snapshot and save.snapshot.at:
+            last_epoch, last_index = last.epoch.number, last.index
+        if last_epoch != promised_epoch:
+            # Until the log has an entry of the promised epoch, a shorter one may replace it, except for what is
+            # committed. Its end would then look like a loss.
+            last_epoch, last_index = 0, save.commit
+        return Watermark(starts, promised_epoch, renounced, last_epoch, last_index)
 
-    def _with(self, store_id: str, promise: Epoch | None, rows: MetadataRows, last: Position | None) -> Watermark:
-        renounced = LocalMetadata.from_rows(store_id, rows).renounced.number if rows else 0
-        return Watermark(
-            self.starts,
-            promise.number if promise else self.promised_epoch,
-            renounced or self.renounced,
-            last.epoch.number if last else self.last_epoch,
-            last.index if last else self.last_index,
-        )
+    @property
+    def log_end(self) -> LogEnd:
+        return LogEnd(self.last_epoch, self.last_index)
+
+
+class WatermarkFile:
+    """Keeps the name of an open store's watermark file close behind its saves."""
+
+    def __init__(self, database: Path, store_id: str, saved: Watermark):
+        self.saved = saved  # what the store has durably saved
+        self._database, self._store_id = database, store_id
+        self._named = saved  # as of the last attempt to rename the file
+        self._path: Path | None = None  # None until this process has named the file
+        self._renamed_s = 0.0
+        self._checkpoints = 0  # how many the database had made before the last save that counted
+
+    def on_saved(self, save: Save, checkpoints: int) -> None:
+        """Note a durable save, and rename the file if that is due. `checkpoints` counts those of the database."""
+        former, self.saved = self.saved, self.saved.after(save, self._store_id)
+        if self.saved == former and self._path:
+            return
+        # After the first save since a checkpoint, the loss of the whole write-ahead log is evident at any moment.
+        is_urgent = not self._path or checkpoints != self._checkpoints or self.saved[:3] != former[:3]
+        self._checkpoints = checkpoints
+        if is_urgent:
+            self._try_to_rename()
+        else:
+            self.rename_if_due()
+
+    def rename_if_due(self) -> None:
+        if self.saved != self._named and time.monotonic() - self._renamed_s >= RENAME_INTERVAL_S:
+            self._try_to_rename()
+
+    def sync(self) -> None:
+        """Make the current watermark durable. Raises OSError."""
+        self._rename()
+        sync_path(self._database.parent)
+
+    def _try_to_rename(self) -> None:
+        with contextlib.suppress(OSError):  # the former name is still true, and the next save tries again
+            self._rename()
+
+    def _rename(self) -> None:
+        self._named, self._renamed_s = self.saved, time.monotonic()
+        path = self._database.with_name("-".join([PREFIX + self._store_id, *map(str, self.saved)]))
+        if self._path:
+            with contextlib.suppress(FileNotFoundError):
+                self._path = self._path.rename(path)
+                return
+        self._database.stat()  # leave no file in the mount point of a disk that is gone
+        if former := files(path.parent, self._store_id):
+            former.pop().rename(path)
+        else:
+            os.close(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600))
+        self._path = path
+        for other in {*former} - {path}:
+            other.unlink()
 
 
 def files(directory: Path, store_id: str = "") -> list[Path]:
@@ -59,23 +121,20 @@ def files(directory: Path, store_id: str = "") -> list[Path]:
     return [path for path in directory.glob(f"{PREFIX}*") if path.name.startswith(PREFIX + store_id)]
 
 
-def write(directory: Path, store_id: str, watermark: Watermark) -> None:
-    """Create a durable watermark file. Raises OSError."""
-    (directory / "-".join([PREFIX + store_id, *map(str, watermark)])).touch(0o600)
-    sync_path(directory)
-
-
 def read(directory: Path, store_id: str) -> Watermark | None:
-    """Return the highest watermark of the store with this ID, or None if it has none."""
+    """Return the highest watermark among the files of the store with this ID, or None if it has none."""
+    return max((watermark for owner, watermark in _read_all(directory) if owner == store_id), default=None)
+
+
+def shows_vanished_store(directory: Path, store_id: str) -> bool:
+    """Return whether the directory once held a store with a log, other than the one with this ID."""
+    return any(owner != store_id and watermark.last_index for owner, watermark in _read_all(directory))
+
+
+def _read_all(directory: Path) -> list[tuple[str, Watermark]]:
     found = []
-    for path in files(directory, store_id):
+    for path in files(directory):
+        store_id, *numbers = path.name.removeprefix(PREFIX).split("-")
         with contextlib.suppress(ValueError, TypeError):  # food has not made that file
-            found.append(Watermark(*map(int, path.name.removeprefix(f"{PREFIX}{store_id}-").split("-"))))
-    return max(found, default=None)
-
-
-def remove(directory: Path, store_id: str) -> None:
-    """Delete the watermark files of a store that is whole again. One that remains does no harm."""
-    with contextlib.suppress(OSError):
-        for path in files(directory, store_id):
-            path.unlink()
+            found.append((store_id, Watermark(*map(int, numbers))))
+    return found

@@ -6,7 +6,7 @@ store on them. The invariants are:
 - Nothing is lost once its save has returned.
 - Nothing is present unless a save had started to write it.
 - Transactions are atomic.
-- A store is reported as corrupt only if synced bytes are wrong.
+- A store is reported as corrupt, or as having lost saves, only if synced bytes are wrong.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from faults.disk.recorded_disk import PAGE_BYTES, SURVIVORS, RecordedDisk, Tree,
 from faults.disk.shim import ALL, CHANGING, FAILING, FULL, NO_FAULT, READ, SHORT, WRITE, Call, Shim, read
 from faults.disk.workload import BLANK, NODE, SAVE_BEGAN, SAVE_RETURNED, Contents, Run, recovered_contents, run
 
+from food.core.raft.local_metadata import LocalMetadata
 from food.daemon.storage.errors import StoreCorrupt
 from food.daemon.storage.store import Store
 
@@ -307,7 +308,7 @@ class DiskCheck:
     def _start(self, tree: Tree) -> Contents:
         """Open a store on this disk image and return its contents.
 
-        Raise StoreCorrupt for corruption, and Violation for any other failure.
+        Raise StoreCorrupt for corruption or lost saves, and Violation for any other failure.
         """
         if (key := image_hash(tree)) not in self._opened:
             if len(self._opened) >= OPENED_MAX:
@@ -327,6 +328,8 @@ class DiskCheck:
         except Exception as error:
             raise Violation(f"a start failed: {type(error).__name__}: {error}") from error
         store.close()
+        if LocalMetadata.from_rows(store.recovered.member.store, store.recovered.metadata_rows).lost_saves:
+            raise StoreCorrupt("the store is below its watermark")
         return recovered_contents(store.recovered)
 
     def _match(self, found: Contents, allowed: list[Contents], what: str) -> Contents:

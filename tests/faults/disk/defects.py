@@ -45,6 +45,11 @@ def _save_in_two(store: Store, save: Save) -> None:
     _save(store, save)
 
 
+def _save_after_watermark(store: Store, save: Save) -> None:
+    store._watermark.on_saved(save, store._db.checkpoints)
+    _save(store, save)
+
+
 def _checkpoint_without_sync(db: Database) -> None:
     """Checkpoint without syncing, and restart the write-ahead log so that its frames are lost."""
     db.execute("PRAGMA synchronous=OFF")
@@ -77,6 +82,7 @@ DEFECTS: dict[str, tuple[str, Patches]] = {
     "a_save_is_two_transactions": ("power_losses", {(Store, "save"): _save_in_two}),
     "the_write_ahead_log_is_quarantined_first": ("set_aside", {(store, "FILES"): tuple(reversed(FILES))}),
     "a_torn_tail_is_called_damage": ("power_losses", {(sqlite_wal, "find_damage"): _every_bad_frame_is_damage}),
+    "the_watermark_is_written_before_the_save": ("power_losses", {(Store, "save"): _save_after_watermark}),
     "a_failed_save_is_ignored": ("one_fault_per_call", {(Store, "save"): _save_ignoring_errors}),
     "data_that_was_not_synced_is_trusted": ("one_fault_per_call", {(sqlite_wal, "rewrite"): _nothing}),
     "a_failed_sync_of_the_directory_is_ignored": ("one_fault_per_call", {(store, "sync_path"): _nothing}),

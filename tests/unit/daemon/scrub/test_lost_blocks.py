@@ -10,7 +10,9 @@ import pytest
 from faults.single_node import fill, mounted
 from support.marks import only_long
 from support.scrubbed_node import ScrubbedNode
+from support.stores import lost_saves
 
+from food.core.raft.ready import Save
 from food.daemon.scrub import scrubber
 from food.daemon.scrub.scrubber import MustRestart
 from food.daemon.storage import rewrite
@@ -124,7 +126,7 @@ def fail_to_repair(node, monkeypatch, then):
         if (fault, then) != ("deleted", "stopped")  # the stop's checkpoint still reads the deleted file
     ],
 )
-def test_a_store_that_lost_writes_and_was_not_repaired_does_not_open(tmp_path, monkeypatch, fault, then):
+def test_a_store_that_lost_writes_and_was_not_repaired_is_not_taken_as_complete(tmp_path, monkeypatch, fault, then):
     running, killed = tmp_path / "running", tmp_path / "killed"
     running.mkdir()
     with filled(running) as node:
@@ -132,8 +134,9 @@ def test_a_store_that_lost_writes_and_was_not_repaired_does_not_open(tmp_path, m
         fail_to_repair(node, monkeypatch, then)
         shutil.copytree(running, killed)
     for opening in (Store, MendedStore, Store):
-        with pytest.raises(StoreCorrupt):
-            opening(killed, "n1")
+        with contextlib.suppress(StoreCorrupt), contextlib.closing(opening(killed, "n1")) as store:
+            assert lost_saves(store.recovered)
+            store.save(Save(commit=store.recovered.commit))  # this replaces the watermark
     set_aside = quarantine(killed, "why", "now")
     assert not [*killed.glob("food.db*")]
     with contextlib.closing(DiskRows(tmp_path / "refused")) as rows, pytest.raises(StoreCorrupt):
@@ -147,7 +150,7 @@ def test_a_store_that_lost_nothing_opens_after_a_failed_repair(tmp_path, monkeyp
         (tmp_path / "food.db-wal").unlink()  # SQLite still has it open, and checkpoints it when it closes
         fail_to_repair(node, monkeypatch, "idle")
     with ScrubbedNode(tmp_path) as node:
-        assert node.values == VALUES and {path.name for path in tmp_path.glob("food.db*")} == {"food.db", "food.db-wal"}
+        assert node.values == VALUES and not node.local.metadata.lost_saves
 
 
 @only_long

@@ -33,6 +33,7 @@ from food.core.raft.promotions import Promotion
 from food.core.raft.ready import Save
 from food.core.state.machine import State
 from food.daemon.net.wire import pack_runs
+from food.daemon.storage import watermark
 from food.daemon.storage.database import checksum
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.store import ROW_ENTRIES_MAX, Store, quarantine
@@ -297,7 +298,8 @@ def test_a_quarantined_store_is_whole_and_the_next_one_is_new(tmp_path: Path) ->
     killed_after(tmp_path, 5)
     (tmp_path / "food.db-journal").write_bytes(b"hot")
     target = quarantine(tmp_path, "this store was copied", "20300101-000000")
-    assert sorted(path.name for path in target.iterdir()) == ["food.db", "food.db-journal", "food.db-wal", "why"]
+    (saved,) = watermark.files(target)
+    assert {path.name for path in target.iterdir()} == {"food.db", "food.db-journal", "food.db-wal", saved.name, "why"}
     assert (target / "why").read_text() == "this store was copied\n"
     (target / "food.db-journal").unlink()
     old, new = reopen(target), reopen(tmp_path)
