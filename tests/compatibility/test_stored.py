@@ -359,6 +359,18 @@ def test_released_watermark_marks_only_a_store_that_has_lost_saves(tmp_path):
     assert lost_saves(reopen(tmp_path / "older")) and not lost_saves(reopen(tmp_path / "whole"))
 
 
+@pytest.mark.quick
+def test_watermark_in_the_history_and_mark_of_lost_saves_are_read(tmp_path):
+    for name, sample in (("whole", "whole"), ("older", "whole"), ("marked", "marked")):
+        thaw(SAMPLES / "8f5d6b46" / sample, tmp_path / name)
+    for path in (tmp_path / "older").glob("food.db-*"):
+        path.unlink()
+    whole = reopen(tmp_path / "whole")
+    assert not lost_saves(whole) and whole.state.recent.since < whole.state.revision
+    log_end = whole.log.last.epoch.number, whole.log.last.index
+    assert lost_saves(reopen(tmp_path / "older")) == lost_saves(reopen(tmp_path / "marked")) == log_end
+
+
 @only_long
 def test_rescued_store_is_salvaged_and_restored(tmp_path, capsys):
     thaw(SEVENTH / "rescue/rescued-1", rescued := tmp_path / "rescued-1")

@@ -747,6 +747,20 @@ def watermark(sample):
         compress_store(node.store.path.parent, sample / "watermark")
 
 
+def lost_saves(sample):
+    """Write a store whose history has a watermark beyond its database file, and that store after it has lost saves."""
+    from food.daemon.storage.store import Store
+
+    with scrubbed_node() as node, tempfile.TemporaryDirectory(prefix="food-") as name:
+        node.write("put", b"last", b"write")
+        node.iterate(1_000)
+        compress_store(node.store.path.parent, sample / "whole")
+        for path in (node.store.path, *node.store.path.parent.glob("changes-*")):
+            Path(name, path.name).write_bytes(path.read_bytes())
+        Store(Path(name), "n1").close()
+        compress_store(Path(name), sample / "marked")
+
+
 def scrub_record(sample):
     """Write two findings, a check that ended a minute earlier, and the position of the next check."""
     from food.daemon.scrub.record import DISK, MEMORY, ScrubRecord
