@@ -169,6 +169,8 @@ class Code(Enum):
     ISOLATED = Entry(Kind.ROLE, WARNING, "isolated: no answer from {nodes}",
         "start food there, or check the network and the firewall",
         doc="The node reaches no majority of the members. food does not run on a node in `standby`.")
+    PEERS_NOT_VOTING = Entry(Kind.ROLE, WARNING, "isolated: {nodes} answers, but does not vote",
+        "see foodctl status", doc="That node's own condition says why.")
     STORE_MISSING = Entry(Kind.ROLE, WARNING,
         "isolated: the old data directory of {nodes} is missing, and may hold newer writes",
         "put the old data directory back there",

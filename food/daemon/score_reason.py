@@ -89,9 +89,11 @@ def _explain_isolated_backup(inputs: ScoreInputs, members: MemberList) -> Condit
     silent = _nodes_to_start(inputs, members)
     if not silent:  # the store that is missing is one that this list removes
         return Code.REMOVAL_PENDING(number=members.number)
+    if inputs.not_voting.issuperset(silent):
+        return Code.PEERS_NOT_VOTING(nodes=", ".join(silent))
     if len(members.members) == 2:
         return _explain_lost_pairing(inputs, members) or Code.PEER_NOT_SEEN(node=silent[0])
-    return Code.ISOLATED(nodes=", ".join(silent))
+    return Code.ISOLATED(nodes=", ".join(node for node in silent if node not in inputs.not_voting))
 
 
 def _explain_non_voter(inputs: ScoreInputs, members: MemberList) -> Condition:

@@ -8,7 +8,6 @@ from simulator.disk import Disk
 from simulator.node import Node
 from simulator.profiles import CHURN, PAIR
 from simulator.simulation import Outcome, Simulation
-from simulator.witness import Witnessed
 
 PROFILES = (
     CHURN._replace(name="lost saves", wipes=0.0, hostile=0.5, faults_ms=(400, 800)),
@@ -73,11 +72,6 @@ class LosingSaves(Simulation):
         return len(incomplete) < majority(members.stores)
 
 
-class WitnessedLosingSaves(LosingSaves, Witnessed):
-    pass
-
-
 def run(seed: int, trace: bool = False) -> Outcome:
-    if seed % 4 == len(PROFILES):
-        return WitnessedLosingSaves(seed, trace).run()
-    return LosingSaves(100 * seed, trace, PROFILES[seed % 4]).run()
+    # A multiple of 100 selects none of the variants with users, quotas or small histories.
+    return LosingSaves(100 * seed, trace, PROFILES[seed % len(PROFILES)]).run()

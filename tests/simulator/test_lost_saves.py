@@ -66,6 +66,7 @@ def test_the_store_votes_only_once_every_member_has_answered(is_evident):
     assert not try_to_promote(sim, "n2") and not try_to_promote(sim, "n3")
     restart(sim, "n2", "n3")
     assert sim.score_code("n2") is Code.LOST_SAVES_WAITING and sim.replica("n3").desired_score.score is None
+    assert sim.score_reason("n3") == Code.ISOLATED(nodes="n1")
     sim.start("n1")
     sim.run(1_000)
     assert sim.score_code("n2") is Code.LOST_SAVES_CATCHING_UP
@@ -146,7 +147,7 @@ def test_a_pair_waits_for_an_operator_if_the_store_had_written_alone(make_pair):
     assert write(sim, "n1", b"alone")
     lose_saves(sim.node("n1"), before["n1"])
     restart(sim, "n1", "n2")
-    assert sim.score_code("n1") is Code.LOST_SAVES_ON_ALL_COPIES
+    assert sim.score_code("n1") is Code.LOST_SAVES_ON_ALL_COPIES and sim.score_code("n2") is Code.PEERS_NOT_VOTING
     assert not try_to_promote(sim, "n2")
     sim.show_running("n2", "n1")
     sim.node("n1").stop()

@@ -96,6 +96,7 @@ class ScoreInputs(NamedTuple):
     has_yielded: bool = False  # it gave up the role after a commit stall, and no other node has taken it yet
     witness_refusal: Condition | None = None  # why the witness would not let this member continue alone
     copies: frozenset[str] = frozenset()  # the stores in `peers` that are learners with a part of this member's log
+    not_voting: frozenset[str] = frozenset()  # the nodes that reply, but are not in `peers` because they do not vote
 
     @property
     def responsive_nodes(self) -> set[str]:
@@ -253,6 +254,7 @@ class ScoreKeeper:
             yield_reason=self._yield_reason(now_ms),
             has_yielded=backup is None and self._stall.has_yielded(now_ms),
             witness_refusal=pair.witness_refusal(),
+            not_voting=self._peers.nodes_not_voting(now_ms, local.environment.isolation_ms),
             copies=frozenset(store for store, peer in peers.items() if is_learners_copy(local, store, peer.reply)),
         )
 

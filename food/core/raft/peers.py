@@ -185,8 +185,13 @@ class Peers:
             return None
         return Code.FOREIGN_STORE(nodes=", ".join(foreign_nodes))
 
+    def nodes_not_voting(self, now_ms: int, age_ms_max: int) -> frozenset[str]:
+        """Return the nodes that replied to a poll at most `age_ms_max` old, but report that they do not vote."""
+        peers = (self.known[store] for store in self.not_voting)
+        return frozenset(peer.member.node for peer in peers if now_ms - peer.polled_ms <= age_ms_max)
+
     def recent(self, now_ms: int, age_ms_max: int) -> dict[str, Peer]:
-        """Return the peers, by store ID, that replied to a poll at most `age_ms_max` old and have not diverged."""
+        """Return the peers, by store ID, that replied to a poll at most `age_ms_max` old, and that vote."""
         known = self.known.items()
         return {
             store: peer

@@ -151,8 +151,9 @@ def test_learners_do_not_count(led: Led) -> None:
 
 def test_an_ack_of_what_was_never_appended_is_ignored(led: Led) -> None:
     led.ack("b", 99)
+    led.ack("b", 99)
     assert led.local.commit == 3
-    assert "invalid acknowledgment" in led.ready().log_lines[0][1]
+    assert ["invalid acknowledgment" in text for _, text in led.ready().log_lines] == [True], "it is logged once"
 
 
 def test_a_late_ack_does_not_lower_what_is_matched(led: Led) -> None:
