@@ -7,6 +7,7 @@ gets a valid header, and search trees without the lost pages. No row is changed,
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import shutil
 import sqlite3
@@ -36,7 +37,7 @@ def copy_readable(source: Path, copy: Path) -> set[str]:
     for name in FILES[:2]:
         with contextlib.suppress(FileNotFoundError):
             shutil.copyfile(source.with_name(name), copy.with_name(name))
-    _restore_first_page(copy)
+    _make_openable(copy)
     roots = _checkpoint(copy)
     with copy.open("r+b") as file:
         incomplete = {table for table, root in roots.items() if _Tree(file).drop_lost_pages(root)}
@@ -44,12 +45,13 @@ def copy_readable(source: Path, copy: Path) -> set[str]:
     return incomplete
 
 
-def _restore_first_page(copy: Path) -> None:
-    """Give the file a valid header, and the schema of a new store if its own is lost."""
+def _make_openable(copy: Path) -> None:
+    """Give the file whole pages, a valid header, and the schema of a new store if its own is lost."""
     copy.touch()
     with copy.open("r+b") as file:
-        file.truncate(copy.stat().st_size // PAGE_BYTES * PAGE_BYTES)  # a page's rows lie at its end
-        has_schema = any(file.read(PAGE_BYTES)[HEADER_BYTES:])
+        first_page = file.read(PAGE_BYTES)
+        has_schema = len(first_page) == PAGE_BYTES and any(first_page[HEADER_BYTES:])
+        file.truncate(math.ceil(copy.stat().st_size / PAGE_BYTES) * PAGE_BYTES)
         file.seek(0)
         file.write(FIXED_HEADER if has_schema else FIXED_HEADER + _new_first_page(copy)[len(FIXED_HEADER) :])
 

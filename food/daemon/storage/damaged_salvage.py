@@ -51,10 +51,9 @@ class DamagedSalvage(Salvage):
             self.losses.append("the write-ahead log is damaged, so the latest writes are missing")
         try:
             tables = copy_readable(self.path, self._copy)
-        except OSError as error:
-            raise ScratchFailed(str(error)) from error
-        except sqlite3.Error as error:
-            raise classify(self.path, error) from error
+        except (OSError, sqlite3.Error) as error:
+            classified = classify(self.path, error)
+            raise (classified if isinstance(classified, StoreCorrupt) else ScratchFailed(str(error))) from error
         self.losses += [loss for table, loss in LOST_ROWS.items() if table in tables]
         return Database(self._copy)
 

@@ -58,7 +58,7 @@ def _prepare_files(directory: Path, logger: Logger) -> None:
         logger.notice(f"damage repaired: {database} was written again from memory before this start")
         return
     location = latest_quarantined(directory)
-    if location and not database.exists() and {path.name for path in location.iterdir()} == {FILES[0]}:
+    if location and not database.exists() and {path.name for path in location.glob("*")} == {FILES[0]}:
         for path in directory.glob(f"{FILES[0]}-*"):
             path.rename(location / path.name)
         (location / "why").write_text("a crash interrupted this quarantine, so its reason is unknown\n")
