@@ -9,11 +9,14 @@ first_format.py      upgrades the earliest on-disk format
 low_memory_start.py  detects that the previous start ran out of memory
 checks.py            verifies the files of a running daemon, from another process
 trial_start.py       the most thorough of those checks
+opening.py           opens the store at a start, and repairs or quarantines a damaged one
+damaged_segments.py  reads what is left of damaged segments, for the next two and for a salvage
 mending.py           opens a store whose damage is only in obsolete data
 rewrite.py           replaces a damaged database with one written from memory
 watermark.py         shows whether a store has lost saves
 salvage.py           reads a store offline, for `food salvage`
 damaged_salvage.py   the same for a damaged store
+damaged_copy.py      makes a copy of a damaged database readable for that
 __main__.py          identifies and compares stores, for the guardian
 errors.py            storage exceptions and their messages
 """

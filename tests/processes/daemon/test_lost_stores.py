@@ -66,6 +66,19 @@ def test_store_moved_away_under_a_running_daemon_can_be_brought_back(node: RealN
         assert food.get("lamp")
 
 
+@only_long
+def test_database_deleted_under_a_running_daemon_can_be_brought_back(node: RealNode) -> None:
+    (node.data_dir / "food.db").unlink()
+    eventually("the daemon saves its memory", lambda: "saved from memory" in node.log)
+    (rescued,) = node.data_dir.glob("set-aside-*")
+    advice = restart_and_wait(node)
+    assert str(rescued) in advice and node("stop") == OK
+    subprocess.run(commands(advice)[1].replace("/OLD", str(rescued)), shell=True, check=True)
+    node.up()
+    with node.client() as food:
+        assert food.get("lamp")
+
+
 def test_new_bootstrap_needs_the_command_and_its_confirmation(node: RealNode) -> None:
     assert node("stop") == OK
     shutil.rmtree(node.data_dir)

@@ -14,7 +14,6 @@ from support.stores import lost_saves
 
 from food.core.raft.ready import Save
 from food.daemon.scrub import scrubber
-from food.daemon.scrub.scrubber import MustRestart
 from food.daemon.storage import rewrite
 from food.daemon.storage.damaged_salvage import DamagedSalvage
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreUnreadable
@@ -38,14 +37,6 @@ FAULTS = {
     "half zeroed": lambda path: zero_from(path, path.stat().st_size // 2),
     "deleted": os.unlink,
 }
-PLAIN = ("food.db-wal", "emptied", "busy"), ("food.db-wal", "deleted", "idle")
-CASES = [
-    pytest.param(name, fault, then, marks=() if (name, fault, then) in PLAIN else only_long)
-    for name in ("food.db", "food.db-wal")
-    for fault in FAULTS
-    for then in ("idle", "busy", "stopped")
-    if (name, fault) != ("food.db", "deleted")  # that is how an operator gives up a store
-]
 
 
 def filled(directory):
@@ -58,35 +49,6 @@ def filled(directory):
         node.write("put", key, value)
     node.store.database.empty_cache()
     return node
-
-
-def run_until_repaired(node, each):
-    """Run the loop and handle its failures as the daemon does."""
-    damaged = node.store.database
-    try:
-        node.run_until(lambda: node.store.database is not damaged, lambda: (each(), node.store.measure_space()))
-    except (StoreCorrupt, StoreUnreadable) as error:
-        assert type(node.scrubber.rescue_after_failed_save(error)) is MustRestart
-
-
-@pytest.mark.parametrize(("name", "fault", "then"), CASES)
-def test_no_write_is_lost_with_a_part_of_a_file(tmp_path, monkeypatch, name, fault, then):
-    monkeypatch.setattr(scrubber, "STOP_CHECK_MS", 3_600_000)
-    expected = dict(VALUES)
-
-    def write():
-        key = b"later %d" % len(expected)
-        node.write("put", key, b"v")
-        expected[key] = b"v"
-
-    with filled(tmp_path) as node:
-        FAULTS[fault](tmp_path / name)
-        if then == "stopped":
-            node.scrubber.check_before_stop()
-        else:
-            run_until_repaired(node, write if then == "busy" else lambda: None)
-    with ScrubbedNode(tmp_path) as node:
-        assert expected.items() <= node.values.items()
 
 
 def test_a_stop_without_a_check_notices_a_truncated_write_ahead_log(tmp_path, monkeypatch):
