@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-Lock = asyncio.Lock
 Work = Callable[[], Coroutine[Any, Any, None]]
+
+RENEWERS = 1  # tasks that renew a lease; whatever blocks one task blocks them all
 
 _tasks: set[asyncio.Task[None]] = set()  # strong references: the event loop keeps only weak ones
 

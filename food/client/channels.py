@@ -1,9 +1,11 @@
 """The blocking client's transport. food/aio/channels.py is the equivalent for asyncio.
 
-A client has at most two sets of connections, however many threads use it:
+A client has at most three sets of connections, however many threads use it:
 
 - A caller that finds the direct `Channel` free polls its sockets itself, which saves two thread switches per request.
 - All other callers wait while a background thread multiplexes their requests (shared_channel.py).
+- While a finalizer blocks that thread, a spare shared channel takes over. One spare is enough, because Python starts no
+  garbage collection while another one is running.
 
 An exception such as KeyboardInterrupt can strike between any two steps, and leave a message half sent or a write sent
 but not recorded. So the direct channel is used again only if its request ran to its end, and it never carries another
@@ -18,12 +20,13 @@ import time
 import warnings
 import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from food.client.errors import FoodError
 from food.client.retry import Outcome, Request, Requester
-from food.client.shared_channel import NoThread, SharedChannel
+from food.client.shared_channel import Caller, NoThread, SharedChannel, Stalled
 from food.client.sockets import CLOSED, FORKED, QUEUE_MAX, Sockets
 from food.client.sockets import Settings as Settings
 from food.client.status import Status, parse
@@ -57,10 +60,11 @@ class Channel:
     def used_at(self) -> float:
         return self._requester.started
 
-    def run(self, request: Request, timeout_s: float | None) -> Outcome:
-        return self._run_until_done(self._requester.submit(request, time.monotonic(), timeout_s))
+    def run(self, started: float, timeout_s: float | None, request: Request) -> Outcome:
+        return self._run_until_done(self._requester.submit(request, started, timeout_s))
 
-    def status(self, start_query: Callable[[Sockets], StatusQuery]) -> Outcome:
+    def status(self, started: float, timeout_s: float, start_query: Callable[[Sockets], StatusQuery]) -> Outcome:
+        self.sockets.deadline = started + timeout_s
         query = start_query(self.sockets)
         while query.should_continue():
             self._receive()
@@ -91,6 +95,7 @@ class Channel:
             now = time.monotonic()
             outcome = self._requester.expire(now)
             if outcome is None:
+                self.sockets.deadline = self._requester.deadline
                 self.sockets.send_due(self._requester, now)
                 self.sockets.send_probes(now)
                 outcome = self._receive()
@@ -153,7 +158,7 @@ class Channels:
         self.defaults = self._first_sockets.finder.defaults
         self._direct: Channel | None = Channel(self._first_sockets, self._abandoned, settings.waits_for_restore)
         self._direct_user: dict[str, object] = {}  # a token of the call that may use `_direct`; `setdefault` is atomic
-        self._shared: dict[int, SharedChannel] = {}  # see `_shared_channel`
+        self._shared: dict[tuple[int, bool], SharedChannel] = {}  # see `_shared_channel`
         self._pid = os.getpid()
         self._closed = False
 
@@ -170,7 +175,7 @@ class Channels:
     def run(self, request: Request, timeout_s: float | None) -> Any:
         """Run a request and return the reply's value. Raise FoodError if it fails."""
         may_go_direct = request.kind != "e" or self._may_watch_directly()
-        value, error = self._call(Channel.run, SharedChannel.run, may_go_direct, request, timeout_s)
+        value, error = self._call(Channel.run, SharedChannel.run, may_go_direct, timeout_s, request)
         if error:
             try:
                 raise error
@@ -180,7 +185,7 @@ class Channels:
 
     def status(self, timeout_s: float, everybody: bool) -> Status:
         start_query = partial(StatusQuery, timeout_s=timeout_s, everybody=everybody)
-        status, error = self._call(Channel.status, SharedChannel.status, True, start_query)
+        status, error = self._call(Channel.status, SharedChannel.status, True, timeout_s, start_query)
         if error:
             raise error
         assert isinstance(status, Status)
@@ -210,33 +215,37 @@ class Channels:
         direct = self._direct
         return not self._shared or (direct is not None and time.monotonic() - direct.used_at > IDLE_S)
 
-    def _call(self, direct: Method, shared: Method, may_go_direct: bool, *args: Any) -> Outcome:
+    def _call(self, direct: Method, shared: Method, may_go_direct: bool, timeout_s: float | None, work: Any) -> Outcome:
         """Call the method `direct` of the direct channel if that is free, or else `shared` of the shared channel."""
         if why := self.why_unusable():
             raise FoodError(why)
-        token = object()
+        token, started = object(), time.monotonic()
         outcome: Outcome | None = None
         try:
             if may_go_direct and self._direct_user.setdefault(USER, token) is token:
                 if not self._direct:
                     self._direct = self._new_channel()
-                outcome = direct(self._direct, *args)
+                outcome = direct(self._direct, started, timeout_s, work)
                 del self._direct_user[USER]
         except BaseException:  # also after KeyboardInterrupt, or the direct channel would stay reserved
             self._abandon_direct(token)
             raise
-        outcome = outcome or self._call_shared(direct, shared, *args)
+        outcome = outcome or self._call_shared(
+            direct, shared, Caller(started, timeout_s, self._has_working_channel), work
+        )
         if self._closed:  # meanwhile, so `close` has missed this channel
             self.close()
         return outcome
 
-    def _call_shared(self, direct: Method, shared: Method, *args: Any) -> Outcome:
+    def _call_shared(self, direct: Method, shared: Method, caller: Caller, work: Any) -> Outcome:
         try:
-            return shared(self._shared_channel(), *args)
+            while True:
+                with suppress(Stalled):  # this is raised only before the caller's deadline
+                    return shared(self._choose_shared_channel(), caller, work)
         except NoThread:  # as in an `atexit` handler, while a daemon thread has the direct channel
             channel = self._new_channel()
         try:
-            return direct(channel, *args)
+            return direct(channel, caller.started, caller.timeout_s, work)
         finally:
             channel.abandon()
 
@@ -255,15 +264,26 @@ class Channels:
         sockets = Sockets(self._settings, QUEUE_MAX, first.finder.sibling(), first.keyring)
         return Channel(sockets, self._abandoned, self._settings.waits_for_restore)
 
-    def _shared_channel(self) -> SharedChannel:
-        """Return the shared channel, and create it on first use.
+    def _choose_shared_channel(self) -> SharedChannel:
+        """Return the usual shared channel, or the spare while that is stalled. Never return the current thread's."""
+        usual = self._shared_channel(is_spare=False)
+        if not usual.is_stalled:
+            return usual
+        spare = self._shared_channel(is_spare=True)
+        return usual if spare.is_own_thread else spare
+
+    def _has_working_channel(self) -> bool:
+        return not self._choose_shared_channel().is_stalled
+
+    def _shared_channel(self, is_spare: bool) -> SharedChannel:
+        """Return a shared channel, and create it on first use.
 
         Under gevent, its background thread is a greenlet, which runs only while the native thread that started it
         waits. So each thread of gevent's thread pool gets a channel of its own, which does not outlast its requests.
         """
         thread = threading.get_native_id() if is_patched_by_gevent("threading") else self._pid
-        if shared := self._shared.get(thread):
+        if shared := self._shared.get((thread, is_spare)):
             return shared
         first, idle_s = self._first_sockets, IDLE_S if thread == self._pid else 0.0
         shared = SharedChannel(self._settings, first.finder.sibling(), first.keyring, self._abandoned, idle_s)
-        return self._shared.setdefault(thread, shared)
+        return self._shared.setdefault((thread, is_spare), shared)

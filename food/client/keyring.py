@@ -6,7 +6,9 @@ local daemon through its client.sock, which only root and the group food can ope
 
 from __future__ import annotations
 
+import math
 import os
+import time
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -48,28 +50,30 @@ class Keyring:
     def from_file(self) -> ClientKeys | None:
         return self._keys if self._path else None
 
-    def keys(self, context: zmq.Context[zmq.Socket[bytes]]) -> ClientKeys | None:
-        """Return the encryption keys, loading them on first use. None means that the client connects in plaintext."""
+    def keys(self, context: zmq.Context[zmq.Socket[bytes]], deadline: float = math.inf) -> ClientKeys | None:
+        """Return the encryption keys, loading them on first use. None means that the client connects in plaintext.
+
+        Wait for the local daemon until the monotonic time `deadline` at most.
+        """
         if not self.loaded:
-            self._keys = self._load(context)
+            self._keys = self._load(context, deadline)
             self.loaded = True
         return self._keys
 
-    def renew(self, now: float, context: zmq.Context[zmq.Socket[bytes]]) -> bool:
+    def renew(self, now: float, context: zmq.Context[zmq.Socket[bytes]], deadline: float = math.inf) -> bool:
         """Reload the keys after a failed handshake, at most once per RENEW_EVERY_S. Return whether they changed."""
         if now - self._renewed_at < RENEW_EVERY_S:
             return False
         self._renewed_at = now
         before = self._keys
         with suppress(zmq.ZMQError):  # for example, this process has no file descriptor left
-            self._keys = self._load(context)
+            self._keys = self._load(context, deadline)
         return self._keys != before
 
-    def _load(self, context: zmq.Context[zmq.Socket[bytes]]) -> ClientKeys | None:
+    def _load(self, context: zmq.Context[zmq.Socket[bytes]], deadline: float) -> ClientKeys | None:
+        wait_ms = math.ceil(max(0.0, min(self._wait_ms, 1000 * (deadline - time.monotonic()))))
         try:
-            keys = (
-                read_key_file(self._path) if self._path else request_keys(context, self._local_socket(), self._wait_ms)
-            )
+            keys = read_key_file(self._path) if self._path else request_keys(context, self._local_socket(), wait_ms)
         except (KeyUnusable, Unavailable):  # the file may be being replaced, or the daemon may be restarting
             self._wait_ms = min(2 * self._wait_ms, LOCAL_WAIT_MS_MAX)
             return self._keys

@@ -30,11 +30,13 @@ from food.client.keys import Keys
 from food.client.listing import Item
 from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put, Txn
-from food.client.waiting import Flag, Lock, Work, start
+from food.client.waiting import RENEWERS, Flag, Work, start
 
 RENEW_RETRY_S = 0.1  # delay after a local error, such as running out of file descriptors
 FREE_BACKOFF_S = 0.1  # delay before each attempt to delete an orphaned lock key
 RECHECK_S = 1.0  # the longest that a waiter sleeps before it checks whether its lease is still held
+GRANT_POLL_S = 0.01  # how often a caller of `begin` checks whether another one has obtained the lease
+GRANTER = "granter"  # the only key of `Lease._granter`
 
 
 def now_s() -> float:
@@ -82,7 +84,8 @@ class Lease:
         self._expires_at = 0.0  # measured from sending the last renewal, so the servers never expire the lease earlier
         self._unrevoked = 0  # the lease's number, until its revocation has been tried
         self._ended = Flag()
-        self._grant_lock = Lock()
+        self._renew_at = 0.0  # whoever begins a renewal moves this on, so that the other renewer skips that one
+        self._granter: dict[str, object] = {}  # a token of the call that may obtain a lease; `setdefault` is atomic
 
     def __index__(self) -> int:
         """Return the lease's number, so that the lease can be passed as `put(..., lease=lease)`.
@@ -130,7 +133,8 @@ class Lease:
     @property
     def remaining_s(self) -> float:
         """The seconds until the lease is lost if no further renewal succeeds; 0 or less if it is not held."""
-        return 0.0 if self._ended.is_set() or self.food._why_unusable() else self._expires_at - now_s()
+        now = now_s()  # first, or a pause of this thread could hide the renewals that were made meanwhile
+        return 0.0 if self._ended.is_set() or self.food._why_unusable() else self._expires_at - now
 
     def begin(self) -> None:
         """Obtain a new lease from the store and start renewing it. Do nothing if the lease is still held."""
@@ -140,26 +144,47 @@ class Lease:
     def renew_lost(self) -> None:
         """Replace a lost lease with a new one. Do nothing while it is held, before `begin`, or after `end`."""
         if not self.stopped and (why := self.food._why_unusable()):
-            raise FoodError(why)  # in a forked child, the lock below may be taken forever
-        with self._grant_lock:
-            if self.held or self.stopped:
-                return
-            self._mark_lost()
-            try:
-                if self._given_ttl_s is None:
-                    self._default_ttl_s = max(self._default_ttl_s, self.food._default_ttl_s())
-                    assert not self.held, "the TTL of a held lease must not change"
+            raise FoodError(why)  # in a forked child, `_granter` may be taken forever
+        token, started_s = object(), now_s()
+        try:
+            # A lock would deadlock if a signal handler or a finalizer has interrupted the granter to make this call.
+            while self._granter.setdefault(GRANTER, token) is not token:
+                if self.held or self.stopped:
+                    return
+                if now_s() - started_s >= (timeout_s := self.food.timeout_s):
+                    raise Unavailable(f"no lease within {timeout_s:.1f} s: an earlier call is still waiting for it")
+                Flag().wait(GRANT_POLL_S)
+            if not self.held and not self.stopped:
+                self._grant()
+            del self._granter[GRANTER]
+        except BaseException:  # also after KeyboardInterrupt, or no later call could obtain a lease
+            if self._granter.get(GRANTER) is token:
+                del self._granter[GRANTER]
+            raise
+
+    def _grant(self) -> None:
+        """Obtain a new lease in place of the lost one, and start renewing it."""
+        self._mark_lost()
+        try:
+            if self._given_ttl_s is None:
+                self._default_ttl_s = max(self._default_ttl_s, self.food._default_ttl_s())
+                assert not self.held, "the TTL of a held lease must not change"
+            sent = now_s()
+            self.number = self._unrevoked = self.food.grant(self.ttl_s)
+            self._expires_at, self._ended = sent + self.ttl_s, Flag()
+            if not self.held:  # the grant took longer than the TTL, so the lease may be about to expire
                 sent = now_s()
-                self.number = self._unrevoked = self.food.grant(self.ttl_s)
-                self._expires_at, self._ended = sent + self.ttl_s, Flag()
-                if not self.held:  # the grant took longer than the TTL, so the lease may be about to expire
-                    self._renew(self.food.timeout_s)
+                self.food.renew(self, self.food.timeout_s)
+                self._expires_at = sent + self.ttl_s
+            # Only a lease that has been renewed ends when this node is fenced.
+            self._renew_at = sent if self.food._boot_token() else sent + self.ttl_s / RENEWALS
+            for _ in range(RENEWERS):
                 start(self._keep_alive)
-            except BaseException:  # a lease that nothing renews must not count as held
-                self._mark_lost()
-                raise
-            if self.stopped:  # `end` was called meanwhile, and may have found no lease
-                self._revoke()
+        except BaseException:  # a lease that nothing renews must not count as held
+            self._mark_lost()
+            raise
+        if self.stopped:  # `end` was called meanwhile, and may have found no lease
+            self._revoke()
 
     def end(self) -> None:
         """Stop renewing the lease and revoke it, which deletes its keys.
@@ -201,21 +226,21 @@ class Lease:
     def _keep_alive(self) -> None:
         """Renew the lease periodically until it ends or is lost, and then mark it and its locks as no longer held.
 
-        After each renewal, also check whether the key of one of its locks was deleted.
+        After each renewal, also check whether the key of one of its locks was deleted. If this runs twice, each
+        renewal is made by whichever gets to it first.
         """
         ended = self._ended
         try:
-            next_s = self._expires_at - self.ttl_s + self.ttl_s / RENEWALS
-            if self.food._boot_token():  # only a lease that has been renewed ends when this node is fenced
-                next_s = now_s()
-            while wait_while(lambda: self.held, ended, next_s - now_s()):
-                next_s, until = now_s() + self.ttl_s / RENEWALS, self._expires_at
+            while wait_while(lambda: self.held, ended, (due_at := self._renew_at) - now_s()):
+                if self._renew_at != due_at:
+                    continue
+                self._renew_at = now_s() + self.ttl_s / RENEWALS
                 try:
-                    self._renew(until - now_s(), until)
+                    self._renew(ended)
                 except Unavailable:
-                    if now_s() + RENEW_RETRY_S >= until:
+                    if self.remaining_s <= RENEW_RETRY_S:
                         raise
-                    next_s = now_s() + RENEW_RETRY_S
+                    self._renew_at = now_s() + RENEW_RETRY_S
                     continue
                 with suppress(Unavailable):  # the lease may have more time left than a request
                     self._check_terms()
@@ -225,17 +250,19 @@ class Lease:
             if ended is self._ended:
                 self._mark_lost()
 
-    def _renew(self, timeout_s: float, until: float = math.inf) -> None:
-        """Renew the lease once. Raise LeaseLost if the reply arrives after `until`, the lease's previous expiry time.
+    def _renew(self, ended: Flag) -> None:
+        """Renew the lease once. Raise LeaseLost if the reply arrives after it has expired, or after `ended` is set.
 
         By then the lease has counted as lost, and the application may have acted on that. If the lease became held
         again, a lock that its holder considers lost would never be released.
         """
         sent = now_s()
-        self.food.renew(self, timeout_s)
-        if now_s() >= until:
+        self.food.renew(self, self.remaining_s)
+        expires_at = sent + self.ttl_s
+        if ended.is_set() or not self.held:
             raise LeaseLost("this client's lease is lost: it expired before its renewal was confirmed")
-        self._expires_at = sent + self.ttl_s
+        if expires_at > self._expires_at:  # a finalizer could run between `max` and the assignment
+            self._expires_at = expires_at
 
     def _check_terms(self) -> None:
         """Fetch the lease's keys, and mark each lock or leadership (`Term`) whose key is gone as no longer held.

@@ -3,7 +3,11 @@
 A caller puts a `Ticket` into the inbox, and waits for its outcome. Only the background thread uses the sockets. Python
 runs no signal handler in it, so an exception such as KeyboardInterrupt affects no other caller's request.
 
+The garbage collector does run the application's finalizers in that thread. They can call the client, or wait for one of
+its callers. So the thread can stall at any point and for any time, and each caller watches its progress.
+
 Invariants:
+- No caller depends on the background thread for its timeout, and the thread never waits for itself.
 - A requester belongs to its caller until the ticket is in the inbox, and again once the ticket has its outcome. After
   a cancellation it belongs to the background thread.
 - Once `_cancel` has returned, the write cannot take effect after a later one of this client (see retry.py).
@@ -20,9 +24,9 @@ import threading
 import time
 import weakref
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from food.client.discovery import PrimaryFinder
 from food.client.errors import FoodError, OutcomeUnknown, Unavailable
@@ -35,10 +39,25 @@ from food.client.waiting import start
 POLL_S = POLL_MS / 1000
 CLOSE_MARGIN_S = 1.0  # how long `close` waits beyond its deadline for the background thread to close the sockets
 WORKER = "worker"  # the only key of `SharedChannel._worker`
+# The background thread counts as stalled if it makes no progress for this share of a caller's timeout, within bounds.
+STALL_SHARE, STALL_S_MIN, STALL_S_MAX = 1 / 8, 0.2, 5.0
+STALLED = "the client's background thread is blocked, probably by a finalizer or because the machine is overloaded"
 
 
 class NoThread(Exception):
     """The background thread cannot be started. The request was not sent."""
+
+
+class Stalled(Exception):
+    """The background thread makes no progress. The request has changed nothing, and can run on another channel."""
+
+
+class Caller(NamedTuple):
+    """What a shared channel needs to know of a call, in order to decide when to stop waiting."""
+
+    started: float  # monotonic; the call may have waited on another channel since
+    timeout_s: float | None  # None: the default
+    has_other_channel: Callable[[], bool]  # whether there is one that is not stalled
 
 
 class StatusQuery(Protocol):
@@ -127,25 +146,39 @@ class SharedChannel:
         self._idle_s = idle_s  # how long the background thread waits for another ticket
         self._requesters = Requesters(finder, abandoned, settings.waits_for_restore)
         self._inbox: deque[Ticket] = deque()
-        self._worker: dict[str, object] = {}  # a token of the background thread; `setdefault` is atomic
+        self._worker: dict[str, int] = {}  # the background thread's ID; `setdefault` is atomic
+        self._steps = 0  # counts the background thread's progress
+        self._stalled_at_step = -1
         self._doorbell: Doorbell | None = None
         self._pid = os.getpid()
 
-    def run(self, request: Request, timeout_s: float | None) -> Outcome:
+    @property
+    def is_own_thread(self) -> bool:
+        """Whether the current thread is the background thread, which a finalizer has interrupted."""
+        return self._worker.get(WORKER) == threading.get_ident()
+
+    @property
+    def is_stalled(self) -> bool:
+        return self._stalled_at_step == self._steps or self.is_own_thread
+
+    def run(self, caller: Caller, request: Request) -> Outcome:
         ticket = Ticket()
         requester = ticket.requester = self._requesters.take()
         try:
-            outcome = requester.submit(request, time.monotonic(), timeout_s) or self._wait_for(ticket)
+            outcome = requester.submit(request, caller.started, caller.timeout_s)
+            if outcome is None:
+                outcome = self._wait_for(ticket, caller, lambda: requester.deadline, request.kind in "wm")
         except BaseException:  # also after KeyboardInterrupt, because nobody waits for the reply any longer
             self._cancel(ticket)
             raise
         self._requesters.idle.append(requester)
         return outcome
 
-    def status(self, start_query: Callable[[Sockets], StatusQuery]) -> Outcome:
+    def status(self, caller: Caller, start_query: Callable[[Sockets], StatusQuery]) -> Outcome:
         ticket = Ticket()
-        ticket.start_query = start_query
-        return self._wait_for(ticket)  # a query that its caller has left ends within STATUS_WAIT_S
+        ticket.start_query = start_query  # a query that its caller has left ends within STATUS_WAIT_S
+        deadline = caller.started + (caller.timeout_s or 0.0)
+        return self._wait_for(ticket, caller, lambda: deadline, is_write=False)
 
     def close(self, deadline: float) -> None:
         """Close the idle sessions until the monotonic time `deadline`, and the sockets once no request is in flight."""
@@ -155,18 +188,45 @@ class SharedChannel:
             ticket.close_by = deadline
             with suppress(NoThread):
                 self._post(ticket)
-                ticket.gate.acquire(timeout=max(0.0, deadline - time.monotonic()) + CLOSE_MARGIN_S)
+                if not self.is_own_thread:
+                    ticket.gate.acquire(timeout=max(0.0, deadline - time.monotonic()) + CLOSE_MARGIN_S)
 
     def stop_when_idle(self) -> None:
         """Let the background thread close the sockets and end as soon as it has no work."""
         self._idle_s = 0.0
         self._ring()
 
-    def _wait_for(self, ticket: Ticket) -> Outcome:
+    def _wait_for(self, ticket: Ticket, caller: Caller, deadline: Callable[[], float], is_write: bool) -> Outcome:
+        """Post a ticket and return its outcome. The background thread ends it at `deadline`, unless it stalls.
+
+        After a stall, raise Stalled if the work can move to another channel, or else a FoodError at the deadline.
+        """
         self._post(ticket)
-        ticket.gate.acquire()
-        assert ticket.outcome
-        return ticket.outcome
+        patience_s = min(STALL_SHARE * (deadline() - caller.started), STALL_S_MAX)
+        while True:
+            steps = self._steps
+            if ticket.gate.acquire(timeout=max(STALL_S_MIN, min(patience_s, deadline() - time.monotonic()))):
+                assert ticket.outcome
+                return ticket.outcome
+            if self._steps != steps:
+                continue
+            self._stalled_at_step = steps
+            is_late = time.monotonic() >= deadline()
+            if not is_late and not caller.has_other_channel():
+                continue
+            # A write that the thread has taken cannot move: in another session, it could be executed a second time.
+            if self._withdraw(ticket) or not is_write:
+                raise Unavailable(f"the request has timed out: {STALLED}") if is_late else Stalled
+            if is_late:
+                raise OutcomeUnknown(f"the write has timed out, and its outcome is unknown: {STALLED}")
+
+    def _withdraw(self, ticket: Ticket) -> bool:
+        """Remove a ticket from the inbox. Return False if the background thread has already taken it."""
+        try:
+            self._inbox.remove(ticket)
+        except ValueError:
+            return False
+        return True
 
     def _cancel(self, ticket: Ticket) -> None:
         """Stop the ticket's request from being sent again, and have its session closed before the next write.
@@ -193,8 +253,7 @@ class SharedChannel:
         try:
             start(self._work)
         except RuntimeError:
-            with suppress(ValueError):  # another caller has started the thread, and that has taken the ticket
-                self._inbox.remove(ticket)
+            if self._withdraw(ticket):  # otherwise another caller has started the thread
                 raise NoThread from None
 
     def _ring(self) -> None:
@@ -204,8 +263,9 @@ class SharedChannel:
 
     def _work(self) -> None:
         """Serve tickets until none has come for a while. Of several threads that start at once, one does that."""
-        token = object()
-        while self._inbox and self._worker.setdefault(WORKER, token) is token:
+        thread = threading.get_ident()
+        self._steps += 1  # callers may have taken a slow start for a stall, and withdrawn all tickets
+        while self._inbox and self._worker.setdefault(WORKER, thread) == thread:
             multiplexer = Multiplexer(self._inbox, self._requesters)
             try:
                 self._serve(multiplexer)
@@ -217,6 +277,7 @@ class SharedChannel:
                 raise
             finally:
                 del self._worker[WORKER]
+                self._steps += 1
 
     def _serve(self, multiplexer: Multiplexer) -> None:
         if self._pid != os.getpid():  # a greenlet that was started just before a fork
@@ -233,6 +294,7 @@ class SharedChannel:
                     doorbell.silence()
                 was_busy, now = bool(self._inbox) or multiplexer.is_busy, time.monotonic()
                 multiplexer.step(sockets, ready, now)
+                self._steps += 1
                 busy_at = now if was_busy else busy_at
                 wait_s = POLL_S if multiplexer.is_busy else busy_at + self._idle_s - now
                 if wait_s <= 0:
@@ -261,8 +323,8 @@ class Multiplexer:
     def step(self, sockets: Sockets, ready: list[tuple[Any, int]], now: float) -> None:
         """Handle the replies in the poll result `ready`, the new tickets and the timeouts. Then send what is due."""
         has_news = self._receive(sockets, ready, now)
-        while self._inbox:
-            self._accept(self._inbox.popleft(), sockets, now)
+        for ticket in self._new_tickets():
+            self._accept(ticket, sockets, now)
         if has_news or now >= self._tick_at:
             self._tick(now)
         due, self._due = self._due, {}
@@ -281,9 +343,7 @@ class Multiplexer:
     def fail_all(self, cause: BaseException) -> None:
         """Resolve all tickets with an error, because the sockets could not be opened or have failed."""
         text = str(cause) if isinstance(cause, FoodError) else f"the client's background thread failed: {cause!r}"
-        tickets = dict.fromkeys([*self._in_flight.values(), *self._queries, *self._closing])
-        while self._inbox:
-            tickets[self._inbox.popleft()] = None
+        tickets = dict.fromkeys([*self._in_flight.values(), *self._queries, *self._closing, *self._new_tickets()])
         for ticket in tickets:
             requester = ticket.requester
             error: type[FoodError] = Unavailable
@@ -293,6 +353,11 @@ class Multiplexer:
                 requester.interrupt()
                 requester.session.abandon()
             ticket.resolve(Outcome(None, error(text)))
+
+    def _new_tickets(self) -> Iterator[Ticket]:
+        while self._inbox:
+            with suppress(IndexError):  # its caller has just withdrawn the last one
+                yield self._inbox.popleft()
 
     def _receive(self, sockets: Sockets, ready: list[tuple[Any, int]], now: float) -> bool:
         """Pass each reply to its requester. Return whether the waiting requests should be looked at without delay."""

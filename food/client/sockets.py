@@ -5,6 +5,7 @@ retry.py decides what is sent where, and when. Only one thread at a time may use
 
 from __future__ import annotations
 
+import math
 import os
 import select
 import time
@@ -16,7 +17,7 @@ import zmq
 
 from food.client.connection import Connection, hostname_to_resolve
 from food.client.context import Context
-from food.client.discovery import PrimaryFinder
+from food.client.discovery import PrimaryFinder, zmq_address
 from food.client.endpoints import require_linux, socket_for_keys
 from food.client.errors import OutcomeUnknown, Unavailable
 from food.client.keyring import Keyring
@@ -84,6 +85,7 @@ class Sockets:
         require_linux()
         self.finder = finder or PrimaryFinder(settings.endpoints)
         self.poller = zmq.Poller()
+        self.deadline = math.inf  # of the request that has these sockets to itself; it limits waits for the keys
         # A slow DNS lookup blocks all connections of its ZeroMQ I/O thread, so each host name gets its own thread.
         self._named = [endpoint for endpoint in self.finder.configured if hostname_to_resolve(endpoint)]
         require_files(CONTEXT_FILES + THREAD_FILES * len(self._named))
@@ -232,7 +234,7 @@ class Sockets:
         """
         if not self.keyring.loaded and (self.finder.others or self.finder.learned):
             with suppress(zmq.ZMQError):  # this process has no file descriptor left
-                self.keyring.keys(self._context)
+                self.keyring.keys(self._context, self.deadline)
 
     # --- Connections ---
 
@@ -241,6 +243,8 @@ class Sockets:
             return None
         try:
             thread = 1 + self._named.index(endpoint) if endpoint in self._named else 0
+            if zmq_address(endpoint).startswith("tcp://"):
+                self.keyring.keys(self._context, self.deadline)  # the connection would fetch them without a deadline
             connection = Connection(self._context, endpoint, self.keyring, queue_max=self._queue_max, thread=thread)
             self._connections[endpoint] = connection
         except zmq.ZMQError as error:  # for example, this process has no file descriptor left
@@ -267,7 +271,9 @@ class Sockets:
         self.finder.on_failed(connection.endpoint, failure.text, now)
         # Another connection may have renewed the keys already. This one must be reopened even so: ZeroMQ would keep
         # trying with the old key.
-        renewed = failure.reached and (self.keyring.renew(now, self._context) or connection.outdated(self.keyring))
+        renewed = failure.reached and (
+            self.keyring.renew(now, self._context, self.deadline) or connection.outdated(self.keyring)
+        )
         if failure.permanent or renewed:
             self._close(connection)
             self._paused_until[connection.endpoint] = now if renewed else now + REFUSED_PAUSE_S

@@ -12,8 +12,11 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 
-Lock = threading.Lock
 Work = Callable[[], None]
+
+# Threads that take turns at renewing a lease. The garbage collector can run a slow finalizer in any thread, but only in
+# one at a time.
+RENEWERS = 2
 
 
 class Flag:

@@ -148,6 +148,8 @@ class FakeCluster:
             return self.exports.query(self.state, body[1:])
         if kind == "r" and body[0] == "lease":
             return Result(0, LeaseClock(self.state.leases).describe(body[1], 0, 0))
+        if kind == "r" and body[0] == "renew" and body[1] in self.state.leases:
+            return Result(0, self.state.leases[body[1]].ttl_ms)
         if kind == "r":
             return self.state.query(body[0], body[1:])
         try:
