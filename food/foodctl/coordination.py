@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from importlib import import_module
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
@@ -25,7 +26,8 @@ from food.client.transaction import Delete, Get, Operation, Put
 from food.conditions.refusals import Reason
 from food.foodctl.arguments import WAIT_S_MAX, Commands, duration, lease_id, whole_number
 from food.foodctl.backups.file import json_field
-from food.foodctl.interface import COMPARE, argument_bytes, defer_signals, make_client, print_result
+from food.foodctl.inheritance import Inheritance
+from food.foodctl.interface import COMPARE, argument_bytes, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.quoting import split_arguments
 from food.shared.plurals import pluralize
@@ -281,8 +283,9 @@ def _add_lock_and_elect(commands: Commands) -> None:
             "--grace",
             type=duration(WAIT_S_MAX),
             metavar="SECONDS",
-            help="pass signals on to the command, keep the lock for up to this long after SIGTERM or SIGINT before "
-            "sending SIGKILL, and exit as the command does (default: stop the command within 5 s, and exit with 130)",
+            help="pass SIGTERM and SIGINT on to the command like other signals, keep the lock for up to this long "
+            "before sending SIGKILL, and exit as the command does (default: stop the command within 5 s, and "
+            "exit with 130)",
         )
         command.add_argument(
             "--name", help="the holder's name, stored as the key's value (default: host name and process ID)"
@@ -311,19 +314,20 @@ def _run_under_lock(options: argparse.Namespace, is_election: bool) -> int:
     """
     _refuse_late_options(options)
     # Only these commands need ctypes. Import it before the wait, during which an upgrade may replace the files.
-    from food.foodctl.supervisor import SupervisedCommand
+    import_module("food.foodctl.supervisor")
 
+    inheritance = Inheritance()
     argv = options.command[1:] if options.command[:1] == ["--"] else options.command
     stops: list[int] = []  # the signals that have told foodctl to stop
     code: int | None = None
     ended_by = 0
     try:
-        with _interrupt_on_sigterm(stops), make_client(options) as client, client.lease(options.ttl) as lease:
+        with _interrupt_on_stop_signals(stops), make_client(options) as client, client.lease(options.ttl) as lease:
             while code is None:
                 term = _acquire(options, client, lease, None if is_election else options.wait)
                 try:
                     if argv:
-                        code, ended_by = _run_command(SupervisedCommand, argv, options.grace, term, lease, stops)
+                        code, ended_by = _run_command(argv, inheritance, options.grace, term, lease, stops)
                     else:
                         code = _hold_until_interrupted(options, term)
                 finally:
@@ -339,37 +343,38 @@ def _run_under_lock(options: argparse.Namespace, is_election: bool) -> int:
                     with suppress(FoodError):
                         term.end()  # a new primary keeps the key of a lost lease for another TTL
     except KeyboardInterrupt:
-        if code is None and options.grace is None:
+        if code is None and options.grace is None and signal.SIGHUP not in stops:
             raise
         if code is None:  # it was waiting for the lock: end as a command does that has no handler yet
             ended_by = stops[0] if stops else signal.SIGINT
             code = 128 + ended_by
-    if code > 128 and ended_by in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+    if not argv and signal.SIGHUP in stops:
+        code, ended_by = 128 + signal.SIGHUP, signal.SIGHUP
+    is_clean_stop = ended_by in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
+    if code > 128 and ended_by and (is_clean_stop or options.grace is None):
         _end_by_signal(ended_by)
     return code
 
 
 def _run_command(
-    supervised: type[SupervisedCommand],
-    argv: Sequence[str],
-    grace_s: float | None,
-    term: Term,
-    lease: Lease,
-    stops: list[int],
+    argv: Sequence[str], inheritance: Inheritance, grace_s: float | None, term: Term, lease: Lease, stops: list[int]
 ) -> tuple[int | None, int]:
     """Run the command. Return the result of `_follow`, and the passed-on signal that ended the command, or 0.
 
-    With `grace_s`, SIGINT and SIGTERM are appended to `stops`. Without it, they raise KeyboardInterrupt at the end.
+    SIGINT and SIGTERM are appended to `stops`. Without `grace_s`, they also raise KeyboardInterrupt at the end.
     """
-    with defer_signals(*supervised.signals_to_catch(grace_s)) as signals:
-        with supervised(argv, {"FOOD_TOKEN": str(term.token)}, *_deadlines(lease), grace_s) as command:
-            code = _follow(command, term, lease, signals, has_grace=grace_s is not None)
-        if grace_s is None:
-            return code, 0
-        ended_by = command.ended_by if command.ended_by in signals else 0
-        stops += [number for number in signals if number in (signal.SIGINT, signal.SIGTERM)]
-        signals.clear()  # the command has had them, so they do not interrupt foodctl
-    return code, ended_by
+    from food.foodctl.supervisor import STOPPING, SupervisedCommand, collecting_signals  # the caller has loaded it
+
+    variables = {"FOOD_TOKEN": str(term.token)}
+    with (
+        collecting_signals() as signals,
+        SupervisedCommand(argv, variables, inheritance, *_deadlines(lease), grace_s) as command,
+    ):
+        code = _follow(command, term, lease, signals, has_grace=grace_s is not None)
+    stops += [number for number in signals if number in STOPPING]
+    if stops and grace_s is None:
+        raise KeyboardInterrupt
+    return code, command.ended_by if command.ended_by in signals else 0
 
 
 def _end_by_signal(number: int) -> None:
@@ -460,7 +465,7 @@ def _follow(
 ) -> int | None:
     """Keep the supervisor's deadlines up to date until it exits, and tell it of `signals`, a list that grows.
 
-    Return the command's exit code, or None if it was stopped because of the lock, or by a signal without --grace.
+    Return the command's exit code, or None if it was stopped because of the lock, or by foodctl without --grace.
     """
     has_exited, reported = False, 0
     while command.is_supervised:
@@ -494,18 +499,22 @@ def _deadlines(lease: Lease) -> tuple[float, float]:
 
 
 @contextmanager
-def _interrupt_on_sigterm(received: list[int]) -> Iterator[None]:
-    """Treat SIGTERM like Ctrl-C within the block, so that the command stops before the lock is released.
+def _interrupt_on_stop_signals(received: list[int]) -> Iterator[None]:
+    """Treat SIGTERM and SIGHUP like Ctrl-C within the block, so that the lock is released and need not expire.
 
-    The signal is also appended to `received`.
+    The signal is also appended to `received`. An ignored SIGHUP, as under nohup, stays ignored.
     """
 
     def interrupt(number: int, _: object) -> None:
         received.append(number)
         raise KeyboardInterrupt
 
-    before = signal.signal(signal.SIGTERM, interrupt)
+    numbers = [signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+        numbers.append(signal.SIGHUP)
+    handlers = {number: signal.signal(number, interrupt) for number in numbers}
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, before)
+        for number, handler in handlers.items():
+            signal.signal(number, handler)

@@ -64,4 +64,12 @@ def _answer(questions: int, answers: int) -> None:
     rename_process(NAME)
     close_descriptors(but={questions, answers})
     while question := os.read(questions, MESSAGE_BYTES):
-        os.write(answers, bytes([0, *(number for number in question[1:] if signal.sigtimedwait({number}, 0))]))
+        os.write(answers, bytes([0, *(number for number in question[1:] if _take_pending(number))]))
+
+
+def _take_pending(number: int) -> bool:
+    """Return whether a signal was pending, and clear it. A real-time signal can be pending several times."""
+    was_pending = False
+    while signal.sigtimedwait({number}, 0):
+        was_pending = True
+    return was_pending

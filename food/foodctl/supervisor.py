@@ -4,6 +4,8 @@ Invariants:
 
 - If a signal ends or stops foodctl, the command and its descendants end before the lease expires.
 - While the lock is held, no process gets a signal twice, or SIGTERM right after a signal to its process group.
+- The command inherits what foodctl did, and gets the signals that are sent to foodctl. Without --grace, SIGINT and
+  SIGTERM are meant for foodctl itself, which then terminates the command.
 
     foodctl ──deadlines, signals──► supervisor ──► command ──► descendants
             ◄───────reports────────
@@ -27,12 +29,13 @@ import signal
 import struct
 import time
 import warnings
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from typing import NamedTuple, NoReturn, Self
 
 from food.client.leases import now_s
 from food.client.text import escape_line
+from food.foodctl.inheritance import UNCHANGEABLE, Inheritance
 from food.foodctl.messages import warn
 from food.foodctl.processes import (
     LIBC,
@@ -62,7 +65,11 @@ PIPE_BYTES = 61_440  # a multiple of an order's size
 CANNOT_EXECUTE, NOT_FOUND = 126, 127  # the exit codes of a shell
 STOPPING = frozenset({signal.SIGINT, signal.SIGTERM})  # they tell foodctl to end the command
 ENDING = STOPPING | {signal.SIGHUP, signal.SIGQUIT}  # a command may catch them in order to clean up
-PASSED_ON = ENDING | {signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH}  # with --grace
+NOTICES = frozenset({signal.SIGWINCH, signal.SIGURG})  # by default, they end no process
+JOB_CONTROL = frozenset({signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGCONT})  # for the whole group
+FAULTS = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGTRAP, signal.SIGSYS})
+OWN_EVENTS = frozenset({signal.SIGCHLD, signal.SIGPIPE, signal.SIGXFSZ, signal.SIGXCPU})  # foodctl's, as FAULTS are
+PASSED_ON = frozenset(signal.valid_signals()) - UNCHANGEABLE - JOB_CONTROL - FAULTS - OWN_EVENTS
 
 _ORDER = struct.Struct("ddi")  # the deadlines, or else a signal that foodctl has received
 
@@ -75,10 +82,29 @@ class _Deadlines(NamedTuple):
 _DETACH = _Deadlines(math.inf, math.inf)  # tells the supervisor to exit, and to leave the remaining processes alone
 
 
+@contextmanager
+def collecting_signals() -> Iterator[list[int]]:
+    """Yield a list to which the signals in PASSED_ON are appended as they arrive. Report each one with `on_signal`.
+
+    This includes those that foodctl was started to ignore or block, because the command may choose to handle them. Only
+    an ignored SIGINT stays ignored: it must not stop a shell's background job.
+    """
+    received: list[int] = []
+    numbers = PASSED_ON - {signal.SIGINT} if signal.getsignal(signal.SIGINT) == signal.SIG_IGN else PASSED_ON
+    handlers = {number: signal.signal(number, lambda caught, _: received.append(caught)) for number in numbers}
+    mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)
+    try:
+        yield received
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        for number, handler in handlers.items():
+            signal.signal(number, signal.SIG_DFL if handler is None else handler)  # None: faulthandler had set it
+
+
 class SupervisedCommand:
     """foodctl's handle on a running command. When its `with` block ends, the supervisor has exited.
 
-    Use it only while the signals of `signals_to_catch` raise no exception.
+    Use it only within `collecting_signals`.
 
     Attributes:
         code: The command's exit code, or 128 plus the signal that ended it. It is None while the command runs, and if
@@ -93,13 +119,14 @@ class SupervisedCommand:
         self,
         argv: Sequence[str],
         variables: Mapping[str, str],
+        inheritance: Inheritance,
         terminate_at_s: float,
         kill_at_s: float,
         grace_s: float | None,
     ):
         """Start the supervisor, which starts `argv` with the additional environment `variables`.
 
-        With `grace_s`, the command gets foodctl's signals unchanged, and that much time after one in STOPPING.
+        With `grace_s`, the command also gets the signals in STOPPING unchanged, and that much time after one of them.
         """
         self.code: int | None = None
         self.ended_by = 0
@@ -121,17 +148,14 @@ class SupervisedCommand:
                 self._pid = os.fork()
             if not self._pid:
                 deadlines = _Deadlines(terminate_at_s, kill_at_s)
-                supervisor = _Supervisor(parent, their_orders, their_reports, deadlines, self._witness, grace_s)
-                supervisor.main(lambda: _execute(argv, variables, mask))
+                supervisor = _Supervisor(
+                    parent, their_orders, their_reports, deadlines, self._witness, grace_s, inheritance.ignored
+                )
+                supervisor.main(lambda: _execute(argv, variables, inheritance))
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             os.close(their_orders)
             os.close(their_reports)
-
-    @staticmethod
-    def signals_to_catch(grace_s: float | None) -> frozenset[signal.Signals]:
-        """Return the signals that foodctl must report with `on_signal` while the command runs."""
-        return STOPPING if grace_s is None else PASSED_ON
 
     def __enter__(self) -> Self:
         return self
@@ -213,9 +237,12 @@ class _Supervisor:
         deadlines: _Deadlines,
         witness: SignalWitness,
         grace_s: float | None,
+        ignored: Collection[int],
     ):
         self._parent, self._orders, self._reports, self._deadlines = parent, orders, reports, deadlines
         self._witness, self._grace_s = witness, grace_s
+        self._ending = ENDING.difference(ignored) | {signal.SIGTERM}  # SIGTERM counts because it is never sent twice
+        self._was_signaled = False  # foodctl has received a signal that may have made the command exit
         self._group = os.getpgrp()  # foodctl's process group, in which the command starts
         self._command = 0  # its PID
         self._status: int | None = None  # the command's exit code, or the negated signal that ended it
@@ -289,7 +316,7 @@ class _Supervisor:
             if not is_reported:
                 is_reported = True
                 self._report(f"exited {self._status}")
-            if self._status < 0 or self._stop_by_s < math.inf:  # then its children are unfinished work and not daemons
+            if self._status < 0 or self._was_signaled:  # then its children are unfinished work and not daemons
                 self._terminate()
                 return
 
@@ -298,11 +325,12 @@ class _Supervisor:
         return is_told_to or self._is_orphaned or now_s() >= self._deadlines.terminate_at_s
 
     def _on_signal(self, number: int) -> None:
-        """Handle a signal that foodctl has received: pass it on with --grace, and limit the command's time to stop."""
+        """Handle a signal that foodctl has received: pass it on, and limit the command's time to stop."""
         self._ordered_at_s[number] = now_s()
+        self._was_signaled = self._was_signaled or number not in NOTICES
         if number in STOPPING:
             self._stop_by_s = min(self._stop_by_s, now_s() + (GRACE_S if self._grace_s is None else self._grace_s))
-        if self._grace_s is None or self._status is not None:
+        if self._status is not None or (number in STOPPING and self._grace_s is None):
             return
         to_group = self._ask_witness({number})
         self._group_signals |= to_group & STOPPING
@@ -321,7 +349,7 @@ class _Supervisor:
         if self._is_orphaned:  # a signal may have killed foodctl
             time.sleep(max(0.0, min(SPREAD_S, self._deadlines.terminate_at_s - now_s())))
         began_s, family = now_s(), self._family()
-        self._group_signals |= self._ask_witness({one for one in ENDING if signal.getsignal(one) != signal.SIG_IGN})
+        self._group_signals |= self._ask_witness(self._ending)
 
         def stop_by_s() -> float:
             return self._stop_by_s if self._stop_by_s < math.inf else began_s + GRACE_S
@@ -449,15 +477,12 @@ class _Supervisor:
             os.write(self._reports, f"{text}\n".encode())
 
 
-def _execute(argv: Sequence[str], variables: Mapping[str, str], mask: Iterable[int]) -> NoReturn:
-    """Replace this process with the command, which inherits the signal mask and the descriptors that foodctl did.
+def _execute(argv: Sequence[str], variables: Mapping[str, str], inheritance: Inheritance) -> NoReturn:
+    """Replace this process with the command, which inherits the state and the descriptors that foodctl did.
 
     foodctl's own descriptors are all close-on-exec.
     """
-    for number in signal.valid_signals():
-        if callable(signal.getsignal(number)) or number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these
-            signal.signal(number, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    inheritance.restore()
     os.environ.update(variables)
     words = [*map(os.fsencode, argv)]
     LIBC.execvp(words[0], (ctypes.c_char_p * (len(words) + 1))(*words))  # os.execvp refuses scripts without #!

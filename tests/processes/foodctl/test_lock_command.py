@@ -352,6 +352,47 @@ def test_command_inherits_what_it_would_from_a_shell_and_may_leave_a_daemon(food
         assert not exited(daemon)() and food.get(str(tmp_path)) is None
 
 
+@pytest.mark.parametrize(
+    "settings",
+    [
+        ["--ignore-signal=TERM,CHLD,USR1", "--block-signal=HUP,TERM"],
+        pytest.param(["LC_CTYPE=C"], marks=only_long),
+        pytest.param(["LC_CTYPE=", "LANG=missing"], marks=only_long),
+        pytest.param(["LC_CTYPE=C.UTF-8", "not-a-name=\udcff"], marks=only_long),
+    ],
+)
+def test_command_inherits_the_signal_state_and_the_environment(tmp_path: Path, settings: list[str]) -> None:
+    def seen(*wrapper: str) -> list[bytes]:
+        kept = [f"{name}={value}" for name, value in os.environ.items() if name.startswith(("FOOD_", "PYTHONPATH"))]
+        command = ["grep", "-haz", "", "/proc/self/environ", "/proc/self/status"]
+        argv = ["env", "-i", "--default-signal", *settings, *kept]
+        output = subprocess.check_output([*argv, *wrapper, *command], timeout=HANG_TIMEOUT_S)
+        *variables, status, _ = output.split(b"\0")
+        signals = [line for line in status.splitlines() if line.startswith((b"SigBlk", b"SigIgn"))]
+        return [one for one in variables if not one.startswith(b"FOOD_TOKEN=")] + signals
+
+    assert seen(*FOODCTL.argv("lock", tmp_path)) == seen()
+
+
+@only_long
+def test_command_takes_over_the_sockets_of_systemd(tmp_path: Path) -> None:
+    argv = FOODCTL.argv("lock", tmp_path, "sh", "-c", 'test "$LISTEN_PID $WATCHDOG_PID" = "$$ 1"')
+    with running(["sh", "-c", 'LISTEN_PID=$$ WATCHDOG_PID=1 exec "$@"', "sh", *argv], tmp_path) as process:
+        assert process.wait(HANG_TIMEOUT_S) == 0
+
+
+@only_long
+def test_children_of_a_command_that_exits_after_a_signal_end_before_the_release(food: Client, tmp_path: Path) -> None:
+    argv = FOODCTL.argv(
+        "lock", "--ttl", HOUR_S, tmp_path, "sh", "-c", f"trap 'exit 7' USR1; {FAMILY}wait", "sh", tmp_path
+    )
+    with running(argv, tmp_path) as process:
+        eventually("the start", (tmp_path / "begun").exists)
+        process.send_signal(signal.SIGUSR1)
+        with next_holder(food, tmp_path):
+            assert process.wait(HANG_TIMEOUT_S) == 7
+
+
 @only_long
 @pytest.mark.parametrize(
     ("shell", "code"),

@@ -1,7 +1,8 @@
 """A sweep over the signals that can reach `foodctl lock` and `elect`, their targets, and what the command does.
 
-While the lock is held, the command gets a signal exactly once, finishes its cleanup, and with --grace decides foodctl's
-exit status. The lock is held until then. test_lock_command.py shows that the command ends before the lease does.
+While the lock is held, the command gets a signal exactly once, finishes its cleanup, and decides foodctl's exit status
+(after SIGINT or SIGTERM, only with --grace). The lock is held until then, and released at once. test_lock_command.py
+shows that the command ends before the lease does.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import itertools
 import os
 import pty
+import select
 import signal
 import subprocess
 import sys
@@ -141,17 +143,18 @@ def started(
 def expected_signals(case: Case) -> list[int]:
     """Return the signals that the command must get. Where that is not the one that was sent, it is SIGTERM."""
     is_in_reach = case.target != "process" and (case.behavior != "leaves_group" or case.target == "service")
-    is_passed_on = case.has_grace and case.behavior != "wrapped"
+    is_passed_on = (case.has_grace or case.number not in (SIGINT, SIGTERM)) and case.behavior != "wrapped"
     first = [case.number] if is_in_reach or is_passed_on else []
     return [*first, SIGTERM] if not first or case.number == SIGUSR1 else first
 
 
 def expected_status(case: Case) -> int:
-    if not case.has_grace:
-        return 130 if case.number in (SIGINT, SIGTERM) else -case.number
-    if case.behavior not in ("dies", "wrapped"):
+    has_died = case.behavior in ("dies", "wrapped")
+    if not case.has_grace and (case.number in (SIGINT, SIGTERM) or (case.number == SIGUSR1 and not has_died)):
+        return 130  # a reload is followed by SIGTERM
+    if not has_died:
         return CODE
-    return -case.number if case.number in (SIGHUP, SIGINT, SIGTERM) else 128 + case.number
+    return -case.number if case.number in (SIGHUP, SIGINT, SIGTERM) or not case.has_grace else 128 + case.number
 
 
 def play(food: Client, directory: Path, case: Case) -> None:
@@ -162,7 +165,7 @@ def play(food: Client, directory: Path, case: Case) -> None:
         job.send(case.number, case.target)
         if case.behavior != "dies":
             eventually("a signal", job.log)
-            if case.number == SIGUSR1 and case.has_grace and case.behavior != "wrapped":
+            if case.number == SIGUSR1 and case.behavior != "wrapped":
                 time.sleep(CLEANUP_S)
                 assert job.log() == [SIGUSR1] and job.process.poll() is None
                 job.send(SIGTERM)
@@ -173,8 +176,7 @@ def play(food: Client, directory: Path, case: Case) -> None:
         eventually("the command's end", exited(command))
         assert job.process.wait(HANG_TIMEOUT_S) == expected_status(case)
         assert job.log() == ([] if case.behavior == "dies" else [*expected_signals(case), "finished"])
-        if case.has_grace or case.number in (SIGINT, SIGTERM):  # any other signal has killed foodctl
-            assert food.get(str(directory)) is None
+        assert food.get(str(directory)) is None
 
 
 def sweep(food: Client, directory: Path, cases: list[Case]) -> None:
@@ -189,6 +191,7 @@ def test_command_gets_a_signal_once_and_finishes_its_cleanup(food: Client, tmp_p
         Case(SIGINT, "terminal", "wrapped", False),
         Case(SIGTERM, "group", "cleans_up", True),
         Case(SIGTERM, "process", "dies", True, "elect"),
+        Case(SIGHUP, "process", "cleans_up", False, "elect"),
     ]
     sweep(food, tmp_path, cases)
 
@@ -203,12 +206,40 @@ def test_every_signal_target_and_behavior(food: Client, tmp_path: Path, has_grac
         for target in ("process", "group", "terminal", "service")
         for behavior in ("cleans_up", "dies", "leaves_group", "wrapped")
         if target != "terminal" or number in KEYS
-        # If a signal kills foodctl, which leads the terminal's session here, the kernel adds a SIGHUP.
-        if (number, target, has_grace) != (SIGQUIT, "terminal", False)
         # A shell that alone gets SIGINT keeps waiting for its child, as it does without a lock.
         if (number, target, behavior, has_grace) != (SIGINT, "process", "wrapped", True)
     ]
     sweep(food, tmp_path, cases)
+
+
+@only_long
+@pytest.mark.parametrize("start", ["--default-signal", "--ignore-signal", "--block-signal"])
+def test_command_can_handle_any_signal_that_is_sent_to_foodctl(food: Client, tmp_path: Path, start: str) -> None:
+    numbers = [SIGHUP, SIGQUIT, signal.SIGABRT, signal.SIGALRM, signal.SIGPWR, signal.SIGWINCH, signal.SIGRTMIN + 3]
+    names = ",".join(str(int(number)) for number in numbers)
+    source = f"""import signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [{names}])
+print(flush=True)
+for _ in [{names}]:
+    print(int(signal.sigwait([{names}])), flush=True)"""
+    argv = ["env", f"{start}={names}", *Foodctl().argv("lock", "--ttl", HOUR_S, tmp_path, sys.executable, "-c", source)]
+    with subprocess.Popen(argv, stdout=subprocess.PIPE, bufsize=0) as process, ExitStack() as stack:
+        stack.callback(process.kill)
+        process.stdout.readline()
+        for number in numbers:
+            process.send_signal(number)
+            assert select.select([process.stdout], [], [], HANG_TIMEOUT_S)[0]
+            assert process.stdout.readline() == b"%d\n" % number
+        assert process.wait(HANG_TIMEOUT_S) == 0
+
+
+@only_long
+def test_hangup_releases_a_lock_that_has_no_command(food: Client, tmp_path: Path) -> None:
+    argv = ["env", "--default-signal", *Foodctl().argv("lock", "--ttl", HOUR_S, tmp_path)]
+    with subprocess.Popen(argv, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        process.send_signal(SIGHUP)
+        assert process.wait(HANG_TIMEOUT_S) == -SIGHUP and food.get(str(tmp_path)) is None
 
 
 @only_long
