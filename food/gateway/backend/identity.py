@@ -18,9 +18,10 @@ FRESH_S = 0.2  # a status query takes longer only if the daemon is down or overl
 NO_SPACE = 1  # AlarmType
 ACTIVATE = 1  # AlarmAction
 NO_MANUAL_ALARM = UNIMPLEMENTED, "food: alarms cannot be activated manually; to stop writes, disable the clone"
-# The etcd version whose behavior this gateway matches. kubeadm requires at least 3.5.24.
-# tests/unit/gateway/backend/test_version.py lists what this number promises.
-VERSION = "3.5.30"
+# The etcd version whose behavior this gateway matches. kubeadm requires at least 3.5.24, and etcd's Go client 3.7
+# requires 3.6 if RejectOldCluster is set. tests/unit/gateway/backend/test_version.py lists what this number promises.
+VERSION = "3.6.11"
+MINOR_VERSION = VERSION.rpartition(".")[0] + ".0"  # the form in which etcd reports its cluster and storage versions
 
 
 class ClusterChanged(Exception):
@@ -136,7 +137,7 @@ class Identity:
         return {"header": self.header(status.revision or 0), "hash": number}
 
     async def describe(self, request: Message) -> Message:
-        """Handle Maintenance.Status: report the version, database size, leader and errors."""
+        """Handle Maintenance.Status: report the version, database size, quota, leader and errors."""
         status = await self._fresh_status()
         self._record_status(status)
         known = self._last_status  # report the last known size while the daemon is down
@@ -149,6 +150,9 @@ class Identity:
             "version": VERSION,
             "dbSize": size,
             "dbSizeInUse": size,
+            "dbSizeQuota": known.usage.quota if known.usage else 0,
+            "storageVersion": MINOR_VERSION,
+            "downgradeInfo": {},  # present, with `enabled` false, as in etcd: clients may read it without a nil check
             "raftIndex": last,
             "raftAppliedIndex": last,
             "raftTerm": self.epoch,

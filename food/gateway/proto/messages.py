@@ -88,11 +88,13 @@ LeaseLeasesResponse: 1 header ResponseHeader, 2 leases LeaseStatus*
 Member: 1 ID uint64, 2 name string, 3 peerURLs string*, 4 clientURLs string*, 5 isLearner bool
 MemberListResponse: 1 header ResponseHeader, 2 members Member*
 StatusResponse: 1 header ResponseHeader, 2 version string, 3 dbSize int64, 4 leader uint64, 5 raftIndex uint64, \
- 6 raftTerm uint64, 7 raftAppliedIndex uint64, 8 errors string*, 9 dbSizeInUse int64, 10 isLearner bool
+ 6 raftTerm uint64, 7 raftAppliedIndex uint64, 8 errors string*, 9 dbSizeInUse int64, 10 isLearner bool, \
+ 11 storageVersion string, 12 dbSizeQuota int64, 13 downgradeInfo DowngradeInfo
+DowngradeInfo: 1 enabled bool, 2 targetVersion string
 HashResponse: 1 header ResponseHeader, 2 hash uint32
 HashKVRequest: 1 revision int64
 HashKVResponse: 1 header ResponseHeader, 2 hash uint32, 3 compact_revision int64, 4 hash_revision int64
-SnapshotResponse: 1 header ResponseHeader, 2 remaining_bytes uint64, 3 blob bytes
+SnapshotResponse: 1 header ResponseHeader, 2 remaining_bytes uint64, 3 blob bytes, 4 version string
 AlarmRequest: 1 action AlarmAction, 2 memberID uint64, 3 alarm AlarmType
 AlarmMember: 1 memberID uint64, 2 alarm AlarmType
 AlarmResponse: 1 header ResponseHeader, 2 alarms AlarmMember*

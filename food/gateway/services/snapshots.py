@@ -25,6 +25,7 @@ from food.shared.wire import queries
 CONCURRENT_MAX = 2  # each takes a process, and a temporary file as large as the store
 UNREAD_S_MAX = 60.0  # a snapshot is aborted if its client reads nothing for this long, to free the slot
 BLOB_BYTES = 256 * 1024
+FILE_VERSION = "3.5.0"  # of the format that etcd_snapshot/writer.py writes; etcd 3.6 upgrades it
 TOO_MANY = (
     RESOURCE_EXHAUSTED,
     f"food: this node is already building {CONCURRENT_MAX} snapshots, the limit: try again when one is done",
@@ -53,8 +54,8 @@ class Snapshots:
                 blob = await process.read(min(BLOB_BYTES, left - HASH_BYTES) or HASH_BYTES)
                 left -= len(blob)
                 timer = asyncio.get_running_loop().call_later(UNREAD_S_MAX, self._end, process)
-                header = self._identity.header(revision)
-                yield {"header": header, "remaining_bytes": max(0, left - HASH_BYTES), "blob": blob}
+                header, remaining = self._identity.header(revision), max(0, left - HASH_BYTES)
+                yield {"header": header, "remaining_bytes": remaining, "blob": blob, "version": FILE_VERSION}
                 timer.cancel()
                 refuse_if(left and process not in self._running, UNREAD)
         finally:

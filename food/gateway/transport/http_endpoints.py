@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from food.gateway.api import Api
-from food.gateway.backend.identity import VERSION
+from food.gateway.backend.identity import MINOR_VERSION, VERSION
 from food.gateway.proto.headers import RequestHeaders
 from food.gateway.proto.responses import JSON, TEXT, Response, encode_json, text
 from food.gateway.services import health
@@ -33,9 +33,8 @@ async def handle_request(api: Api, headers: RequestHeaders) -> Response:
     if headers.verb not in ("GET", "HEAD"):
         return text(405, "this endpoint needs the method GET", "GET, HEAD, OPTIONS")
     if headers.path == "/version":
-        return Response(
-            200, JSON, encode_json({"etcdserver": VERSION, "etcdcluster": VERSION.rpartition(".")[0] + ".0"})
-        )
+        versions = {"etcdserver": VERSION, "etcdcluster": MINOR_VERSION, "storage": MINOR_VERSION}
+        return Response(200, JSON, encode_json(versions))
     if headers.path == "/metrics":
         return Response(200, METRICS, await api.metrics.render()) if api.metrics else text(404, NO_METRICS)
     return health.http_response(api.identity, headers.path, headers.query)

@@ -125,7 +125,7 @@ def test_foodctl_and_json_give_the_same_keys(shared, tmp_path):
     assert [int(line.get("remaining_bytes", 0)) for line in lines[:-1]] == [
         sum(map(len, blobs[at + 1 : -1])) for at in range(len(blobs) - 1)
     ]
-    assert len(blobs[-1]) == 32
+    assert len(blobs[-1]) == 32 and {line["version"] for line in lines} == {"3.5.0"}
     done = cluster["n2"].local_foodctl("backup", "--format", "etcd", tmp_path / "food.db", "--output", "json")
     assert done.json()["keys"] == len(rows_in(tmp_path / "food.db")) and not done.err
     assert (tmp_path / "food.db").stat().st_mode & 0o777 == 0o600

@@ -45,6 +45,7 @@ async def test_size_and_index_do_not_fall_while_the_daemon_does_not_answer(servi
     after = await services.identity.describe({})
     for found in (before, after):
         assert [found[name] for name in ("dbSize", "dbSizeInUse", "raftIndex", "raftAppliedIndex")] == [500, 500, 7, 7]
+        assert found["dbSizeQuota"] == 1000
     assert after["errors"] == ["etcdserver: no leader"]
 
 

@@ -9,6 +9,9 @@
         each call needs a login                                  test_logins.py
         nested transactions need rights, too                     core/state/test_access.py, test_random_users.py
 3.5.30  so do a nested put's previous value and its lease        the same
+3.6.0   new fields in Status                                     here
+        in HashKV, Snapshot and /version                         the tests of those calls
+3.6.11  has the fixes of 3.5.30
 """
 
 import pytest
@@ -18,6 +21,7 @@ from unit.gateway.state_daemons import message, served
 from food.gateway.api import unknown_method_error
 from food.gateway.backend.identity import VERSION
 from food.gateway.proto.errors import UNIMPLEMENTED, EtcdError
+from food.gateway.proto.messages import SCHEMAS, encode
 
 
 def watch(services, **fields):
@@ -25,10 +29,17 @@ def watch(services, **fields):
 
 
 @served
-async def test_kubeadm_accepts_the_version(services, state):
-    """From 3.6 on, clients would expect calls and fields that the gateway lacks."""
+async def test_kubeadm_and_the_go_client_accept_the_version(services, state):
+    """From 3.7 on, clients could expect RangeStream, which the gateway lacks."""
     assert (await services.identity.describe({}))["version"] == VERSION
-    assert (3, 5, 24) <= tuple(map(int, VERSION.split("."))) < (3, 6, 0)
+    assert (3, 6, 0) <= tuple(map(int, VERSION.split("."))) < (3, 7, 0)
+
+
+@served
+async def test_status_has_the_fields_of_its_version(services, state):
+    status = await services.identity.describe({}) | {"dbSizeQuota": 9}
+    added = {name: status[name] for name in ("storageVersion", "dbSizeQuota", "downgradeInfo")}
+    assert encode(SCHEMAS["StatusResponse"], added) == b"\x5a\x053.6.0" + b"\x60\x09" + b"\x6a\x00"  # fields 11 to 13
 
 
 def test_a_newer_api_server_is_told_to_list_in_pages():

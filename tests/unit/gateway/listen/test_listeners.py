@@ -74,7 +74,7 @@ def test_a_client_that_waits_for_ever_fails_its_test(monkeypatch: pytest.MonkeyP
 def test_json_and_grpc_share_a_port() -> None:
     def client(port: int) -> None:
         with http1(port) as plain:
-            assert ask(plain, "/version") == (200, {"etcdserver": VERSION, "etcdcluster": "3.5.0"})
+            assert ask(plain, "/version") == (200, {"etcdserver": VERSION, "etcdcluster": "3.6.0", "storage": "3.6.0"})
             for prefix in ("v3", "v3beta", "v3alpha"):
                 assert ask(plain, f"/{prefix}/kv/range", '{"key": "YQ=="}')[0] == 200
             status, answer = ask(plain, "/v3/kv/put", '{"lease": 1, "key": "YQ=="}')
