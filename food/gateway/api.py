@@ -75,7 +75,7 @@ class Method:
     scope: Callable[[], AbstractAsyncContextManager[None]] = nullcontext  # context for running the stream
     leader_variant: Method | None = None  # used instead if the client sends `hasleader`
     fast_path: Start | None = None  # gRPC tries this before `unary`
-    count: Callable[[int, float], None] | None = None  # records a fast-path call's status code and duration
+    count: Callable[[int, float], None] | None = None  # records a call that does not reach `unary`
 
     def for_request(self, headers: RequestHeaders) -> Method:
         return self.leader_variant if headers.needs_leader and self.leader_variant else self
@@ -197,9 +197,10 @@ class Api:
                 method.unary = cast(Unary, handler)
                 if need in (USER, ROOT):
                     method.unary = partial(_call_if_authorized, services.logins, need, method.unary)
-                if self.metrics:
-                    method.unary, method.count = self.metrics.counted(name, method.unary), self.metrics.counter(name)
             method.leader_variant = _with_leader_check(method, identity.connectivity)
+            for variant in (method, method.leader_variant):  # counted last, so that "no leader" is counted too
+                if self.metrics and variant.unary:
+                    variant.unary, variant.count = self.metrics.counted(name, variant.unary), self.metrics.counter(name)
             self.by_path[f"/{grpc_name(name)}"] = self.by_json_path[json_path] = method
         checks = partial(Method, SCHEMAS["HealthCheckRequest"], SCHEMAS["HealthCheckResponse"])  # for load balancers
         self.by_path["/grpc.health.v1.Health/Check"] = checks(partial(health.check, identity))
@@ -215,12 +216,13 @@ def _with_leader_check(method: Method, connectivity: Connectivity) -> Method:
 
     Clients choose this variant with the `hasleader` header.
     """
+    call = method.unary
 
     async def unary(request: Message) -> Message:
-        assert method.unary
+        assert call
         refuse_if(connectivity.is_isolated(method.waits), NO_LEADER)
         async with connectivity.require_leader(True) if method.waits else nullcontext():
-            return await method.unary(request)
+            return await call(request)
 
     def fast(request: Message, credential: bytes, done: Done) -> Cancel | None:
         assert method.fast_path

@@ -127,6 +127,15 @@ def to_etcd_error(error: FoodError | EtcdError) -> EtcdError:
     return EtcdError(UNKNOWN, f"food: {error}", reason)
 
 
+def code_for_client(error: Exception) -> int:
+    """Return the gRPC status code that the client receives for an exception that ended its call."""
+    if isinstance(error, EtcdError):
+        return error.code
+    if isinstance(error, MemoryError):  # the outcome is unknown, as after a write timeout
+        return UNAVAILABLE
+    return INTERNAL
+
+
 def error_for_client(error: Exception) -> EtcdError:
     """Return the error that the client receives for an exception that ended its call.
 
@@ -134,7 +143,8 @@ def error_for_client(error: Exception) -> EtcdError:
     """
     if isinstance(error, EtcdError):
         return error
-    if isinstance(error, MemoryError):  # the outcome is unknown, as after a write timeout
-        return EtcdError(UNAVAILABLE, "food: the gateway lacks the memory for this call: request less data at a time")
+    code = code_for_client(error)
+    if isinstance(error, MemoryError):
+        return EtcdError(code, "food: the gateway lacks the memory for this call: request less data at a time")
     traceback.print_exception(error)
-    return EtcdError(INTERNAL, f"food: internal gateway error, please report it: {type(error).__name__}: {error}")
+    return EtcdError(code, f"food: internal gateway error, please report it: {type(error).__name__}: {error}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from asyncio import CancelledError
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
@@ -11,7 +12,8 @@ from itertools import accumulate
 from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.utils import INF, floatToGoString
 
-from food.gateway.proto.errors import CANCELLED, EtcdError
+from food.gateway.proto.deadlines import LATE_AT, cancellation_code
+from food.gateway.proto.errors import code_for_client
 from food.gateway.proto.messages import Message
 
 Unary = Callable[[Message], Awaitable[Message]]
@@ -50,16 +52,17 @@ class CallMetrics:
         record = self.counter(name)
 
         async def count(request: Message) -> Message:
-            started, code = time.monotonic(), CANCELLED  # stays if the call does not finish
+            started = time.monotonic()
             try:
                 response = await call(request)
-                code = 0
-                return response
-            except EtcdError as error:
-                code = error.code
+            except CancelledError:
+                record(cancellation_code(LATE_AT.get()), time.monotonic() - started)
                 raise
-            finally:
-                record(code, time.monotonic() - started)
+            except Exception as error:
+                record(code_for_client(error), time.monotonic() - started)
+                raise
+            record(0, time.monotonic() - started)
+            return response
 
         return count
 

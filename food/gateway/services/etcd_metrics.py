@@ -67,19 +67,20 @@ def server_metrics(status: NodeStatus) -> Iterator[Metric]:
 
 
 def grpc_metrics(calls: CallMetrics) -> Iterator[Metric]:
-    """Yield the counts and durations of unary calls. As in etcd, they include the calls of the JSON API."""
+    """Yield the counts and durations of unary calls. As in etcd, they include the calls of the JSON API.
+
+    Each counter exists from the start. If it appeared with its first value, `rate()` would miss that burst of errors.
+    """
     started = CounterMetricFamily("grpc_server_started", "Unary calls, counted when they end.", labels=CALL_LABELS)
     handled = CounterMetricFamily("grpc_server_handled", "Unary calls, by result.", labels=(*CALL_LABELS, "grpc_code"))
     text = "Duration of unary calls, without lock waits and password hashing."
     durations = HistogramMetricFamily("grpc_server_handling_seconds", text, labels=CALL_LABELS)
     for name, by_code in calls.series.items():
-        if not by_code:
-            continue
         labels = "unary", *grpc_name(name).split("/")
         counts = [sum(bucket) for bucket in zip(*(series.counts for series in by_code.values()), strict=True)]
         started.add_metric(labels, sum(counts))
-        for code, series in by_code.items():
-            handled.add_metric((*labels, CODE_NAMES[code]), sum(series.counts))
-        if name not in SLOW_BY_DESIGN:
+        for code, code_name in enumerate(CODE_NAMES):
+            handled.add_metric((*labels, code_name), sum(by_code[code].counts) if code in by_code else 0)
+        if by_code and name not in SLOW_BY_DESIGN:
             durations.add_metric(labels, cumulative_buckets(counts), sum(series.seconds for series in by_code.values()))
     yield from (started, handled, durations)

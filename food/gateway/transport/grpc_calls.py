@@ -5,19 +5,27 @@ from __future__ import annotations
 import asyncio
 import math
 import zlib
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Coroutine
 from contextlib import aclosing
 from contextvars import Context
 from struct import Struct
 from time import monotonic
+from typing import Any
 from urllib.parse import quote
 
 from food.gateway.api import Api, Method, convert_response, unknown_method_error
 from food.gateway.backend.daemons import Cancel
 from food.gateway.memory import budget
-from food.gateway.proto.deadlines import DEADLINE_ERROR, INVALID_TIMEOUT, parse_timeout
+from food.gateway.memory.response_memory import ResponseMemory
+from food.gateway.proto.deadlines import (
+    DEADLINE_ERROR,
+    INVALID_TIMEOUT,
+    LATE_AT,
+    cancellation_code,
+    late_from,
+    parse_timeout,
+)
 from food.gateway.proto.errors import (
-    CANCELLED,
     INTERNAL,
     RESOURCE_EXHAUSTED,
     TOO_MANY_REQUESTS,
@@ -76,7 +84,7 @@ class FastPathCall:
         if stop := self.stop:
             self.stop = None
             stop()
-            self._count(CANCELLED)
+            self._count(cancellation_code(self.stream.late_at))
 
     def _count(self, code: int | None) -> None:
         method = self.stream.method
@@ -121,7 +129,7 @@ class GrpcCalls:
                 return self._refuse(
                     stream, EtcdError(*DEADLINE_ERROR) if left_s == 0 else EtcdError(INTERNAL, INVALID_TIMEOUT)
                 )
-            stream.deadline = monotonic() + left_s
+            stream.deadline, stream.late_at = monotonic() + left_s, late_from(left_s)
             if stream.deadline < self._timer_at:
                 self._set_timer(stream.deadline)
         if method.streaming and not method.server_streaming:
@@ -176,9 +184,7 @@ class GrpcCalls:
         if method.streaming:
             stream.task = self._loop.create_task(self._stream(stream))
         elif memory := self._streams.response_memory.get(method.response.name):
-            stream.task = self._loop.create_task(
-                self._streams.respond_with_reservation(memory, self._run_unary, stream)
-            )
+            stream.task = self._loop.create_task(self._run_with_reservation(memory, stream))
         else:
             stream.task = self._loop.create_task(self._run_unary(stream))
 
@@ -249,11 +255,27 @@ class GrpcCalls:
 
     # --- Calls ---
 
+    async def _run_with_reservation(self, memory: ResponseMemory, stream: Stream) -> None:
+        """Run a unary call once there is memory for its response. Count it in the metrics if it never gets that far."""
+        method, started_s, has_begun = stream.method, monotonic(), False
+
+        def begin(stream: Stream) -> Coroutine[Any, Any, int]:
+            nonlocal has_begun
+            has_begun = True
+            return self._run_unary(stream)
+
+        try:
+            await self._streams.respond_with_reservation(memory, begin, stream)
+        finally:
+            if not has_begun and method and method.count:
+                method.count(cancellation_code(stream.late_at), monotonic() - started_s)
+
     async def _run_unary(self, stream: Stream) -> int:
         """Run a unary call, send its response or error, and return the response size in bytes, or 0 after an error."""
         method = stream.method
         assert method and method.unary
         self._api.begin_call(stream.headers.token, self._peer.common_name, self._peer.loopback)
+        LATE_AT.set(stream.late_at)
         budget.begin_call(None if method.waits else self._peer.account, budget.GRPC_COPIES)
         try:
             sent = stream.requests.pop()

@@ -6,6 +6,7 @@ Invariant: nothing is sent beyond the client's flow-control windows, or on a str
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
@@ -51,6 +52,7 @@ class Stream:
     headers: RequestHeaders
     timeout: bytes | None  # the header grpc-timeout
     deadline: float = 0.0  # on the monotonic clock; 0: none
+    late_at: float = math.inf  # see deadlines.late_from
     method: Method | None = None
     credit: int = 0  # the stream's send window, relative to the initial window size
     received: bytearray = field(default_factory=bytearray)

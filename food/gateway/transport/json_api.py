@@ -11,7 +11,7 @@ from typing import Protocol
 
 from food.gateway.api import Api, Method, convert_response, unknown_method_error
 from food.gateway.memory import budget
-from food.gateway.proto.deadlines import DEADLINE_ERROR, INVALID_TIMEOUT, parse_timeout
+from food.gateway.proto.deadlines import DEADLINE_ERROR, INVALID_TIMEOUT, LATE_AT, late_from, parse_timeout
 from food.gateway.proto.errors import INVALID_ARGUMENT, NOT_FOUND, EtcdError, error_for_client, refuse_if
 from food.gateway.proto.headers import RequestHeaders
 from food.gateway.proto.messages import InvalidMessage, Message, Schema, from_json, to_json
@@ -85,6 +85,7 @@ async def handle_request(
         if method.streaming:
             return await _stream(method, _each(messages), lambda: len(messages) == 1, left_s, reply)
         assert method.unary
+        LATE_AT.set(late_from(left_s))
         if left_s:  # as in etcd's JSON API, 0 means no limit
             async with asyncio.timeout(left_s):
                 response = await method.unary(messages[0])

@@ -10,6 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from processes.gateway.etcd_alerts import FAILURES
 from prometheus_client import CollectorRegistry, Histogram, generate_latest
 from simulator.node import NO_SPACE
 from simulator.scripted import paired
@@ -183,7 +184,7 @@ def test_etcds_call_series_have_its_labels_and_ignore_deliberate_waits() -> None
     ):
         calls.counter(name)(code, took_s)
     found = samples(generate_latest(SimpleNamespace(collect=lambda: etcd_metrics.grpc_metrics(calls))))
-    assert {name: value for name, value in found.items() if "_bucket" not in name and "Auth" not in name} == {
+    assert {name: value for name, value in found.items() if value and "_bucket" not in name and "Auth" not in name} == {
         f"grpc_server_started_total{{{call('Put')}}}": 2,
         f"grpc_server_started_total{{{call('Lock', 'v3lockpb.Lock')}}}": 1,
         f'grpc_server_handled_total{{grpc_code="OK",{call("Put")}}}': 1,
@@ -194,6 +195,8 @@ def test_etcds_call_series_have_its_labels_and_ignore_deliberate_waits() -> None
     }
     assert found[f'grpc_server_handling_seconds_bucket{{{call("Put")},le="0.5"}}'] == 1
     assert all("Put" in name for name in found if "_seconds" in name)
+    for code in ("OK", *FAILURES.split("|")):  # `rate()` cannot see the increase from a missing series
+        assert found[f'grpc_server_handled_total{{grpc_code="{code}",{call("Range")}}}'] == 0
 
 
 def test_the_calls_histogram_is_what_the_library_would_make(monkeypatch: pytest.MonkeyPatch) -> None:
