@@ -39,6 +39,13 @@ def victim_and_survivor(cluster: Cluster, role: str) -> tuple[str, str]:
     return victim, other(cluster, victim)
 
 
+def boot_alone(cluster: Cluster, node: str) -> None:
+    """Boot one of two nodes that are off, and give it quorum as the guide says."""
+    cluster.lab.start(node)
+    cluster.wait(lambda: "WITHOUT quorum" in cluster.sh(node, "crm_mon -1 || true"), "a DC without quorum")
+    cluster.operator("pcs", "quorum", "unblock", "--force", node=node)
+
+
 def wait_served(cluster: Cluster, load: Load) -> None:
     since = time.monotonic()
     cluster.wait(lambda: load.acknowledged(since), "an acknowledged write")

@@ -11,9 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster.operations import Cluster, assert_clean
+from cluster.pairs import boot_alone, wait_served
 from cluster.playbooks import NEWEST, Ansible
 from cluster.upgrading import build_package, daemons, install, restart, speed_up_apt, upgrade_command, versions
-from lab import Lab
+from lab import Lab, layout, witness
 from support import bundle, wheel
 from support.gateways import COMMAND_TIMEOUT, ETCDCTL_ENVIRONMENT
 from support.marks import only_long, only_release
@@ -29,6 +30,7 @@ URL = "http://127.0.0.1:2379"
 PAUSE_S = 1.0
 BEFORE_RESTART = "6d3fd85a"  # 0.4.0, the last release without `foodctl restart`
 BEFORE_FENCED_LEASES = "745054f3"  # 0.5.0
+FIRST_WITH_WITNESS = "0c92617f"  # 0.6.0
 LATEST = "adb15033"
 EARLIEST = "6071b96"  # it has no `food install`, writes no snapshots, and keeps no history over a restart
 
@@ -252,6 +254,29 @@ def test_a_pair_without_fenced_leases_goes_back_to_0_5_0(readable_path):
                         cluster.foodctl("lease", "grant", "1", node=host, code=0)
         assert_clean(load)
         assert not cluster.failures()
+
+
+def test_either_node_of_an_upgraded_pair_with_a_witness_starts_alone(readable_path):
+    """A store of 0.6.0 does not record which membership it may claim (protocol.md, T21). The witness stays at 0.6.0."""
+    with released_cluster(2, readable_path, FIRST_WITH_WITNESS, "0.6.0") as cluster:
+        lab = cluster.lab
+        install(cluster, layout.CLIENT, *by_script(readable_path / "old", readable_path))
+        witness.start(lab)
+        witness.add_cluster(lab, "upgraded")
+        cluster.foodctl("setup", "--yes", f"witness={witness.FILE}", code=0)
+        with cluster.load(writers=2, readers=1) as load:
+            for node in (*cluster.backups(), cluster.primary()):
+                install(cluster, node, *by_script(ROOT, readable_path))
+                restart(cluster, node)
+            assert runs_everywhere(cluster, __version__) and not cluster.failures()
+            for first, second in itertools.permutations((*cluster.backups(), cluster.primary())):
+                cluster.wait_failover_ready()
+                lab.kill(*cluster.hosts)
+                boot_alone(cluster, first)
+                wait_served(cluster, load)
+                lab.start(second)
+                cluster.settle()
+        assert_clean(load)
 
 
 @only_release

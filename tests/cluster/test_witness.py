@@ -13,6 +13,7 @@ from cluster.page_reader import code_blocks
 from cluster.pairs import (
     BLOCKED_WRITES_S,
     assert_writes_wait,
+    boot_alone,
     times_logged,
     victim_and_survivor,
     wait_served,
@@ -77,13 +78,6 @@ def witnesses(cluster):
 
 def id_in(text):
     return re.search(r"witness-id (\w+)", text)[1]
-
-
-def boot_alone(cluster, node):
-    """Boot one of two nodes that are off, and give it quorum as the guide says."""
-    cluster.lab.start(node)
-    cluster.wait(lambda: "WITHOUT quorum" in cluster.sh(node, "crm_mon -1 || true"), "a DC without quorum")
-    cluster.operator("pcs", "quorum", "unblock", "--force", node=node)
 
 
 def test_the_guide_adds_a_witness_under_load_without_a_pause(plain, figures):
