@@ -51,6 +51,15 @@ def test_the_rules_hold_in_a_small_scope():
 
 
 @only_long
+def test_a_part_of_the_log_lets_a_node_claim_an_undone_rejoin_only_without_the_rule():
+    scope = Scope(stores=2, entries=4, writes=0, witnesses=1)
+    assert_holds(scope)
+    steps = counterexample_of(scope._replace(without="T21"))
+    actions = [step.action for step in steps]
+    assert actions.index("undo") < actions.index("replicate_part") and "claim" in actions[actions.index("undo") :]
+
+
+@only_long
 @pytest.mark.parametrize("scope", FULL, ids=name_of)
 def test_the_rules_hold_in_the_full_scope(scope):
     assert_holds(scope, is_large=True)

@@ -4,9 +4,9 @@
  * that never takes another step, and the third store may rejoin in its place. Restarts and polls are not bounded.
  *
  * A message or a proof only ever permits a step. It is therefore kept from the moment at which it is sent, and may be
- * used at any later time or never. That covers loss, delay and reordering. Elections are atomic, and a node receives a
- * whole log at once: Raft itself is taken as given. T5 and T8 to T13 are left out, because they only forbid steps after
- * a false report or a restored disk. Restored disks and `foodctl member survive` are not modeled.
+ * used at any later time or never. That covers loss, delay and reordering. A backup node may receive any prefix of its
+ * primary's log. Elections are atomic: Raft itself is taken as given. T5 and T8 to T13 are left out, because they only
+ * forbid steps after a false report or a restored disk. Restored disks and `foodctl member survive` are not modeled.
  *
  * If a membership names a witness, fencing may report anything about it (T20). A call to the witness is atomic too: a
  * late compare-and-set succeeds only if the record has not changed, and is then as good as a prompt one. An emptied
@@ -47,6 +47,7 @@ typedef Node {
     unsigned commit : 3;      /* rounded down to a membership, except on a primary */
     unsigned renounced : 1;   /* T18: of the committed membership */
     unsigned granted : 8;     /* T14: the memberships that this store has claimed, or that its peer has renounced */
+    unsigned claimable : 8;   /* T21: the memberships that this store has joined, and that its peer has confirmed */
     /* A restart clears the rest. */
     unsigned leads : 1;
     unsigned exempt : 1;      /* T6: a change of the committed membership does not need the peer */
@@ -106,9 +107,9 @@ byte i, best, promised;  /* scratch, zero between steps */
 #define HOLDS_NEXT(x)     (x == n || me.matched[x] >= i)
 #define FOLLOWS(x)        (node[x].promise == me.promise)
 
-mtype = { elect, write, replicate, commit_next, read, split, add, remove,
+mtype = { elect, write, replicate, replicate_part, commit_next, read, split, add, remove,
           restart, poll, continue_alone, elect_alone, exempt_peer, undo,
-          claim, record_number, lose_record, renounce, renew };
+          confirm, claim, record_number, lose_record, renounce, renew };
 
 inline report(step, other) {
     printf("STEP %e %d %d %d %d %d\n", step, n, other, me.leads, me.promise / 4, TIP(n).voters)
@@ -143,7 +144,8 @@ inline set_commit(x, e) {
     node[x].commit = e;
     node[x].confirmed = node[x].confirmed & -BIT(COMMITTED(x));  /* older pairings are of no use */
     node[x].orphaned = node[x].orphaned & -BIT(COMMITTED(x));
-    node[x].granted = node[x].granted & -BIT(COMMITTED(x))
+    node[x].granted = node[x].granted & -BIT(COMMITTED(x));
+    node[x].claimable = node[x].claimable & -BIT(COMMITTED(x))
 }
 
 inline step_down(x) {
@@ -195,16 +197,29 @@ inline Write() {
     report(write, 0)
 }
 
-inline Replicate(q) {  /* L1 to L3: q receives the log and the commit index, and acknowledges them */
-    me.leads && q < STORES && (FOLLOWS(q) || node[q].promise / 4 < me.promise / 4) && HAS(me.last, node[q].commit) &&
-    (q < 2 || TIP(n).voters & BIT(q)) ->  /* the third store follows only as a member, which saves states */
+#define MAY_SEND(q, e) (me.leads && q < STORES && (FOLLOWS(q) || node[q].promise / 4 < me.promise / 4) \
+    && HAS(e, node[q].commit))
+
+inline receive(q, e) {  /* L1 to L3: q receives the log up to e and the commit index, and acknowledges them */
     step_down(q);
     node[q].promise = me.promise;
-    node[q].last = me.last;
-    me.matched[q] = (me.last > me.commit -> me.last : 0);
-    i = (COMMITTED(n) > node[q].commit -> COMMITTED(n) : node[q].commit);
-    set_commit(q, i);
+    node[q].last = e;
+    me.matched[q] = (e > me.commit -> e : 0);
+    i = entry[(e < me.commit -> e : me.commit)].list;
+    i = (i > node[q].commit -> i : node[q].commit);
+    set_commit(q, i)
+}
+
+inline Replicate(q) {  /* the third store follows only as a member, which saves states */
+    MAY_SEND(q, me.last) && (q < 2 || TIP(n).voters & BIT(q)) ->
+    receive(q, me.last);
     report(replicate, q)
+}
+
+inline ReplicatePart(q, e) {  /* a FetchReply or a snapshot that ends before the primary's log does */
+    e < me.last && q < 2 && HAS(me.last, e) && !HAS(node[q].last, e) && MAY_SEND(q, e) ->
+    receive(q, e);
+    report(replicate_part, q)
 }
 
 inline Commit() {  /* L4: one entry at a time, because later acknowledgments may be delayed */
@@ -305,8 +320,18 @@ inline Undo() {  /* T7: only while the rejoin is uncommitted */
 
 /* --- The witness --- */
 
-inline Claim(w) {  /* T15; any member may claim at any time */
-    WITNESSED && (w == WITNESS || NO_T17_ID) && w <= WITNESSES && !(me.granted & BIT(BASE)) && !me.renounced &&
+#define HAS_JOINED(e) (!(entry[entry[e].former].voters & BIT(n)))
+
+inline Confirm(q) {  /* T21: q replies that it has committed a membership that this node joined with, and no later one */
+    q < STORES && entry[COMMITTED(q)].voters == (BIT(n) | BIT(q)) && !PENDING(q) && entry[COMMITTED(q)].witness &&
+    HAS_JOINED(COMMITTED(q)) && COMMITTED(q) >= COMMITTED(n) && !(me.claimable & BIT(COMMITTED(q))) && !NO_T21 ->
+    me.claimable = me.claimable | BIT(COMMITTED(q));
+    report(confirm, q)
+}
+
+inline Claim(w) {  /* T15, T21; a member may claim at any time */
+    WITNESSED && (me.claimable & BIT(BASE) || !HAS_JOINED(BASE) || NO_T21) &&
+    (w == WITNESS || NO_T17_ID) && w <= WITNESSES && !(me.granted & BIT(BASE)) && !me.renounced &&
     (record[w].number < entry[BASE].number || NO_T15_NEWER && record[w].number > entry[BASE].number ||
      record[w].number == entry[BASE].number && (!record[w].claimants || NO_T15)) ->
     record[w].number = entry[BASE].number; record[w].claimants = BIT(n);
@@ -345,6 +370,7 @@ inline Renew(w) {  /* T19: the same members under a new number. A sole member do
 #define STEP(action) d_step { action; i = 0; best = 0; promised = 0 }
 #define NEXT  ((n + 1) % 3)
 #define THIRD ((n + 2) % 3)
+#define PART(e) STEP(ReplicatePart(NEXT, e)) :: STEP(ReplicatePart(THIRD, e))
 
 proctype store() {
     do
@@ -362,6 +388,10 @@ proctype store() {
     :: STEP(Write())
     :: STEP(Replicate(NEXT))
     :: STEP(Replicate(THIRD))
+    :: PART(1) :: PART(2)
+#if ENTRIES > 3  /* unused steps would only slow down the compiler */
+    :: PART(3) :: PART(4) :: PART(5) :: PART(6)
+#endif
     :: STEP(Commit())
     :: STEP(Change(NEXT))
     :: STEP(Change(THIRD))
@@ -369,6 +399,8 @@ proctype store() {
     :: STEP(Split(NEXT))
     :: STEP(Split(THIRD))
 #if WITNESSES
+    :: STEP(Confirm(NEXT))
+    :: STEP(Confirm(THIRD))
     :: STEP(Claim(1))
     :: STEP(Claim(2))
     :: STEP(RecordNumber())
