@@ -29,7 +29,8 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("logger.py", "time.time_ns"),
         ("logger.py", "time.localtime"),
         ("logger.py", "time.strftime"),
-        ("daemon.py", "time.strftime"),
+        ("opening.py", "time.strftime"),  # in the name of a quarantined store, like the next one
+        ("rewrite.py", "time.strftime"),
         ("record.py", "time.time"),  # how long a warning of damaged data lasts across a restart
         ("status_commands.py", "time.strftime"),  # above `foodctl status --watch`
         ("agent_requests.py", "time.time_ns"),  # for `foodctl history`, like the next two

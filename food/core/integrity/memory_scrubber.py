@@ -16,7 +16,6 @@ from itertools import islice
 from operator import xor
 from typing import NamedTuple, Protocol
 
-from food.core.raft.iteration_budget import WORK_MAX
 from food.core.state import users
 from food.core.state.machine import State
 from food.core.state.rows import HASH_OF_ROW, is_intact, is_same_hash
@@ -25,7 +24,8 @@ STEP_BYTES = 512 * 1024  # about 1 ms
 URGENT_STEP_BYTES = 8 * STEP_BYTES  # per tick
 ROW_BYTES = 500  # the fixed cost of verifying a row, expressed in bytes
 HISTORY_PART = 4  # the history gets this part of a step, in addition
-REMOVED_WORK_MAX = 2 * WORK_MAX  # keeps up with the commands of an iteration, but not with one huge deletion
+# Keeps up with the commands of an iteration (iteration_budget.py), but not with one huge deletion.
+REMOVED_WORK_MAX = 40_000
 KEYS_NAMED_MAX = 3
 KEY_CHARS_MAX = 60
 FINDINGS_MAX = 100  # that wait for the shell
