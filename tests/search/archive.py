@@ -9,20 +9,20 @@ from search.fingerprint import Fingerprint
 from search.runs import Origin
 
 TOURNAMENT_SIZE = 8
-RARE_SHARE = 0.65  # of picks that prefer rare cells, and so go deep; the others prefer those near the start
+RARE_SHARE = 0.6  # of picks that prefer rare cells, and so go deep; the others prefer those near the start
 
 
 class Cell:
     """The worlds whose fingerprints begin alike. The cell of a whole fingerprint holds one of them."""
 
-    __slots__ = ("by_key", "children", "depth", "end_games", "origin", "picks", "visits")
+    __slots__ = ("by_key", "children", "depth", "origin", "picks", "visits")
 
     def __init__(self, depth: int) -> None:
         self.by_key: dict[Any, Cell] = {}
         self.children: list[Cell] = []
         self.depth = depth  # of the shortest trace that has reached it
         self.origin: Origin | None = None
-        self.picks = self.visits = self.end_games = 0
+        self.picks = self.visits = 0
 
 
 def _familiarity(cell: Cell) -> int:
@@ -38,6 +38,9 @@ class Archive:
 
     def __init__(self) -> None:
         self._root = Cell(0)
+
+    def has_durable_state(self, fingerprint: Fingerprint) -> bool:
+        return fingerprint[0] in self._root.by_key
 
     def visit(self, fingerprint: Fingerprint, former: Fingerprint, depth: int) -> list[Cell]:
         """Count a change from the fingerprint `former`, and return the new one's cells from coarse to fine."""

@@ -14,6 +14,7 @@ LOCK_PREFIX = b"lock/"
 
 class Configuration(NamedTuple):
     name: str
+    share: int  # of the steps, relative to the other configurations in a search
     node_count: int
     member_count: int  # at the start; the other nodes are learners
     witness: str = NO_WITNESS  # at the start
@@ -28,13 +29,22 @@ class Configuration(NamedTuple):
 
 
 FENCED_LEASES = (("fenced_prefixes", (LOCK_PREFIX,)),)
-CONFIGURATIONS = {
-    configuration.name: configuration
-    for configuration in (
-        Configuration("pair", 2, 2, parameters=FENCED_LEASES),
-        Configuration("witness", 2, 2, WITNESSES[0]),
-        Configuration("witness-and-lies", 2, 2, WITNESSES[0], fencing_lies=True, parameters=FENCED_LEASES),
-        Configuration("three", 3, 3, rare_themes=("members", "disks", "leases")),
-        Configuration("pair-and-learner", 3, 2, usual_themes=("members",), rare_themes=("disks", "witnesses")),
-    )
-}
+PAIR = Configuration("pair", share=3, node_count=2, member_count=2, parameters=FENCED_LEASES)
+WITNESS = Configuration("witness", share=3, node_count=2, member_count=2, witness=WITNESSES[0])
+LIES = WITNESS._replace(
+    name="witness-and-lies",
+    share=7,
+    fencing_lies=True,
+    rare_themes=("witnesses", "members", "disks", "leases"),
+    parameters=FENCED_LEASES,
+)
+THREE = Configuration("three", share=6, node_count=3, member_count=3, rare_themes=("members", "disks", "leases"))
+LEARNER = Configuration(
+    "pair-and-learner",
+    share=1,
+    node_count=3,
+    member_count=2,
+    usual_themes=("members",),
+    rare_themes=("disks", "witnesses"),
+)
+CONFIGURATIONS = {configuration.name: configuration for configuration in (PAIR, WITNESS, LIES, THREE, LEARNER)}

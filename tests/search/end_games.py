@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from random import Random
 
 from food.shared.wire.roles import Role
 from search.actions import REMOTE, Action
@@ -13,55 +14,91 @@ from search.world import World
 
 SILENCE_MS = 700
 ROUND_MS, ROUNDS_MAX = 300, 4
-LEASE_ROUND_MS, LEASE_ROUNDS = TTL_MS // 2 - 100, 3  # a lease that nobody renews ends in the last round
+LEASE_ROUND_MS = TTL_MS // 2 - 100  # two of these rounds are within a TTL
 
 
-def risky_failovers(world: World) -> list[tuple[str, str]]:
-    """Return each pair of a node to lose and a node to promote if they may disagree on a write or a lease."""
+def is_pair(world: World) -> bool:
+    return any(len(members.members) <= 2 for members in world.memberships())
+
+
+def has_disagreement(world: World) -> bool:
+    return bool(_disagreeing_pairs(world))
+
+
+def _disagreeing_pairs(world: World) -> list[tuple[Node, Node]]:
+    """Return each pair of a node to lose and a node to promote, if they may disagree on a write or a lease."""
     nodes = world.nodes.values()
-    return [
-        (victim.name, heir.name)
-        for victim in nodes
-        for heir in nodes
-        if heir is not victim and heir.local.is_voter and _may_disagree(victim, heir)
-    ]
+    return [(victim, heir) for victim in nodes for heir in nodes if heir is not victim and _may_disagree(victim, heir)]
 
 
 def _may_disagree(victim: Node, heir: Node) -> bool:
-    if victim.leads and (heir.leads or heir.local.log.members != victim.local.log.members):
+    if not heir.local.is_voter:
+        return False
+    if victim.world.lacks_write(heir):
         return True
-    if victim.leads and (victim.local.is_quorum({victim.local.store}) or victim.world.clients.holds_lock):
-        return True
-    return victim.world.lacks_write(heir)
+    if not victim.leads:
+        return False
+    writes_alone = victim.local.is_quorum({victim.local.store})
+    has_other_members = heir.local.log.members != victim.local.log.members
+    return heir.leads or writes_alone or has_other_members or victim.world.clients.holds_lock
 
 
-def fail_over(world: World, victim: str, heir: str, *, is_fenced: bool) -> Iterator[Action]:
-    """Let one node take a last write without the heir, and be cut off. Then promote the heir, and use both."""
-    survivors, promoted = [node for node in world.nodes.values() if node.name != victim], world.nodes[heir]
-    yield "write", victim
-    yield from exchange([node for node in world.nodes.values() if node is not promoted])
-    for node in survivors:
-        if not node.is_up:
-            yield "start", node.name
-    yield "check_peer", heir, victim
-    if is_fenced:
-        yield "crash", victim
-    yield "report_false_fencing" if world.nodes[victim].is_up else "report_exit", victim
-    yield "tick", heir, SILENCE_MS
-    yield "check_peer", heir, victim
-    yield "promote", heir
+def end_game(world: World, rng: Random) -> Iterator[Action]:
+    """Fail over from one node to another. Unless they disagreed already, then fail back."""
+    nodes, pairs = list(world.nodes.values()), _disagreeing_pairs(world)
+    victim, heir = rng.choice(pairs) if pairs else rng.sample(nodes, 2)
+    if world.clients.holds_lock and victim.leads and rng.random() < 0.5:
+        yield from _outlast_renewal(victim)
+    yield from _fail_over(victim, heir, rng)
+    if not pairs:
+        yield from _fail_over(heir, victim, rng)
+
+
+def _outlast_renewal(primary: Node) -> Iterator[Action]:
+    """Renew the lease, and let all but the end of its TTL pass."""
+    nodes = list(primary.world.nodes.values())
+    for _ in range(2):
+        yield from healthy_round(nodes, ROUND_MS)
+    yield "renew", primary.name, REMOTE
+    for _ in range(2):
+        yield from exchange(nodes)
+        yield from healthy_round(nodes, LEASE_ROUND_MS)
+
+
+def _fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
+    """Let one node take a last write without the heir, and be cut off or crash. Then promote the heir, and use both."""
+    world = victim.world
+    survivors = [node for node in world.nodes.values() if node is not victim]
+    yield from [("start", node.name) for node in survivors if not node.is_up]
+    if victim.leads:
+        helpers = [node for node in world.nodes.values() if node is not heir] if rng.random() < 0.6 else []
+        yield from exchange(helpers)
+        yield "write", victim.name
+        yield from exchange(helpers)
+    yield "check_peer", heir.name, victim.name
+    if rng.random() < 0.5:
+        yield "crash", victim.name
+    yield "report_false_fencing" if victim.is_up else "report_exit", victim.name
+    yield "tick", heir.name, SILENCE_MS
+    yield "check_peer", heir.name, victim.name
+    yield "promote", heir.name
+    revision = world.clients.revision
     for _ in range(ROUNDS_MAX):
         yield from healthy_round(survivors, ROUND_MS)
-        if not promoted.is_up or promoted.core.role != Role.CANDIDATE:
+        if heir.leads:
+            yield "write_in_session", heir.name
+            yield "read", heir.name
+            yield from exchange(survivors)
+        if world.clients.revision > revision or heir.core.role == Role.BACKUP:
             break
-    if promoted.leads:
-        yield "write", heir
-        yield "write_in_session", heir
-        yield "read", heir
-        yield from exchange(survivors)
-        if world.clients.holds_lock:
-            for _ in range(LEASE_ROUNDS):
-                yield from healthy_round(survivors, LEASE_ROUND_MS)
-            yield "renew", victim, REMOTE
-        yield "read", victim
-        yield "write", victim
+    if victim.leads and heir.leads:
+        yield from _use_former_primary(victim, survivors)
+
+
+def _use_former_primary(victim: Node, survivors: list[Node]) -> Iterator[Action]:
+    if victim.world.clients.holds_lock:
+        for _ in range(4):  # the new primary lets the lease expire
+            yield from healthy_round(survivors, LEASE_ROUND_MS)
+        yield "renew", victim.name, REMOTE
+    yield "read", victim.name
+    yield "write", victim.name

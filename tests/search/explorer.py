@@ -8,21 +8,22 @@ from collections.abc import Callable, Iterable
 from random import Random
 
 from search import checkpoints
-from search.archive import Archive, Cell
+from search.archive import Archive
 from search.configurations import Configuration
-from search.end_games import fail_over, risky_failovers
-from search.fingerprint import Fingerprinter
+from search.end_games import end_game, has_disagreement, is_pair
+from search.fingerprint import Fingerprint, Fingerprinter
 from search.healthy import new_world
 from search.runs import Failure, Origin, Run
 from search.walks import walk
 
-WALK_STEPS = 50  # counted again from each new durable state
-START_SHARE = 0.1  # of walks, which begin in the healthy cluster
+WALK_STEPS = (3, 3, 50)  # from each picked world: short walks try its interruptions, and a long one goes further
+NEW_STATE_STEPS = 40  # a walk goes on for at least this long after a new durable state
+START_SHARE = 0.05  # of walks, which begin in the healthy cluster
 THEME_WEIGHTS = (45, 45, 10)  # of walks with no rare theme, with one, and with all
-ORDINARY_ORIGIN_SHARE = 0.3  # of walks with themes, which begin in a world that needed none
+ORDINARY_ORIGIN_SHARE = 0.4  # of walks with themes, which begin in a world that needed none
 SHORTER_TRACE = 0.8  # a world replaces another with its fingerprint if its trace has at most this part of the length
-END_GAMES_MIN = 2  # for each durable state
-END_GAME_SHARE = 0.5  # further end games are played while they have taken less than this part of the walks' steps
+END_GAMES_MIN = 3  # for each durable state
+END_GAME_SHARE = 0.6  # further end games are played while they have taken less than this part of the walks' steps
 STEPS_PER_REPAIR = 500
 GC_THRESHOLDS = (50_000, 50, 1_000)  # the archive only grows, and scanning it often would take most of the time
 
@@ -35,6 +36,7 @@ class Explorer:
         self.step_count = self.end_game_step_count = self.state_count = 0
         self._rng = Random(f"{configuration.name} {seed}")
         self._archives = defaultdict[tuple[str, ...], Archive](Archive)  # by the themes that their traces may use
+        self._end_game_counts: dict[object, int] = {}  # by durable state; it has all that were seen
         self._repair_count = 0
         try:
             self._start = Origin(checkpoints.save(new_world(configuration)), (), 0)
@@ -42,48 +44,52 @@ class Explorer:
             raise Failure(configuration, (), error) from error
 
     def explore(self) -> None:
-        """Do one walk with its end games, and raise Failure if an oracle or an assertion fails."""
-        rng = self._rng
-        rare_themes = self.configuration.rare_themes
+        """Pick a world and walk on from it; raise Failure if an oracle or an assertion fails."""
+        rng, rare_themes = self._rng, self.configuration.rare_themes
         themes = rng.choices([(), (rng.choice(rare_themes),), rare_themes], THEME_WEIGHTS)[0]
-        archive = self._archives[themes]
-        source = self._archives[()] if rng.random() < ORDINARY_ORIGIN_SHARE else archive
+        source = self._archives[() if rng.random() < ORDINARY_ORIGIN_SHARE else themes]
         # Rarity alone would starve the ordinary states near the start.
         origin = source.pick(rng) if rng.random() >= START_SHARE else None
-        run = Run(self.configuration, origin or self._start)
-        self._walk(run, self.configuration.usual_themes + themes, archive)
+        for step_count in WALK_STEPS:
+            run = Run(self.configuration, origin or self._start)
+            self._walk(run, themes, step_count)
         if self._repair_count * STEPS_PER_REPAIR < self.step_count:
             self._repair_count += 1
             run.perform(("repair_everything", "n1"))
 
-    def _walk(self, run: Run, themes: tuple[str, ...], archive: Archive) -> None:
-        fingerprinter, end_depth = Fingerprinter(run.world), run.depth + WALK_STEPS
+    def _walk(self, run: Run, themes: tuple[str, ...], step_count: int) -> None:
+        fingerprinter, end_depth = Fingerprinter(run.world), run.depth + step_count
         former = fingerprinter.current()
-        for step in walk(run.world, themes, self._rng):
+        for step in walk(run.world, self.configuration.usual_themes + themes, self._rng):
             self.step_count += 1
             run.perform(step)
             fingerprint = fingerprinter.after_action(step[1])
             if fingerprint != former:
-                durable, processes, leaf = archive.visit(fingerprint, former, run.depth)
-                if leaf.origin is None or run.depth < SHORTER_TRACE * leaf.origin.depth:
-                    self.state_count += leaf.origin is None
-                    leaf.origin = run.origin()
-                if fingerprint[0] != former[0] and durable.visits == 1:
-                    end_depth = run.depth + WALK_STEPS
-                if fingerprint[:2] != former[:2] and processes.visits.bit_count() == 1:  # at visit 1, 2, 4, 8, ...
-                    self._play_failover(run, durable)
+                if fingerprint[0] not in self._end_game_counts:
+                    end_depth = max(end_depth, run.depth + NEW_STATE_STEPS)
+                self._on_change(run, themes, fingerprint, former)
                 former = fingerprint
             if run.depth >= end_depth:
                 return
 
-    def _play_failover(self, run: Run, durable: Cell) -> None:
-        if durable.end_games >= END_GAMES_MIN and self.end_game_step_count > END_GAME_SHARE * self.step_count:
+    def _on_change(self, run: Run, themes: tuple[str, ...], fingerprint: Fingerprint, former: Fingerprint) -> None:
+        """Keep the world if it is new or was reached sooner, and play an end game on a copy if one is due."""
+        ordinary = self._archives[()]
+        archive = ordinary if ordinary.has_durable_state(fingerprint) else self._archives[themes]
+        _, processes, leaf = archive.visit(fingerprint, former, run.depth)
+        if leaf.origin is None or run.depth < SHORTER_TRACE * leaf.origin.depth:
+            self.state_count += leaf.origin is None
+            leaf.origin = run.origin()
+        played = self._end_game_counts.setdefault(fingerprint[0], 0)
+        if fingerprint[:2] == former[:2] or processes.visits.bit_count() != 1:  # only at visit 1, 2, 4, 8, ...
             return
-        if failovers := risky_failovers(run.world):
-            durable.end_games += 1
-            branch, (victim, heir) = run.branch(), self._rng.choice(failovers)
-            is_fenced = not run.world.nodes[victim].leads or self._rng.random() < 0.7
-            for step in fail_over(branch.world, victim, heir, is_fenced=is_fenced):
+        has_room = self.end_game_step_count < END_GAME_SHARE * self.step_count
+        # Members of a pair that agree on the log may still both hold the right to continue alone.
+        is_new_pair = played < END_GAMES_MIN and is_pair(run.world)
+        if is_new_pair or ((played < END_GAMES_MIN or has_room) and has_disagreement(run.world)):
+            self._end_game_counts[fingerprint[0]] += 1
+            branch = run.branch()
+            for step in end_game(branch.world, self._rng):
                 self.end_game_step_count += 1
                 branch.perform(step)
 
@@ -94,14 +100,14 @@ def search(
     seed: int,
     on_progress: Callable[[list[Explorer]], None] = lambda explorers: None,
 ) -> list[Explorer]:
-    """Explore the configurations in turn, for about `step_count` steps in total; raise Failure at the first."""
+    """Explore the configurations in turn, for about `step_count` steps in total, and raise the first Failure."""
     explorers = [Explorer(configuration, seed) for configuration in configurations]
     thresholds = gc.get_threshold()
     gc.set_threshold(*GC_THRESHOLDS)
     try:
         while sum(explorer.step_count for explorer in explorers) < step_count:
             on_progress(explorers)
-            min(explorers, key=lambda explorer: explorer.step_count).explore()
+            min(explorers, key=lambda explorer: explorer.step_count / explorer.configuration.share).explore()
     finally:
         gc.set_threshold(*thresholds)
     return explorers

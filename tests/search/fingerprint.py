@@ -77,18 +77,20 @@ class Fingerprinter:
                 epochs.index(facts.last.epoch.number),
                 tuple(bool(facts.committed) and mark == facts.committed.number for mark in facts.marks),
                 record.claimant == node.local.store,
+                len(node.local.voters) > 2 and facts.promise < promises[-1],  # in a pair, every election needs both
             )
             process = (*facts.process, promises.index(facts.promise), facts.commit < facts.last.index)
             ranked.append((durable, process, (*facts.pending, positions.index(facts.last), needs_snapshot)))
         durables, processes, pending = zip(*sorted(ranked), strict=True)
-        return (durables, numbers.index(record.number)), processes, pending
+        return (durables, numbers.index(record.number), world.clients.holds_lock), processes, pending
 
 
 def _membership(members: MemberList | None, node: Node, numbers: list[int]) -> tuple[Any, ...]:
     if members is None:
         return ()
-    is_member, has_witness = node.disk.member in members.members, members.witness == node.witness_parameter
-    return numbers.index(members.number), len(members.members), is_member, has_witness
+    is_member, is_configured = node.disk.member in members.members, members.witness == node.witness_parameter
+    has_record = members.witness in node.world.witnesses.records
+    return numbers.index(members.number), len(members.members), is_member, is_configured, has_record
 
 
 def _witness_record(world: World, lists: list[MemberList]) -> Record:

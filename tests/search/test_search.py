@@ -84,4 +84,14 @@ def test_a_configuration_sets_further_parameters_of_the_core():
 @pytest.mark.parametrize("defect", DEFECTS)
 def test_the_search_finds_a_seeded_defect(defect):
     with DEFECTS[defect]():
-        assert first_failure(CONFIGURATIONS.values(), 200_000, 1)
+        failure = first_failure(CONFIGURATIONS.values(), 200_000, 1)
+    assert failure and failure.actions
+    assert replay(new_world(failure.configuration), failure.actions) is None, "it fails without the defect too"
+
+
+@only_long
+@pytest.mark.timeout(3_600)
+def test_the_search_finds_the_undone_rejoin_with_nearly_every_seed():
+    with DEFECTS["T21"]():
+        failures = [first_failure([CONFIGURATIONS["witness"]], 100_000, seed) for seed in range(1, 11)]
+    assert sum(failure is not None and isinstance(failure.error, Harm) for failure in failures) >= 9

@@ -112,16 +112,18 @@ THEMES: dict[str, Callable[[Node], Iterator[list[Action]]]] = {
 
 def walk(world: World, themes: tuple[str, ...], rng: Random) -> Iterator[Action]:
     """Yield actions without end. The caller must perform each one before it takes the next."""
+    theme_share = 0.6  # the first interruptions matter most, because many walks are short
     while True:
         for _ in range(rng.choice((0, 1, 1, 2, 3))):
-            yield _interruption(world, themes, rng)
+            yield _interruption(world, themes if rng.random() < theme_share else (), rng)
+        theme_share = 0.25
         yield from _phase(world, rng)
 
 
 def _interruption(world: World, themes: tuple[str, ...], rng: Random) -> Action:
     nodes = world.nodes.values()
     kinds = []
-    if themes and rng.random() < 0.4:
+    if themes:
         theme = THEMES[rng.choice(themes)]
         kinds = [kind for node in nodes for kind in theme(node) if kind]
     return rng.choice(rng.choice(kinds or [kind for node in nodes for kind in _basic(node)]))
