@@ -133,6 +133,23 @@ class Code(Enum):
     DRILL_UNREAD = Entry(Kind.FENCING, WARNING, "the result of {node}'s drill is not stored yet",
         "if no drill is running, run foodctl drill --result there", doc="This is normal for a few seconds.")
 
+    # --- The takeover ---
+
+    INTERIM_PRIMARY = Entry(Kind.ROLE, WARNING, "interim primary: Pacemaker has not promoted this node yet",
+        "if this lasts, see why with crm_mon -1",
+        doc="This node serves all clients after a [takeover](concepts/failover.md#the-takeover). Pacemaker promotes it"
+            " once it has fenced the lost node. Until then, resources that are colocated with the Promoted role do not"
+            " move.")
+    ROLE_LENT = Entry(Kind.ROLE, WARNING, "still promoted, but an interim primary has taken over",
+        doc="The other nodes did not hear this one for `takeover_ms`. It takes its role back once it has caught up, or"
+            " Pacemaker moves the role.")
+    TAKEOVER_NOT_ENABLED = Entry(Kind.FAILOVER, WARNING, "takeover_ms is not in effect on {nodes}",
+        "upgrade and restart food there", doc="A takeover needs food 0.7.0 or newer on all members.")
+    TAKEOVER_NEEDS_WITNESS = Entry(Kind.FAILOVER, WARNING, "takeover_ms has no effect on two members without a witness",
+        "add one, see handbook/guides/third-machine.md", doc="Without a witness, only fencing keeps the writes safe.")
+    TAKEOVER_NO_CANDIDATE = Entry(Kind.FAILOVER, WARNING, "no backup node knows that Pacemaker would promote it",
+        doc="This is normal for a second after a start or a move. If it lasts, look for a ban or maintenance mode.")
+
     # --- The witness. These also block a failover. ---
 
     WITNESS_UNREACHABLE = Entry(Kind.WITNESS, WARNING, "{node} cannot reach its witness ({detail})",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import NamedTuple
 
 from food.conditions.quota import DiskSpace
@@ -24,6 +25,15 @@ class SizeBounds(NamedTuple):
     in_sync_entries: int = UNBOUNDED  # the most lag that counts as caught up
 
 
+class Promotability(Enum):
+    """Whether Pacemaker would promote this node, according to its recent status. Only the takeover depends on this."""
+
+    UNKNOWN = auto()  # there is no recent status, the clone is unmanaged, or there is no quorum
+    ALLOWED = auto()
+    BANNED = auto()  # a constraint keeps the Promoted role off this node
+    DISABLED = auto()  # target-role keeps it off all nodes
+
+
 class Environment(NamedTuple):
     """The core's read-only view of its surroundings, which the daemon replaces whenever something changes."""
 
@@ -41,3 +51,5 @@ class Environment(NamedTuple):
     boot: bytes = b""  # this node's boot token, while that parameter is set: food/shared/files/boot_token.py
     witness: str = NO_WITNESS  # the ID of the witness that this node's parameter names, or UNKNOWN_WITNESS
     bounds: SizeBounds = SizeBounds()
+    takeover_ms: int = 0  # the parameter, or 0 without it: food/core/failover/takeover.py
+    promotability: Promotability = Promotability.UNKNOWN

@@ -1,7 +1,7 @@
 """The replication state machine of one node: it tracks the role and dispatches messages.
 
-Pacemaker chooses the leader by calling `promote` and `demote`. There is no election timeout, and a backup never
-promotes itself. messages.py maps food's terms to Raft's, and pair.py has the two-node rules.
+Pacemaker chooses the leader by calling `promote` and `demote`. A backup starts an election by itself only with the
+parameter takeover_ms (takeover.py). messages.py maps food's terms to Raft's, and pair.py has the two-node rules.
 
   role       object           until
   backup     Backup           Pacemaker promotes this node
@@ -35,6 +35,7 @@ from food.core.environment import Environment
 from food.core.failover.commit_stall import CommitStall
 from food.core.failover.former_primary import LONG_MS, PrimaryTracker
 from food.core.failover.promotion_score import DesiredScore, ScoreKeeper
+from food.core.failover.takeover import Takeover
 from food.core.raft import quorum
 from food.core.raft.commit_conflict import CommitConflict, LogMessage, contradicts_commit
 from food.core.raft.divergence import START_MS, Divergence
@@ -84,7 +85,8 @@ from food.core.state.machine import Result
 from food.core.two_nodes.pair import Pair
 from food.shared.wire.roles import Role
 
-REELECTION_TIMEOUT_MS = 2_000  # for an election that a primary starts by itself
+REELECTION_TIMEOUT_MS = 2_000  # for an election that a node starts by itself
+GIVE_WAY_DRAIN_MS = 500  # for the writes in flight when an interim primary steps down
 FOLLOWING_MS = HEARTBEAT_MS + 20  # after this long without a heartbeat, the primary may just have been demoted
 
 
@@ -106,6 +108,7 @@ class Replica:
         self.quota = Quota(local)
         self.donor = Donor(local, self.peers)  # sends entries and snapshots to lagging nodes
         self.commit_stall = CommitStall(local, self.peers, self.donor)
+        self.takeover = Takeover(local, self.peers, self.pair, now_ms)  # goes on without waiting for Pacemaker
         self.score = ScoreKeeper(local, self.peers, self.pair, self.divergence, self.commit_stall, now_ms)
         self.watches = Watches(local)
         self.primary_tracker = PrimaryTracker(local.member, self.peers, self.pair)  # for the promotion history
@@ -121,6 +124,7 @@ class Replica:
         self.add_health: Callable[[PollReply], PollReply] = lambda reply: reply
         self.role_since_ms = self._started_ms = now_ms
         self._logged_role = Role.BACKUP  # as it was logged last
+        self._was_interim = False  # when the score was last computed
         self._promote_deadline_ms = 0
         self._drain_until_ms: int | None = None
         self._caught_up_ms = now_ms - LONG_MS  # when this backup last held all that the primary had
@@ -147,8 +151,15 @@ class Replica:
 
     @property
     def deposed(self) -> bool:
-        """Whether Pacemaker considers this node promoted although it is neither primary nor candidate."""
-        return self.promoted and not self.primary and not self.candidate
+        """Whether Pacemaker considers this node promoted although it has lost that role for good."""
+        return self.promoted and not self.primary and not self.candidate and not self.takeover.has_lent_role
+
+    @property
+    def pacemaker_role(self) -> Role:
+        """The role to report to Pacemaker, which does not learn of a takeover (protocol.md, O4 and O6)."""
+        if self.takeover.is_interim:
+            return Role.BACKUP
+        return Role.PRIMARY if self.takeover.has_lent_role else self.role
 
     @property
     def lost_role(self) -> Condition | None:
@@ -181,28 +192,23 @@ class Replica:
 
     # --- Pacemaker's promote action ---
 
-    def promote(self, now_ms: int, deadline_ms: int, time_ms: int = 0) -> None:
-        """Try to become primary by `deadline_ms`; the outcome appears in `role` or `failure`.
-
-        `time_ms` is the Unix time, for the promotion history.
-        """
-        self.primary_tracker.wall_clock_offset_ms = time_ms - now_ms
+    def promote(self, now_ms: int, deadline_ms: int) -> None:
+        """Try to become primary by `deadline_ms`; the outcome appears in `role` or `failure`."""
         if self.primary and self.primary.draining:
             self._step_down(None)  # a demote ends a leadership for good: this promote needs a new epoch
         self.failure, self.promoted = None, True
         self._promote_deadline_ms = deadline_ms
-        if self.primary:
-            return
+        self.takeover.end()
         if self.candidate:
             self.candidate.deadline_ms = deadline_ms
-            return
-        if (
-            blocker := self.score.store_conflict(now_ms)
-            or self.local.damage
-            or self.divergence.reason
-            or self._log_fault
-        ):
+        elif not self.primary:
+            self._start_election(now_ms)
+
+    def _start_election(self, now_ms: int) -> None:
+        blocker = self.score.store_conflict(now_ms) or self.local.damage or self.divergence.reason or self._log_fault
+        if blocker:
             self.failure = blocker.text
+            self.takeover.end()
         else:
             self._become_candidate(now_ms)
 
@@ -216,6 +222,7 @@ class Replica:
         """Become primary if the candidate has won, or step down if it has failed."""
         if candidate.epoch:
             self.backup = None  # this member promised its own epoch: the former primary's entries do not count any more
+            self.takeover.is_polling = False
         if candidate.failure:
             self._step_down(candidate.failure)
         elif fault := self._log_fault:  # a reply has canceled `foodctl member survive`
@@ -252,6 +259,10 @@ class Replica:
         Writes in flight get `drain_ms` to commit, unless this primary has lost contact with a majority.
         """
         self.promoted, self.failure = False, None
+        self.takeover.end()
+        self._give_up_role(now_ms, drain_ms)
+
+    def _give_up_role(self, now_ms: int, drain_ms: int) -> None:
         if self.candidate:
             self._step_down(None)
         elif self.primary:
@@ -266,9 +277,51 @@ class Replica:
             self.primary.step_down()
         if self.primary or self.candidate:
             self.failure = why
+            self.takeover.on_step_down()
             if why:
                 self.local.outbox.log("warning", f"no longer {self.role}: {why}")
         self.primary, self.candidate, self._drain_until_ms = None, None, None
+
+    def _step_down_for(self, why: str) -> None:
+        """Step down because another node has a newer epoch."""
+        if self.promoted and (self.primary or self.candidate):
+            self.takeover.lend_role()
+        self._step_down(why)
+
+    # --- The takeover ---
+
+    def _tick_takeover(self, now_ms: int) -> None:
+        """Begin or end an interim leadership, or take a lent role back, if that is due."""
+        takeover = self.takeover
+        takeover.tick(self.primary, self.backup, now_ms)
+        if takeover.has_lent_role:
+            self._tick_lent_role(now_ms)
+        elif takeover.is_refuted(now_ms):
+            self._step_down(None)
+        elif takeover.must_give_way() and self._drain_until_ms is None:
+            self.local.outbox.log("notice", "takeover ended: Pacemaker would not promote this node")
+            self._give_up_role(now_ms, GIVE_WAY_DRAIN_MS)
+        elif self.role == Role.BACKUP and not self.promoted and takeover.is_due(self._has_score, now_ms):
+            takeover.begin(now_ms)
+            self._promote_deadline_ms = now_ms + REELECTION_TIMEOUT_MS
+            self._start_election(now_ms)
+
+    def _tick_lent_role(self, now_ms: int) -> None:
+        if self.role == Role.PRIMARY:
+            self.failure = None
+            self.takeover.end()
+        elif self.role == Role.CANDIDATE:
+            return
+        elif self.takeover.is_role_lost(now_ms):
+            self.takeover.end()
+        elif self.takeover.may_take_role_back(self.backup, self._caught_up_ms, now_ms):
+            self.local.outbox.log("notice", "takeover: this node is still promoted, and takes its role back")
+            self._promote_deadline_ms = max(self._promote_deadline_ms, now_ms + REELECTION_TIMEOUT_MS)
+            self._start_election(now_ms)
+
+    @property
+    def _has_score(self) -> bool:
+        return self.desired_score.score is not None
 
     # --- Clients and operators ---
 
@@ -398,6 +451,7 @@ class Replica:
                 self.peers.log_versions[sender.store] = message.log_version
             case Goodbye():
                 self.pair.on_goodbye(sender, message, now_ms)
+                self.takeover.on_goodbye(sender)
             case Seal():
                 self._on_seal(sender, message.epoch)
             case Sealed():
@@ -470,6 +524,7 @@ class Replica:
             witness=self.witness.offered_id,
             renounced=self.witness.renounced_number,
             in_sync_index=self.primary.in_sync_bound.index if self.primary else 0,
+            takeover=int(self.takeover.flags(self.role, self._has_score, now_ms)),
         )
         local.outbox.send(sender.node, self.add_health(reply))
         accepts_new_fields = poll.incarnation.endswith(ACCEPTS_NEW_FIELDS)
@@ -484,11 +539,12 @@ class Replica:
             raise StoreUnusable(unusable)
         self.pair.on_poll_reply(sender, reply, now_ms)
         self.quota.on_poll_reply(sender, reply, now_ms)
+        self.takeover.on_poll_reply(sender, reply)
         if self.backup and self.backup.primary == sender:
             self.quota.on_primary_reply(reply)
         if reply.alone and (split_brain := self.pair.split_brain()):
             self._step_down(split_brain.text)
-        if self.candidate and sender.store not in self.peers.not_voting:
+        if self.candidate and sender.store not in self.peers.not_voting and self.takeover.accepts_pre_vote(reply):
             self.candidate.on_poll_reply(sender, reply, now_ms)
 
     def _on_digest(self, sender: Member, digest: Digest, now_ms: int) -> None:
@@ -549,7 +605,7 @@ class Replica:
         )
 
     def _step_down_and_promise(self, sender: Member, epoch: Epoch) -> None:
-        self._step_down(f"superseded by {sender.node} in epoch {epoch.number}")
+        self._step_down_for(f"superseded by {sender.node} in epoch {epoch.number}")
         self.backup = None
         self.local.promise_epoch(epoch)
 
@@ -563,12 +619,15 @@ class Replica:
     def _on_refused(self, sender: Member, refused: Refused, now_ms: int) -> None:
         """Handle a peer's refusal of our epoch: a candidate retries, and a primary steps down or replaces its epoch."""
         if self.candidate:
+            epoch = self.candidate.epoch
             self.candidate.on_refused(refused, now_ms)
+            if self.takeover.is_interim and self.candidate.epoch != epoch:
+                self._step_down(None)  # a retry would outbid a rival that Pacemaker may have chosen (protocol.md, O3)
         primary = self.primary
         if not primary or refused.promise.number < primary.epoch.number:
             return
         if refused.led:  # the sender knows a primary of the epoch that it promised
-            self._step_down(f"superseded: {sender.node} follows a primary of epoch {refused.promise.number}")
+            self._step_down_for(f"superseded: {sender.node} follows a primary of epoch {refused.promise.number}")
         elif primary.serving and not primary.draining and self._has_no_rival(now_ms):
             # The sender promised a candidate that failed, and would refuse this epoch forever (protocol.md, P7).
             cause = (
@@ -682,7 +741,8 @@ class Replica:
             self._step_down("this store may have promised a newer epoch in the saves that it has lost")
             self.backup = None
             self.local.promise_epoch(forgotten_promise)
-        self.pair.tick()
+        self.pair.tick(now_ms)
+        self._tick_takeover(now_ms)
         self.quota.tick(now_ms)
         if self.pair.exempt_peer_from_quorum(now_ms) and self.primary:
             self.primary.maybe_commit()
@@ -739,7 +799,12 @@ class Replica:
         inputs = self.score.gather(self.role, self.lost_role, self.primary, self.backup, self._caught_up_ms, now_ms)
         if fault := self._log_fault:
             inputs = inputs._replace(diverged=fault)
-        self.score.update(inputs, now_ms, role_changed)
+        takeover, was_interim = self.takeover, self._was_interim
+        self._was_interim = takeover.is_interim
+        if takeover.is_interim or takeover.has_lent_role:
+            interim_ms = now_ms - self.role_since_ms if takeover.is_interim else None
+            inputs = inputs._replace(interim_ms=interim_ms, lent_ms=takeover.lent_ms(now_ms))
+        self.score.update(inputs, now_ms, role_changed or was_interim != takeover.is_interim)
 
     # --- Effects ---
 

@@ -10,7 +10,6 @@ the guardian confirms that a resource has adopted it.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -144,7 +143,7 @@ class AgentRequests:
         for action in self._pending:
             if isinstance(action, Demote):  # this promote supersedes a demote that is still waiting
                 action.handover = None
-        self.replica.promote(now_ms, now_ms + int(request.timeout_ms * PROMOTE_SHARE), time.time_ns() // 1_000_000)
+        self.replica.promote(now_ms, now_ms + int(request.timeout_ms * PROMOTE_SHARE))
         self._pending.append(Promote(request, now_ms))
 
     def _demote(self, request: Request, now_ms: int) -> None:
@@ -221,7 +220,7 @@ class AgentRequests:
             elif self._resource_parameters != settings:
                 self.pipe.send(reload=settings)
             self._resource_parameters = settings
-        send_reply(request.reply, *self.monitor(now_ms), role=self.replica.role)
+        send_reply(request.reply, *self.monitor(now_ms), role=self.replica.pacemaker_role)
 
     def monitor(self, now_ms: int) -> Outcome:
         """Return the OCF exit code and reason for a monitor action.
@@ -235,6 +234,8 @@ class AgentRequests:
         if replica.deposed:
             self.guardian.note_restart_expected()
             return OCF_FAILED_PROMOTED, replica.failure or "another node is primary"
+        if replica.pacemaker_role != replica.role:  # during a takeover
+            return (OCF_RUNNING_PROMOTED if replica.promoted else OCF_SUCCESS), ""
         # A primary that renews its epoch is a candidate for a moment, and still promoted for Pacemaker.
         renewing = replica.candidate is not None and not any(isinstance(action, Promote) for action in self._pending)
         if replica.role == Role.PRIMARY or renewing:
@@ -307,7 +308,7 @@ class Promote(PendingAction):
         role, score_is_settled = agent.replica.role, is_overdue or agent.guardian.score_request_finished
         if role == Role.PRIMARY and score_is_settled:
             return OCF_SUCCESS, ""
-        if is_overdue or (role == Role.BACKUP and score_is_settled):
+        if is_overdue or (agent.replica.pacemaker_role == Role.BACKUP and score_is_settled):
             agent.guardian.note_restart_expected()
             return OCF_ERR_GENERIC, agent.replica.failure or "not promoted within the timeout"
         return None

@@ -11,6 +11,7 @@ This module does no I/O: the time is passed in, and the core is only read.
 from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
+from food.core.environment import Promotability
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.replica import Replica
 from food.daemon.food_state import NodeHealth
@@ -23,6 +24,8 @@ IDLE_INTERVAL_MS = 10_000  # measured from the end of a poll, so that a slow crm
 # applies while promotion is blocked, so that the warning clears soon after a move or a short maintenance.
 FAST_INTERVAL_MS = 2_000
 FAST_POLLING_MS = 60_000  # after this long, polling slows to IDLE_INTERVAL_MS again
+TAKEOVER_INTERVAL_MS = 500  # for the first status, without which this node would not take over
+STATUS_AGE_MS_MAX = 3 * IDLE_INTERVAL_MS  # an older status permits no takeover
 
 
 class ClusterStatusPoller:
@@ -44,6 +47,15 @@ class ClusterStatusPoller:
         # Since when promotion has been blocked by something that an operator may lift.
         self._blocked_since_ms: int | None = None
         self._last_unpromoted: Condition | None = None  # the value of `unpromoted` according to the last poll alone
+        self._promotability: tuple[Promotability, int] | None = None  # from the last status, with its time
+        self._has_polled = False  # since this node became a backup with a score
+        self._was_takeover_near = False
+
+    def promotability(self, now_ms: int) -> Promotability:
+        """Return whether Pacemaker would promote this node, as far as a recent status shows."""
+        if self._promotability is None or now_ms - self._promotability[1] > STATUS_AGE_MS_MAX:
+            return Promotability.UNKNOWN
+        return self._promotability[0]
 
     def start_poll_if_due(self, now_ms: int) -> bool:
         """Return whether to query Pacemaker's cluster status now; if so, restart the polling interval.
@@ -64,16 +76,24 @@ class ClusterStatusPoller:
         if not is_eligible:
             self.promotion_blocker, self._blocked_since_ms = None, None
             self.unfenced, self._last_unfenced = (), {}
+            self._promotability, self._has_polled = None, False
         if not is_eligible and not silent:  # restarting the interval at every tick keeps it from polling
             self._polled_ms = now_ms
-        urgent = any(
-            since is not None and now_ms - since < FAST_POLLING_MS
-            for since in (self._no_primary_since_ms, self._blocked_since_ms)
-        )
-        if now_ms - self._polled_ms < (FAST_INTERVAL_MS if urgent else IDLE_INTERVAL_MS):
+        # The last status may be 10 s old, so ask again before a takeover: an operator may have banned this node since.
+        was_near, self._was_takeover_near = self._was_takeover_near, is_eligible and replica.takeover.is_near(now_ms)
+        if now_ms - self._polled_ms < self._interval_ms(now_ms) and (was_near or not self._was_takeover_near):
             return False
-        self._polled_ms = now_ms
+        self._polled_ms, self._has_polled = now_ms, True
         return True
+
+    def _interval_ms(self, now_ms: int) -> int:
+        replica = self._health.replica
+        if replica.environment.takeover_ms and not self._has_polled and _is_backup_with_score(self._health):
+            return TAKEOVER_INTERVAL_MS
+        interim_since_ms = replica.role_since_ms if replica.takeover.is_interim else None
+        starts = self._no_primary_since_ms, self._blocked_since_ms, interim_since_ms
+        is_urgent = any(since is not None and now_ms - since < FAST_POLLING_MS for since in starts)
+        return FAST_INTERVAL_MS if is_urgent else IDLE_INTERVAL_MS
 
     def on_result(self, status: ClusterStatus | None, now_ms: int) -> None:
         """Update the reasons why Pacemaker would not promote this node, from a newly polled cluster status.
@@ -96,6 +116,7 @@ class ClusterStatusPoller:
         self.unfenced = tuple(sorted(node for node, _ in unfenced.items() & self._last_unfenced.items()))
         self._last_unfenced = unfenced
         if status:  # a failed poll must not restart fast polling, which may be what overloads the machine
+            self._promotability = _promotability(status), now_ms
             if not self.promotion_blocker or (status["managed"] and is_deliberate_ban(status["ban"])):
                 self._blocked_since_ms = None  # a deliberate ban (its ID ends in -never-leads) is meant to stay
             elif self._blocked_since_ms is None:
@@ -111,7 +132,7 @@ class ClusterStatusPoller:
 def _is_backup_with_score(health: NodeHealth) -> bool:
     """Return whether Pacemaker sees this node as a backup that has a promotion score."""
     replica = health.replica
-    backup = replica.role == Role.BACKUP and not replica.promoted
+    backup = replica.pacemaker_role == Role.BACKUP and not replica.promoted
     return backup and replica.desired_score.score is not None and not health.cib_update_error
 
 
@@ -134,9 +155,21 @@ def _has_termination_proof_if_needed(replica: Replica, now_ms: int) -> bool:
 
 
 def _has_primary_or_candidate(replica: Replica, now_ms: int) -> bool:
+    if replica.takeover.is_interim:
+        return True
     if replica.backup and now_ms - replica.backup.received_ms <= RESPONSIVE_MS:
         return True
     return any(peer.reply.role != Role.BACKUP for peer in replica.peers.recent(now_ms, RESPONSIVE_MS).values())
+
+
+def _promotability(status: ClusterStatus) -> Promotability:
+    if not status["clone"] or not status["managed"]:  # maintenance mode prevents a takeover, but does not end one
+        return Promotability.UNKNOWN
+    if status.get("demoted_by_target_role"):
+        return Promotability.DISABLED
+    if status["ban"]:
+        return Promotability.BANNED
+    return Promotability.ALLOWED if status["quorum"] else Promotability.UNKNOWN
 
 
 def _promotion_blocker(status: ClusterStatus, node: str) -> Condition | None:

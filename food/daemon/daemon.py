@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import secrets
 import signal
+import time
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -185,6 +186,8 @@ class Daemon:
             ready = transport.wait(self._sleep_s())
             now_ms = self._clock.read()
             ticks.begin_iteration(now_ms)
+            if not replica.primary:  # an election in this iteration records its time of day
+                replica.primary_tracker.wall_clock_offset_ms = time.time_ns() // 1_000_000 - now_ms
             if ticks.idle:  # after a long idle sleep, a slow save must still get the full watchdog timeout
                 self._feed_watchdog()
             self._client_requests.begin_iteration()
@@ -208,7 +211,7 @@ class Daemon:
             self._witness.start_due_call(now_ms)
             if replica.local.log.members is not self._members:
                 self._update_addresses()
-            if ticking or self._guardian.reported_role != replica.role:
+            if ticking or self._guardian.synced_role != replica.role:
                 self._former_store.record_had_store(self._health, self._pipe, self._logger.error)
                 self._client_requests.notify_primary_waiters(now_ms)
                 self._guardian.sync_with_pacemaker(now_ms, action_pending=agent_requests.has_pending_action)
@@ -390,7 +393,9 @@ class Daemon:
     def _apply_settings(self) -> None:
         """Apply the settings that can change at runtime."""
         self._logger.set_level(self._settings["log_level"])
-        self.replica.environment = self.replica.environment._replace(isolation_ms=self._settings["isolation_ms"])
+        self.replica.environment = self.replica.environment._replace(
+            isolation_ms=self._settings["isolation_ms"], takeover_ms=self._settings.get("takeover_ms") or 0
+        )
         self._ticks.watchdog_ms = self._settings.get("watchdog_ms") or LIMIT_MS_MIN
         self._memory.configure(self._settings)
         self._update_memory_budget()

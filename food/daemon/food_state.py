@@ -16,6 +16,7 @@ from food.core.replica import Replica
 from food.daemon.score_reason import explain
 from food.daemon.scrub.record import ScrubRecord
 from food.shared.wire.restore_leases import RESTORE_LEASES
+from food.shared.wire.roles import Role
 
 CONDITIONS_MAX, TEXT_CHARS_MAX = 16, 1_000  # limits on the conditions sent in every poll reply
 AFTER_COMMA = (Code.QUOTA_REACHED, Code.IMPORT_UNFINISHED, Code.NO_SPACE)  # short enough to continue a clause
@@ -149,6 +150,8 @@ def core_conditions(health: NodeHealth, now_ms: int) -> list[Condition]:
     conditions = [*_role_conditions(health, now_ms)]
     if divergence.differing and not divergence.reason:  # `reason`: this node diverged, as its score's reason says
         conditions.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
+    if is_primary and replica.takeover.is_interim:
+        conditions.append(Code.INTERIM_PRIMARY())
     if is_primary and replica.quota.reached:
         conditions.append(Code.QUOTA_REACHED())
     if is_primary and state.importing:  # an etcd snapshot, or `foodctl restore --replace`; requests are refused
@@ -167,6 +170,9 @@ def _role_conditions(health: NodeHealth, now_ms: int) -> Iterator[Condition]:
         yield lost_role
         return
     yield Code.ROLE(role=replica.role, epoch=replica.local.promise.number)
+    if replica.takeover.has_lent_role and replica.role != Role.PRIMARY:
+        yield Code.ROLE_LENT()
+        return
     if replica.primary is None:
         reason = health.score_reason  # a demoted node keeps a primary's score and reason for a moment
         yield Code.DEMOTED() if reason.code is Code.PRIMARY or reason.kind is Kind.WRITES else reason

@@ -51,7 +51,8 @@ class GuardianClient:
         self.keys_text = ""  # the text of the attribute food-keys: which encryption keys are in use
         self.health = health
         self.is_adopted = not external  # whether a Pacemaker resource manages the daemon
-        self.reported_role = ""  # as last sent to the guardian
+        self.synced_role = ""  # the core's role at the last call of `sync_with_pacemaker`
+        self._reported_role = ""  # as last sent to the guardian
         self._external = external  # started outside Pacemaker
         self._replica = health.replica
         self._pipe = pipe
@@ -111,9 +112,10 @@ class GuardianClient:
         if (is_needed := is_indispensable(self._replica, now_ms)) != self._is_indispensable:
             self._is_indispensable = is_needed
             self._pipe.send(indispensable=is_needed)
-        if self._replica.role != self.reported_role:
-            self.reported_role = self._replica.role
-            self._pipe.send(role=self.reported_role)
+        self.synced_role = self._replica.role
+        if self._replica.pacemaker_role != self._reported_role:
+            self._reported_role = self._replica.pacemaker_role
+            self._pipe.send(role=self._reported_role)
         self._poll_cluster_status(now_ms)
         self.update_conditions(now_ms)
         if self.is_adopted:
@@ -150,6 +152,9 @@ class GuardianClient:
             self._pipe.request(survey=True)  # run crm_mon; unrelated to the polls between daemons
         self.health.promotion_blocker = poller.promotion_blocker or self._pending_restart_blocker()
         self.health.unreachable_nodes = poller.unreachable_nodes
+        environment, promotability = self._replica.environment, poller.promotability(now_ms)
+        if promotability is not environment.promotability:
+            self._replica.environment = environment._replace(promotability=promotability)
         self.health.unpromoted, self.health.unfenced = poller.unpromoted, poller.unfenced
 
     def _pending_restart_blocker(self) -> Condition | None:
@@ -217,7 +222,7 @@ class GuardianClient:
         # A two-member configuration still applies until the membership that replaces it is committed.
         one_of_two = len(local.voters) == 2 or local.extra_quorum_stores
         exit_attributes = {f"{self._resource_name}-store": store_text(local, "ended")} if one_of_two else {}
-        if exit_attributes and self._replica.role == Role.BACKUP:
+        if exit_attributes and self._replica.pacemaker_role == Role.BACKUP:
             # Pacemaker may restart this instance before the primary's next peer check, so this attribute survives the
             # stop. A primary omits it: its peer is promoted first, and each attribute write would delay that.
             exit_attributes[f"{self._resource_name}-ended"] = store_text(local)

@@ -60,6 +60,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
     blockers = failover_blockers(health, now_ms) or {}
     promoting = f"being promoted: {replica.candidate.describe_wait()}" if replica.candidate else ""
     reason = health.score_reason.followed_by(promoting, unpromoted)
+    no_takeover = replica.takeover.blocker(now_ms) if environment.takeover_ms and replica.primary else None
     return NodeStatus(
         node=local.member.node,
         role=replica.role,
@@ -94,6 +95,10 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         unpromoted=unpromoted.text if unpromoted else None,
         failover={node: blocker.text if blocker else "" for node, blocker in blockers.items()},
         failover_codes={node: blocker.code for node, blocker in blockers.items() if blocker},
+        takeover_ms=environment.takeover_ms or None,
+        interim=replica.takeover.is_interim or None,
+        takeover_blocker=no_takeover.text if no_takeover else None,
+        takeover_blocker_code=str(no_takeover.code) if no_takeover else None,
         gateway_starting=health.is_gateway_starting,
         unfenced=health.unfenced or None,
         size_bytes=growth.size(state),

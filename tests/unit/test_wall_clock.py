@@ -33,7 +33,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("rewrite.py", "time.strftime"),
         ("record.py", "time.time"),  # how long a warning of damaged data lasts across a restart
         ("status_commands.py", "time.strftime"),  # above `foodctl status --watch`
-        ("agent_requests.py", "time.time_ns"),  # for `foodctl history`, like the next two
+        ("daemon.py", "time.time_ns"),  # for `foodctl history`, like the next two
         ("status_text.py", "time.localtime"),
         ("status_text.py", "time.strftime"),
         ("ocf.py", "time.strftime"),

@@ -25,6 +25,7 @@ from food.core.roles.primary import Primary
 from food.core.two_nodes.pair import FencingOutlook, Pair
 from food.shared.wire.roles import Role
 
+SCORE_INTERIM = 1010  # an interim primary also outbids a promoted node that Pacemaker reaches, but food does not
 SCORE_PRIMARY = 1000  # larger than any difference among backups, so that the role stays put
 SCORE_IN_SYNC = 100
 SCORE_ELIGIBLE = 10
@@ -33,6 +34,8 @@ SCORE_ELIGIBLE = 10
 # the move again. With an old failure in the node's history, that plan can restart the node during the move (seen with
 # Pacemaker 2.1.5).
 HANDOVER_MS = 1_000
+# For this long after a takeover no score changes, so that a promoted node can return without a move of the role.
+TAKEOVER_QUIET_MS = 3_000
 SETTLE_MS = 3_000  # a node that could be a candidate shows a score this long after its start or change of role
 HOLD_MS = 1_000  # a score rises only after this long; doubles each time the score is lost, to prevent flapping
 HOLD_MS_MAX = 60_000
@@ -97,6 +100,8 @@ class ScoreInputs(NamedTuple):
     witness_refusal: Condition | None = None  # why the witness would not let this member continue alone
     copies: frozenset[str] = frozenset()  # the stores in `peers` that are learners with a part of this member's log
     not_voting: frozenset[str] = frozenset()  # the nodes that reply, but are not in `peers` because they do not vote
+    interim_ms: int | None = None  # for how long this node has had its role without a promote (takeover.py)
+    lent_ms: int | None = None  # for how long an interim primary has had the role of this promoted node
 
     @property
     def responsive_nodes(self) -> set[str]:
@@ -108,8 +113,15 @@ def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
     """Return the promotion score that this node should have, or None to leave the current score unchanged."""
     if inputs.lost_role:  # Pacemaker has to move the role
         return DesiredScore(None, inputs.lost_role)
+    if inputs.lent_ms is not None and inputs.role != Role.PRIMARY:
+        if inputs.lent_ms < TAKEOVER_QUIET_MS and not inputs.diverged:  # it will probably take the role back
+            return DesiredScore(SCORE_PRIMARY, Code.ROLE_LENT())
+        return DesiredScore(None, Code.ROLE_LENT(), if_replaceable=True)
     if inputs.leads and inputs.yield_reason:
         return DesiredScore(None, inputs.yield_reason, if_replaceable=True)
+    if inputs.leads and not inputs.isolated and inputs.interim_ms is not None:
+        is_quiet = inputs.interim_ms < TAKEOVER_QUIET_MS - HOLD_MS  # the higher score is published after the hold time
+        return DesiredScore(SCORE_IN_SYNC if is_quiet else SCORE_INTERIM, Code.PRIMARY())
     if inputs.leads and not inputs.isolated:
         return DesiredScore(SCORE_PRIMARY, Code.PRIMARY())
     if inputs.leads and inputs.indispensable:  # giving the score up helps nobody: no other node could lead

@@ -14,7 +14,7 @@ food/daemon/net/wire.py encodes them, and protocol.md has the rules. The Raft eq
 from __future__ import annotations
 
 from collections.abc import Iterable
-from enum import IntEnum
+from enum import IntEnum, IntFlag
 from typing import NamedTuple
 
 
@@ -134,6 +134,15 @@ class Verdict(IntEnum):
     EVICTED = 2  # and has continued without it
 
 
+class TakeoverFlag(IntFlag):
+    """What a node reports in its poll reply for the takeover (food/core/failover/takeover.py)."""
+
+    ENABLED = 1  # its parameter takeover_ms is set
+    WILLING = 2  # it has a promotion score, and Pacemaker would promote it
+    LEADERLESS = 4  # it is a backup node that has heard no primary for half of takeover_ms
+    INTERIM = 8  # it leads, or tries to, without a promote
+
+
 class PollReply(NamedTuple):
     """A node's status, sent in reply to a Poll. Older versions omit the fields that have defaults."""
 
@@ -167,6 +176,7 @@ class PollReply(NamedTuple):
     witness: str = ""  # the ID of the witness that the sender's parameter names: `Witness.offered_id`
     renounced: int = 0  # the number of the last membership that the sender's store has renounced
     in_sync_index: int = 0  # from a primary: the index at which a backup is in sync (food/core/catch_up/in_sync.py)
+    takeover: int = 0  # a set of TakeoverFlag
 
 
 class Digest(NamedTuple):

@@ -42,7 +42,7 @@ def _next_witness(primary: Primary, local: ReplicaState, pair: Pair, now_ms: int
     It does if both members' parameters name another witness, or if only one of them could go on alone from this one.
     """
     members, peer = local.log.members, pair.paired_peer()
-    if members is None or local.members_pending or not primary.serving:
+    if members is None or local.members_pending or not primary.serving or pair.is_fencing_peer(now_ms):
         return None
     offered = pair.witness.offered_id
     is_change = offered not in (UNKNOWN_WITNESS, members.witness)

@@ -102,12 +102,15 @@ class Pair:
         self._check_duration_ms = 0  # the duration of the last successful check
         self._checks_since_ms: int | None = None  # since when a failover or promotion has waited for checks
         self._silent_at_ms: int | None = None  # when the peer was last silent
+        self.is_peer_suspected = False  # it has been silent for so long that a takeover is due (takeover.py)
+        self._dropped: Peer | None = None  # the process that this one has continued without, until there is proof
+        self._readmit_after_ms = 0  # until then, this node may be fencing its peer
         self.unpaired_reason = ""  # why this process lost its pairing
         self.forced_membership: MemberList | None = None  # an operator's command `survive`: lead with this list
 
     # --- Paired ---
 
-    def tick(self) -> None:
+    def tick(self, now_ms: int) -> None:
         """Mark this process as paired once a poll reply shows that the peer has committed the same membership.
 
         Being paired is a precondition for continuing alone after the peer terminates. It is remembered, because a later
@@ -119,8 +122,10 @@ class Pair:
             return
         if peer and self._shows_as_committed(peer.reply, members):
             self._paired, self.unpaired_reason = (members.number, _process(peer)), ""
-        if self._witnessed_peer() and (self.paired_peer() or self._was_member_before(members)):
+        if self.witnessed_peer() and (self.paired_peer() or self._was_member_before(members)):
             self.witness.confirm(members)
+        if self._dropped:
+            self._await_late_proof(self._dropped, now_ms)
 
     def _shows_as_committed(self, reply: PollReply, members: MemberList) -> bool:
         """Return whether a recent enough poll reply shows that its sender has committed `members`, and no later one."""
@@ -177,7 +182,7 @@ class Pair:
         it must restart.
         """
         peer = self._peers.known[member.store]
-        if self._is_evicted(member.node):
+        if self._is_evicted(member.node) or self.is_fencing_peer(now_ms):
             return False
         waiting_process, since_ms = self._awaiting_rejoin.get(member.store, (None, now_ms))
         if waiting_process != _process(peer):  # a new process waits anew
@@ -301,7 +306,7 @@ class Pair:
 
     # --- With a witness ---
 
-    def _witnessed_peer(self) -> Member | None:
+    def witnessed_peer(self) -> Member | None:
         """Return the other of two members if their committed membership names a witness, else None."""
         own, members = self._local.member, self._local.committed_members
         if members is None or not members.witness or len(members.members) != 2 or own not in members.members:
@@ -309,7 +314,7 @@ class Pair:
         return next(member for member in members.members if member != own)
 
     def _unpaired_peer(self) -> Member | None:
-        peer = self._witnessed_peer()
+        peer = self.witnessed_peer()
         return peer if peer and not self.paired_peer() else None
 
     def missing_peer(self) -> Member | None:
@@ -330,7 +335,7 @@ class Pair:
             return None
         if latest is not members and latest.members == members.members:
             return Code.WITNESS_CHANGE_PENDING()
-        return self.witness.refusal(members) if self._witnessed_peer() else None
+        return self.witness.refusal(members) if self.witnessed_peer() else None
 
     def renounce_before_exit(self, now_ms: int, *, follows_primary: bool) -> bool:
         """Let the peer continue without the witness, because this process stops cleanly; return whether it may (T18).
@@ -338,7 +343,7 @@ class Pair:
         If no node is primary, the whole cluster may be stopping, and either node should be able to start alone later.
         So this member then keeps its right, unless one of the two cannot use the witness.
         """
-        members, member = self._local.committed_members, self._witnessed_peer()
+        members, member = self._local.committed_members, self.witnessed_peer()
         peer = self._peers.known.get(member.store) if member else None
         if members is None or peer is None or self._local.members_pending or self.witness.has_peer_renounced(members):
             return False
@@ -348,6 +353,40 @@ class Pair:
             return False
         self.witness.renounce(members)
         return True
+
+    # --- A takeover, which needs no proof ---
+
+    def _suspected_peer(self) -> Member | None:
+        return self.witnessed_peer() if self.is_peer_suspected else None
+
+    def _await_late_proof(self, dropped: Peer, now_ms: int) -> None:
+        """Evict the process that a takeover has dropped once it has provably terminated (protocol.md, O7)."""
+        members, latest = self._local.log.members, self._peers.known.get(dropped.member.store, dropped)
+        assert members is not None
+        is_silent = _process(latest) != _process(dropped) or now_ms - latest.polled_ms >= SILENT_MS  # T13
+        has_rejoined = self.paired_peer() is not None and not self._local.members_pending
+        if has_rejoined or len(members.members) + len(members.away) != 2:  # or an operator has changed the members
+            self._dropped = None
+        elif members.away and is_silent and self.termination_cause(dropped):
+            self._evict(dropped)
+            self._dropped = None
+
+    def permit_fencing(self, node: str, hold_ms: int, now_ms: int) -> bool:
+        """Return whether this member may fence `node` at once, because only this one can continue (protocol.md, O9).
+
+        If so, the membership stays as it is for `hold_ms`. Otherwise the peer could claim the next one, and fence this
+        node while its own fencing is under way.
+        """
+        members, peer = self._local.committed_members, self.witnessed_peer()
+        has_renounced = bool(members and peer and peer.node == node and self.witness.has_peer_renounced(members))
+        is_alone = bool(members and members.witness) and self.is_alone_without(node)
+        if not is_alone and (not has_renounced or self._local.members_pending):
+            return False
+        self._readmit_after_ms = max(self._readmit_after_ms, now_ms + hold_ms)
+        return True
+
+    def is_fencing_peer(self, now_ms: int) -> bool:
+        return now_ms < self._readmit_after_ms
 
     # --- Declared dead ---
 
@@ -465,11 +504,14 @@ class Pair:
 
     def is_peer_gone(self, now_ms: int) -> bool:
         """Return whether this member would continue without its peer now, if a witness permitted that."""
-        return bool(self._terminated_peer(now_ms) or self.missing_peer())
+        return self._gone_peer(now_ms) is not None
+
+    def _gone_peer(self, now_ms: int) -> Member | None:
+        return self._terminated_peer(now_ms) or self.missing_peer() or self._suspected_peer()
 
     def _dispensable_peer(self, now_ms: int) -> Member | None:
         """Return the other of two members if this member may commit without it, else None (protocol.md, T14)."""
-        peer, members = self._terminated_peer(now_ms) or self.missing_peer(), self._local.committed_members
+        peer, members = self._gone_peer(now_ms), self._local.committed_members
         return peer if members and self.witness.permits(members) else None
 
     def _terminated_peer(self, now_ms: int) -> Member | None:
@@ -508,13 +550,21 @@ class Pair:
         """Remember the peer's process as evicted: it has provably terminated, and this node continues without it.
 
         Call this before continuing alone. If that process turns out to be alive, it is told to exit. Without proof of
-        its termination, this does nothing.
+        its termination, it is not evicted, but after a takeover the peer checks continue.
         """
-        if (peer := self.paired_peer()) and (cause := self.termination_cause(peer)):
-            node, boot = peer.member.node, peer.reply.boot
-            if cause == "fenced" and boot and self._evicted.get(node) != _process(peer):  # protocol.md, K7
-                self.fenced_boot = FencedBoot(node, boot)
-            self._evicted[node] = _process(peer)
+        peer = self.paired_peer()
+        if peer and self.termination_cause(peer):
+            self._evict(peer)
+        elif peer and self.is_peer_suspected:
+            self._dropped = peer
+
+    def _evict(self, peer: Peer) -> None:
+        node, boot = peer.member.node, peer.reply.boot
+        if self.termination_cause(peer) == "fenced" and self._evicted.get(node) != _process(peer):
+            self._readmit_after_ms = 0  # the fencing has ended
+            if boot:
+                self.fenced_boot = FencedBoot(node, boot)  # protocol.md, K7
+        self._evicted[node] = _process(peer)
 
     def exempt_peer_from_quorum(self, now_ms: int) -> bool:
         """Let a pending membership change commit without a terminated peer; return whether this call newly allowed it.
@@ -660,6 +710,8 @@ class Pair:
             return returning.member.node
         elif unpaired := self._unpaired_peer():
             nodes.append(unpaired.node)
+        elif self._dropped:
+            nodes.append(self._dropped.member.node)
         return min(nodes, key=lambda node: self._checked_at_ms.get(node, -1), default=None)
 
     def _unanswered_nodes(self) -> list[str]:
@@ -673,7 +725,8 @@ class Pair:
     def _is_check_urgent(self, now_ms: int) -> bool:
         # A member whose single-member list is uncommitted is still paired, but also waits for the other nodes.
         awaits_absence = self._unpaired_peer() and not self.missing_peer()
-        return bool(self._unanswered_nodes() or self.silent_peer(now_ms) or awaits_absence)
+        holds_leases = self._dropped and self._local.environment.fenced_prefixes  # they end with the proof
+        return bool(self._unanswered_nodes() or self.silent_peer(now_ms) or awaits_absence or holds_leases)
 
     def _check_interval_ms(self, now_ms: int) -> int:
         """Return the time between peer checks: short while a failover waits for one, long while all is well."""

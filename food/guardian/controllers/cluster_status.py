@@ -19,6 +19,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from food.shared.wire.guardian_packets import ClusterStatus
 
+UNPROMOTED_TARGET_ROLES = ("stopped", "unpromoted", "slave")
+
 
 def get_crm_mon(instance: Instance) -> Argv:
     """Return the crm_mon command line. It excludes the operation and fencing histories, which can be large and slow."""
@@ -130,6 +132,9 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
         "promoted": bool(promoted_resources),
         "ban": own_ban_id,
         "running": running,
+        "demoted_by_target_role": any(
+            fields.get("target_role", "").lower() in UNPROMOTED_TARGET_ROLES for fields in (own_resource, clone)
+        ),
     }
 
 

@@ -114,6 +114,7 @@ class ClusterStatus(TypedDict):
     promoted: bool  # an instance counts as promoted, on any node
     ban: str  # the ID of a constraint that bans the Promoted role from this node
     running: NotRequired[list[str]]  # the nodes on which the start of an instance has completed
+    demoted_by_target_role: NotRequired[bool]  # no instance may be promoted; a guardian of 0.6.0 does not send it
     # The unclean nodes whose last fencing has failed, each with a text that changes with every attempt.
     unfenced: NotRequired[dict[str, str]]
 

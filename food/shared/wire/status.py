@@ -242,6 +242,11 @@ class NodeStatus:
     failover: Mapping[str, str] = wire("failover", _texts_by_node, IfEmpty.NULL)
     failover_codes: Mapping[str, Code] = wire("failover_codes", _codes_by_node, IfEmpty.NULL)
     failover_s: int | None = wire("failover_s", optional_int, IfEmpty.OMIT)  # the parameter, for the clients' defaults
+    takeover_ms: int | None = wire("takeover_ms", optional_int, IfEmpty.OMIT)  # the parameter
+    interim: bool | None = wire("interim", optional_flag, IfEmpty.OMIT)  # it leads, or tries to, without a promote
+    # Why no backup node would take over, although a failover may work. Only a primary with the parameter sends these.
+    takeover_blocker: str | None = wire("takeover_blocker", optional_text, IfEmpty.OMIT)
+    takeover_blocker_code: str | None = wire("takeover_blocker_code", optional_text, IfEmpty.OMIT)
 
     # The etcd gateway has not opened its ports yet, or a pending reload may restart it. Its faults are unknown.
     gateway_starting: bool = wire("gateway_starting", flag)

@@ -13,7 +13,8 @@ WALL_MS = 1_700_000_000_000
 
 
 def promote(sim: ScriptedSimulation, name: str) -> None:
-    sim.replica(name).promote(sim.now, sim.now + 5_000, WALL_MS)
+    sim.replica(name).primary_tracker.wall_clock_offset_ms = WALL_MS - sim.now
+    sim.replica(name).promote(sim.now, sim.now + 5_000)
     sim.run(600)
     assert sim.role(name) == "primary"
 

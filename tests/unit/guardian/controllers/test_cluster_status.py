@@ -12,7 +12,16 @@ from food.guardian.reconciler import Reconciler
 from food.shared.wire.guardian_packets import ClusterStatus
 
 BAN = "cli-ban-food-clone-on-n2"
-IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban=BAN, running=["n2"])
+IDLE = ClusterStatus(
+    clone="food-clone",
+    managed=True,
+    busy=False,
+    quorum=True,
+    promoted=False,
+    ban=BAN,
+    running=["n2"],
+    demoted_by_target_role=False,
+)
 BOTH_RUN = {"running": ["n1", "n2"]}
 
 
@@ -60,6 +69,9 @@ def test_recorded_output_is_parsed(name: str, survey: ClusterStatus) -> None:
         ('resource="food-clone"', 'resource="database-clone"', {"ban": ""}),
         ('node="n2"', 'node="n1"', {"ban": ""}),
         ('weight="-1000000"', 'weight="-5"', {"ban": ""}),
+        ('unique="false"', 'unique="false" target_role="Unpromoted"', {"demoted_by_target_role": True}),
+        ('id="food"', 'id="food" target_role="Slave"', {"demoted_by_target_role": True}),
+        ('id="food"', 'id="food" target_role="Started"', {}),
         ('id="food"', 'id="food:0"', {}),
         ('"n2"', '"N2"', {"running": ["N2"]}),
         ('role="Unpromoted"', 'role="Unpromoted" pending="Starting"', {"busy": True, "running": []}),

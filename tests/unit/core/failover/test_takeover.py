@@ -1,0 +1,280 @@
+"""Scripted tests of the takeover (protocol.md, O1 to O9)."""
+
+import pytest
+from simulator.scripted import bootstrapped, paired
+from simulator.witness import witnessed_pair
+
+from food.conditions.catalog import Code
+from food.core.environment import Promotability
+from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_INTERIM, SCORE_PRIMARY, TAKEOVER_QUIET_MS
+from food.core.failover.takeover import CALM_MS, FALSE_ALARMS_MAX, LENT_MS_MAX
+from food.core.raft.messages import Seal
+from food.core.two_nodes.witness import CALL_INTERVAL_MS
+
+pytestmark = pytest.mark.quick
+
+TAKEOVER_MS = 1_000
+DONE_MS = 1_700  # by then a takeover is complete, also on two members
+
+
+def enable(sim, *names):
+    for name in names or sim.names:
+        sim.node(name).change_environment(takeover_ms=TAKEOVER_MS, promotability=Promotability.ALLOWED)
+    sim.run(1_500)
+    return sim
+
+
+def three():
+    return enable(bootstrapped(3))
+
+
+def two():
+    return enable(witnessed_pair())
+
+
+def backups(sim):
+    return sim.names[1:]
+
+
+def primaries(sim):
+    return [node.name for node in sim.nodes if node.up and node.running.role == "primary"]
+
+
+def run_apart(sim, ms, *groups):
+    """Advance time for all nodes, but deliver messages only within each group."""
+    for _ in range(ms // 50):
+        sim.tick()
+        for group in groups:
+            others = [sent for sent in sim.wire if sent.source not in group]
+            sim.flow(*group)
+            sim.wire = others
+        sim.drop()
+
+
+def writes(sim, name, *reachable):
+    sim.propose(name, value := f"{name} at {sim.now}".encode())
+    sim.run(100, name, *reachable)
+    return sim.write_status(value) == 0
+
+
+def codes(sim, name):
+    return {condition.code for condition in sim.node(name).health.conditions(sim.now)}
+
+
+def after_a_takeover(make):
+    sim = make()
+    deadline_ms = sim.now + DONE_MS
+    while sim.role("n2") != "primary":
+        sim.run(50, *backups(sim))
+    assert sim.replica("n2").takeover.is_interim and sim.now <= deadline_ms
+    return sim
+
+
+@pytest.mark.parametrize("make", [three, two])
+def test_an_interim_primary_serves_until_the_promote_confirms_it(make):
+    sim = make()
+    sim.node("n1").crash()
+    sim.run(TAKEOVER_MS - 200)
+    assert not primaries(sim)
+    sim.run(DONE_MS - TAKEOVER_MS + 200)
+    n2 = sim.replica("n2")
+    assert primaries(sim) == ["n2"] and writes(sim, *backups(sim))
+    assert n2.pacemaker_role == "backup" and n2.desired_score.score == SCORE_IN_SYNC
+    assert Code.INTERIM_PRIMARY in codes(sim, "n2")
+    sim.run(TAKEOVER_QUIET_MS)
+    assert n2.desired_score.score == SCORE_INTERIM
+    epoch = n2.local.promise
+    sim.promote("n2")
+    sim.tick()
+    assert (n2.pacemaker_role, n2.desired_score.score, n2.local.promise) == ("primary", SCORE_PRIMARY, epoch)
+    assert Code.INTERIM_PRIMARY not in codes(sim, "n2")
+
+
+def test_the_best_log_tries_first():
+    sim = three()
+    assert writes(sim, "n1", "n3")
+    sim.node("n1").crash()
+    sim.run(DONE_MS)
+    assert primaries(sim) == ["n3"] and sim.replica("n3").local.promise.number == 2
+
+
+def test_a_backup_that_is_cut_off_from_the_primary_alone_does_not_take_over():
+    sim = three()
+    for _ in range(100):
+        sim.tick()
+        sim.flow_except("n1", "n2")
+    assert {node.running.local.promise.number for node in sim.nodes} == {1}
+
+
+@pytest.mark.parametrize("make", [three, two])
+@pytest.mark.parametrize("how", ["demoted", "stopped", "banned", "unknown", "not enabled"])
+def test_no_takeover_happens_against_pacemaker_or_an_older_member(make, how):
+    sim = make()
+    if how == "demoted":
+        sim.demote("n1")
+    elif how == "not enabled":
+        sim.node("n1").change_environment(takeover_ms=0)
+    elif how != "stopped":
+        for name in backups(sim):
+            sim.node(name).change_environment(promotability=Promotability[how.upper()])
+    sim.run(600)
+    if how in ("banned", "unknown", "not enabled"):
+        expected = Code.TAKEOVER_NO_CANDIDATE if how != "not enabled" else Code.TAKEOVER_NOT_ENABLED
+        assert sim.replica("n2" if how == "not enabled" else "n1").takeover.blocker(sim.now).code is expected
+    sim.node("n1").stop() if how == "stopped" else sim.node("n1").crash()
+    sim.run(3 * DONE_MS)
+    assert not primaries(sim)
+
+
+def test_two_members_without_a_witness_or_without_fencing_wait_for_proof():
+    plain, unfenced = enable(paired()), two()
+    assert unfenced.replica("n1").takeover.blocker(unfenced.now) is None
+    for name, peer in (("n1", "n2"), ("n2", "n1")):
+        check = unfenced.peer_check(peer)._replace(fencing_disabled=True)
+        unfenced.replica(name).pair.on_peer_check(check, unfenced.now)
+    for sim, code in ((plain, Code.TAKEOVER_NEEDS_WITNESS), (unfenced, Code.BLOCKED_FENCING_DISABLED)):
+        assert sim.replica("n1").takeover.blocker(sim.now).code is code
+        run_apart(sim, 3 * DONE_MS)
+        assert [len(node.running.local.voters) for node in sim.nodes] == [2, 2]
+
+
+@pytest.mark.parametrize("make", [three, two])
+def test_a_promoted_node_that_was_briefly_away_takes_its_role_back(make):
+    sim = after_a_takeover(make)
+    assert writes(sim, *backups(sim))
+    n1, has_lent = sim.replica("n1"), False
+    for _ in range(20):
+        sim.run(50)
+        has_lent = has_lent or Code.ROLE_LENT in codes(sim, "n1")
+        assert n1.pacemaker_role == "primary" and not n1.deposed and n1.desired_score.score == SCORE_PRIMARY
+        assert sim.replica("n2").desired_score.score == SCORE_IN_SYNC
+    assert has_lent and primaries(sim) == ["n1"] and writes(sim, *sim.names) and not n1.failure
+
+
+def test_a_promoted_node_takes_its_role_back_from_a_takeover_that_failed():
+    sim = three()
+    while not sim.is_in_flight("n2", "n1", Seal):
+        sim.flow("n2", "n3")
+        sim.tick("n2", "n3")
+        while not sim.is_in_flight("n2", "n1", Seal) and (sent := next(iter(sim.wire), None)):
+            sim.wire.remove(sent) if sent.target == "n1" else sim.deliver(sent)
+    sim.deliver_next("n2", "n1", Seal)
+    sim.node("n2").crash()
+    sim.run(TAKEOVER_MS)
+    assert primaries(sim) == ["n1"] and not sim.replica("n1").takeover.has_lent_role
+
+
+def test_a_lent_role_is_offered_to_pacemaker_and_then_counts_as_lost():
+    sim = after_a_takeover(three)
+    sim.run(100)
+    n1 = sim.replica("n1")
+    assert n1.takeover.has_lent_role
+    run_apart(sim, TAKEOVER_QUIET_MS + 100, ("n2", "n3"))
+    assert n1.desired_score.if_replaceable and not n1.deposed
+    run_apart(sim, LENT_MS_MAX, ("n2", "n3"))
+    assert n1.deposed
+
+
+def test_the_node_that_pacemaker_promotes_wins():
+    sim = after_a_takeover(three)
+    sim.promote("n3", "n2", "n3")
+    sim.run(DONE_MS)
+    assert primaries(sim) == ["n3"] and sim.replica("n1").deposed and not sim.replica("n2").takeover.is_interim
+
+
+def test_a_promotion_that_a_takeover_supersedes_still_succeeds():
+    sim = three()
+    sim.node("n1").crash()
+    while not sim.replica("n2").local.promise.number > 1:
+        sim.deliver(sim.wire[0]) if sim.wire else sim.tick()
+    sim.begin_promotion("n3")
+    for _ in range(20):
+        sim.run(50)
+        assert not sim.replica("n3").deposed
+    assert primaries(sim) == ["n3"]
+
+
+def test_a_takeover_never_outbids_another_candidate():
+    sim = three()
+    sim.node("n1").crash()
+    while not sim.replica("n2").local.promise.number > 1:
+        sim.deliver(sim.wire[0]) if sim.wire else sim.tick()
+    n3 = sim.replica("n3").local
+    n3.promise_epoch(n3.promise._replace(number=5, candidate=n3.store))
+    sim.flow()
+    assert sim.role("n2") == "backup" and sim.replica("n2").local.promise.number == 2
+
+
+@pytest.mark.parametrize(
+    ("make", "promotability", "gives_way"),
+    [
+        (three, Promotability.BANNED, True),
+        (three, Promotability.UNKNOWN, False),
+        (two, Promotability.BANNED, False),
+        (two, Promotability.DISABLED, True),
+    ],
+)
+def test_an_interim_primary_gives_way_if_pacemaker_would_not_promote_it(make, promotability, gives_way):
+    sim = after_a_takeover(make)
+    sim.node("n2").change_environment(promotability=promotability)
+    for _ in range(3 * DONE_MS // 50):
+        sim.run(50, *backups(sim))
+        assert sim.replica("n2").pacemaker_role == "backup"
+    assert [sim.role(name) for name in backups(sim)].count("primary") == (not gives_way)
+    sim.run(DONE_MS)  # the promoted node returns
+    assert primaries(sim) == ([] if promotability is Promotability.DISABLED else ["n1"])
+
+
+def test_of_two_members_that_lose_each_other_the_primary_continues_and_its_peer_rejoins_without_a_restart():
+    sim = two()
+    run_apart(sim, TAKEOVER_MS + 200)
+    assert writes(sim, "n1")
+    run_apart(sim, 3 * DONE_MS)
+    assert primaries(sim) == ["n1"] and sim.replica("n2").desired_score.score is None
+    incarnation = sim.replica("n2").local.incarnation
+    sim.run(1_000)
+    assert len(sim.invariants.members.members) == 2 and sim.replica("n2").local.incarnation == incarnation
+
+
+def test_a_takeover_ends_no_lease_before_the_fencing():
+    sim = two()
+    for node in sim.nodes:
+        node.change_environment(fenced_prefixes=(b"lock/",), boot=node.name.encode() * 8)
+    sim.run(500)
+    sim.node("n1").crash()
+    sim.run(DONE_MS)
+    pair = sim.replica("n2").pair
+    assert sim.role("n2") == "primary" and pair.fenced_boot is None
+    assert pair.start_due_peer_check(sim.now + 10_000) == "n1"
+    sim.show_terminated("n2", "n1")
+    sim.run(100)
+    assert pair.fenced_boot == ("n1", b"n1" * 8)
+
+
+def test_only_the_node_that_may_continue_may_fence_at_once_and_it_then_keeps_the_membership():
+    sim = two()
+
+    def may_fence():
+        return [sim.replica(a).pair.permit_fencing(b, 5_000, sim.now) for a, b in (("n1", "n2"), ("n2", "n1"))]
+
+    assert may_fence() == [False, False]
+    sim.cut_from_witness = {"n1"}
+    run_apart(sim, DONE_MS)
+    assert may_fence() == [False, True]
+    sim.cut_from_witness = set()
+    sim.run(4_500)
+    assert sim.invariants.members.away and not sim.replica("n1").pair.permit_fencing("n2", 5_000, sim.now)
+    sim.run(CALL_INTERVAL_MS)
+    assert not sim.invariants.members.away
+
+
+def test_a_flapping_link_causes_only_a_few_takeovers():
+    sim = three()
+    for _ in range(FALSE_ALARMS_MAX + 3):
+        run_apart(sim, 1_400, ("n2", "n3"))
+        sim.run(1_500)
+    assert primaries(sim) == ["n1"] and sim.replica("n1").local.promise.number == 1 + 2 * FALSE_ALARMS_MAX
+    takeover = sim.replica("n2").takeover
+    assert takeover.required_silence_ms == 2 * TAKEOVER_MS
+    takeover.tick(sim.replica("n1").primary, None, sim.now + CALM_MS)
+    assert takeover.required_silence_ms == TAKEOVER_MS
