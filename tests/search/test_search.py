@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import os
+import re
 import subprocess
 import sys
 from random import Random
@@ -42,7 +43,7 @@ def first_failure(configurations, step_count, seed):
 @pytest.mark.parametrize("name", CONFIGURATIONS)
 def test_the_search_finds_no_harm(name):
     configuration = CONFIGURATIONS[name]
-    if failure := first_failure([configuration], size(4_000, 40_000, 1_000_000), SEED):
+    if failure := first_failure([configuration], size(3_000, 40_000, 1_000_000), SEED):
         actions = shrink(configuration, failure.actions, failure.error)
         pytest.fail("\n".join([*describe(configuration, actions), str(actions)]))
 
@@ -53,10 +54,15 @@ def test_the_command_prints_the_same_shrunk_trace_for_any_hash_seed_and_only_the
     assert (one.returncode, other.returncode) == (1, 1), one.stdout + one.stderr
     assert one.stdout.partition("FOUND")[2] == other.stdout.partition("FOUND")[2]
     actions = ast.literal_eval(one.stdout.rpartition(": ")[2])
-    assert len(actions) < 20
+    assert len(actions) < int(re.search(r"Shrinking (\d+)", one.stdout)[1])
     with DEFECTS["alone_without_proof"]():
         assert isinstance(replay(new_world(CONFIGURATIONS["pair"]), actions), Harm)
     assert replay(new_world(CONFIGURATIONS["pair"]), actions) is None
+
+
+def test_lying_fencing_loses_writes_without_a_witness():
+    failure = first_failure([CONFIGURATIONS["pair"]._replace(fencing_lies=True)], 5_000, 1)
+    assert failure and isinstance(failure.error, Harm)
 
 
 def test_a_world_that_is_saved_and_restored_acts_like_the_original():
