@@ -107,9 +107,9 @@ DEFECT_SEEDS: dict[str, DefectSeed] = {
     "not_fenced_once_its_corosync_is_back": DefectSeed(
         2, "pair", "Violation: liveness: the survivor does not continue alo"
     ),
-    "rows_not_hashed_again": DefectSeed(1, "flips", "Violation: a flipped bit is found and repaired"),
-    "damaged_row_flushed": DefectSeed(5, "flips", "Violation: damage in memory never reaches the disk"),
-    "damaged_disk_quarantined": DefectSeed(0, "flips", "Violation: the last copy that verifies is never overwri"),
+    "rows_not_hashed_again": DefectSeed(6, "flips", "Violation: a flipped bit is found and repaired"),
+    "damaged_row_flushed": DefectSeed(3, "flips", "Violation: damage in memory never reaches the disk"),
+    "damaged_disk_quarantined": DefectSeed(0, "flips", "AssertionError: "),
     "reloaded_from_an_unverified_disk": DefectSeed(0, "flips", "Violation: the last copy that verifies is never over"),
     "pair_commits_on_one_disk": DefectSeed(0, "loss", "Violation: a committed entry is on the disks of a major"),
 }

@@ -61,6 +61,7 @@ from food.core.state.rows import Row
 from food.core.two_nodes.pair import ABSENT_MS, Pair
 from food.core.two_nodes.proof import Baseline, PeerCheck, ProcessId, Termination, TerminationProofs
 from food.daemon.score_reason import explain
+from food.daemon.scrub import scrubber
 from simulator import node as sim_node
 from simulator.disk import Disk
 
@@ -771,12 +772,12 @@ def damaged_row_flushed(original: Any, self: State) -> list[bytes]:
     return []
 
 
-@defect(repair, "decide")
+@defect(scrubber, "decide")
 def damaged_disk_quarantined(original: Any, memory: repair.Verdict, disk: repair.Verdict, peer_has_copy: bool) -> Any:
     return repair.Action.FETCH_FROM_PEER if disk is repair.Verdict.DAMAGED else original(memory, disk, peer_has_copy)
 
 
-@defect(repair, "decide")
+@defect(scrubber, "decide")
 def reloaded_from_an_unverified_disk(original: Any, memory: repair.Verdict, *args: Any) -> Any:
     return repair.Action.RELOAD if memory is repair.Verdict.DAMAGED else original(memory, *args)
 

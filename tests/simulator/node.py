@@ -24,7 +24,7 @@ from simulator.disk import Disk
 from simulator.model import LIST_KEYS
 
 if TYPE_CHECKING:
-    from simulator.scrubber import Scrubber
+    from simulator.scrubber import Scrubbing
     from simulator.simulation import Simulation
 
 ISOLATION_MS = 1_000
@@ -77,7 +77,7 @@ class Node:
         self._due = False
         self._tick_due_ms = 0
         self.incarnation = 0
-        self.scrubber: Scrubber | None = None  # scripts run without one
+        self.scrubber: Scrubbing | None = None  # scripts run without one
         self.budget = LARGE  # `start` overrides the history size
         self.log_version = 1  # the highest log version that its release supports
         self.propose: Callable[..., None] = _propose  # runs with a quota replace this to check each write
@@ -123,6 +123,8 @@ class Node:
         local = ReplicaState(recovered, f"{self.name}/{self.incarnation}{ACCEPTS_NEW_FIELDS}", environment, budget)
         self.replica = Replica(local, self.now)
         self.health = NodeHealth(self.replica)
+        if self.scrubber:
+            self.scrubber.on_start()
         self.sim.invariants.on_start(self)
         self.sim.cluster.on_start(self)
         self._tick_due_ms = self.sim.now
@@ -320,6 +322,8 @@ class Node:
         if self.armed:
             self._point("save")
         self.disk.save(save)
+        if self.scrubber and save.changes:
+            self.scrubber.on_flush(save.changes)
         if self.armed:
             self._point("saved")
 

@@ -1,25 +1,29 @@
-"""A simulated node's scrubber, its flipped bits, and the oracle that judges what the node does about them.
+"""Run the daemon's scrubber on a simulated node, flip bits, and judge what the scrubber does about them.
 
-The scrubber runs in every random run, so that runs without damage show that it reports none. Like the daemon's, it
-drives the core's memory scrubber, verifies the disk, and carries out what food/core/integrity/repair.py decides. The
-oracle knows which bits were flipped, and compares the disk with the model.
+The scrubber runs in every random run, so that runs without damage show that it reports none. The oracle knows which
+bits were flipped, and compares the disk with the model.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from itertools import count
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgpack
 from support.bit_flips import flip_bit
 from support.commands import copy_of
 
 from food.conditions.catalog import Code
-from food.core.integrity import repair
 from food.core.integrity.memory_scrubber import ROW_BYTES
-from food.core.integrity.repair import Action, Verdict
-from food.core.raft.ready import Save
+from food.core.replica import StoreUnusable
 from food.core.state.machine import Changes, Result
-from food.core.state.rows import ROW_HEADER_BYTES, Row, is_intact
+from food.core.state.rows import ROW_HEADER_BYTES, Row
+from food.daemon.scrub.pace import Pace
+from food.daemon.scrub.record import DISK
+from food.daemon.scrub.scrubber import DISK_BURST_S, MustRestart, Parts, Scrubber
+from food.daemon.storage.errors import StoreBroken
+from simulator import scrubbed_disk
 from simulator.budget import MISSED_MS
 from simulator.invariants import must, state_fingerprint
 from simulator.node import TICK_MS, Node
@@ -29,7 +33,7 @@ if TYPE_CHECKING:
     from simulator.simulation import Simulation
 
 STEP_BYTES = 2 * ROW_BYTES  # so that writes and crashes fall into a pass
-DISK_CHECK_STEPS, URGENT_DISK_CHECK_STEPS = 16, 4
+DISK_PERIOD_MS, RESTART_AFTER_MS = 16 * TICK_MS, 10 * TICK_MS
 FOUND_WITHIN_STEPS, REPAIRED_WITHIN_STEPS = 8, 50
 
 NO_FALSE_ALARM = Rule("damage is reported only where a bit has flipped", "D2")
@@ -46,7 +50,41 @@ class Flip(NamedTuple):
     step: int  # of the scrubber, when the bit flipped
 
 
-class Scrubber:
+class SteadyPace(Pace):
+    """A pace of one step per call. The memory is always being checked, and the disk every DISK_PERIOD_MS."""
+
+    def __init__(self, burst_s: float, now_ms: int) -> None:
+        super().__init__(burst_s, now_ms)
+        self._period_ms = DISK_PERIOD_MS if burst_s == DISK_BURST_S else 0
+        self.begin_again(now_ms)
+
+    def earn(self, share: float, now_ms: int) -> None:
+        self.credit_s = 1
+
+    def begin_pass_if_due(self, state_bytes: int, now_ms: int) -> bool:
+        if self.is_in_pass or now_ms < self._due_ms:
+            return False
+        self.is_in_pass, self._due_ms = True, now_ms + self._period_ms
+        return True
+
+    def begin_again(self, now_ms: int) -> None:
+        self._due_ms = now_ms + self._period_ms
+
+
+PARTS = Parts(
+    disk_scrubber=scrubbed_disk.DiskScrubber,
+    rewrite=scrubbed_disk.Rewrite,
+    pace=SteadyPace,
+    cpu_time_s=count().__next__,  # each step uses up the credit
+    step_bytes=STEP_BYTES,
+    urgent_step_bytes=STEP_BYTES,
+    restart_after_ms=RESTART_AFTER_MS,
+)
+
+
+class Scrubbing:
+    """One node's flipped bits, its running scrubber, and the oracle."""
+
     def __init__(self, sim: Simulation, node: Node) -> None:
         self._sim, self._node = sim, node
         self._steps = self._due_ms = 0
@@ -56,9 +94,9 @@ class Scrubber:
 
     def _forget_process(self) -> None:
         self.memory_flip: Flip | None = None  # while it still affects the current state
-        self._was_memory_flipped = self._is_verifying_memory = False
-        self._memory = self._disk = Verdict.UNCHECKED
-        self._disk_check_step = self._steps + DISK_CHECK_STEPS
+        self._was_memory_flipped = self._is_memory_damage_known = False
+        self._is_checked_for_reload = False  # the disk was intact at a check after the memory was found damaged
+        self._awaited_fencing_step = 0  # the last step in which the process had to stay for its peer's fencing
 
     # --- Faults ---
 
@@ -102,94 +140,77 @@ class Scrubber:
         if self.disk_flip:
             self._lose_disk_or_undo_flip()
 
+    def on_start(self) -> None:
+        node = self._node
+        store: Any = scrubbed_disk.Store(node.disk, node.running.local, self._on_disk_checked, self._on_repaired)
+        record: Any = SimpleNamespace(position=None, save=lambda: None, add_finding=self._on_finding)
+        logger: Any = SimpleNamespace(**dict.fromkeys(("notice", "warning", "error"), self._log))
+        self._scrubber = Scrubber(node.running, store, record, logger, node.now, PARTS)
+
+    def on_flush(self, changes: Changes) -> None:
+        self._scrubber.on_flush(changes)
+
     def may_be_wrong(self, result: Result) -> bool:
         """Return whether a reply holds a flipped value that the node cannot know of yet, which guarantees.md allows."""
         flip = self.memory_flip
-        if not flip or flip.bit < 8 * ROW_HEADER_BYTES or self._memory is Verdict.DAMAGED or result.status != 0:
+        if not flip or flip.bit < 8 * ROW_HEADER_BYTES or self._is_memory_damage_known or result.status != 0:
             return False
         return msgpack.packb(flip.row.value) in msgpack.packb(result.value)
 
     def on_iteration_end(self) -> None:
-        if self._sim.now < self._due_ms:
-            return
-        self._due_ms = self._sim.now + TICK_MS
-        self._steps += 1
-        self._scrub_memory()
-        if self._steps >= self._disk_check_step:
-            self._scrub_disk()
-        if self._was_ever_flipped or self._disk_flip:
-            self._check_flips()
-        if Verdict.DAMAGED in (self._memory, self._disk):
-            self._act()
+        is_tick = self._sim.now >= self._due_ms
+        if is_tick:
+            self._due_ms = self._sim.now + TICK_MS
+            self._steps += 1
+            if self._was_ever_flipped or self._disk_flip:
+                self._check_flips()
+        if is_tick or self._scrubber.is_busy:
+            try:
+                self._scrubber.step(self._node.now, may_exit=True)
+            except (MustRestart, StoreUnusable, StoreBroken) as reason:
+                self._exit(reason)
 
-    # --- What the daemon does ---
-
-    def _scrub_memory(self) -> None:
-        scrubber = self._node.running.local.scrubber
-        if scrubber.step(STEP_BYTES) and self._is_verifying_memory:
-            self._memory, self._is_verifying_memory = Verdict.INTACT, False
-        for _ in scrubber.take_findings():
-            must(self._was_memory_flipped if scrubber.damage else self._was_ever_flipped, NO_FALSE_ALARM)
-            self._sim.count("memory damage found" if scrubber.damage else "memory damage healed in place")
-        if scrubber.damage and self._memory is not Verdict.DAMAGED:
-            self._memory, self._disk = Verdict.DAMAGED, Verdict.UNCHECKED
-
-    def _scrub_disk(self) -> None:
-        self._disk_check_step = self._steps + DISK_CHECK_STEPS
-        # The rows' hashes stand in for the checksums of the real store.
-        is_whole = all(is_intact(key, row) for key, row in self._node.disk.rows.items())
-        must(is_whole or self.disk_flip is not None, NOT_SAVED)
-        if self._disk is not Verdict.DAMAGED and self._memory is Verdict.INTACT:
-            self._memory = Verdict.UNCHECKED
-        self._disk = Verdict.INTACT if is_whole else Verdict.DAMAGED
-
-    def _act(self) -> None:
-        action = repair.decide(self._memory, self._disk, self._node.running.peer_has_copy(self._node.now))
-        if action is Action.VERIFY_MEMORY and not self._is_verifying_memory:
-            self._is_verifying_memory = True
-            self._node.running.local.scrubber.restart()
-        elif action is Action.VERIFY_DISK:
-            self._disk_check_step = min(self._disk_check_step, self._steps + URGENT_DISK_CHECK_STEPS)
-        elif action is Action.REPAIR_DISK:
-            self._disk = Verdict.INTACT if self._try_to_repair_disk() else Verdict.UNREPAIRABLE
-            self._act()  # at once, before another bit flips
-        elif action in (Action.RELOAD, Action.FETCH_FROM_PEER, Action.STOP):
-            self._exit(action)
-
-    def _try_to_repair_disk(self) -> bool:
-        """Replace the state on disk by the one in memory, with the stored copies of its damaged rows."""
-        local, disk = self._node.running.local, self._node.disk
-        state = local.state
-        rows = {key: row if is_intact(key, row) else disk.rows.get(key) for key, row in state.rows.items()}
-        records = dict.fromkeys(disk.records) | state.pack_records()
-        changes = Changes(state.applied, state.metadata, dict.fromkeys(disk.rows) | rows, records, {}, 0)
-        save, trial = Save(changes=changes, commit=local.commit), disk.copy()
-        trial.save(save)
-        try:
-            trial.state()
-        except ValueError:
-            return False
-        if not all(is_intact(key, row) for key, row in trial.rows.items()):
-            return False
-        disk.save(save)
-        must(self._is_disk_right(), LAST_COPY_KEPT)
-        self._sim.count("disk repaired" if self._memory is Verdict.INTACT else "disk repaired from damaged memory")
-        return True
-
-    def _exit(self, action: Action) -> None:
-        sim, node = self._sim, self._node
-        if action is Action.RELOAD:
-            must(self._is_disk_right(), LAST_COPY_KEPT)
-            sim.count("reloaded")
-        else:
-            must(self._was_memory_flipped and self.disk_flip is not None, LAST_COPY_KEPT)
-            must(action is Action.STOP or self._is_log_held_elsewhere(), LAST_COPY_KEPT)
-            sim.count("stopped with both copies damaged" if action is Action.STOP else "both copies damaged")
-            self._lose_disk_or_undo_flip(may_lose=action is Action.FETCH_FROM_PEER)
-        node.crash()
-        sim.after(sim.random_duration_ms(1_000), node.start)
+    def _log(self, text: str) -> None:
+        self._sim.note(self._node.name, text)
 
     # --- The oracle ---
+
+    def _on_finding(self, place: str, text: str) -> None:
+        self._log(f"damage found {place}: {text}")
+        if place == DISK:
+            must(self.disk_flip is not None, NOT_SAVED)
+        elif self._node.running.local.scrubber.damage:
+            must(self._was_memory_flipped, NO_FALSE_ALARM)
+            self._is_memory_damage_known = True
+            self._sim.count("memory damage found")
+        else:
+            must(self._was_ever_flipped, NO_FALSE_ALARM)
+            self._sim.count("memory damage healed in place")
+
+    def _on_disk_checked(self) -> None:
+        self._is_checked_for_reload = self._is_memory_damage_known and not self.disk_flip
+
+    def _on_repaired(self) -> None:
+        must(self._is_disk_right(), LAST_COPY_KEPT)
+        self._is_checked_for_reload = False
+        is_memory_damaged = self._node.running.local.scrubber.damage
+        self._sim.count("disk repaired from damaged memory" if is_memory_damaged else "disk repaired")
+
+    def _exit(self, reason: Exception) -> None:
+        sim, node = self._sim, self._node
+        self._log(f"exits: {reason}")
+        if isinstance(reason, MustRestart):
+            # A bit that has flipped on disk since the check is the loss of that disk: see `before_start`.
+            must(self._is_checked_for_reload and (self.disk_flip is not None or self._is_disk_right()), LAST_COPY_KEPT)
+            sim.count("reloaded")
+        else:
+            is_quarantined = isinstance(reason, StoreUnusable)
+            must(self._was_memory_flipped and self.disk_flip is not None, LAST_COPY_KEPT)
+            must(not is_quarantined or self._is_log_held_elsewhere(), LAST_COPY_KEPT)
+            sim.count("both copies damaged" if is_quarantined else "stopped with both copies damaged")
+            self._lose_disk_or_undo_flip(may_lose=is_quarantined)
+        node.crash()
+        sim.after(sim.random_duration_ms(1_000), node.start)
 
     def _check_flips(self) -> None:
         replica, flip = self._node.running, self.memory_flip
@@ -197,10 +218,12 @@ class Scrubber:
         if flip and state.rows.get(flip.key) is not flip.row and copy_of(state).hash == state.hash:
             self.memory_flip = None
             self._sim.invariants.flipped.discard(self._node.disk.member.store)
-        elif flip and self._memory is not Verdict.DAMAGED:  # a pass takes half as many steps as there are rows
+        elif flip and not self._is_memory_damage_known:  # a pass takes half as many steps as there are rows
             must(self._steps - flip.step <= 2 * len(state.rows) + FOUND_WITHIN_STEPS, REPAIRED_IN_TIME)
+        if self._is_memory_damage_known and replica.primary and replica.pair.silent_peer(self._node.now):
+            self._awaited_fencing_step = self._steps
         oldest_step = min((flip.step for flip in (self.memory_flip, self.disk_flip) if flip), default=self._steps)
-        must(self._steps - oldest_step <= REPAIRED_WITHIN_STEPS, REPAIRED_IN_TIME)
+        must(self._steps - max(oldest_step, self._awaited_fencing_step) <= REPAIRED_WITHIN_STEPS, REPAIRED_IN_TIME)
         must(self.disk_flip is not None or self._is_disk_right(), NOT_SAVED)
         reason = replica.divergence.reason
         must(not reason or reason.code is not Code.DIVERGED, NO_WRONG_ADVICE)

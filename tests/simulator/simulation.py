@@ -31,7 +31,7 @@ from simulator.node import TICK_MS, Node
 from simulator.operators import Operators
 from simulator.profiles import Profile, profile
 from simulator.quotas import Quotas, has_quota
-from simulator.scrubber import Scrubber
+from simulator.scrubber import Scrubbing
 from simulator.trace import Trace
 
 CHAOS_MS = 8_000
@@ -108,7 +108,7 @@ class Simulation:
         self.operators = Operators(self)
         self.budget = Budget(self)
         for node in self.nodes:
-            node.scrubber = Scrubber(self, node)
+            node.scrubber = Scrubbing(self, node)
         self.damage = Damage(self)
         self.served_ticks = 0
         self._framed = self.rng.random() < FRAMED

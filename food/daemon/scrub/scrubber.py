@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from food.conditions.catalog import Code, Condition
-from food.core.integrity.memory_scrubber import URGENT_STEP_BYTES
+from food.core.integrity.memory_scrubber import STEP_BYTES, URGENT_STEP_BYTES
 from food.core.integrity.repair import Action, Verdict, decide
 from food.core.memory_budget import MIB
+from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica, StoreUnusable
 from food.core.state.machine import Changes
 from food.daemon.scrub.disk_scrubber import BEFORE_RESTART, BEFORE_STOP, DiskScrubber, Outcome
@@ -50,15 +52,38 @@ class MustRestart(Exception):
     """The process must exit, so that the next one loads the store, which is intact."""
 
 
+class Parts(NamedTuple):
+    """What the scrubber uses to reach files and to pace itself. The simulator supplies its own."""
+
+    disk_scrubber: Callable[[Store, ReplicaState], DiskScrubber] = DiskScrubber
+    rewrite: Callable[[Store, ReplicaState], Rewrite] = Rewrite
+    pace: Callable[[float, int], Pace] = Pace
+    cpu_time_s: Callable[[], float] = time.thread_time
+    step_bytes: int = STEP_BYTES
+    urgent_step_bytes: int = URGENT_STEP_BYTES
+    restart_after_ms: int = RESTART_AFTER_MS
+
+
+DAEMON_PARTS = Parts()
+
+
 class Scrubber:
     """The node's scrubber. Call `step` after every tick, and after every loop iteration while `is_busy` is set."""
 
-    def __init__(self, replica: Replica, store: Store, record: ScrubRecord, logger: Logger, now_ms: int):
+    def __init__(
+        self,
+        replica: Replica,
+        store: Store,
+        record: ScrubRecord,
+        logger: Logger,
+        now_ms: int,
+        parts: Parts = DAEMON_PARTS,
+    ):
         self.is_busy = False
         self._replica, self._local, self._store = replica, replica.local, store
-        self._record, self._logger = record, logger
-        self._memory, self._disk = replica.local.scrubber, DiskScrubber(store, replica.local)
-        self._memory_pace, self._disk_pace = Pace(MEMORY_BURST_S, now_ms), Pace(DISK_BURST_S, now_ms)
+        self._record, self._logger, self._parts = record, logger, parts
+        self._memory, self._disk = replica.local.scrubber, parts.disk_scrubber(store, replica.local)
+        self._memory_pace, self._disk_pace = parts.pace(MEMORY_BURST_S, now_ms), parts.pace(DISK_BURST_S, now_ms)
         self._now_ms = self._started_ms = self._progress_saved_ms = now_ms
         self._cache_emptied_ms = now_ms - CACHE_MS
         store.database.empty_cache()  # see `on_flush`
@@ -97,7 +122,7 @@ class Scrubber:
             case Action.NOTHING:
                 self._scrub(now_ms)
             case Action.VERIFY_MEMORY:
-                self._is_memory_intact = self._memory.step(URGENT_STEP_BYTES)
+                self._is_memory_intact = self._memory.step(self._parts.urgent_step_bytes)
             case Action.VERIFY_DISK:
                 self._verify_disk_before_restart()
             case Action.REPAIR_DISK:
@@ -182,11 +207,11 @@ class Scrubber:
         pace.earn(memory_share(state.bytes), now_ms)
         pace.begin_pass_if_due(state.bytes, now_ms)
         while pace.is_in_pass and pace.credit_s > 0 and not self._memory.damage:
-            started_s = time.thread_time()
-            if self._memory.step():
+            started_s = self._parts.cpu_time_s()
+            if self._memory.step(self._parts.step_bytes):
                 pace.is_in_pass, self._memory_checked_s = False, time.monotonic()
                 self._on_pass_completed()
-            pace.credit_s -= time.thread_time() - started_s
+            pace.credit_s -= self._parts.cpu_time_s() - started_s
 
     def _scrub_disk(self, now_ms: int) -> None:
         pace, disk, state_bytes = self._disk_pace, self._disk, self._local.state.bytes
@@ -249,7 +274,7 @@ class Scrubber:
             return
         self._rewrite_attempts += 1
         try:
-            self._rewrite = Rewrite(self._store, self._local)
+            self._rewrite = self._parts.rewrite(self._store, self._local)
         except CannotRewrite as failure:
             self._on_repair_failed(failure)
 
@@ -303,7 +328,7 @@ class Scrubber:
         Of two members, only the process that is paired with a silent peer can continue alone once that is fenced.
         """
         awaits_fencing = self._replica.primary and self._replica.pair.silent_peer(now_ms)
-        return now_ms - self._started_ms >= RESTART_AFTER_MS and not awaits_fencing
+        return now_ms - self._started_ms >= self._parts.restart_after_ms and not awaits_fencing
 
     def _exit_reason(self, action: Action) -> Exception:
         assert self._memory.damage
@@ -391,7 +416,7 @@ class Scrubber:
         self._disk.close()
         if self._rewrite and self._rewrite.is_outdated:
             self._abandon_rewrite()
-        self._finish(self._rewrite or Rewrite(self._store, self._local))
+        self._finish(self._rewrite or self._parts.rewrite(self._store, self._local))
         self._on_repaired()
 
     def check_before_stop(self) -> None:
