@@ -30,7 +30,7 @@ class JoinThrottle:
         self._now_ms = 0
 
     def tick(self, lagging: Mapping[str, int], now_ms: int) -> None:
-        """Update the limit. `lagging` has the matched index of each node without a vote that is not in sync, by store.
+        """Update the limit. `lagging` has the matched index of each node that has to catch up to join, by store.
 
         Only this call lifts the limit. So a node stays in sync until the same tick has had the chance to let it rejoin.
         """

@@ -499,9 +499,14 @@ class Primary:
         return not self.in_sync_bound.is_reached(self.matched(store))
 
     def throttle_for_learners(self, responsive: Iterable[str], now_ms: int) -> None:
-        """Limit large writes while one of the `responsive` stores has no vote and is not in sync."""
-        learners = (store for store in responsive if store not in self._local.voters)
-        self.join_throttle.tick({store: self.matched(store) for store in learners if self.is_far_behind(store)}, now_ms)
+        """Limit large writes while one of the `responsive` stores is not a committed member, and has not caught up.
+
+        That includes the time in which its rejoin waits for its acknowledgment, which a burst of writes would delay.
+        """
+        committed, members_index = self._local.committed_members, self._local.log.members_index
+        learners = (store for store in responsive if committed and store not in committed.stores)
+        lagging = (store for store in learners if self.matched(store) < members_index or self.is_far_behind(store))
+        self.join_throttle.tick({store: self.matched(store) for store in lagging}, now_ms)
 
     def matched(self, store: str) -> int:
         return self._matched.get(store, 0)

@@ -152,3 +152,13 @@ def test_neither_a_small_write_nor_a_stuck_node_is_waited_for():
     for _ in range(BACKPRESSURE_TIMEOUT_MS // 50):
         link.tick(entries=0)
     assert link.write() == 0
+
+
+def test_large_writes_stay_limited_until_the_rejoin_is_committed():
+    """Otherwise they would delay the acknowledgment, and the rejoin would be undone again and again."""
+    link = SlowLink()
+    while len(link.local.voters) == 1:
+        link.tick()
+    for _ in range(3):
+        link.tick(entries=0)
+    assert link.local.members_pending and link.write() == "busy"
