@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import time
+import weakref
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -91,6 +92,7 @@ class Scrubber:
         self._disk_checked_s: float | None = None
         self._is_memory_intact = False  # verified since the disk was found damaged
         self._disk_verdict = Verdict.UNCHECKED
+        self._state = weakref.ref(self._local.state)  # shows when a snapshot has replaced it
         self._check_attempts = 0  # of the check before a restart
         self._rewrite: Rewrite | None = None
         self._rewrite_attempts = 0
@@ -115,6 +117,8 @@ class Scrubber:
         `may_exit` is False while an action of Pacemaker is running. Raises MustRestart, StoreUnusable or StoreBroken.
         """
         self._now_ms = now_ms
+        if self._state() is not self._local.state:
+            self._on_snapshot_installed()
         self._collect_findings()
         action = self._next_action(now_ms)
         self.is_busy = action in (Action.VERIFY_MEMORY, Action.REPAIR_DISK) and not self._awaits_flush
@@ -136,6 +140,13 @@ class Scrubber:
         if self._disk_verdict is Verdict.UNREPAIRABLE and now_ms >= self._retry_ms:
             self._disk_verdict = Verdict.DAMAGED
         return decide(Verdict.INTACT if self._is_memory_intact else Verdict.UNCHECKED, self._disk_verdict, False)
+
+    def _on_snapshot_installed(self) -> None:
+        """Check the disk again before giving it up, because the snapshot has replaced the data in both copies."""
+        self._state = weakref.ref(self._local.state)
+        if self._memory.damage and self._disk_verdict is Verdict.UNREPAIRABLE:
+            self._disk_verdict, self._repair_failure = Verdict.UNCHECKED, None
+            self._check_attempts, self._is_rewritten_for_restart = 0, False
 
     # --- Findings ---
 

@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 from support.bit_flips import flip_at, flip_bit, flip_in_file
+from support.commands import copy_of
 from support.long import SEED, size
 from support.marks import only_long
 from support.scrubbed_node import ScrubbedNode
@@ -272,3 +273,14 @@ def test_a_finding_warns_for_a_day_across_restarts(tmp_path, monkeypatch, age_s,
 def test_a_damaged_record_is_ignored(tmp_path, content):
     (tmp_path / record.FILE).write_bytes(content)
     assert ScrubRecord(tmp_path, print).findings == 0
+
+
+def test_a_store_is_not_given_up_once_a_snapshot_has_replaced_both_damaged_copies(tmp_path):
+    with filled(tmp_path) as node:
+        intact = copy_of(node.local.state)
+        flip_bit(node.local.state.rows[b"key 3"])
+        assert flip_in_file(node.store.path, VALUES[b"key 3"])
+        node.run_until(lambda: Code.DISK_DAMAGED in codes(node))
+        node.local.load(lambda: intact)
+        run_until_exit(node, MustRestart)
+    assert values_after_restart(tmp_path) == VALUES
