@@ -42,6 +42,7 @@ STATUS = NodeStatus(
     users_on=False,
     members=(MEMBER,),
     failover={"n1": ""},
+    takeover_ms=1,
     size_bytes=1,
     quota_bytes=1,
     memory_limit_bytes=1,

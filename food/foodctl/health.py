@@ -191,11 +191,21 @@ def summary(status: Status) -> dict[str, Any]:
             for one in conditions
         ],
         "failover": _failover(primary),
+        **({"takeover": _takeover(primary)} if primary and primary.takeover_ms else {}),
         "witness": status.best_informed.witness if status.best_informed else None,
         "size": usage.size if usage else None,
         "quota": usage.quota if usage else None,
         "full": usage.full if usage else None,
         "importing": bool(status.best_informed and status.best_informed.importing),
+    }
+
+
+def _takeover(primary: NodeStatus) -> dict[str, Any]:
+    return {
+        "ready": primary.takeover_ready,
+        "interim": bool(primary.interim),
+        "why": primary.takeover_blocker,
+        "code": primary.takeover_blocker_code,
     }
 
 

@@ -46,7 +46,7 @@ def describe(status: Status) -> str:
         parts.append(f"Import: {unfinished}.")
     parts.append("\n".join(f"{text}." for text in other_conditions(status)))
     parts.append("\n".join(filter(None, [_size(status.best_informed), _last_checks(status.nodes.values())])))
-    parts.append("\n".join(filter(None, [_witness(status), _failover(status.primary)])))
+    parts.append("\n".join(filter(None, [_witness(status), _failover(status.primary), _takeover(status.primary)])))
     parts.append("\n".join(_unanswered(status)))
     parts.append("\n".join(f"{printable(member.advice)}." for member in members if member.advice))
     parts += [printable(node.no_space, NO_SPACE_CHARS_MAX) for node in status.nodes.values() if node.no_space]
@@ -234,6 +234,15 @@ def _failover(primary: NodeStatus | None) -> str:
         "ready; food sees nothing that would stop writes if one node were lost"
     ]
     return "\n".join(f"Failover: {line}." for line in lines)
+
+
+def _takeover(primary: NodeStatus | None) -> str:
+    if primary is None or primary.takeover_ready is None:
+        return ""
+    if primary.takeover_ready:
+        return f"Takeover: ready; writes would resume without fencing after a silence of {primary.takeover_ms} ms."
+    why = primary.takeover_blocker or "a failover would not work either"
+    return f"Takeover: not possible now: {printable(why, BLOCKER_CHARS_MAX)}."
 
 
 def _unanswered(status: Status) -> list[str]:

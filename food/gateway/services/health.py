@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator
 from urllib.parse import parse_qs
 
+from food.client.status import NodeStatus
 from food.gateway.backend.identity import Identity, is_ready, lacks_space
 from food.gateway.proto.errors import NOT_FOUND, refuse_if
 from food.gateway.proto.messages import Message
@@ -49,12 +50,19 @@ def http_response(identity: Identity, path: str, query: str) -> Response:
         if lacks_space(identity.status) and "NOSPACE" not in excluded:
             failure = "ALARM NOSPACE"
         found = {"health": "false", "reason": failure} if failure else {"health": "true"}
-        return Response(503 if failure else 200, JSON, encode_json(found))
+        return Response(503 if failure else 200, JSON, encode_json(found | _takeover_fields(identity.status)))
     failures = {name: _failure(identity, name) for name in CHECKS[path] if name not in excluded}
     lines = [f"[-]{name} failed: {failure}" if failure else f"[+]{name} ok" for name, failure in failures.items()]
     if any(failures.values()):
         return text(503, "\n".join(lines))
     return text(200, "\n".join([*lines, "ok"]) if "verbose" in options else "ok")
+
+
+def _takeover_fields(status: NodeStatus) -> dict[str, str]:
+    """Return the further fields of /health on a primary with the parameter takeover_ms. They never fail the check."""
+    if status.takeover_ready is None:
+        return {}
+    return {"takeover_ready": str(status.takeover_ready).lower(), "interim": str(bool(status.interim)).lower()}
 
 
 def _state(identity: Identity) -> int:

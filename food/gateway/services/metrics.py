@@ -215,6 +215,14 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
             bool(away) and len(voting) == 1,
         ),
         "failover_ready": ("Whether writes would continue after the loss of any one node.", status.failover_ready),
+        "takeover_ready": (
+            "Whether writes would resume without fencing after the loss of the primary. Needs `takeover_ms`.",
+            status.takeover_ready,
+        ),
+        "interim_primary": (
+            "Whether this node is the primary although Pacemaker has not promoted it. Needs `takeover_ms`.",
+            bool(status.interim) and status.role == Role.PRIMARY if status.takeover_ms else None,
+        ),
         "users_on": ("Whether authentication is enabled.", status.users_on),
         "lag_entries": ("Number of log entries by which this node lags behind.", own.lag if own else None),
         "no_space": (

@@ -316,6 +316,18 @@ class NodeStatus:
         return not any(self.failover.values()) if self.failover else None
 
     @property
+    def takeover_ready(self) -> bool | None:
+        """Whether writes would resume without Pacemaker if this node were lost.
+
+        This is None unless the node is the primary of several members, and has the parameter `takeover_ms`.
+        """
+        if not self.takeover_ms or not self.failover:
+            return None
+        # A takeover needs no fence device that works.
+        is_blocked = self.failover_codes.get(self.node or "") not in (None, Code.BLOCKED_DRILL_FAILED)
+        return not is_blocked and not self.takeover_blocker
+
+    @property
     def failover_blockers(self) -> dict[str, Condition]:
         """A map from each node whose loss would stop writes to the reason. Only the primary's status has entries."""
         codes = self.failover_codes

@@ -6,8 +6,9 @@ import pytest
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
 from food.conditions.catalog import Code, Condition
+from food.core.environment import Promotability
 from food.daemon import cluster_status
-from food.daemon.cluster_status import FAST_INTERVAL_MS, ClusterStatusPoller
+from food.daemon.cluster_status import FAST_INTERVAL_MS, STATUS_AGE_MS_MAX, ClusterStatusPoller
 from food.shared.wire.guardian_packets import ClusterStatus
 
 IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban="")
@@ -183,3 +184,35 @@ def test_a_primary_names_a_silent_node_that_is_no_member_only_if_pacemaker_runs_
     assert watched.surveys.unreachable_nodes == (("n1",) if len(running) == 2 else ())
     sim.start("n1")
     assert watched.run(IDLE_INTERVAL_MS + 500, survey) == 0 and not watched.surveys.unreachable_nodes
+
+
+def with_takeover() -> Watched:
+    watched = Watched(bootstrapped(3))
+    watched.node.change_environment(takeover_ms=1_000)
+    return watched
+
+
+@pytest.mark.parametrize(
+    ("status", "expected"),
+    [
+        (IDLE, Promotability.ALLOWED),
+        (BANNED, Promotability.BANNED),
+        (IDLE | {"demoted_by_target_role": True}, Promotability.DISABLED),
+        (BANNED | {"managed": False}, Promotability.UNKNOWN),
+        (IDLE | {"quorum": False}, Promotability.UNKNOWN),
+        (None, Promotability.UNKNOWN),
+    ],
+)
+def test_only_a_recent_status_permits_a_takeover(status: ClusterStatus | None, expected: Promotability) -> None:
+    watched = with_takeover()
+    assert watched.run(1_000, status) == 1
+    assert watched.surveys.promotability(watched.node.now) is expected
+    assert watched.surveys.promotability(watched.node.now + STATUS_AGE_MS_MAX) is Promotability.UNKNOWN
+
+
+def test_a_backup_asks_pacemaker_again_before_it_would_take_over() -> None:
+    watched = with_takeover()
+    watched.run(1_000, IDLE)
+    watched.sim.node("n1").crash()
+    assert watched.run(750, BANNED) == 1
+    assert watched.surveys.promotability(watched.node.now) is Promotability.BANNED

@@ -1,0 +1,45 @@
+"""What a node tells operators and monitoring about the takeover."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from food.client.status import Status
+from food.conditions.catalog import Code
+from food.foodctl.status_text import describe
+from food.gateway.services.health import http_response
+from food.gateway.services.metrics import gauges
+from food.shared.wire.schema import to_wire
+from food.shared.wire.status import NodeStatus
+
+PRIMARY = {"node": "n1", "role": "primary", "failover": {"n1": "", "n2": ""}}
+
+
+def blocked(code):
+    return {"failover": {"n1": "why", "n2": ""}, "failover_codes": {"n1": code}}
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_ready"),
+    [
+        ({}, True),
+        ({"interim": True}, True),
+        ({"takeover_blocker": "banned", "takeover_blocker_code": "takeover_no_candidate"}, False),
+        (blocked(Code.WITNESS_UNREACHABLE), False),
+        (blocked(Code.BLOCKED_DRILL_FAILED), True),
+        ({"takeover_ms": None}, None),
+    ],
+)
+def test_the_status_the_metrics_and_the_health_endpoint_agree(fields, is_ready):
+    node = NodeStatus(**PRIMARY | {"takeover_ms": 1_000} | fields)
+    text = describe(Status("n1:1", {"n1:1": to_wire(node)}))
+    metrics = {name: value for name, (_, value) in gauges(node, []).items()}
+    health = json.loads(http_response(SimpleNamespace(status=node), "/health", "serializable=true").body)
+    if is_ready is None:
+        assert "Takeover" not in text and health == {"health": "true"}
+        assert not {"takeover_ready", "interim_primary"} & metrics.keys()
+        return
+    assert ("Takeover: ready" in text, "Takeover: not possible" in text) == (is_ready, not is_ready)
+    assert (metrics["takeover_ready"], metrics["interim_primary"]) == (is_ready, "interim" in fields)
+    assert [json.loads(health[name]) for name in ("takeover_ready", "interim")] == [is_ready, "interim" in fields]
