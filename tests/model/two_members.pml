@@ -21,7 +21,6 @@
  *   CHECKS    the properties to check
  *   HARM      1 to protect only acknowledged writes, whose loss a client can see; 0 to protect every committed entry
  *   NO_T1...  1 to remove that rule
- * replay.py runs the printed steps on the real core.
  */
 
 #define LOST   1  /* no acknowledged write is lost */
@@ -419,7 +418,7 @@ init {  /* Store 0 leads a committed membership of two. */
         entry[0].prefix = 1; entry[0].epoch = 4; entry[0].voters = 3;
         entry[0].number = 1;
         if
-        :: WITNESSES == 0 || WITNESSES == 2 && !HARM  /* every replay with witnesses begins with one */
+        :: WITNESSES == 0 || WITNESSES == 2 && !HARM  /* otherwise the pair begins with a witness */
         :: WITNESSES -> entry[0].witness = 1
         fi;
         node[0].leads = 1;

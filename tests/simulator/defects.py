@@ -1038,6 +1038,9 @@ class TakesListsForCommitted:
     def __init__(self, local: ReplicaState) -> None:
         self._local = local
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return TakesListsForCommitted, (self._local,)
+
     def __getattr__(self, name: str) -> Any:
         committed, newest = self._local.committed_members, self._local.log.members
         if committed and newest and (len(committed.members), len(newest.members)) == (1, 2):

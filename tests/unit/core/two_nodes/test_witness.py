@@ -473,7 +473,7 @@ def test_a_record_that_is_ahead_of_one_member_is_not_blamed():
     assert Code.WITNESS_RECORD_AHEAD not in codes(sim, "n1") | codes(sim, "n2")
 
 
-def test_a_backup_notices_that_it_reads_a_deepcopy_the_witness():
+def test_a_backup_notices_that_it_reads_a_copy_of_the_witness():
     sim = witnessed_pair()
     long_enough_ms = (UNCHANGED_READS_MAX + 2) * CALL_INTERVAL_MS
     sim.run(long_enough_ms)
@@ -485,3 +485,24 @@ def test_a_backup_notices_that_it_reads_a_deepcopy_the_witness():
     sim.witnesses = original
     sim.run(NOTICE_MS)
     assert sim.replica("n2").witness.problem() is None
+
+
+def test_a_primary_does_not_record_over_its_peers_claim():
+    sim = witnessed_pair()
+    sim.run(1_000, "n1")  # n2 falls silent, so n1 cannot renew the membership
+    claim = sim.record()._replace(claimant="n2.1", claimant_node="n2")
+    sim.witnesses.records["w1"] = pack_record(claim), 1_000
+    sim.run(2 * NOTICE_MS, "n1")
+    assert sim.replica("n1").role == "primary" and sim.record() == claim
+
+
+def test_a_node_does_not_renounce_while_a_membership_is_uncommitted():
+    """Its peer would go on from the former membership, and this node could still claim the new one."""
+    sim = witnessed_pair()
+    sim.replica("n1").primary.renew_membership("w1")
+    sim.run_iteration("n1")
+    sim.flow()
+    backup = sim.replica("n2")
+    assert backup.local.members_pending and not backup.prepare_exit(sim.now)
+    sim.run(200)
+    assert backup.prepare_exit(sim.now)
