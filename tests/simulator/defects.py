@@ -1001,11 +1001,11 @@ def alone_without_a_pair(original: Any, self: Pair) -> Peer | None:
 
 
 @defect(Pair, "tick")
-def paired_under_different_lists(original: Any, self: Pair) -> None:
+def paired_under_different_lists(original: Any, self: Pair, now_ms: int) -> None:
     """Ignore the peer's membership number when pairing."""
     members = self._local.committed_members
     with changed_poll_replies(self, membership_number=members.number if members else 0):
-        original(self)
+        original(self, now_ms)
 
 
 @contextmanager
@@ -1027,9 +1027,9 @@ def paired_under_an_uncommitted_list(original: Any, self: Replica, own: ReplicaS
 
 
 class HastyPair(Pair):
-    def tick(self) -> None:
+    def tick(self, now_ms: int) -> None:
         with changed_poll_replies(self, commit=self._local.log.last.index):
-            super().tick()
+            super().tick(now_ms)
 
 
 class TakesListsForCommitted:
