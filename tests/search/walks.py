@@ -40,7 +40,7 @@ def _basic(node: Node) -> Iterator[list[Action]]:
     if node.leads:
         yield [("write", name), ("write_in_session", name)]
         yield _client_requests(node)
-    elif not node.core.candidate:
+    if not node.core.promoted or node.core.deposed:
         yield [("promote", name)]
     if node.core.promoted:
         yield [("demote", name)]
