@@ -32,14 +32,14 @@ from typing import Any
 from food.conditions.catalog import Code, Condition
 from food.core.catch_up.donor import Donor
 from food.core.environment import Environment
+from food.core.failover.commit_conflict import CommitConflict, LogMessage, contradicts_commit
 from food.core.failover.commit_stall import CommitStall
 from food.core.failover.former_primary import LONG_MS, PrimaryTracker
+from food.core.failover.lost_saves import LostSaves
 from food.core.failover.promotion_score import DesiredScore, ScoreKeeper
 from food.core.failover.takeover import Takeover
 from food.core.raft import quorum
-from food.core.raft.commit_conflict import CommitConflict, LogMessage, contradicts_commit
 from food.core.raft.divergence import START_MS, Divergence
-from food.core.raft.lost_saves import LostSaves
 from food.core.raft.membership import (
     RESPONSIVE_MS,
     MembershipChange,
