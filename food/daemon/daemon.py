@@ -133,8 +133,9 @@ class Daemon:
         self._client_requests = ClientRequests(self._health, self._transport, self._store, self._dropped)
         self._client_requests.failure_count = hello.get("failures", 0)
         self._client_requests.is_witness = is_witness
-        self._witness = WitnessClient(self.replica, self._transport, self._logger.notice)
+        self._witness = WitnessClient(self._health, self._transport, self._logger.notice)
         self._witness.configure(hello.get("witness", UNKNOWN))  # an older guardian cannot tell
+        self._witness.locate(self._addresses)
         self._apply_settings()
         keys, last = len(local.state.rows), local.log.last.index
         self._logger.notice(
@@ -387,6 +388,7 @@ class Daemon:
                 self._apply_and_log_encryption_state()
             if "witness" in packet:
                 self._witness.configure(packet["witness"])
+                self._witness.locate(self._addresses)
             if nodes := packet.get("nodes"):
                 self._on_corosync_nodes(nodes)
 
@@ -413,15 +415,16 @@ class Daemon:
         """Pass the parameter fenced_leases to the core, and keep a boot token for local clients while it is set."""
         listed, run_dir, boot = self._settings.get("fenced_leases") or "", self._settings["run_dir"], b""
         prefixes = tuple(prefix.encode() for prefix in listed.split(",") if prefix)
+        self._health.boot_token_fault = None
         if not prefixes:
             remove_boot_token(run_dir)
         else:
             try:
                 boot = ensure_boot_token(run_dir)
             except OSError as error:
-                self._logger.error(
-                    f"cannot create the boot token in {run_dir}: {error}; fenced_leases does not apply to this node's"
-                    " clients until you correct that and restart food"
+                self._health.boot_token_fault = Code.SETTING_REPLACED(
+                    detail=f"cannot create the boot token in {run_dir}: {error}; fenced_leases does not apply to this"
+                    " node's clients until you correct that and restart food"
                 )
         self.replica.environment = self.replica.environment._replace(fenced_prefixes=prefixes, boot=boot)
 
@@ -437,6 +440,7 @@ class Daemon:
         self._health.link_problems = [Code.LINK_UNUSED(detail=error) for error in errors]
         self.replica.environment = self.replica.environment._replace(nodes=tuple(sorted(nodes)))
         self._update_addresses()
+        self._witness.locate(self._addresses)
         self._logger.notice(f"the cluster's nodes are now {', '.join(sorted(nodes))}")
 
     def _update_addresses(self) -> None:

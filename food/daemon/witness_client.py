@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 
-from food.core.replica import Replica
+from food.daemon.food_state import NodeHealth
 from food.daemon.net.transport import Transport
+from food.shared.net.witness_host import find_witness_host
 from food.shared.security.witness_file import WitnessFile
 from food.shared.wire.guardian_packets import Witness
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, WitnessReply
@@ -17,20 +18,28 @@ UNKNOWN: Witness = {"file": "", "addresses": []}
 class WitnessClient:
     """The daemon's link to its witness. Without a witness, it opens nothing."""
 
-    def __init__(self, replica: Replica, transport: Transport, log: Callable[[str], None]):
-        self._replica, self._transport, self._log = replica, transport, log
+    def __init__(self, health: NodeHealth, transport: Transport, log: Callable[[str], None]):
+        self._health, self._replica, self._transport, self._log = health, health.replica, transport, log
+        self._addresses: Sequence[str] = ()
         self._link: WitnessLink | None = None
 
     def configure(self, witness: Witness | None) -> None:
         """Apply the guardian's description of the witness file. None means that the parameter is unset."""
         self.close()
         witness_id = NO_WITNESS if witness is None else UNKNOWN_WITNESS
+        self._addresses, self._health.witness_address = (), ""
         if witness and witness["file"]:
             file = WitnessFile.parse(witness["file"])
+            self._addresses, self._health.witness_address = witness["addresses"], file.address
             witness_id, self._link = file.id, WitnessLink(self._transport.context, file, witness["addresses"])
             self._transport.add_to_wait_set(self._link.fileno())
             self._log(f"witness file loaded: witness {witness_id} at {file.address}")
         self._replica.environment = self._replica.environment._replace(witness=witness_id)
+
+    def locate(self, links: Mapping[str, str]) -> None:
+        """Record whether the witness runs on a node. `links` has each node's addresses, separated by commas."""
+        by_node = {node: addresses.split(",") for node, addresses in links.items()}
+        self._health.witness_host = find_witness_host(self._addresses, by_node, self._replica.local.member.node)
 
     def receive(self, ready: Set[object], now_ms: int) -> bool:
         """Pass the core the reply to its call, or the reason why that has failed. Return whether there was one."""
