@@ -32,13 +32,13 @@ from typing import Any
 from food.conditions.catalog import Code, Condition
 from food.core.catch_up.donor import Donor
 from food.core.environment import Environment
-from food.core.failover.commit_conflict import CommitConflict, LogMessage, contradicts_commit
 from food.core.failover.commit_stall import CommitStall
 from food.core.failover.former_primary import LONG_MS, PrimaryTracker
 from food.core.failover.lost_saves import LostSaves
 from food.core.failover.promotion_score import DesiredScore, ScoreKeeper
 from food.core.failover.takeover import Takeover
 from food.core.raft import quorum
+from food.core.raft.commit_conflict import CommitConflict, LogMessage, contradicts_commit
 from food.core.raft.divergence import START_MS, Divergence
 from food.core.raft.membership import (
     RESPONSIVE_MS,
@@ -104,7 +104,7 @@ class Replica:
         self.witness = self.pair.witness
         self.divergence = Divergence(local, now_ms)  # compares state hashes with the peers
         self.lost_saves = LostSaves(local, self.peers, self.pair)
-        self.commit_conflict = CommitConflict(local, self.pair)
+        self.commit_conflict = CommitConflict(local)
         self.quota = Quota(local)
         self.donor = Donor(local, self.peers)  # sends entries and snapshots to lagging nodes
         self.commit_stall = CommitStall(local, self.peers, self.donor)
@@ -180,6 +180,8 @@ class Replica:
     @property
     def _log_fault(self) -> Condition | None:
         """Why this node must not lead with its log: that lacks saves, or conflicts with a primary's. Else None."""
+        if self.pair.forced_membership:  # an operator has accepted the loss
+            return None
         return self.commit_conflict.reason or self.lost_saves.reason
 
     def peer_has_copy(self, now_ms: int) -> bool:

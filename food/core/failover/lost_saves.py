@@ -48,7 +48,7 @@ class LostSaves:
     @property
     def reason(self) -> Condition | None:
         """Why this node must not be promoted, or None."""
-        if not self.is_incomplete or self._pair.forced_membership:
+        if not self.is_incomplete:
             return None
         if self._needed_log is None and (obstacle := self._obstacle()):
             return obstacle

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from food.conditions import advice
 from food.core.catch_up.fetcher import Fetcher
-from food.core.failover.commit_conflict import contradicts_commit
 from food.core.raft.bootstrap import HAD_STORE
+from food.core.raft.commit_conflict import contradicts_commit
 from food.core.raft.messages import (
     START,
     Chunk,

@@ -6,7 +6,7 @@ from simulator.witness import witnessed_pair
 from unit.core.clusters import bootstrapped, paired
 
 from food.conditions.catalog import Code
-from food.core.failover.commit_conflict import contradicts_commit
+from food.core.raft.commit_conflict import contradicts_commit
 from food.core.raft.local_metadata import LogEnd
 from food.core.raft.messages import Ack, Append, Chunk, Entry, Epoch, Heartbeat, Position, Seal, Sealed
 from food.core.two_nodes.witness import CALL_INTERVAL_MS

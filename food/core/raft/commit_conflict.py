@@ -11,7 +11,6 @@ from food.conditions.catalog import Code, Condition
 from food.core.raft.local_metadata import DivergenceRecord
 from food.core.raft.messages import Append, Chunk, FetchReply, Heartbeat, Member, Position
 from food.core.raft.replica_state import ReplicaState
-from food.core.two_nodes.pair import Pair
 
 LogMessage = Append | Heartbeat | FetchReply | Chunk
 
@@ -38,8 +37,8 @@ def contradicts_commit(local: ReplicaState, message: LogMessage) -> bool:
 
 
 class CommitConflict:
-    def __init__(self, local: ReplicaState, pair: Pair):
-        self._local, self._pair = local, pair
+    def __init__(self, local: ReplicaState):
+        self._local = local
 
     @property
     def exists(self) -> bool:
@@ -48,7 +47,7 @@ class CommitConflict:
     @property
     def reason(self) -> Condition | None:
         """Why this node must not be promoted, or None."""
-        if not self.exists or self._pair.forced_membership:
+        if not self.exists:
             return None
         return Code.PRIMARY_LACKS_WRITES(primary=self._local.metadata.commit_conflict.node)
 
