@@ -17,7 +17,6 @@ from support.misconfigurations import facts_of, recorded
 from support.statuses import report
 
 from food.client.status import Status
-from food.conditions.quota import DiskSpace
 from food.core.raft.messages import PollReply
 from food.core.two_nodes import witness
 from food.core.two_nodes.proof import ProcessId
@@ -216,6 +215,10 @@ def fail_drill(name):
     return fault
 
 
+def fill_disk(situation):
+    situation.sim.node("n2").low_space_until_ms = float("inf")
+
+
 def restart_unseen(situation):
     situation.hidden.add("n2")
     situation.sim.restart("n2")
@@ -248,7 +251,7 @@ ANY_CLUSTER = {
     "n2 is cut off": lambda situation: situation.lost_messages.append(lambda *route: "n2" in route[:2]),
     "n2 has restarted": lambda situation: situation.sim.restart("n2"),
     "n2 has a new disk": replace_disk,
-    "n2's disk is full": change_environment("n2", no_space=DiskSpace("n2", "/data", 1, 64)),
+    "n2's disk is full": fill_disk,
     "n2's agent is broken": change_environment("n2", agent_broken=True),
     "n1 has failed a drill": fail_drill("n1"),
     "n2 is not adopted": change_environment("n2", adopted=False),
@@ -282,7 +285,7 @@ POSSIBLE = {"three": [*ANY_CLUSTER], "pair": [*ANY_CLUSTER, *TWO_MEMBERS], "witn
 
 
 IN_EVERY_RUN = {
-    "three": ["n2 is off"],
+    "three": ["n2's disk is full"],
     "pair": ["n1 has failed a drill", "n2's disk is full"],
     "witnessed pair": ["nothing", "n2 misses the witness", "n2 has rejoined unpaired", "n2 finds the witness on n2"],
 }

@@ -171,7 +171,8 @@ def backup_score(inputs: ScoreInputs) -> DesiredScore:
         # no node to promote. Both members hold every acknowledged write.
         return DesiredScore(SCORE_IN_SYNC if inputs.can_take_over else None, Blocked(Obstacle.BACKUP_ISOLATED, inputs))
     if inputs.in_sync:
-        return DesiredScore(SCORE_IN_SYNC, Code.IN_SYNC())
+        # As primary, a node without disk space would refuse writes, so any other node that is in sync must come first.
+        return DesiredScore(SCORE_ELIGIBLE if inputs.environment.no_space else SCORE_IN_SYNC, Code.IN_SYNC())
     return DesiredScore(SCORE_ELIGIBLE, Code.CATCHING_UP())
 
 
