@@ -61,3 +61,4 @@ systemd-tmpfiles --create food.conf
 /usr/lib/systemd/system/pacemaker.service.d/food.conf
 /usr/lib/sysusers.d/food.conf
 /usr/lib/tmpfiles.d/food.conf
+/usr/sbin/fence_food_gate

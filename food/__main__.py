@@ -1,4 +1,4 @@
-"""The `food` command, which dispatches to `dev`, `install`, `salvage` or `witness`, and otherwise runs the guardian."""
+"""The `food` command, which dispatches to one of its subcommands, and otherwise runs the guardian."""
 
 import sys
 
@@ -11,6 +11,10 @@ def main() -> int:
         from food.dev import main as dev
 
         return dev(sys.argv[2:])
+    if sys.argv[1:2] == ["fence-gate"]:
+        from food.fence_gate import main as fence_gate
+
+        return fence_gate(sys.argv[2:])
     if sys.argv[1:2] == ["install"]:
         from food.install.command import main as install
 

@@ -1,5 +1,7 @@
 """Handles the OCF resource agent's requests: monitor, promote, demote, notify, reload, adopt and release.
 
+The fence gate sends its request over the same socket.
+
 Most requests get an immediate reply. The others span several loop iterations and are tracked as a `PendingAction`. For
 a promote, `handle` parses the request, `_promote` starts the promotion in the core, and `Promote.outcome` is polled
 until it has finished.
@@ -16,6 +18,7 @@ from typing import Any, NamedTuple
 from food.conditions.catalog import Code
 from food.core.failover.promotion_score import SCORE_IN_SYNC
 from food.core.replica import Replica
+from food.daemon import fence_gate
 from food.daemon.food_state import state_summary
 from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
@@ -83,6 +86,7 @@ class AgentRequests:
             "notify": self._notify,
             "reload": self._reload,
             "status": self._status,
+            "fence-gate": self._fence_gate,
         }
         replica.environment = replica.environment._replace(adopted=not external)
 
@@ -264,6 +268,17 @@ class AgentRequests:
         self._resource_parameters = request.fields["settings"]
         self.pipe.send(reload=self._resource_parameters)
         send_reply(request.reply, OCF_SUCCESS)
+
+    def _fence_gate(self, request: Request, now_ms: int) -> None:
+        """Reply with success if this node may fence `node` at once. A quorum device's heuristic names no node."""
+        node = request.fields.get("node", fence_gate.peer_node(self.replica))
+        hold_ms = request.fields.get("hold_ms", 0)
+        if type(node) is not str or type(hold_ms) is not int or not 0 <= hold_ms <= TIMEOUT_MS_MAX:
+            send_reply(request.reply, OCF_ERR_ARGS, f"node must be a name, and hold_ms from 0 to {TIMEOUT_MS_MAX}")
+        elif fence_gate.may_fence(self.replica, node, hold_ms, now_ms):
+            send_reply(request.reply, OCF_SUCCESS)
+        else:
+            send_reply(request.reply, OCF_ERR_GENERIC, peer_silent=fence_gate.is_silent(self.replica, node, now_ms))
 
     def _status(self, request: Request, now_ms: int) -> None:
         """Reply with the node's one-line state summary. Only tests send this request."""

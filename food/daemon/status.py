@@ -95,6 +95,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         unpromoted=unpromoted.text if unpromoted else None,
         failover={node: blocker.text if blocker else "" for node, blocker in blockers.items()},
         failover_codes={node: blocker.code for node, blocker in blockers.items() if blocker},
+        supports_takeover=True,
         takeover_ms=environment.takeover_ms or None,
         interim=replica.takeover.is_interim or None,
         takeover_blocker=no_takeover.text if no_takeover else None,

@@ -30,8 +30,10 @@ PACKAGE_DATA = (
     "deploy/completion/*",
     "deploy/firewalld/*",
     "deploy/debian/food.postrm",
+    "deploy/fence_food_gate",
 )
 AGENT = "/usr/lib/ocf/resource.d/food/food"
+FENCE_GATE = "/usr/sbin/fence_food_gate"  # Pacemaker looks for fence agents only in this directory
 # firewalld does not read /usr/local, and /etc/firewalld holds the administrator's own definitions.
 FIREWALLD_SERVICES = "/usr/lib/firewalld/services"
 COMMANDS = {"food": "food.__main__", "foodctl": "food.foodctl.__main__"}
@@ -61,6 +63,7 @@ def installed_paths(layout: Layout) -> Iterator[tuple[str, str]]:
     if layout.packaged:
         yield "deploy/sysusers.conf", "/usr/lib/sysusers.d/food.conf"
         yield "deploy/tmpfiles.conf", "/usr/lib/tmpfiles.d/food.conf"
+    yield "deploy/fence_food_gate", FENCE_GATE
     yield "agent/food", AGENT  # last: Pacemaker may call it at once
 
 
@@ -99,7 +102,7 @@ def put(root: Path, layout: Layout, python: str, version: str, *, sync: bool = T
         text = text.replace(f"{LOCAL.prefix}/bin/food", f"{layout.prefix}/bin/food")
         if destination == AGENT:
             text = with_launcher(_with_assignment(text.partition("\n")[2], "VERSION", version), python)
-        contents[_below(root, destination)] = text, 0o755 if destination == AGENT else 0o644
+        contents[_below(root, destination)] = text, 0o755 if destination in (AGENT, FENCE_GATE) else 0o644
     library = _below(root, layout.library)
     # Hidden, or Pacemaker would list the new agent as a second one.
     staged = {path: path.with_name(f".{path.name}.new") for path in contents}
@@ -127,13 +130,13 @@ def put(root: Path, layout: Layout, python: str, version: str, *, sync: bool = T
 def remove(root: Path, *, shared_with_package: bool) -> None:
     """Remove the files that `food install` writes below `root`, and its directories if they are then empty.
 
-    The files in /usr/lib (the agent and the firewalld services) have the same paths in a deb or RPM package. They are
+    The agent, the fence gate and the firewalld services have the same paths in a deb or RPM package. They are
     removed only if `shared_with_package` is true.
     """
     paths = [
         destination
         for _, destination in reversed([*installed_paths(LOCAL)])
-        if shared_with_package or not destination.startswith("/usr/lib/")
+        if shared_with_package or not destination.startswith(("/usr/lib/", FENCE_GATE))
     ]
     for destination in (*paths, *(f"{LOCAL.prefix}/bin/{name}" for name in COMMANDS)):
         _below(root, destination).unlink(missing_ok=True)

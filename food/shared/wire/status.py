@@ -242,6 +242,7 @@ class NodeStatus:
     failover: Mapping[str, str] = wire("failover", _texts_by_node, IfEmpty.NULL)
     failover_codes: Mapping[str, Code] = wire("failover_codes", _codes_by_node, IfEmpty.NULL)
     failover_s: int | None = wire("failover_s", optional_int, IfEmpty.OMIT)  # the parameter, for the clients' defaults
+    supports_takeover: bool = wire("supports_takeover", flag)  # whether the node knows the parameter takeover_ms
     takeover_ms: int | None = wire("takeover_ms", optional_int, IfEmpty.OMIT)  # the parameter
     interim: bool | None = wire("interim", optional_flag, IfEmpty.OMIT)  # it leads, or tries to, without a promote
     # Why no backup node would take over, although a failover may work. Only a primary with the parameter sends these.

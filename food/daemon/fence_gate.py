@@ -1,0 +1,44 @@
+"""Answer the fence gate, which asks whether this node may fence another one at once (protocol.md, O9).
+
+This module does no I/O. food/fence_gate.py is the other side.
+"""
+
+from __future__ import annotations
+
+from food.conditions.catalog import Code
+from food.core.replica import Replica
+from food.core.two_nodes.pair import SILENT_MS
+
+
+def may_fence(replica: Replica, node: str, hold_ms: int, now_ms: int) -> bool:
+    """Return whether the gate may return at once. If the witness has decided that, hold the membership for `hold_ms`."""
+    if node == replica.local.member.node:  # Pacemaker's last resort, which is no race
+        return True
+    if not _is_decided_by_witness(replica, now_ms):
+        return True  # the usual delays decide, as they would without a gate
+    return replica.pair.permit_fencing(node, hold_ms, now_ms)
+
+
+def peer_node(replica: Replica) -> str:
+    """Return the other of two nodes in Corosync's list."""
+    return next((node for node in replica.local.nodes if node != replica.local.member.node), "")
+
+
+def is_silent(replica: Replica, node: str, now_ms: int) -> bool:
+    return all(peer.member.node != node for peer in replica.peers.recent(now_ms, SILENT_MS).values())
+
+
+def _is_decided_by_witness(replica: Replica, now_ms: int) -> bool:
+    """Return whether one of two nodes can get the witness's permission before the other is fenced.
+
+    Otherwise the gate is a leftover, and each fencing would wait for its whole bound in vain.
+    """
+    local, members = replica.local, replica.local.committed_members
+    if not replica.environment.takeover_ms or len(local.nodes) != 2:
+        return False
+    if members is None:  # an empty store must not turn off the node that has the data
+        return True
+    if not members.witness or len(members.members) + len(members.away) != 2:
+        return False
+    blocker = replica.takeover.blocker(now_ms)
+    return blocker is None or blocker.code is not Code.TAKEOVER_NOT_ENABLED
