@@ -52,6 +52,7 @@ omits those that are zero.
 | `controller_sleep` | 1 s for pending CIB updates, unless `transition-delay` is at least 30 ms. |
 | `controller` | 0.3 s for Pacemaker to plan the recovery and request the fencing. |
 | `priority_fencing_delay` | Pacemaker's `priority-fencing-delay`, if it applies to this node. |
+| `fence_gate` | The fence gate's wait for the witness, if `takeover_ms` is too long for the terms above. |
 | `kdump` | The timeout of a fence_kdump device that is tried first. |
 | `device_delay` | Each device's `pcmk_delay_base` and `delay`, and half of the random part up to `pcmk_delay_max`. |
 | `sbd_msgwait` | The `msgwait` timeout in the header of sbd's shared disk. |

@@ -11,7 +11,7 @@ from food.core.two_nodes.pair import SILENT_MS
 
 
 def may_fence(replica: Replica, node: str, hold_ms: int, now_ms: int) -> bool:
-    """Return whether the gate may return at once. If the witness has decided that, hold the membership for `hold_ms`."""
+    """Return whether the gate may return at once. The witness's permission holds the membership for `hold_ms`."""
     if node == replica.local.member.node:  # Pacemaker's last resort, which is no race
         return True
     if not _is_decided_by_witness(replica, now_ms):

@@ -32,16 +32,6 @@ GUIDE = ROOT / "deploy/handbook/guides/third-machine.md"
 SETUP = ("setup", "--yes", f"witness={witness.FILE}")
 ALONE = "continuing ALONE"  # in food's log
 DIRECTORIES = {"XDG_CONFIG_HOME": "/var/lib", "XDG_STATE_HOME": "/var/lib"}  # where StateDirectory leads
-QUORUM_DEVICE = f"""  device {{
-    model: net
-    votes: 1
-    net {{
-      host: {layout.CLIENT_ADDRESS}
-      algorithm: ffsplit
-      tls: off
-    }}
-  }}
-"""
 NAMES = (f"cluster{number}" for number in itertools.count())
 
 
@@ -232,16 +222,11 @@ def test_with_two_lying_fence_devices_and_a_cut_link_exactly_one_node_writes(pai
 def test_with_a_quorum_device_a_node_that_starts_alone_needs_no_operator(pair):
     """This test comes last, because the device stays."""
     lab = pair.lab
-    server = f"mkdir -p /run/corosync-qnetd; corosync-qnetd -s off -l {layout.CLIENT_ADDRESS}"
-    lab.run_client(["sh", "-c", server])  # it ends with the lab
-    for node in pair.hosts:
-        text = pair.sh(node, f"cat {layout.COROSYNC_CONF}").replace("  two_node: 1\n  wait_for_all: 1\n", QUORUM_DEVICE)
-        lab.run(node, ["tee", layout.COROSYNC_CONF], input=text)
+    witness.add_quorum_device(lab)
     backup, _ = victim_and_survivor(pair, "backup")
     with pair.load() as load:
         lab.kill(*pair.hosts)
         lab.start(backup)
-        pair.wait(lambda: not lab.run(backup, ["corosync-cmapctl", "quorum."], check=False).returncode, "Corosync")
-        pair.sh(backup, "mkdir -p /run/corosync-qdevice; corosync-qdevice")
+        witness.start_quorum_device(lab, backup)
         wait_served(pair, load)
     assert_clean(load)

@@ -9,6 +9,16 @@ DIRECTORY = "/var/lib/food/witness"  # on the client host's own disk
 FILE = "/etc/food/witness"  # on the nodes
 LOG = "/var/log/witness.log"
 PROCESS = "bin/food witness serve"
+QUORUM_DEVICE = f"""  device {{
+    model: net
+    votes: 1
+    net {{
+      host: {layout.CLIENT_ADDRESS}
+      algorithm: ffsplit
+      tls: off
+    }}
+  }}
+"""
 
 
 def start(lab: Lab) -> None:
@@ -42,3 +52,19 @@ def install_file(lab: Lab, text: str, *nodes: str) -> None:
 
 def add_cluster(lab: Lab, name: str) -> None:
     install_file(lab, new_file(lab, name))
+
+
+def add_quorum_device(lab: Lab) -> None:
+    """Start corosync-qnetd beside the witness, and configure it on two nodes, which use it from their next boot."""
+    server = f"mkdir -p /run/corosync-qnetd; corosync-qnetd -s off -l {layout.CLIENT_ADDRESS}"
+    lab.run_client(["sh", "-c", server])  # it ends with the lab
+    for node in lab.nodes:
+        text = lab.run(node, ["cat", layout.COROSYNC_CONF]).stdout
+        text = text.replace("  two_node: 1\n  wait_for_all: 1\n", QUORUM_DEVICE)
+        lab.run(node, ["tee", layout.COROSYNC_CONF], input=text)
+
+
+def start_quorum_device(lab: Lab, node: str) -> None:
+    """Start corosync-qdevice on a node that is booting."""
+    lab.wait(lambda: not lab.run(node, ["corosync-cmapctl", "quorum."], check=False).returncode, what="Corosync")
+    lab.run(node, ["sh", "-ec", "mkdir -p /run/corosync-qdevice; corosync-qdevice"])

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 
 from food.foodctl.drill.procedure import Limits
-from food.foodctl.facts import drill_times, fence_devices
+from food.foodctl.facts import drill_times, fence_devices, fence_gate
 from food.foodctl.facts.fence_timeouts import GRACE_FACTOR
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import score, seconds
@@ -40,4 +40,5 @@ def _attempt_s(facts: Facts) -> float:
         for device in level
     ]
     watchdog_s = max(seconds(facts.cib.option("stonith-watchdog-timeout")), 2 * facts.sbd.watchdog_s)
-    return drill_times.longest_delay_s(facts, node) + watchdog_s + GRACE_FACTOR * (sum(timeouts_s) or default_s)
+    delay_s = drill_times.longest_delay_s(facts, node) + fence_gate.longest_wait_s(facts, node)
+    return delay_s + watchdog_s + GRACE_FACTOR * (sum(timeouts_s) or default_s)

@@ -35,7 +35,7 @@ def config_digest(facts: Facts, node: str) -> str:
         if fence_devices.is_enabled(device)
         and (not fence_devices.has_host_list(device) or fence_devices.can_target(facts, device, node))
     ]
-    levels = fence_devices.fencing_methods(facts, node) if fence_devices.has_levels(facts, node) else []
+    levels = fence_devices.levels_of_operator(facts, node)
     parts = [
         devices,
         [[level.number, level.ids] for level in levels],
@@ -69,8 +69,7 @@ def longest_vote_wait_s(facts: Facts) -> float:
 
 def shortest_delay_s(facts: Facts, node: str) -> float:
     """Return the least that the configured delays would add to the fencing of the node, if it were lost now."""
-    # Pacemaker drops the priority's delay when it passes to a level above 1, even if there is no level 1.
-    has_priority = facts.forecast and "1" in fence_devices.usable_by_level(facts, node)
+    has_priority = facts.forecast and fence_devices.serves_priority_delay(facts, node)
     priority_s = facts.forecast.fencing_delays_s.get(node, 0) if facts.forecast and has_priority else 0
     return priority_s + _device_delays_s(facts, node)[0] + seconds(facts.cib.option("transition-delay"))
 

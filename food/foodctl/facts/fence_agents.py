@@ -15,6 +15,7 @@ FABRIC = _agents("aws_vpc_net brocade cisco_mds ifmib mpath sanbox2 scsi")
 UNSURE = _agents("compute crosslink dummy evacuate heuristics_ping rcd_serial") | {"null", "ssh", "external/ssh"}
 KDUMP = "fence_kdump"  # succeeds only if the node's kernel has crashed
 WATCHDOG = "fence_watchdog"
+GATE = "fence_food_gate"  # never succeeds: fence_gate.py
 SBD = frozenset({"fence_sbd", "external/sbd"})  # with a shared disk
 CYCLE_BY_DEFAULT = _agents("gce")  # fence_sbd also cycles, but it waits until the node must have reset itself
 # The agents test only whether this parameter is present, and fence-agents 4.12 passes a false value on to them.

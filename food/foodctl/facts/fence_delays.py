@@ -99,8 +99,7 @@ def tie_causes(facts: Facts, food: Resource) -> list[str]:
 
     `food` is assumed to have a priority and a primary. Any other resource may run on either node, or be stopped.
     """
-    # Pacemaker drops the priority's delay when it passes to a fencing level above 1, even if there is no level 1.
-    if nodes := [node for node in facts.nodes if "1" not in fence_devices.usable_by_level(facts, node)]:
+    if nodes := [node for node in facts.nodes if not fence_devices.serves_priority_delay(facts, node)]:
         return [f"{node} has no usable fencing level 1" for node in nodes]
     others = {one.id: one for one in facts.cib.resources if one.id != food.id and score(one.option("priority"))}
     sums, zero = 1, 0  # bit `zero + n` is set if the other resources can favor the backup's node by n

@@ -12,6 +12,7 @@ from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Cib, Resource, is_true, seconds
 
 FENCING_TIMEOUT_S = 60.0  # the default of stonith-timeout
+SETUP_LEVEL_PREFIX = "food-gate-level-"  # of the IDs of the levels that `foodctl setup` adds with the fence gate
 CLASSES = {"digit": "0-9", "alpha": "a-zA-Z", "alnum": "a-zA-Z0-9", "lower": "a-z", "upper": "A-Z"}
 
 
@@ -22,9 +23,22 @@ class FencingMethod(NamedTuple):
     ids: list[str]
     own_id: str  # the level's ID if it targets only this node, otherwise ""
 
+    @property
+    def is_from_setup(self) -> bool:
+        return self.own_id.startswith(SETUP_LEVEL_PREFIX)
+
+
+def stonith_resources(cib: Cib) -> list[Resource]:
+    return [resource for resource in cib.resources if resource.standard == "stonith"]
+
 
 def devices(cib: Cib) -> list[Resource]:
-    return [resource for resource in cib.resources if resource.standard == "stonith"]
+    """Return the fence devices without the fence gate, which fences nothing."""
+    return [resource for resource in stonith_resources(cib) if resource.agent != fence_agents.GATE]
+
+
+def gates(cib: Cib) -> list[Resource]:
+    return [resource for resource in stonith_resources(cib) if resource.agent == fence_agents.GATE]
 
 
 def has_host_list(device: Resource) -> bool:
@@ -80,6 +94,46 @@ def has_levels(facts: Facts, node: str) -> bool:
     return any(one.get("target", "").lower() == node.lower() or _selects(facts, one, node) for one in facts.cib.levels)
 
 
+def serves_priority_delay(facts: Facts, node: str) -> bool:
+    """Return whether priority-fencing-delay can delay the node's fencing.
+
+    Pacemaker drops that delay when it passes to a level above 1, even if there is no level 1.
+    """
+    return "1" in usable_by_level(facts, node) or working_gate(facts, node) is not None
+
+
+def working_gate(facts: Facts, node: str) -> Resource | None:
+    """Return the fence gate that another node runs as level 1 against this node, if any."""
+    first = [level.ids[0] for level in named_levels(facts, node) if level.number == "1"]
+    placed = (gate for gate in gates(facts.cib) if gate.id in first and can_target(facts, gate, node))
+    return next((gate for gate in placed if is_enabled(gate) and others_may_use(facts, gate, node)), None)
+
+
+def named_levels(facts: Facts, node: str) -> list[FencingMethod]:
+    """Return the levels that name the node, in order."""
+    named = (level for level in facts.cib.levels if level.get("target", "").lower() == node.lower())
+    return sorted(
+        FencingMethod(one.get("index", ""), one.get("devices", "").split(","), one.get("id", "")) for one in named
+    )
+
+
+def levels_without_gate(facts: Facts, node: str) -> list[FencingMethod]:
+    """Return `named_levels` without the fence gate, and without the levels of `foodctl setup` whose device is gone."""
+    gate_ids, device_ids = ({one.id for one in found(facts.cib)} for found in (gates, devices))
+    levels = (one._replace(ids=[name for name in one.ids if name not in gate_ids]) for one in named_levels(facts, node))
+    return [level for level in levels if level.ids and (not level.is_from_setup or device_ids & {*level.ids})]
+
+
+def levels_of_operator(facts: Facts, node: str) -> list[FencingMethod]:
+    """Return the node's levels as they would be if `foodctl setup` had never added the fence gate."""
+    if not (named := named_levels(facts, node)):
+        return fencing_methods(facts, node) if has_levels(facts, node) else []
+    rest = levels_without_gate(facts, node)
+    if all(level.is_from_setup for level in rest):
+        return []
+    return named if rest == named else [level._replace(number=str(index)) for index, level in enumerate(rest, 1)]
+
+
 def requires_kernel_crash(method: list[Resource]) -> bool:
     return any(device.agent == fence_agents.KDUMP for device in method)
 
@@ -127,13 +181,10 @@ def fencing_methods(facts: Facts, node: str) -> list[FencingMethod]:
 
     Levels that name the node override those that match it by pattern or attribute.
     """
-    named = [level for level in facts.cib.levels if level.get("target", "").lower() == node.lower()]
-    levels = named or [level for level in facts.cib.levels if _selects(facts, level, node)]
-    if levels:
-        return sorted(
-            FencingMethod(one.get("index", ""), one.get("devices", "").split(","), one.get("id", "") if named else "")
-            for one in levels
-        )
+    if named := named_levels(facts, node):
+        return named
+    if levels := [level for level in facts.cib.levels if _selects(facts, level, node)]:
+        return sorted(FencingMethod(one.get("index", ""), one.get("devices", "").split(","), "") for one in levels)
     single = sorted(usable_devices(facts, node).values(), key=lambda device: device.agent != fence_agents.KDUMP)
     return [FencingMethod(str(index), [device.id], "") for index, device in enumerate(single, 1)]
 

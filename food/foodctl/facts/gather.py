@@ -232,6 +232,7 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
         had_data=any(node.member_list or node.had_store for node in status.nodes.values()),
         with_data=nodes_with_data(status),
         outdated=sorted(one.node for one in status.nodes.values() if one.node and _has_old_pause_threshold(one)),
+        without_takeover=sorted(one.node for one in status.nodes.values() if one.node and not one.supports_takeover),
         failover_s=max((daemon.failover_s or 0 for daemon in status.nodes.values()), default=0),
         cluster=(status.best_informed and status.best_informed.cluster) or "",
         witness=(status.best_informed and status.best_informed.witness) or "",

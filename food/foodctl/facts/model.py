@@ -53,6 +53,7 @@ class FoodResource(NamedTuple):
     witness: str = ""  # the ID of the witness in the committed membership; empty without one, or if unknown
     failover_blockers: Mapping[str, Condition] = {}  # by node: why the primary says that its loss would stop writes
     witness_offers: Mapping[str, str] = {}  # by node: its status field `witness_offered`, which older versions lack
+    without_takeover: Sequence[str] = ()  # the nodes whose food does not know the parameter takeover_ms
 
 
 class Location(NamedTuple):

@@ -98,7 +98,7 @@ def stops_of_change(before: Facts, after: Facts) -> dict[str, list[str]] | None:
     """
     with suppress(*FAILED), tempfile.TemporaryDirectory(prefix="foodctl-change-") as directory:
         actions = {action for action in Scheduler(after, directory).settle() if action.operation in DISTURBING}
-        devices = {device.id for device in fence_devices.devices(after.cib)}
+        devices = {device.id for device in fence_devices.stonith_resources(after.cib)}
         if actions := {action for action in actions if action.resource not in devices}:
             actions -= {*Scheduler(before, directory).settle()}
         names = sorted({action.resource for action in actions})
@@ -132,7 +132,7 @@ class Scheduler:
         cib, foods = self._facts.cib, [food.resource for food in self._facts.foods]
         named = {constraint.get("rsc") for constraint in cib.constraints if constraint.tag == "rsc_location"}
         followers = (follower for food in foods for follower in locations.followers(self._facts, food))
-        relevant = (*foods, *followers, *fence_devices.devices(cib)) if named else ()
+        relevant = (*foods, *followers, *fence_devices.stonith_resources(cib)) if named else ()
         queried = {name for resource in relevant for name in resource.family if name == resource.top or name in named}
         scores = []
         for name in sorted(queried):  # without --force, it answers for the outermost resource

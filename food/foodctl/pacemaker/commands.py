@@ -39,7 +39,7 @@ def modify(xml: str) -> str:
     return shlex.join(["cibadmin", "--modify", "--xml-text", xml])
 
 
-def _nvset_xml(tag: str, owner: str, values: Mapping[str, str]) -> str:
+def nvset_xml(tag: str, owner: str, values: Mapping[str, str]) -> str:
     """Return the XML of an attribute set of the type `tag`."""
     pairs = (
         f'<nvpair id="{owner}-{tag}-{name}" name="{name}" value="{value.translate(XML_ESCAPES)}"/>'
@@ -126,9 +126,9 @@ class Commands(NamedTuple):
         operations = "".join([*timed, *(self._monitor(name, *monitor) for monitor in MONITORS_S.items())])
         xml = (
             f'<resources><clone id="{clone}"><primitive id="{name}" class="ocf" provider="food" type="food">'
-            f"{_nvset_xml('instance_attributes', name, parameters) if parameters else ''}"
+            f"{nvset_xml('instance_attributes', name, parameters) if parameters else ''}"
             f"<operations>{operations}</operations></primitive>"
-            f"{_nvset_xml('meta_attributes', clone, {'promotable': 'true'})}</clone></resources>"
+            f"{nvset_xml('meta_attributes', clone, {'promotable': 'true'})}</clone></resources>"
         )
         arguments = ("resource", "create", name, "ocf:food:food", *map("=".join, parameters.items()), "promotable")
         return self._pcs_or_plain(arguments, modify(xml))
@@ -148,7 +148,7 @@ class Commands(NamedTuple):
         owner = resource.meta[name][1]
         return self.meta(owner, name, "") if owner else self.meta(resource.top, name, default)
 
-    def parameters(self, resource: Resource, **values: str) -> str:
+    def parameters(self, resource: Resource, /, **values: str) -> str:
         """Return the command that sets parameters of a resource or a fence device."""
         kind = "stonith" if resource.standard == "stonith" else "resource"
         # After a change of any fence device, Pacemaker unfences again, and restarts the resources that require that.
@@ -205,7 +205,7 @@ class Commands(NamedTuple):
 
     def create_device(self, node: str) -> str:
         """Return a command template, with placeholders in capitals, that creates a fence device for the node."""
-        hosts = _nvset_xml("instance_attributes", "NAME", {"pcmk_host_list": node})
+        hosts = nvset_xml("instance_attributes", "NAME", {"pcmk_host_list": node})
         xml = f'<resources><primitive id="NAME" class="stonith" type="AGENT">{hosts}</primitive></resources>'
         option = crm_resource("NAME", *_change("OPTION", "VALUE"))
         arguments = ("stonith", "create", "NAME", "AGENT", f"pcmk_host_list={node}", "OPTIONS")

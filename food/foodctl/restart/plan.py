@@ -73,7 +73,7 @@ def make_plan(view: View, nodes: Collection[str]) -> Plan:
     if fault := _first_fault(view, steps):
         raise Refused(fault + blame(find_culprits(facts, lambda changed: not _first_fault(view, simulate(changed)))))
     # The move of a fence device disturbs nothing.
-    ignored = {view.resource.id, *(device.id for device in fence_devices.devices(facts.cib))}
+    ignored = {view.resource.id, *(device.id for device in fence_devices.stonith_resources(facts.cib))}
     disturbed = {action.resource for step in steps for action in step.actions if action.operation in DISTURBING}
     dependents = sorted(disturbed - ignored)
     clones = [resource for resource in facts.cib.resources if resource.clone and resource.id in dependents]

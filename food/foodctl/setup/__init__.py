@@ -1,8 +1,8 @@
 """`foodctl setup`: create or complete the clone, with the cluster settings that make it safe.
 
-Begin with command.py. plan.py and fencing_delay.py derive the changes from the `Facts`. planner.py tries them on a
-copy of the CIB (draft.py), and has Pacemaker's scheduler simulate the result. refusals.py then runs the doctor's checks
-on that copy and on this host.
+Begin with command.py. plan.py, fencing_delay.py and gate.py derive the changes from the `Facts`. planner.py tries them
+on a copy of the CIB (draft.py), and has Pacemaker's scheduler simulate the result. refusals.py then runs the doctor's
+checks on that copy and on this host.
 
 Invariants:
 - The cluster's configuration changes at most once, atomically, and only if it is still the one that the plan was made

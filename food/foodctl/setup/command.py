@@ -122,7 +122,7 @@ def _wait_and_report(
     food = plan.facts.foods[0]
     if plan.changes:
         _show(options, ["The plan is applied. Waiting until a failover would work."])
-    health = Readiness(food, baseline, directory, plan.witness).wait(options.timeout or SETUP_S)
+    health = Readiness(food, baseline, directory, plan.witness, plan.takeover_ms).wait(options.timeout or SETUP_S)
     facts = gather.gather_facts(food.resource.id)
     findings, steps = run_checks(facts, include_host=True), list(report.remaining_steps(facts))
     is_safe = all(finding.level != DANGER for finding in findings)

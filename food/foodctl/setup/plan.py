@@ -42,6 +42,7 @@ class Plan(NamedTuple):
     # By resource: the nodes on which the scheduler stops, restarts or moves it. None if the simulation failed.
     stops: Mapping[str, Sequence[str]] | None
     witness: str | None = None  # the ID of the requested witness; "" for none; None if the command does not set it
+    takeover_ms: int | None = None  # the requested value; 0 for none; None if the command does not set it
 
     @property
     def restarts(self) -> list[str]:

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from food.client.errors import Refused
-from food.foodctl.facts import gather, scheduler
+from food.foodctl.facts import fence_devices, fence_gate, gather, scheduler
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.pacemaker.cib import Resource, score
-from food.foodctl.setup import fencing_delay, measured, plan, refusals, witness
+from food.foodctl.setup import fencing_delay, gate, measured, plan, refusals, takeover, witness
 from food.foodctl.setup.draft import Draft
 from food.foodctl.setup.plan import Change, Plan
 from food.foodctl.setup.request import Request, validate
@@ -47,27 +47,45 @@ class Planner:
         self._facts = gather.add_surroundings(self._facts)
         if self._witness:
             witness.check_location(self._request.parameters[witness.PARAMETER], self._facts)
+        takeover.check(self._facts, self._request, self._running)
         self._request = self._request._replace(fence_times=measured.fence_times(self._facts, self._request.fence_times))
-        examined = self._draft.cib
-        for step in SETTINGS:
-            self._apply(step)
-        if self._draft.cib is not examined:
-            self._facts = scheduler.add_forecast(replace(self._facts, locations=None, forecast=None))
+        self._apply_settings()
         self._apply(plan.failover_s)
         facts, request = self._facts, self._request
         notes = [*measured.notes(facts, request.fence_times), *fencing_delay.notes(facts, request)]
         notes += [*plan.failover_notes(facts, request), *plan.fenced_leases_notes(facts, request)]
-        notes += witness.notes(facts, request)
+        notes += [*witness.notes(facts, request), *takeover.notes(facts, request), *gate.notes(facts, request)]
         stops = scheduler.stops_of_change(before, facts) if self._changes else {}
         result = Plan(facts, self._changes, notes, stops, self._witness)
+        if fence_gate.PARAMETER in request.parameters:
+            result = result._replace(takeover_ms=fence_gate.takeover_ms(facts.foods[0].resource))
         refusals.check_plan(result, creates=creates)
-        for step in (plan.clone, *SETTINGS, plan.failover_s):
+        for step in (plan.clone, *SETTINGS, gate.changes, plan.failover_s):
             for change in step(facts, request):
                 raise Refused(
                     f"nothing was changed: `{change.command}` would have no effect, because another setting overrides "
                     "it. Remove that setting, and run this command again"
                 )
         return result
+
+    def _apply_settings(self) -> None:
+        """Apply the cluster's settings and the fence gate's. Its bound depends on the delays, and they on levels."""
+        if not all(fence_devices.serves_priority_delay(self._facts, node) for node in self._facts.nodes):
+            self._apply_and_forecast(gate.changes)  # or the delays would be lengthened to make up for a broken gate
+        levels = self._levels()
+        self._apply_and_forecast(*SETTINGS, gate.changes)
+        if self._levels() != levels:
+            self._apply_and_forecast(*SETTINGS, gate.changes)
+
+    def _levels(self) -> list[dict[str, str]]:
+        return [level.attrib for level in self._draft.cib.levels]
+
+    def _apply_and_forecast(self, *steps: Step) -> None:
+        examined = self._draft.cib
+        for step in steps:
+            self._apply(step)
+        if self._draft.cib is not examined:
+            self._facts = scheduler.add_forecast(replace(self._facts, locations=None, forecast=None))
 
     def _check_witness(self) -> None:
         """Try the requested witness, and let the facts show the pair with it, or without one."""

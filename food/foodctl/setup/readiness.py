@@ -20,7 +20,7 @@ from food.foodctl.health import OK, WITNESS_OUTAGES, Health, probe
 from food.foodctl.interface import OperatorClient
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli
-from food.foodctl.setup import witness
+from food.foodctl.setup import takeover, witness
 from food.foodctl.status_text import describe_failover_blockers
 
 POLL_S = 0.5
@@ -49,11 +49,20 @@ class Reading(NamedTuple):
 class Readiness:
     """An observer of one food resource, which is given with the parameters that it should have.
 
-    `witness_id` is the witness that it must use, "" for none, or None if that is not to change.
+    `witness_id` is the witness that it must use, "" for none, or None if that is not to change. `takeover_ms` is the
+    value with which a takeover must work, 0 for none, or None if that is not to change.
     """
 
-    def __init__(self, food: FoodResource, baseline: Baseline, directory: str, witness_id: str | None = None) -> None:
+    def __init__(
+        self,
+        food: FoodResource,
+        baseline: Baseline,
+        directory: str,
+        witness_id: str | None = None,
+        takeover_ms: int | None = None,
+    ) -> None:
         self._food, self._baseline, self._directory, self._witness_id = food, baseline, directory, witness_id
+        self._takeover_ms = takeover_ms
 
     def wait(self, timeout_s: float) -> Health:
         """Return food's health once a failover would work, its parameters are in effect, and nothing has regressed.
@@ -91,12 +100,14 @@ class Readiness:
         if self._witness_id is not None and health.serves and not silent:
             faults += witness.faults(food, self._witness_id)
         # A witness that the command leaves alone has no bearing on its outcome. The doctor's findings name its faults.
-        unrelated = WITNESS_OUTAGES if self._witness_id is None else ()
+        unrelated = WITNESS_OUTAGES if self._witness_id is None and not self._takeover_ms else ()
         if not (health.serves and primary) or describe_failover_blockers(primary, unrelated):
             self._check_failures(facts)
             faults += [f"{node}: {one}" for node, one in food.conditions if one.code in AWAITING_OPERATOR][:1]
             return Reading(faults=faults)
         faults += self._not_in_effect(food, health.status)
+        if self._takeover_ms is not None:
+            faults += takeover.faults(food, health.status, self._takeover_ms)
         starting = (daemon.node for daemon in health.status.nodes.values() if daemon.gateway_starting)
         pending = [f"the etcd gateway on {node} does not listen yet" for node in starting if not faults]
         return Reading(health, faults, pending + self._baseline.regressions(facts.cib, food))

@@ -94,8 +94,7 @@ def _race(facts: Facts) -> Iterator[Finding]:
         waits = len({*facts.forecast.fencing_delays_s.values()}) > 1
     else:  # food does not run as it should, so its priority says nothing yet
         waits = bool(priority_s and weights)
-    # Pacemaker drops the priority's delay when it passes to a fencing level above 1, even if there is no level 1.
-    waits = waits and all("1" in fence_devices.usable_by_level(facts, node) for node in facts.nodes)
+    waits = waits and all(fence_devices.serves_priority_delay(facts, node) for node in facts.nodes)
     recipe = _recommended_delay_commands(
         facts, first, priority_s if priority_s >= 2 * TIE_DELAY_S else PRIORITY_DELAY_S
     )

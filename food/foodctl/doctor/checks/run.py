@@ -17,6 +17,7 @@ from food.foodctl.doctor.checks import (
     outage,
     placement,
     quorum,
+    takeover,
 )
 from food.foodctl.doctor.checks.host import firewall, hardening, sbd
 from food.foodctl.doctor.finding import LEVELS, Finding
@@ -33,6 +34,7 @@ def run_checks(facts: Facts, *, include_host: bool = False) -> list[Finding]:
     pair = any(is_pair(facts, food) for food in facts.foods) if facts.foods else len(facts.nodes) == 2
     general = [*management.examine_cluster(facts), *fencing.examine(facts, pair), *quorum.examine(facts)]
     findings = [*general, *fencing_failures.examine(facts), *drills.examine(facts), *consensus.examine(facts)]
+    findings += takeover.examine_gates(facts)
     findings += examine_host(facts) if include_host else ()
     for food in facts.foods:
         own = [*management.examine(facts, food), *placement.examine(facts, food)]
@@ -40,6 +42,7 @@ def run_checks(facts: Facts, *, include_host: bool = False) -> list[Finding]:
         findings += [*own, *failover.examine(facts, food, general + own), *installation.examine(facts, food)]
         findings += [*outage.examine_conditions(facts, food), *failover_s.examine(facts, food)]
         findings += [*drills.examine_losses(facts, food), *fenced_leases.examine(facts, food, findings)]
+        findings += takeover.examine(facts, food)
     return sorted(dict.fromkeys(findings), key=lambda finding: LEVELS.index(finding.level))
 
 

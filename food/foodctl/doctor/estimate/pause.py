@@ -10,7 +10,15 @@ from contextlib import nullcontext, suppress
 from typing import Any, NamedTuple
 
 from food.foodctl.doctor.estimate.pause_model import TRANSITION_DELAY, UPDATES_PENDING_S, Fencing, Settings, pause_terms
-from food.foodctl.facts import drill_times, fence_agents, fence_delays, fence_devices, fence_timeouts, locations
+from food.foodctl.facts import (
+    drill_times,
+    fence_agents,
+    fence_delays,
+    fence_devices,
+    fence_gate,
+    fence_timeouts,
+    locations,
+)
 from food.foodctl.facts.model import Facts, FoodResource, Sbd, Totem
 from food.foodctl.pacemaker.cib import Cib, Resource, is_false, seconds
 
@@ -168,8 +176,8 @@ def _fencing(facts: Facts, food: FoodResource, node: str, *, longest: bool = Fal
         raise NoEstimate("the node's fence devices differ in how long they take, and no fencing levels set their order")
     now_s = facts.forecast.fencing_delays_s.get(node, 0) if facts.forecast else 0
     priority_s = max(now_s, fence_delays.possible_priority_delay_s(facts)) if longest else now_s
-    # Pacemaker drops the priority's delay when it passes to a level above 1, even if there is no level 1.
-    tried = [Fencing(priority_fencing_delay=priority_s if "1" in levels else 0)]
+    priority_s = priority_s if fence_devices.serves_priority_delay(facts, node) else 0
+    tried = [Fencing(priority_fencing_delay=priority_s, fence_gate=fence_gate.wait_s(facts, node, priority_s))]
     for method in levels.values():
         tried.append(_waits(facts, method, node, longest))
         if not fence_devices.requires_kernel_crash(method):

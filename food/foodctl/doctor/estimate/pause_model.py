@@ -25,6 +25,7 @@ class Fencing(NamedTuple):
     """The delays, in seconds, between Pacemaker's request to fence one node and the report of success."""
 
     priority_fencing_delay: float = 0.0
+    fence_gate: float = 0.0  # until the survivor has the witness's permission
     kdump: float = 0.0  # until fence_kdump gives up: a node without power sends no message
     device_delay: float = 0.0  # pcmk_delay_base, the random part up to pcmk_delay_max, and the agent's `delay`
     sbd_msgwait: float = 0.0

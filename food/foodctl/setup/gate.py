@@ -1,0 +1,74 @@
+"""The changes that add, correct or remove the fence gate. food/foodctl/facts/fence_gate.py has its rules."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from food.foodctl.facts import fence_devices, fence_gate, gate_commands
+from food.foodctl.facts.fence_gate import Gate
+from food.foodctl.facts.model import Facts
+from food.foodctl.pacemaker.cib import Resource
+from food.foodctl.setup.plan import Change
+from food.foodctl.setup.request import Request
+
+BOUND_MARGIN_S = 2  # for a busy machine
+TIMEOUT_MARGIN_S = 10
+
+
+def changes(facts: Facts, request: Request) -> Iterator[Change]:
+    """Yield the changes after which the cluster has the gate that its takeover needs, or none."""
+    resource, gates = fence_gate.gated_resource(facts), fence_gate.gates(facts)
+    if resource is None:
+        if command := gate_commands.remove(facts):
+            yield Change("Remove the fence gate, and restore the fencing levels", command, whole_cluster=True)
+        return
+    if fence_gate.obstacle(facts, resource, fence_gate.takeover_ms(resource)):  # the doctor's finding refuses the plan
+        return
+    gate = gates[0] if gates else None
+    name = gate.device.id if gate else gate_commands.unused_id(facts, f"{resource.id}-gate")
+    parameters = _parameters(facts, request, resource, gate)
+    if gate:
+        yield from _corrections(facts, gate, parameters)
+    else:
+        text = f"Create the fence gate {name}, with which the witness decides a fence race"
+        yield Change(text, gate_commands.create(facts, name, parameters), whole_cluster=True)
+    if command := gate_commands.set_levels(facts, name):
+        yield Change(f"Put {name} on fencing level 1, and the fence devices behind it", command, whole_cluster=True)
+
+
+def _parameters(facts: Facts, request: Request, resource: Resource, gate: Gate | None) -> dict[str, str]:
+    """Return the parameters that the gate should have. Only --shorten-delay lowers its bound."""
+    window_s = fence_gate.window_s(facts, fence_gate.takeover_ms(resource))
+    bound_s = fence_gate.shortest_bound_s(facts, window_s) + BOUND_MARGIN_S
+    if gate and not request.shorten_delay:
+        bound_s = max(bound_s, gate.bound_s)
+    timeout = f"{fence_gate.shortest_timeout_s(facts, bound_s) + TIMEOUT_MARGIN_S}s"
+    times = {"bound_s": str(bound_s), "window_s": str(window_s)}
+    return (
+        times
+        | fence_gate.fixed_parameters(facts, resource)
+        | {
+            "pcmk_off_timeout": timeout,
+            "pcmk_reboot_timeout": timeout,
+        }
+    )
+
+
+def _corrections(facts: Facts, gate: Gate, parameters: dict[str, str]) -> Iterator[Change]:
+    device = gate.device
+    if changed := {name: value for name, value in parameters.items() if device.parameters.get(name, "") != value}:
+        command = facts.commands._replace(may_unfence=True).parameters(device, **changed)
+        yield Change(f"Change {', '.join(changed)} of the fence gate {device.id}", command, whole_cluster=True)
+    if not fence_devices.is_enabled(device):
+        yield Change(f"Enable the fence gate {device.id}", facts.commands.enable_device(device), whole_cluster=True)
+
+
+def notes(facts: Facts, request: Request) -> Iterator[str]:
+    """Yield what the gate costs, if the command sets takeover_ms."""
+    if request.parameters.get(fence_gate.PARAMETER):
+        for gate in fence_gate.gates(facts):
+            yield (
+                f"A node that may not continue alone waits {gate.bound_s} s before it fences its peer. So does any "
+                "fencing of a node on which food still works, also one by hand or for another resource. If the fence "
+                "device fails on the node that may continue, the other one still turns that node off."
+            )

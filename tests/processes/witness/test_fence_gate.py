@@ -1,0 +1,86 @@
+"""The fence agent fence_food_gate: with a stand-in for food, and with two real daemons and their witness."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from xml.etree import ElementTree
+
+import pytest
+from support.daemons import report, serving, wait_for_failover_readiness
+from support.paths import ROOT
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
+from support.witness import WitnessHost, guardian_packet
+
+from food.foodctl.facts import fence_gate
+
+GATE = ROOT / "deploy/fence_food_gate"
+PORT, WITNESS_PORT = 19_494, 19_498
+LONG_S = int(HOUR_S)
+
+
+@pytest.fixture
+def gate(tmp_path):
+    """Provide a function that runs the gate as Pacemaker does, with a shell script as the command `food`."""
+
+    def run(script, *arguments, run_directory="", **options):
+        food = tmp_path / "food"
+        food.write_text(f"#!/bin/sh\n{script}\n")
+        food.chmod(0o755)
+        environment = os.environ | {"FOOD_COMMAND": str(food), "FOOD_RUN_DIR": run_directory, "PYTHONPATH": str(ROOT)}
+        given, began = "\n".join(f"{name}={value}" for name, value in options.items()), time.monotonic()
+        done = subprocess.run(
+            [GATE, *arguments], input=given, env=environment, capture_output=True, text=True, timeout=HANG_TIMEOUT_S
+        )
+        done.took_s = time.monotonic() - began
+        return done
+
+    return run
+
+
+@pytest.mark.parametrize("action", ["reboot", "off", "on", "status", "monitor", "metadata", "validate-all", "list", ""])
+def test_no_action_with_a_target_succeeds_and_permission_ends_the_wait(gate, action):
+    assert gate("exit 0", action=action, nodename="n2", bound_s=LONG_S, window_s=LONG_S).returncode == 1
+
+
+@pytest.mark.parametrize("script", ["exec /missing/python", "sleep 1.2"], ids=["broken", "permission after the window"])
+def test_without_a_timely_permission_it_waits_for_its_whole_bound(gate, script):
+    done = gate(script, action="reboot", nodename="n2", bound_s=2, window_s=1)
+    assert done.returncode == 1 and done.took_s >= 2
+
+
+def test_monitor_and_metadata_need_no_food_and_offer_no_unfencing(gate):
+    assert [gate("exit 1", action="monitor", bound_s=one).returncode for one in (9, "9s", 0, "")] == [0, 1, 1, 1]
+    metadata = ElementTree.fromstring(gate("exit 1", "-o", "metadata").stdout)
+    assert {one.get("name") for one in metadata.iter("action")} & {"on", "off", "reboot"} == {"off", "reboot"}
+    defaults = {one.get("name"): one.find("content").get("default") for one in metadata.iter("parameter")}
+    assert [int(defaults["bound_s"]), int(defaults["window_s"])] == [
+        fence_gate.DEFAULT_BOUND_S,
+        fence_gate.DEFAULT_WINDOW_S,
+    ]
+
+
+def test_the_gate_and_the_heuristic_pass_once_the_node_has_the_claim(gate):
+    with WitnessHost(WITNESS_PORT) as host, serving(2, PORT) as pair:
+        (file,) = host.add("a")
+        for node in pair:
+            node.send(witness=guardian_packet(file))
+        eventually("the witness", lambda: all(report(node, True).get("witness") for node in pair))
+        wait_for_failover_readiness(pair)
+        for node in pair:
+            node.send(settings=node.settings | {"takeover_ms": 1_000})
+        n1 = pair["n1"]
+        eventually("a closed gate", lambda: n1.request("fence-gate", node="n2")["rc"])
+        assert n1.request("fence-gate", node="n2", hold_ms=-1)["rc"] == 2
+
+        def ask(*arguments, **options):
+            food = f'exec {sys.executable} -m food "$@"'
+            return gate(food, *arguments, run_directory=str(n1.run_dir.parent), **options).returncode
+
+        assert ask("heuristic", "stopped", str(LONG_S)) == 1
+        assert ask("heuristic", "run", str(LONG_S)) == 1  # at once, because the peer answers
+        pair["n2"].kill(signal.SIGSTOP)
+        assert ask(action="reboot", nodename="n2", resource="run", bound_s=LONG_S, window_s=LONG_S) == 1
+        assert host.records()["a"].claimant_node == "n1"
+        assert ask("heuristic", "run", str(LONG_S)) == 0

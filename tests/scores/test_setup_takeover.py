@@ -1,0 +1,287 @@
+"""The parameter takeover_ms and the fence gate on a CIB file: what `foodctl setup` does, and what the doctor finds."""
+
+import dataclasses
+import itertools
+import random
+import shlex
+from xml.etree import ElementTree
+from xml.etree.ElementTree import SubElement
+
+import pytest
+from lab import initial_files, layout
+from support.file_cluster import FileCluster
+from support.long import SEED, size
+from support.marks import only_long
+
+from food import __version__
+from food.client.status import Status
+from food.foodctl.doctor.checks.run import run_checks
+from food.foodctl.doctor.estimate.pause import longest_pause_s
+from food.foodctl.doctor.finding import DANGER, NOTE
+from food.foodctl.facts import drill_times, fence_delays, fence_gate, gather, scheduler
+from food.foodctl.facts.model import FoodResource
+from food.foodctl.interface import REFUSED, UNAVAILABLE
+from food.foodctl.pacemaker.cib import seconds
+from food.foodctl.setup import takeover, witness
+
+DEVICE, GATE = initial_files.FENCE_DEVICE, "food-gate"
+WITNESS, TAKEOVER = "witness=/etc/food/witness", "takeover_ms=1000"
+DETECTION_S = 6  # the shortest with FileCluster's timeouts
+
+
+def running(cluster, resource, **changes):
+    food = FoodResource(resource, dict.fromkeys(cluster.nodes, __version__), cluster.nodes, primary="n1")
+    return food._replace(witness="ab" * ("witness" in resource.parameters), **changes)
+
+
+@pytest.fixture
+def simulated(tmp_path, monkeypatch):
+    cluster = FileCluster(tmp_path, monkeypatch)
+    cluster.has_pcs = False  # it ignores CIB_file
+    monkeypatch.setattr(witness, "check", lambda *_: "ab")
+    monkeypatch.setattr(witness, "check_location", lambda *_: None)
+    monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: running(cluster, resource))
+    return cluster
+
+
+@pytest.fixture
+def cluster(simulated):
+    simulated.skip_simulations()
+    return simulated
+
+
+def new_cib(nodes=2, devices=None, levels=(), **properties):
+    """Return the lab's CIB with more devices, given by ID, and with levels, given by their attributes."""
+    root = ElementTree.fromstring(initial_files.cib_xml(layout.Settings("lab", nodes, properties=properties)))
+    for name, values in (devices or {}).items():
+        device = SubElement(root.find(".//resources"), "primitive", {"class": "stonith"}, id=name, type="fence_lab")
+        pairs = SubElement(device, "instance_attributes", id=f"{name}-set")
+        for key, value in values.items():
+            SubElement(pairs, "nvpair", id=f"{name}-{key}", name=key, value=value)
+    if levels:
+        topology = SubElement(root.find("configuration"), "fencing-topology")
+        for number, level in enumerate(levels):
+            SubElement(topology, "fencing-level", level, id=f"own{number}")
+    return root
+
+
+def levels_of(cluster, node):
+    own = sorted((one for one in cluster.cib.levels if one.get("target") == node), key=lambda one: one.get("index"))
+    return [one.get("devices") for one in own]
+
+
+def facts_of(cluster):
+    return scheduler.add_forecast(dataclasses.replace(cluster.facts(), foods=[running(cluster, cluster.resource())]))
+
+
+def doctor(cluster):
+    return [one for one in run_checks(facts_of(cluster)) if one.level != NOTE and one.name != "no-forecast"]
+
+
+def set_parameter(resource, name, value):
+    change = f"--set-parameter {name} --parameter-value {value}" if value else f"--delete-parameter {name}"
+    return f"crm_resource --resource {resource} {change}"
+
+
+def assert_no_race_turns_both_off(cluster, fence_s, takeover_ms):
+    """Let each node pass at the end of its window and after all its delays, against a peer that has no delay at all."""
+    gate, priority_s = cluster.resource(GATE).parameters, fence_delays.priority_delay_s(cluster.cib)
+    bound_s, window_s = int(gate["bound_s"]), int(gate["window_s"])
+    assert DETECTION_S + window_s > 1.5 * takeover_ms / 1000, "the backup node could not claim in time"
+    for target in cluster.nodes:
+        first, *_ = levels_of(cluster, target)[1:]
+        _, device_s = fence_delays.delay_range_s([*map(cluster.resource, first.split(","))], target)
+        assert priority_s + window_s + device_s + fence_s < bound_s
+    assert all(seconds(gate[f"pcmk_{action}_timeout"]) > priority_s + bound_s for action in ("off", "reboot"))
+
+
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 25, 300)))
+def test_the_gate_precedes_all_devices_outlasts_every_delay_and_leaves_no_trace(cluster, seed):
+    rng = random.Random(seed)
+    delays = {"pcmk_delay_base": ["1s", "n2:7s"], "pcmk_delay_max": ["15"], "delay": ["2"]}
+    devices = {
+        f"pdu{number}": {"pcmk_host_list": "n1 n2"}
+        | {k: rng.choice(v) for k, v in delays.items() if rng.random() < 0.3}
+        for number in range(rng.randrange(3))
+    }
+    names, own = [DEVICE, *devices], {}
+    for node in ("n1", "n2"):
+        if rng.random() < 0.5:
+            first, *others = rng.sample(names, len(names))
+            own[node] = [first, *others] if rng.random() < 0.5 else [",".join([first, *others])]
+    start = rng.choice([1, 1, 3])
+    levels = [
+        {"target": node, "index": str(index), "devices": level}
+        for node in own
+        for index, level in enumerate(own[node], start)
+    ]
+    cluster.load(new_cib(2, devices, levels, **{fence_delays.PRIORITY_DELAY: rng.choice(["0", "5s", "1min"])}))
+    fence_s, takeover_ms = rng.choice([3, 20]), rng.choice([500, 1000, 9000])
+    words = ["--yes", f"--fence-s={fence_s}", *rng.choice([[], ["--shorten-delay"]])]
+    cluster.setup(*words, WITNESS, f"takeover_ms={takeover_ms}")
+    assert all(levels_of(cluster, node) == [GATE, *own.get(node, names)] for node in cluster.nodes)
+    assert_no_race_turns_both_off(cluster, fence_s, takeover_ms)
+    assert not [one for one in doctor(cluster) if one.name != "long-fencing-delay"]
+    assert not cluster.setup(*words).json()["changed"]
+
+    cluster.setup(*words, "takeover_ms=")
+    assert all(levels_of(cluster, node) == own.get(node, []) for node in cluster.nodes)
+    assert GATE not in cluster.path.read_text()
+
+
+@pytest.fixture
+def gated(cluster):
+    cluster.load(new_cib())
+    cluster.setup("--yes", WITNESS, TAKEOVER)
+    return cluster
+
+
+def test_the_doctor_offers_the_gate_which_changes_neither_failover_s_nor_what_a_drill_has_shown(cluster):
+    def times():
+        facts = facts_of(cluster)
+        by_node = (drill_times.config_digest, drill_times.shortest_delay_s, drill_times.longest_delay_s)
+        results = [function(facts, node) for function, node in itertools.product(by_node, cluster.nodes)]
+        return longest_pause_s(facts, facts.foods[0], 5), cluster.resource().parameters["failover_s"], results
+
+    cluster.load(new_cib())
+    cluster.setup("--yes", TAKEOVER, code=REFUSED)
+    cluster.setup("--yes", WITNESS)
+    before, (finding,) = times(), doctor(cluster)
+    assert finding.name == "no-fence-gate"
+    cluster.setup("--yes", *shlex.split(finding.command)[2:])
+    assert levels_of(cluster, "n1") == [GATE, DEVICE] and times() == before and not doctor(cluster)
+    cluster.setup("--yes", "witness=", code=REFUSED)
+
+
+@only_long
+def test_failover_s_includes_the_wait_for_a_late_claim(gated):
+    before = int(gated.resource().parameters["failover_s"])
+    assert gated.setup("--yes", "takeover_ms=10000").json()["failover_s"] == before + 15 - DETECTION_S - 5
+
+
+NEW_DEVICE = """cibadmin --create --scope resources --xml-text '<primitive id="pdu" class="stonith" type="fence_lab">
+    <instance_attributes id="s"><nvpair id="p" name="pcmk_host_list" value="n1"/></instance_attributes></primitive>'"""
+DELETE_LEVEL = """cibadmin --delete --xml-text '<fencing-level id="food-gate-level-{}-1"/>'""".format
+DELETE_GATE = f"""cibadmin --delete --xml-text '<primitive id="{GATE}"/>'"""
+FAULTS = [
+    ("short-fence-gate", "crm_attribute --name priority-fencing-delay --update 9s"),
+    (
+        "fence-gate-broken",
+        f"crm_resource --resource {GATE} --meta --set-parameter target-role --parameter-value Stopped",
+    ),
+    ("fence-gate-broken", set_parameter(GATE, "pcmk_reboot_retries", "")),
+    ("fence-gate-broken", set_parameter(GATE, "resource", "other")),
+    ("fence-gate-broken", DELETE_LEVEL("n2")),
+    ("short-fence-gate", set_parameter(GATE, "bound_s", 11)),
+    ("short-fence-gate", set_parameter(GATE, "pcmk_reboot_timeout", 15)),
+    ("short-fence-gate", set_parameter("food", "takeover_ms", 8000)),
+    ("device-in-no-level", NEW_DEVICE),
+    ("no-fence-gate", f"{DELETE_LEVEL('n1')}; {DELETE_LEVEL('n2')}; {DELETE_GATE}"),
+    ("no-fence-gate", DELETE_GATE),
+    ("fence-gate-leftover", set_parameter("food", "takeover_ms", "")),
+    ("takeover-no-effect", set_parameter("food", "witness", "")),
+    ("unsafe-takeover", set_parameter("food", "takeover_ms", 20_000)),
+]
+
+
+@pytest.mark.parametrize("name, fault", [FAULTS[0], *(pytest.param(*one, marks=only_long) for one in FAULTS[1:])])
+def test_the_doctor_finds_each_fault_and_its_command_repairs_it(gated, name, fault):
+    gated.sh(fault)
+    (command,) = (one.command for one in doctor(gated) if one.name == name)
+    if command.startswith("foodctl setup"):
+        gated.setup("--yes", *shlex.split(command)[2:])
+    else:
+        gated.sh(command)
+    left = {one.name for one in doctor(gated)}
+    assert left == ({"no-fence-gate"} if name in ("fence-gate-leftover", "unsafe-takeover") else set())
+    assert gated.resource(DEVICE).parameters["pcmk_delay_base"] == "n1:1s"
+
+
+@only_long
+@pytest.mark.parametrize("is_opt_in", [False, True])
+def test_pacemakers_scheduler_lets_the_gate_run_on_both_nodes(simulated, is_opt_in):
+    simulated.load(new_cib())
+    simulated.setup("--yes", WITNESS)
+    if is_opt_in:
+        simulated.sh("crm_attribute --name symmetric-cluster --update false")
+        for resource, node in itertools.product((DEVICE, "food-clone"), simulated.nodes):
+            simulated.sh(simulated.facts().commands.allow(resource, node))
+    assert simulated.setup("--yes", TAKEOVER).json()["stops"] == {} and not doctor(simulated)
+    simulated.sh(f"crm_resource --resource {GATE} --ban --node n2")
+    simulated.sh(next(one.command for one in doctor(simulated) if one.name == "fence-gate-broken"))
+    assert not doctor(simulated)
+    simulated.setup("--yes", "takeover_ms=")
+    assert GATE not in simulated.path.read_text()
+
+
+@pytest.mark.parametrize(
+    "root, value",
+    [
+        (new_cib(**{"stonith-watchdog-timeout": "10s"}), 1000),
+        pytest.param(
+            new_cib(levels=[{"target-pattern": "n.", "index": "1", "devices": DEVICE}]), 1000, marks=only_long
+        ),
+        pytest.param(new_cib(devices={f"pdu{number}": {} for number in range(8)}), 1000, marks=only_long),
+        pytest.param(new_cib(), 10_001, marks=only_long),
+    ],
+    ids=["watchdog", "pattern", "nine devices", "too long"],
+)
+def test_the_takeover_is_refused_where_the_gate_is_unsafe(cluster, root, value):
+    cluster.load(root)
+    result = cluster.setup("--yes", WITNESS, f"takeover_ms={value}", code=REFUSED).json()
+    assert "takeover_ms is unsafe" in result["error"]
+
+
+@only_long
+def test_all_members_must_run_and_support_it(cluster, monkeypatch):
+    cluster.load(new_cib(3))
+    cluster.setup("--yes")
+    for changes, code in (({"without_takeover": ["n2"]}, REFUSED), ({"versions": {}}, UNAVAILABLE), ({}, 0)):
+        monkeypatch.setattr(gather, "ask_daemons", lambda one, _, changes=changes: running(cluster, one, **changes))
+        cluster.setup("--yes", TAKEOVER, code=code)
+    assert GATE not in cluster.path.read_text()
+    monkeypatch.setattr(gather, "ask_daemons", lambda one, _: running(cluster, one, members=["n1", "n2"]))
+    cluster.setup("--yes", TAKEOVER, WITNESS, code=REFUSED)  # a pair on three nodes
+
+
+@only_long
+def test_a_second_resource_keeps_the_gate_of_the_first_and_gets_none(gated):
+    second = ("--yes", "--id=second", "port=10002", "witness=/etc/food/second")
+    gated.setup(*second, TAKEOVER, code=REFUSED)
+    gated.setup(*second)
+    assert gated.resource(GATE).parameters["resource"] == "food"
+    assert_no_race_turns_both_off(gated, fence_delays.POWER_OFF_S, 1000)
+
+
+@only_long
+def test_a_third_node_makes_the_gate_a_leftover(gated):
+    gated.sh("""cibadmin --create --scope nodes --xml-text '<node id="3" uname="n3"/>'""")
+    gated.sh(set_parameter(DEVICE, "pcmk_host_list", "n1,n2,n3"))
+    gated.nodes.append("n3")
+    assert [one.name for one in doctor(gated)] == ["fence-gate-leftover"]
+    gated.sh("crm_attribute --name stonith-watchdog-timeout --update 10s")
+    assert [one.level for one in doctor(gated)] == [DANGER]
+    gated.setup("--yes")
+    assert GATE not in gated.path.read_text()
+
+
+@only_long
+def test_a_quorum_device_needs_the_heuristic_instead_of_the_gate(cluster):
+    cluster.load(new_cib())
+    cluster.quorum = {"device.model": "net"}
+    command = f"{fence_gate.PROGRAM} heuristic food 3"
+    assert command in cluster.setup("--yes", WITNESS, TAKEOVER, code=REFUSED).json()["error"]
+    cluster.quorum |= {"device.heuristics.mode": "sync", "device.heuristics.exec_food": command}
+    cluster.setup("--yes", WITNESS, TAKEOVER)
+    assert GATE not in cluster.path.read_text()
+    del cluster.quorum["device.heuristics.mode"]
+    assert "no-fence-gate" in [one.name for one in doctor(cluster)]
+
+
+@pytest.mark.parametrize(
+    "backup, primary, wanted_ms, count",
+    [(1000, {}, 1000, 0), (None, {}, 1000, 1), (1000, {"takeover_blocker": "why"}, 1000, 1), (None, {}, 0, 1)],
+)
+def test_setup_waits_until_every_node_has_the_value_and_nothing_blocks_a_takeover(backup, primary, wanted_ms, count):
+    status = Status("a", {"a": {"takeover_ms": 1000, **primary}, "b": {"role": "backup", "takeover_ms": backup}})
+    assert len([*takeover.faults(FoodResource(None, {}, ["n1", "n2"]), status, wanted_ms)]) == count
