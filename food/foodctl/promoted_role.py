@@ -46,6 +46,10 @@ def read_clone(options: argparse.Namespace, purpose: Purpose) -> tuple[Facts, Re
     return facts, chosen[0]
 
 
+def describe_interim(node: str) -> str:
+    return f"{node} is only the interim primary after a takeover, and crm_mon -A1 shows what Pacemaker waits for"
+
+
 def move(client: Client, resource: Resource, purpose: Purpose, source: str, target: str, wait_s: float) -> None:
     """Have Pacemaker promote `target`, and wait until it serves. Raise OutcomeUnknown after `wait_s` seconds."""
     until = time.monotonic() + wait_s
@@ -57,20 +61,22 @@ def move(client: Client, resource: Resource, purpose: Purpose, source: str, targ
 
 
 def _has_moved(client: Client, resource: Resource, source: str, target: str) -> bool:
-    """Return whether `target` has become the primary, and the CIB's promotion scores favor it over `source`.
+    """Return whether `target` is the promoted primary, and the CIB's promotion scores favor it over the others.
 
     A demoted node keeps its score for a moment, so removing the switchover's constraint earlier could move the role
     back. Return False if the cluster cannot be queried.
     """
     try:
         primary = client.status(everybody=True).primary
-        if primary is None or primary.node != target:
+        # Without the constraint, the promoted node could take its role back from an interim primary.
+        if primary is None or primary.node != target or primary.interim:
             return False
         cib = read_cib()
     except Unavailable:  # if propagated, this would wrongly say that nothing was changed
         return False
-    old, new = (score(cib.attributes(node).get(resource.score_attribute)) for node in (source, target))
-    return old <= IN_SYNC and new >= PRIMARY
+    scores = {node: score(cib.attributes(node).get(resource.score_attribute)) for node in cib.names.values()}
+    favored = [node for node, value in scores.items() if value >= PRIMARY]  # a third node may have taken over meanwhile
+    return scores.get(source, 0) <= IN_SYNC and favored == [target]
 
 
 # --- Choosing the target ---

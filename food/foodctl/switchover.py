@@ -12,7 +12,7 @@ from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import from_status, read_cluster
 from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
 from food.foodctl.pacemaker.temporary_constraints import Purpose, command_in_progress, delete_leftovers
-from food.foodctl.promoted_role import choose_target, move, read_clone
+from food.foodctl.promoted_role import choose_target, describe_interim, move, read_clone
 
 
 def do_switchover(options: argparse.Namespace) -> int:
@@ -26,6 +26,8 @@ def do_switchover(options: argparse.Namespace) -> int:
             reasons = causes.of_outage(read_cluster(), food)
             raise Unavailable(f"there is no primary to move: {joined(reasons) or 'foodctl status says why'}")
         source = primary.node
+        if primary.interim:  # the role may return to the promoted node at any moment, even if `source` was asked for
+            raise Refused(f"{describe_interim(source)}. Nothing was moved: wait until foodctl check no longer says so")
         if (options.node or "").lower() == source.lower():
             print_result(options, f"{source} is the primary already", {"primary": source, "former": source})
             return 0

@@ -18,6 +18,7 @@ from food.foodctl.health import DRILL_BLOCKERS, WITNESS_OUTAGES
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Resource
 from food.foodctl.pacemaker.instances import Instance
+from food.foodctl.promoted_role import describe_interim
 from food.foodctl.status_text import describe_failover_blockers
 
 # With one of these conditions food keeps running on a node, but would not return from a restart.
@@ -112,6 +113,8 @@ class View:
         if primary is None:
             yield f"there is no primary: {joined(causes.of_outage(self.facts, self.food)) or 'foodctl status says why'}"
             return
+        if primary.interim:
+            yield describe_interim(primary.node or "?")
         yield from filter(None, [primary.writes_wait, *(self._node_obstacle(node) for node in nodes)])
         for member in primary.stores:
             if member.away or (member.voting and not member.in_sync):

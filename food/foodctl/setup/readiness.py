@@ -20,6 +20,7 @@ from food.foodctl.health import OK, WITNESS_OUTAGES, Health, probe
 from food.foodctl.interface import OperatorClient
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli
+from food.foodctl.promoted_role import describe_interim
 from food.foodctl.setup import takeover, witness
 from food.foodctl.status_text import describe_failover_blockers
 
@@ -110,6 +111,8 @@ class Readiness:
             faults += takeover.faults(food, health.status, self._takeover_ms)
         starting = (daemon.node for daemon in health.status.nodes.values() if daemon.gateway_starting)
         pending = [f"the etcd gateway on {node} does not listen yet" for node in starting if not faults]
+        if primary.interim:  # the role is about to move, or to be confirmed
+            pending.append(describe_interim(primary.node or "?"))
         return Reading(health, faults, pending + self._baseline.regressions(facts.cib, food))
 
     def _is_pacemaker_busy(self) -> bool:

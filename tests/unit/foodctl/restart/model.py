@@ -16,7 +16,7 @@ from xml.etree.ElementTree import SubElement
 
 from food.client.status import MemberStatus, NodeStatus, Status, Trouble
 from food.conditions.catalog import Code
-from food.foodctl import promoted_role
+from food.foodctl import promoted_role, switchover
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker import cli, temporary_constraints
 from food.foodctl.pacemaker.cib import Cib
@@ -61,6 +61,7 @@ class Model:
         self.primary, self.epoch, self.clone, self.options = "n1", 1, CLONE, {}
         self.constraints, self.stops, self.action_points = {}, [], ACTION_POINTS
         self.point, self.faults, self.holder_dies = 0, {}, False
+        self.interim = None  # the node that has taken over from `primary`, which Pacemaker still counts as promoted
         self.blocker = None  # the code of what keeps every failover from working
         self.invalid = ""  # the error of the agent's validate-all on n1, where foodctl runs
         self.application = lambda: "start"  # the last operation of another resource, which runs on n1
@@ -74,7 +75,9 @@ class Model:
         monkeypatch.setattr(promoted_role.os, "geteuid", lambda: 0)
         monkeypatch.setattr(promoted_role, "read_cluster", self._read_cluster)
         monkeypatch.setattr(promoted_role, "_promotion_blocker", lambda *_: "")
-        monkeypatch.setattr(command, "make_client", lambda _: contextlib.nullcontext(self))
+        monkeypatch.setattr(switchover, "read_cluster", self._read_cluster)
+        for module in (command, switchover):
+            monkeypatch.setattr(module, "make_client", lambda _: contextlib.nullcontext(self))
         monkeypatch.setattr(command, "make_plan", lambda view, nodes: plan.Plan(plan.in_order(view, nodes), "", []))
 
     # --- Faults ---
@@ -132,7 +135,7 @@ class Model:
         if action == "stop":
             node.runs, self.primary = False, "" if name == self.primary else self.primary
         elif action == "promote" and node.runs:
-            self.primary, self.epoch = name, self.epoch + 1
+            self.primary, self.epoch, self.interim = name, self.epoch + 1, None
         elif action == "start" and node.is_on:
             node.runs, node.has_failed = node.can_start, not node.can_start
             node.starts, node.behind = node.starts + 1, CATCH_UP_POINTS
@@ -150,8 +153,9 @@ class Model:
         node = self.nodes[name]
         if not node.runs:
             return {"fail-count-food#start_0": "INFINITY"} if node.has_failed else {}
+        scores = {self.interim: "1010", self.primary: "-INFINITY"} if self.interim else {self.primary: "1000"}
         return {
-            "master-food": "1000" if name == self.primary else "100",
+            "master-food": scores.get(name, "100"),
             "food-store": f"{name}-store, start {node.starts}",
             "food-state": f"epoch {self.epoch}, follows {self.primary}, in sync: {node.in_sync}",
         }
@@ -223,7 +227,7 @@ class Model:
     def status(self, everybody):
         self.advance()
         rows, members = tuple(map(self._row, self.nodes)), self._members()
-        failover = {}
+        failover, leader = {}, self.interim or self.primary
         for lost in members if len(members) > 1 else ():
             left = sum(node.in_sync for name, node in members.items() if name != lost)
             is_ready = 2 * left > len(members) or (len(members) == 2 and all(one.in_sync for one in members.values()))
@@ -235,11 +239,12 @@ class Model:
                 "starts": node.starts,
                 "gateway_starting": node.starts > 1 and node.gateway_points > 0,
                 "expiries": {"etcd_cert": (2**33, 2**33)} if node.serves_tls else {},
-                "failover": failover if name == self.primary else {},
+                "failover": failover if name == leader else {},
+                "interim": name == self.interim or None,
                 "failover_codes": {lost: self.blocker for lost, why in failover.items() if why == str(self.blocker)},
             }
             answers[name] = to_wire(NodeStatus(node=name, members=rows, version="1.0", **own)) if node.runs else None
-        return Status(self.primary or None, answers)
+        return Status(leader or None, answers)
 
     def _row(self, name):
         node = self.nodes[name]
