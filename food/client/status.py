@@ -33,7 +33,7 @@ class Promotion(NamedTuple):
         epoch: The new primary's epoch (Raft's term).
         node: The new primary's node name.
         former: The previous primary's node name, or empty if it is unknown.
-        why: What happened to the previous primary.
+        why: What happened to the previous primary. It is `"taken over"` if an interim primary replaced it.
         at_ms: The Unix time of the promotion in milliseconds, by the new primary's clock.
         unserved_ms: How long no primary had been serving, in milliseconds, or -1 if that is unknown.
     """

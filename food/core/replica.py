@@ -200,6 +200,8 @@ class Replica:
             self._step_down(None)  # a demote ends a leadership for good: this promote needs a new epoch
         self.failure, self.promoted = None, True
         self._promote_deadline_ms = deadline_ms
+        if self.takeover.is_interim:
+            self.primary_tracker.on_interim_confirmed(now_ms)
         self.takeover.end()
         if self.candidate:
             self.candidate.deadline_ms = deadline_ms
@@ -239,11 +241,13 @@ class Replica:
         """
         assert candidate.epoch is not None and candidate.epoch == self.local.promise
         self.candidate = None
-        promotion = pack_promotion(self.primary_tracker.promotion(candidate.epoch.number, candidate.started_ms, now_ms))
+        promotion = self.primary_tracker.promotion(
+            candidate.epoch.number, candidate.started_ms, now_ms, is_interim=self.takeover.is_interim
+        )
         self.primary = Primary(self.local, candidate.epoch, now_ms, self.quota)
         if candidate.first_membership:
             self.pair.on_continue_alone(candidate.first_membership)
-        self.primary.begin(candidate.first_membership, promotion)
+        self.primary.begin(candidate.first_membership, pack_promotion(promotion))
         self.primary.negotiate_log_version(self.peers.log_versions)
         self.pair.on_lead()
         self.divergence.on_lead()

@@ -98,6 +98,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         supports_takeover=True,
         takeover_ms=environment.takeover_ms or None,
         interim=replica.takeover.is_interim or None,
+        confirmed_at_ms=replica.primary_tracker.confirmed_at_ms,
         takeover_blocker=no_takeover.text if no_takeover else None,
         takeover_blocker_code=str(no_takeover.code) if no_takeover else None,
         gateway_starting=health.is_gateway_starting,

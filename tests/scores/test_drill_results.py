@@ -119,6 +119,7 @@ def test_only_the_latest_real_loss_of_a_node_counts(cluster):
     assert "failover_s=43" in findings(cluster, slow)["slow-failover"].command
     assert not findings(cluster, slow._replace(why="demoted"))
     assert not findings(cluster, slow, slow._replace(epoch=7, unserved_ms=9_000))
+    assert findings(cluster, slow, slow._replace(epoch=7, why="taken over", unserved_ms=1_000))
     drill(cluster, "n2", 1)
     assert not findings(cluster, slow)
     assert findings(cluster, slow._replace(at_ms=PROMOTED_MS + 1)).keys() == {"slow-failover"}

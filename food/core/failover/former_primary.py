@@ -8,6 +8,7 @@ from food.core.raft.messages import Member
 from food.core.raft.peers import Peers
 from food.core.raft.promotions import Promotion
 from food.core.two_nodes.pair import Pair
+from food.shared.wire.roles import DEMOTED, TAKEN_OVER
 
 LONG_MS = 10**9
 
@@ -27,6 +28,9 @@ class PrimaryTracker:
         self._pair = pair
         self._last: LastPrimary | None = None
         self.wall_clock_offset_ms = 0  # add this to the core's time to get Unix time
+        # The Unix time at which Pacemaker last promoted this node as an interim primary. That starts no epoch (O4), so
+        # the promotion history lacks it.
+        self.confirmed_at_ms: int | None = None
 
     @property
     def last_served_ms(self) -> int:
@@ -40,7 +44,10 @@ class PrimaryTracker:
         peer = self._peers.known.get(primary.store)
         self._last = LastPrimary(primary, peer.reply.own_incarnation if peer else "", until_ms)
 
-    def promotion(self, epoch: int, election_started_ms: int, now_ms: int) -> Promotion:
+    def on_interim_confirmed(self, now_ms: int) -> None:
+        self.confirmed_at_ms = now_ms + self.wall_clock_offset_ms
+
+    def promotion(self, epoch: int, election_started_ms: int, now_ms: int, *, is_interim: bool) -> Promotion:
         """Build the promotion history's record for this node: the previous primary, its fate and the outage.
 
         `election_started_ms` is when this node became a candidate.
@@ -48,13 +55,15 @@ class PrimaryTracker:
         former, at_ms = self._last, now_ms + self.wall_clock_offset_ms
         if former is None:
             return Promotion(epoch, self._own.node, "", "", at_ms, -1)
-        fate = self._fate_of(former, election_started_ms)
+        fate = self._fate_of(former, election_started_ms, is_interim)
         return Promotion(epoch, self._own.node, former.member.node, fate, at_ms, now_ms - former.until_ms)
 
-    def _fate_of(self, former: LastPrimary, election_started_ms: int) -> str:
+    def _fate_of(self, former: LastPrimary, election_started_ms: int, is_interim: bool) -> str:
         if former.member == self._own:
             return "promoted again"
+        if is_interim:
+            return TAKEN_OVER
         peer = self._peers.known.get(former.member.store)
         if peer and peer.polled_ms >= election_started_ms:
-            return "demoted" if peer.reply.own_incarnation == former.incarnation else "started again"
+            return DEMOTED if peer.reply.own_incarnation == former.incarnation else "started again"
         return (self._pair.termination_cause(peer) if peer else "") or "no answer"

@@ -25,7 +25,7 @@ from food.foodctl.drill.processes import has_armed_watchdog
 from food.foodctl.drill.report import FAILED, do_clear, do_result, result_fields, set_attribute, store_result
 from food.foodctl.drill.verdict import Setting
 from food.foodctl.drill.worker import STATUS_S, LocalMachine, log_critical, run_detached
-from food.foodctl.facts import drill_times, fence_devices, gather
+from food.foodctl.facts import drill_times, fence_devices, fence_gate, gather
 from food.foodctl.facts.drill_result import POWER_BUTTON_REMEDY, Result, Verdict
 from food.foodctl.facts.model import Facts
 from food.foodctl.health import DRILL_BLOCKERS, probe
@@ -171,7 +171,8 @@ def _describe(cluster: Cluster, resource: Resource, limit_s: float) -> Iterator[
     yield "If the device points at the wrong machine, that one goes off instead. Check its address and plug first."
     if cluster.primary.node != node:
         yield f"The primary first moves from {cluster.primary.node} to {node}, with the resources that follow it."
-    yield f"The drill freezes Corosync, Pacemaker and food here. Writes pause until {node} has been fenced."
+    until = "a peer takes over" if cluster.primary.takeover_ready else f"{node} has been fenced"
+    yield f"The drill freezes Corosync, Pacemaker and food here. Writes pause until {until}."
     others = [
         other.id
         for other in facts.cib.resources
@@ -236,7 +237,7 @@ def _work(options: argparse.Namespace, cluster: Cluster, setting: Setting, limit
     elif outcome.is_frozen:
         advice = f"{node} stays frozen, because its fencing may still be pending. Now {_way_out(cluster)}"
     else:
-        advice = _after_resume(options, lock)
+        advice = _after_resume(options, cluster.facts, lock)
     lines = [f"{node}: the drill failed: {outcome.verdict.text}.", f"{advice}."]
     if outcome.verdict is Verdict.SHUTDOWN:
         lines.append(f"{POWER_BUTTON_REMEDY}.")
@@ -257,14 +258,29 @@ def _wait_until_ready(machine: LocalMachine) -> None:
         time.sleep(STATUS_S)
 
 
-def _after_resume(options: argparse.Namespace, lock: int) -> str:
-    """Wait for food to serve again, store the result, and return what to tell the operator."""
-    deadline = time.monotonic() + SERVE_S
-    while not (serves := probe(lambda: make_client(options)).serves) and time.monotonic() < deadline:
+def _why_not_back(options: argparse.Namespace, node: str) -> str:
+    """Return what is still missing after the node's processes have continued, or ""."""
+    health = probe(lambda: make_client(options), everybody=True)
+    primary = health.status.primary if health.status else None
+    if not health.serves or primary is None:
+        return "food does not serve yet"
+    # An interim primary has served all along, so that shows nothing about this node.
+    has_rejoined = any(member.node == node and member.voting and member.in_sync for member in primary.stores)
+    if primary.node != node and not has_rejoined:
+        return f"food serves, but {node} has not rejoined yet"
+    return f"{primary.node} is still the interim primary" if primary.interim else ""
+
+
+def _after_resume(options: argparse.Namespace, facts: Facts, lock: int) -> str:
+    """Wait for food to serve again with this node, store the result, and return what to tell the operator."""
+    node = facts.local
+    # A peer that has passed the fence gate does not readmit this node until the gate's bound is over (O9).
+    deadline = time.monotonic() + SERVE_S + fence_gate.longest_wait_s(facts, node)
+    while (why := _why_not_back(options, node)) and time.monotonic() < deadline:
         time.sleep(STATUS_S)
     with suppress(FoodError, ElementTree.ParseError):  # `foodctl drill --result` can do it later
         store_result(gather.read_cluster(), read_journal(), lock)
-    state = "food serves again" if serves else "food does not serve yet: see foodctl status"
+    state = f"{why}: see foodctl status" if why else "food serves again"
     return (
         f"Pacemaker has given up, so the processes here were continued, and {state}. No failover from this node can "
         "work until you repair its fence device. `stonith_admin --history '*'` shows the failed attempts. Then repeat "

@@ -23,7 +23,7 @@ class Group(Enum):
 
 class Observation(NamedTuple):
     elapsed_s: float  # since the freeze
-    cluster_continued: bool = False  # a peer has been promoted
+    cluster_continued: bool = False  # Pacemaker has promoted a peer; a takeover does not count
     fencing_abandoned: bool = False  # a peer confirms that no fencing of this node is pending or reported
     terminating: bool = False  # the worker or a frozen process has received SIGTERM
     corosync_runs: bool = False

@@ -159,18 +159,20 @@ def set_attribute(node: str, name: str, value: str | None) -> None:
 def _judge(facts: Facts, journal: Journal, is_rebooted: bool) -> Result:
     setting = journal.setting
     if not is_rebooted or not food_resources(facts.cib, setting.resource):
-        return judge(journal, (), (), has_rebooted=is_rebooted)
+        return judge(journal, (), (), {}, has_rebooted=is_rebooted)
     try:
         endpoints, key_file = resolve_endpoints(None, setting.resource, None, quiet=True)
         with OperatorClient(endpoints, gather.DAEMONS_S, setting.resource, key_file) as client:
             promotions = client.history(stale=True)
+            daemons = [*client.status(everybody=True).nodes.values()]
     except FoodError:
         if journal.verdict is not Verdict.LIED:  # the other nodes must learn of a lie even if food is down
             raise
-        promotions = []
+        promotions, daemons = [], []
+    confirmed_at_ms = {one.node: one.confirmed_at_ms for one in daemons if one.node and one.confirmed_at_ms}
     # Without --verbose, Pacemaker 2.1.5 merges repeated events. For one node, it compares the name case-sensitively.
     history = cli.run("stonith_admin", "--history=*", "--verbose", "--output-as=xml")
-    return judge(journal, promotions, parse_fencings(history, setting.node), has_rebooted=True)
+    return judge(journal, promotions, parse_fencings(history, setting.node), confirmed_at_ms, has_rebooted=True)
 
 
 def parse_fencings(history: str, node: str) -> list[Fencing]:
@@ -198,7 +200,9 @@ def _read_facts(journal: Journal | None) -> Facts:
 
 def result_fields(node: str | None, result: Result | None) -> dict[str, Any]:
     """Return the JSON fields that every output of the command has."""
-    times = {name: getattr(result, name, None) for name in ("started", "off_s", "reported_s", "pause_s")}
+    times = {name: getattr(result, name, None) for name in ("started", "off_s", "reported_s")}
+    times["pause_s"] = result.write_pause_s if result else None
+    times["promoted_s"] = result.pause_s if result else None
     passed = result is not None and result.verdict is Verdict.PASSED
     return {"node": node, "passed": passed, "verdict": result.verdict if result else None, **times}
 
@@ -233,10 +237,12 @@ def _describe(facts: Facts, node: str) -> Iterator[str]:
 def _times(result: Result | None) -> Iterator[str]:
     if result is None:
         return
+    has_takeover = result.takeover_s is not None
     for text, seconds in (
+        ("A takeover resumed writes after", result.takeover_s),
         ("The node went off after", result.off_s),
         ("The fencing was reported after", result.reported_s),
-        ("Writes paused for", result.pause_s),
+        ("Without a takeover, writes would have paused for" if has_takeover else "Writes paused for", result.pause_s),
     ):
         if seconds is not None:
             yield f"  {text} {seconds:.1f} s."

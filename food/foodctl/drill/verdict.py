@@ -2,15 +2,19 @@
 
 The nodes' clocks are never compared. The journal's times come from this node's monotonic clock. The peer's come from
 its promotion, which records how long ago it last heard from this node.
+
+A takeover ends the pause in writes, but says nothing about the fence device. Only Pacemaker's promote counts for the
+verdict, and for the times from which settings are derived.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from food.client.status import Promotion
 from food.foodctl.facts.drill_result import Result, Verdict
+from food.shared.wire.roles import DEMOTED, TAKEN_OVER
 
 # The peer's times count from when it has read this node's last message. A busy peer does that after the freeze.
 RECEIVE_LAG_S_MAX = 0.2
@@ -49,6 +53,13 @@ class Fencing(NamedTuple):
     is_manual: bool  # somebody has confirmed it
 
 
+class Promote(NamedTuple):
+    """Pacemaker's promote action on a peer."""
+
+    at_ms: int  # in Unix time, by that peer's clock
+    node: str
+
+
 def local_verdict(journal: Journal, *, has_rebooted: bool) -> Verdict | None:
     """Return the verdict if the journal alone decides it, and None if the machine went off as planned."""
     if journal.verdict is None and (journal.has_ended or journal.alive_s is None or not has_rebooted):
@@ -57,9 +68,18 @@ def local_verdict(journal: Journal, *, has_rebooted: bool) -> Verdict | None:
 
 
 def judge(
-    journal: Journal, promotions: Sequence[Promotion], fencings: Sequence[Fencing], *, has_rebooted: bool
+    journal: Journal,
+    promotions: Sequence[Promotion],
+    fencings: Sequence[Fencing],
+    confirmed_at_ms: Mapping[str, int],
+    *,
+    has_rebooted: bool,
 ) -> Result:
-    """Return the result of a drill whose worker no longer runs. `promotions` are ordered by epoch."""
+    """Return the result of a drill whose worker no longer runs.
+
+    `promotions` are ordered by epoch. `confirmed_at_ms` says when Pacemaker last promoted each node as an interim
+    primary.
+    """
     setting = journal.setting
     verdict = local_verdict(journal, has_rebooted=has_rebooted)
     result = Result(verdict or Verdict.NO_RECORD, setting.started, setting.config)
@@ -68,9 +88,14 @@ def judge(
     promotion = next((one for one in promotions if one.epoch > setting.epoch), None)
     if not has_rebooted or promotion is None or promotion.former != setting.node or promotion.unserved_ms < 0:
         return result
-    pause_s = promotion.unserved_ms / 1000
-    result = result._replace(pause_s=pause_s, promoted_ms=promotion.at_ms)
-    frozen_at = promotion.at_ms / 1000 - pause_s
+    if promotion.why == TAKEN_OVER:
+        result = result._replace(takeover_s=promotion.unserved_ms / 1000)
+    promote = _first_promote(promotion, promotions, confirmed_at_ms)
+    if promote is None:
+        return result
+    frozen_at_ms = promotion.at_ms - promotion.unserved_ms
+    frozen_at, pause_s = frozen_at_ms / 1000, (promote.at_ms - frozen_at_ms) / 1000
+    result = result._replace(pause_s=pause_s, promoted_ms=promote.at_ms)
     fencing = min((one for one in fencings if 0 < one.completed - frozen_at < pause_s + CLOCK_SKEW_S_MAX), default=None)
     if fencing is None:
         return result
@@ -82,7 +107,9 @@ def judge(
         return result._replace(verdict=Verdict.NOT_FENCED)
     # The worker watches the peers, but can miss the last moments before the power goes. The promotion's time is needed
     # even with one peer, because the report's time may be rounded up by a second.
-    if off_s > pause_s - PROMOTION_S_MIN or (setting.has_one_peer and off_s > reported_s + RECEIVE_LAG_S_MAX):
+    skew_s = 0.0 if promote.node == promotion.node else CLOCK_SKEW_S_MAX
+    outlived_promote = off_s > pause_s + skew_s - PROMOTION_S_MIN
+    if outlived_promote or (setting.has_one_peer and off_s > reported_s + RECEIVE_LAG_S_MAX):
         return result._replace(verdict=Verdict.LIED)
     # If the pause is too short for the delays, Pacemaker has not applied them.
     delay_s = setting.delay_s if setting.detection_s + setting.delay_s < pause_s else 0.0
@@ -92,3 +119,17 @@ def judge(
         return result._replace(verdict=Verdict.UNVERIFIED)
     device_s = max(off_s - setting.detection_s - delay_s - setting.kdump_s, 0.0)
     return result._replace(verdict=Verdict.PASSED, reported_s=max(reported_s, off_s), device_s=device_s)
+
+
+def _first_promote(
+    first: Promotion, promotions: Sequence[Promotion], confirmed_at_ms: Mapping[str, int]
+) -> Promote | None:
+    """Return the promote that ended the failover, or None if it is unknown. `first` replaced the drilled node."""
+    if first.why != TAKEN_OVER:
+        return Promote(first.at_ms, first.node)
+    promotes = [Promote(at_ms, node) for node, at_ms in confirmed_at_ms.items()]
+    # Pacemaker may have chosen another node than the interim primary.
+    successor = next((one for one in promotions if one.epoch > first.epoch and one.node != first.node), None)
+    if successor and successor.why == DEMOTED:
+        promotes.append(Promote(successor.at_ms, successor.node))
+    return min((one for one in promotes if one.at_ms >= first.at_ms and one.node != first.former), default=None)

@@ -82,6 +82,14 @@ def _read_members() -> dict[str, int]:
     return {number: int(values.get(f"{MEMBERS}{number}.join_count", 0)) for number in present}
 
 
+def is_promoted(peer: NodeStatus) -> bool:
+    """Return whether Pacemaker has promoted a peer, which it does only after a fencing was reported as successful.
+
+    A takeover waits for no fencing, so an interim primary does not count.
+    """
+    return peer.role in (Role.CANDIDATE, Role.PRIMARY) and not peer.interim
+
+
 class LocalMachine:
     """The `procedure.Machine` that acts on this node.
 
@@ -114,6 +122,8 @@ class LocalMachine:
         primary = status.primary
         if primary is None or (primary.node, primary.epoch) != (self._setting.node, self._setting.epoch):
             return f"{self._setting.node} is no longer the primary"
+        if primary.interim:  # the promoted node would take its role back, which would pass for a lie
+            return f"{self._setting.node} is only the interim primary"
         if any(self._setting.node in (daemon.unfenced or ()) for daemon in daemons.values()):
             return "a peer still reports an earlier loss of this node"
         if primary.failover_ready is None or describe_failover_blockers(primary, ignored=DRILL_BLOCKERS):
@@ -163,8 +173,7 @@ class LocalMachine:
         self._answered_s.update((node, elapsed_s) for node in self._peers if node in answered)
         return Observation(
             elapsed_s,
-            # A peer becomes a candidate only when Pacemaker promotes it.
-            cluster_continued=any(peer.role in (Role.CANDIDATE, Role.PRIMARY) for peer in peers),
+            cluster_continued=any(map(is_promoted, peers)),
             fencing_abandoned=any(self._setting.node in (peer.unfenced or ()) for peer in peers),
             terminating=self._has_sigterm or any(map(processes.is_terminating, cluster)),
             corosync_runs=processes.is_running(cluster[0]),

@@ -10,7 +10,7 @@ from food.foodctl.pacemaker.cib import Cib
 from food.shared.cluster.drill_attributes import FAILED_VERDICTS, RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
 
 JOURNAL_FILE = "/etc/food/drill"  # on the drilled node: ../drill/journal.py
-TIMES = ("off_s", "reported_s", "pause_s", "delay_s", "device_s")
+TIMES = ("off_s", "reported_s", "pause_s", "delay_s", "device_s", "takeover_s")
 # Many IPMI boards and cloud agents press the power button first, which systemd answers with an orderly shutdown.
 POWER_BUTTON_REMEDY = (
     "If the fence device presses the power button, set HandlePowerKey=ignore in /etc/systemd/logind.conf on every "
@@ -53,9 +53,15 @@ class Result(NamedTuple):
     promoted_ms: int = 0  # `at_ms` of the promotion that ended the pause
     off_s: float | None = None
     reported_s: float | None = None
+    # Until Pacemaker promoted another node, even after a takeover. Every release derives failover_s from this.
     pause_s: float | None = None
     delay_s: float | None = None  # the part of these times that configured delays account for
     device_s: float | None = None  # from the earliest moment at which the fence device could act until `off_s`
+    takeover_s: float | None = None  # until an interim primary served, if one did
+
+    @property
+    def write_pause_s(self) -> float | None:
+        return self.pause_s if self.takeover_s is None else self.takeover_s
 
     @property
     def has_failed(self) -> bool:

@@ -245,6 +245,8 @@ class NodeStatus:
     supports_takeover: bool = wire("supports_takeover", flag)  # whether the node knows the parameter takeover_ms
     takeover_ms: int | None = wire("takeover_ms", optional_int, IfEmpty.OMIT)  # the parameter
     interim: bool | None = wire("interim", optional_flag, IfEmpty.OMIT)  # it leads, or tries to, without a promote
+    # The Unix time at which Pacemaker last promoted this process as an interim primary, for `foodctl drill`.
+    confirmed_at_ms: int | None = wire("confirmed_at_ms", optional_int, IfEmpty.OMIT)
     # Why no backup node would take over, although a failover may work. Only a primary with the parameter sends these.
     takeover_blocker: str | None = wire("takeover_blocker", optional_text, IfEmpty.OMIT)
     takeover_blocker_code: str | None = wire("takeover_blocker_code", optional_text, IfEmpty.OMIT)

@@ -83,9 +83,11 @@ def test_an_interim_primary_serves_until_the_promote_confirms_it(make):
     assert Code.INTERIM_PRIMARY in codes(sim, "n2")
     sim.run(TAKEOVER_QUIET_MS)
     assert n2.desired_score.score == SCORE_INTERIM
-    epoch = n2.local.promise
+    epoch, promotion, promoted_ms = n2.local.promise, n2.local.promotion_history[-1], sim.now
+    assert (promotion.former, promotion.why, n2.primary_tracker.confirmed_at_ms) == ("n1", "taken over", None)
     sim.promote("n2")
     sim.tick()
+    assert n2.primary_tracker.confirmed_at_ms == promoted_ms
     assert (n2.pacemaker_role, n2.desired_score.score, n2.local.promise) == ("primary", SCORE_PRIMARY, epoch)
     assert Code.INTERIM_PRIMARY not in codes(sim, "n2")
 

@@ -6,10 +6,11 @@ from typing import NamedTuple
 
 import pytest
 
-from food.client.status import Promotion
+from food.client.status import NodeStatus, Promotion
 from food.foodctl.drill import procedure
 from food.foodctl.drill.procedure import Group, Limits, Observation
 from food.foodctl.drill.verdict import Fencing, Journal, Setting, judge
+from food.foodctl.drill.worker import is_promoted
 from food.foodctl.facts.drill_result import Verdict
 
 NEVER = math.inf
@@ -28,6 +29,7 @@ class Events(NamedTuple):
     sigterm: float = NEVER
     continued_by_hand: float = NEVER
     peer_off: float = NEVER
+    taken_over: float = NEVER
 
 
 SCENARIOS = {
@@ -109,9 +111,16 @@ class Model:
         is_abandoned = events.abandoned <= self.now < events.reported
         self.was_confirmed |= is_abandoned
         runs = Group.COROSYNC not in self.frozen or self.now >= events.continued_by_hand
-        continued = self.now >= events.reported + PROMOTION_S
+        continued = is_promoted(self._peer())
         silent = ("n2",) if self.now >= events.peer_off else ()
         return Observation(self.now, continued, is_abandoned, self.now >= events.sigterm, runs, silent)
+
+    def _peer(self):
+        if self.now >= self.events.reported + PROMOTION_S:
+            return NodeStatus(role="primary")
+        if self.now >= self.events.taken_over:
+            return NodeStatus(role="candidate" if self.now == self.events.taken_over else "primary", interim=True)
+        return NodeStatus(role="backup")
 
     def has_rejoined(self):
         self._step()
@@ -119,13 +128,16 @@ class Model:
 
     def result(self):
         """Judge the drill after a reboot."""
-        promotions, fencings = [], []
+        promotions, fencings, confirmed = [], [], {}
         if self.events.reported < NEVER:
             pause_ms = round(1000 * (self.events.reported + PROMOTION_S))
             promotions = [Promotion(8, "n2", "n1", "fenced", 1000 * PEER_CLOCK + pause_ms, pause_ms)]
             fencings = [Fencing(PEER_CLOCK + self.events.reported, is_manual=False)]
+        if self.events.taken_over < NEVER:
+            confirmed, pause_ms = {one.node: one.at_ms for one in promotions}, round(1000 * self.events.taken_over)
+            promotions = [Promotion(8, "n2", "n1", "taken over", 1000 * PEER_CLOCK + pause_ms, pause_ms)]
         journal = self.journal._replace(has_ended=self.now < self.events.off)
-        return judge(journal, promotions, fencings, has_rebooted=True)
+        return judge(journal, promotions, fencings, confirmed, has_rebooted=True)
 
 
 def play(events, killed_at_step=None):
@@ -136,10 +148,11 @@ def play(events, killed_at_step=None):
         return model, None
 
 
+@pytest.mark.parametrize("taken_over", [NEVER, 1.0])
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_each_fence_device_gets_its_verdict(name):
+def test_each_fence_device_gets_its_verdict(name, taken_over):
     events, expected = SCENARIOS[name]
-    model, outcome = play(events)
+    model, outcome = play(events._replace(taken_over=taken_over))
     assert model.result().verdict is expected
     if outcome:
         assert outcome.verdict is expected

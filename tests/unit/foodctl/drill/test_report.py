@@ -1,15 +1,19 @@
-"""Tests which result `foodctl drill --result` stores in the CIB."""
+"""Tests which result `foodctl drill --result` stores in the CIB, and what a drill reports."""
 
+from types import SimpleNamespace
 from xml.etree import ElementTree
 
 import pytest
 
-from food.foodctl.drill import report
+from food.client.status import MemberStatus, NodeStatus, Status
+from food.conditions.catalog import Code
+from food.foodctl.drill import command, report
 from food.foodctl.drill.verdict import Journal, Setting
 from food.foodctl.facts.drill_result import Result, Verdict, parse_result
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Cib
 from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
+from food.shared.wire.schema import to_wire
 
 SETTING = Setting("n1", "food", 7, 5, "c0de", True, 6.0, 5.0, 0.0, fences_itself=False, has_watchdog=False)
 LIE = Journal(SETTING, 9.0, Verdict.LIED)
@@ -46,3 +50,32 @@ def test_a_drill_that_did_not_pass_says_what_to_do(verdict):
     cib = Cib(ElementTree.fromstring(f"<cib><configuration>{nodes}</configuration></cib>"))
     _, remedy = report._describe(Facts(cib, {}, (), 0.0, ""), "n1")
     assert "repeat the drill" in remedy.lower() or "pcs stonith fence n1" in remedy
+
+
+@pytest.mark.parametrize(
+    ("takeover_s", "pause_s", "last_line"),
+    [(None, 9.0, "Writes paused for 9.0 s."), (1.5, 1.5, "Without a takeover, writes would have paused for 9.0 s.")],
+)
+def test_the_pause_in_writes_is_reported_apart_from_the_failover(takeover_s, pause_s, last_line):
+    result = Result(Verdict.PASSED, 5, off_s=7.0, reported_s=8.0, pause_s=9.0, takeover_s=takeover_s)
+    fields, lines = report.result_fields("n1", result), [line.strip() for line in report._times(result)]
+    assert (fields["pause_s"], fields["reported_s"], fields["promoted_s"]) == (pause_s, 8.0, 9.0)
+    assert lines[-1] == last_line
+    assert ("A takeover resumed writes after 1.5 s." in lines) == bool(takeover_s)
+
+
+@pytest.mark.parametrize(
+    ("leader", "is_interim", "state", "why"),
+    [
+        ("n2", True, Code.CATCHING_UP, "food serves, but n1 has not rejoined yet"),
+        ("n2", False, Code.CATCHING_UP, "food serves, but n1 has not rejoined yet"),
+        ("n2", True, Code.IN_SYNC, "n2 is still the interim primary"),
+        ("n2", False, Code.IN_SYNC, ""),
+        ("n1", False, Code.PRIMARY, ""),
+    ],
+)
+def test_a_failed_drill_waits_for_its_node_although_a_peer_serves(monkeypatch, leader, is_interim, state, why):
+    member = MemberStatus(node="n1", store="n1-store", voting=True, answers=True, state_code=state)
+    status = Status(leader, {leader: to_wire(NodeStatus(node=leader, interim=is_interim, members=(member,)))})
+    monkeypatch.setattr(command, "probe", lambda *_, **__: SimpleNamespace(status=status, serves=True))
+    assert command._why_not_back(None, "n1") == why

@@ -11,11 +11,14 @@ FROZEN = 1_800_000_000  # by the peer's clock
 SETTING = Setting("n1", "food", 7, 5, "c0de", True, 6.0, 5.0, 0.0, fences_itself=False, has_watchdog=False)
 PROMOTION = Promotion(8, "n2", "n1", "fenced", 1000 * FROZEN + 35_000, 35_000)
 FENCING = Fencing(FROZEN + 34.0, is_manual=False)
+TAKEOVER = Promotion(8, "n2", "n1", "taken over", 1000 * FROZEN + 1_500, 1_500)
+SUCCESSOR = Promotion(9, "n3", "n2", "demoted", PROMOTION.at_ms, 50)
 PASSED = Result(Verdict.PASSED, 5, "c0de", False, PROMOTION.at_ms, 31.0, 34.0, 35.0, delay_s=5.0, device_s=20.0)
 
 
-def judged(alive_s=31.0, promotions=(PROMOTION,), fencings=(FENCING,), has_rebooted=True, **setting):
-    return judge(Journal(SETTING._replace(**setting), alive_s), promotions, fencings, has_rebooted=has_rebooted)
+def judged(alive_s=31.0, promotions=(PROMOTION,), fencings=(FENCING,), has_rebooted=True, confirmed=(), **setting):
+    journal = Journal(SETTING._replace(**setting), alive_s)
+    return judge(journal, promotions, fencings, dict(confirmed), has_rebooted=has_rebooted)
 
 
 def test_the_times_come_from_this_drill_and_not_from_earlier_or_later_losses():
@@ -49,6 +52,33 @@ def test_a_drill_passes_only_with_all_of_its_evidence(change, verdict):
     result = judged(**change)
     assert result.verdict is verdict
     assert (result.device_s is not None) == (verdict is Verdict.PASSED)
+    if "promotions" not in change:
+        after_takeover = judged(promotions=[TAKEOVER], confirmed={"n2": PROMOTION.at_ms}, **change)
+        assert after_takeover._replace(takeover_s=None) == result, "a takeover changes only the pause in writes"
+
+
+@pytest.mark.parametrize(
+    ("later", "confirmed", "pause_s"),
+    [
+        ([], {"n2": PROMOTION.at_ms, "n3": TAKEOVER.at_ms - 60_000}, 35.0),  # n3 took over in an earlier drill
+        ([SUCCESSOR._replace(at_ms=PROMOTION.at_ms + 9_000)], {"n2": PROMOTION.at_ms}, 35.0),  # a later switchover
+        ([SUCCESSOR], {}, 35.0),  # Pacemaker has preferred another node
+        ([SUCCESSOR._replace(why="taken over", at_ms=TAKEOVER.at_ms + 2_000)], {"n3": PROMOTION.at_ms}, 35.0),
+        ([TAKEOVER._replace(epoch=9, former="n2", why="promoted again")], {"n2": PROMOTION.at_ms}, 35.0),
+        ([], {}, None),  # the interim primary has not been promoted yet, or has restarted since
+        ([SUCCESSOR._replace(why="started again")], {}, None),
+        ([SUCCESSOR._replace(node="n1")], {}, None),  # the drilled node has got its role back
+    ],
+)
+def test_after_a_takeover_the_failover_ends_with_pacemakers_promote(later, confirmed, pause_s):
+    result = judged(promotions=[TAKEOVER, *later], confirmed=confirmed)
+    assert (result.pause_s, result.write_pause_s) == (pause_s, 1.5)
+    assert result.verdict is (Verdict.PASSED if pause_s else Verdict.NO_RECORD)
+
+
+@pytest.mark.parametrize(("alive_s", "verdict"), [(36.0, Verdict.PASSED), (41.0, Verdict.LIED)])
+def test_a_promote_on_a_third_node_allows_for_its_clock(alive_s, verdict):
+    assert judged(alive_s, [TAKEOVER, SUCCESSOR], has_one_peer=False).verdict is verdict
 
 
 def test_the_wait_for_kdump_is_not_the_power_devices_time():
@@ -71,6 +101,9 @@ def test_the_attribute_keeps_its_format():
     assert PASSED.format() == text
     assert parse_result(text) == parse_result(f"{text} later=1") == PASSED
     assert parse_result(text.replace("passed", "later")).verdict is Verdict.NO_RECORD
+    # 0.6.0 skips the new word, and still derives its settings from the failover through Pacemaker.
+    text, result = text.replace(" started", " takeover_s=1.5 started"), PASSED._replace(takeover_s=1.5)
+    assert (result.format(), parse_result(text)) == (text, result)
 
 
 @pytest.mark.parametrize(
