@@ -32,7 +32,9 @@ def own(drilled):
         drilled.sh(node, f"umount /usr/sbin/fence_lab || true; rm -f /run/fence-answer {drills.JOURNAL}")
         forget(drilled, node)
     drilled.wait_failover_ready()
-    return drilled
+    yield drilled
+    for node in drilled.hosts:  # with a failed drill, the cluster would never count as settled
+        forget(drilled, node)
 
 
 def forget(cluster, node):
@@ -141,7 +143,6 @@ def test_a_failing_device_fails_and_the_node_continues(own):
     with writing(own, node), drills.start(own, node, "--output=json") as drill:
         code, last = drills.finish(drill)
         assert (code, json.loads(last)["verdict"], json.loads(last)["frozen"]) == (1, "not-fenced", False)
-        own.settle()
     assert own.lab.on(node)
     others = drills.result(own, peers_of(own, node)[0])[1]["others"]
     assert [other["verdict"] for other in others if other["node"] == node] == ["not-fenced"]
@@ -173,8 +174,7 @@ def test_a_hanging_device_leaves_the_node_frozen_and_the_advice_works(own):
     # The doctor reports this long pause until a drill of the same node passes, so later tests would see it too.
     for other in peers_of(own, node):
         own.sh(other, "umount --lazy /usr/sbin/fence_lab")
-    own.repair()
-    own.wait_failover_ready()
+    wait_reported(own, node, "drill_failed")
     pass_drill(own, node)
     own.settle()
     assert "slow-failover" not in drills.findings(own, peer)[1]
