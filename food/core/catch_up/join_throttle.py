@@ -18,7 +18,8 @@ class Progress(NamedTuple):
 
     matched: int
     appended_bytes_max: int  # large writes are delayed while `Log.appended_bytes` is above this
-    until_ms: int  # unless it comes further by then: a node that is stuck must not stop writes
+    until_ms: int  # unless it gains on the small writes by then: a node that cannot catch up must not stop writes
+    deficit_bytes: int = 0  # by how much the small writes exceed what it has received, since it last gained on them
 
 
 class JoinThrottle:
@@ -28,29 +29,36 @@ class JoinThrottle:
         self._local = local
         self._progress: dict[str, Progress] = {}  # by store
         self._now_ms = 0
+        self._last_index = local.log.last.index  # of the log, at the last tick
 
     def tick(self, lagging: Mapping[str, int], now_ms: int) -> None:
         """Update the limit. `lagging` has the matched index of each node that has to catch up to join, by store.
 
         Only this call lifts the limit. So a node stays in sync until the same tick has had the chance to let it rejoin.
         """
-        self._now_ms = now_ms
+        log = self._local.log
+        appended = log.between(max(self._last_index, log.base.index), log.last.index) if self._progress else []
+        small_bytes = sum(len(entry.data) for entry in appended if len(entry.data) < DELAYED_COMMAND_BYTES_MIN)
+        self._now_ms, self._last_index = now_ms, log.last.index
         self._progress = {
-            store: self._advance(store, matched)
+            store: self._advance(store, matched, small_bytes)
             for store, matched in lagging.items()
-            if matched >= self._local.log.base.index  # the donor limits writes during a snapshot
+            if matched >= log.base.index  # the donor limits writes during a snapshot
         }
 
-    def _advance(self, store: str, matched: int) -> Progress:
+    def _advance(self, store: str, matched: int, small_bytes: int) -> Progress:
+        """Return a node's new progress. `small_bytes` is what small writes have appended since the last tick."""
         log, former = self._local.log, self._progress.get(store)
         if former is None:
             return Progress(matched, log.appended_bytes + BURST_BYTES, self._now_ms)
+        deficit_bytes = min(former.deficit_bytes + small_bytes, BURST_BYTES)
         if matched == former.matched:
-            return former
-        received = log.between(max(former.matched, log.base.index), matched)
+            return former._replace(deficit_bytes=deficit_bytes)
+        received_bytes = sum(len(entry.data) for entry in log.between(max(former.matched, log.base.index), matched))
         # Small writes are never delayed, so the debt that they cause is bounded here.
-        allowed_bytes = max(former.appended_bytes_max, log.appended_bytes - BURST_BYTES)
-        allowed_bytes += sum(len(entry.data) for entry in received) // 2
+        allowed_bytes = max(former.appended_bytes_max, log.appended_bytes - BURST_BYTES) + received_bytes // 2
+        if received_bytes <= deficit_bytes:
+            return Progress(matched, allowed_bytes, former.until_ms, deficit_bytes - received_bytes)
         return Progress(matched, allowed_bytes, self._now_ms + BACKPRESSURE_TIMEOUT_MS)
 
     def must_delay_write(self, command: bytes) -> bool:

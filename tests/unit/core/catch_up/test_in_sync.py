@@ -162,3 +162,14 @@ def test_large_writes_stay_limited_until_the_rejoin_is_committed():
     for _ in range(3):
         link.tick(entries=0)
     assert link.local.members_pending and link.write() == "busy"
+
+
+def test_a_node_that_is_slower_than_the_small_writes_is_waited_for_only_once_they_end():
+    link = SlowLink()
+    for _ in range(2 * BACKPRESSURE_TIMEOUT_MS // 50):
+        link.write(size=VALUE_BYTES // 4)
+        link.write(size=VALUE_BYTES // 4)
+        if accepted := (link.tick() == 3 and link.primary.lag_entries("n2.1") > 50):
+            break
+    assert accepted, "it can never catch up, so large writes would be refused forever"
+    assert 0 in (link.tick() for _ in range(30))
