@@ -640,6 +640,8 @@ class Replica:
                 f"{sender.node} voted for a failed candidate, so the primary must replace epoch {primary.epoch.number}"
             )
             self.local.outbox.log("notice", f"new election: {cause}")
+            if self.promoted:  # if a takeover wins this race, the role is not lost for good (protocol.md, O6)
+                self.takeover.lend_role()
             self._start_reelection(primary, now_ms)
 
     def _has_no_rival(self, now_ms: int) -> bool:
@@ -770,7 +772,8 @@ class Replica:
     def _tick_witness(self, now_ms: int) -> None:
         leads = self.primary is not None and not self.primary.draining
         wants_claim = (leads or self.candidate is not None) and self.pair.is_peer_gone(now_ms)
-        self.witness.tick(now_ms, wants_claim=wants_claim, is_serving=self.role == Role.PRIMARY)
+        is_serving, is_takeover = self.role == Role.PRIMARY, self.pair.is_peer_only_suspected(now_ms)
+        self.witness.tick(now_ms, wants_claim=wants_claim, is_serving=is_serving, is_takeover=is_takeover)
 
     def _record_serving_primary(self, now_ms: int) -> None:
         if self.primary and self.primary.serving:

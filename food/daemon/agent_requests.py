@@ -241,7 +241,8 @@ class AgentRequests:
         if replica.pacemaker_role != replica.role:  # during a takeover
             return (OCF_RUNNING_PROMOTED if replica.promoted else OCF_SUCCESS), ""
         # A primary that renews its epoch is a candidate for a moment, and still promoted for Pacemaker.
-        renewing = replica.candidate is not None and not any(isinstance(action, Promote) for action in self._pending)
+        is_promoting = any(isinstance(action, Promote) for action in self._pending)
+        renewing = replica.role == Role.CANDIDATE and replica.promoted and not is_promoting
         if replica.role == Role.PRIMARY or renewing:
             if self.use_degraded and replica.primary:
                 in_sync = replica.primary.in_sync(now_ms - replica.environment.isolation_ms)

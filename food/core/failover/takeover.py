@@ -50,6 +50,7 @@ class Takeover:
         self._lent_since_ms: int | None = None  # since when this promoted node has been superseded
         self.is_polling = False  # the election of a takeover has begun, and has not opened its epoch yet
         self._followed: Member | None = None  # the last primary, unless it is known to have given up its role
+        self._ended_epoch: Epoch | None = None  # its primary has said goodbye
         self._now_ms = self._heard_ms = now_ms  # the second: when this node last heard a primary, or was one
         self._promise, self._promised_ms = local.promise, now_ms
         self._next_attempt_ms = now_ms
@@ -64,7 +65,9 @@ class Takeover:
         if primary:
             self._followed, self._heard_ms = None, now_ms
         elif backup and backup.received_ms > self._heard_ms:
-            self._followed, self._heard_ms = backup.primary, backup.received_ms
+            self._heard_ms = backup.received_ms
+            # The last heartbeat may arrive together with the goodbye, or after it.
+            self._followed = None if backup.epoch == self._ended_epoch else backup.primary
         if self._local.promise != self._promise:
             self._promise, self._promised_ms = self._local.promise, now_ms
         if not self._limit_ms:
@@ -87,6 +90,8 @@ class Takeover:
                 self._false_alarms += 1
 
     def on_goodbye(self, sender: Member) -> None:
+        if sender.store == self._local.promise.candidate:
+            self._ended_epoch = self._local.promise
         if sender == self._followed:
             self._followed = None
 

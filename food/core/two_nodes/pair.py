@@ -359,6 +359,10 @@ class Pair:
     def _suspected_peer(self) -> Member | None:
         return self.witnessed_peer() if self.is_peer_suspected else None
 
+    def is_peer_only_suspected(self, now_ms: int) -> bool:
+        """Return whether nothing but its silence suggests that the peer is gone."""
+        return bool(self._suspected_peer()) and not (self._terminated_peer(now_ms) or self.missing_peer())
+
     def _await_late_proof(self, dropped: Peer, now_ms: int) -> None:
         """Evict the process that a takeover has dropped once it has provably terminated (protocol.md, O7)."""
         members, latest = self._local.log.members, self._peers.known.get(dropped.member.store, dropped)

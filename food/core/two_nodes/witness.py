@@ -42,7 +42,8 @@ class Witness:
         self._call: WitnessCall | None = None  # the call in progress
         self._called_ms: int | None = None  # when the last call began
         self._call_count = 0
-        self._wants_claim = self._is_serving = False
+        self._wants_claim = self._is_serving = self._is_takeover = False
+        self._has_contact = False  # the last call has succeeded, and did so while the present claim was wanted
         self._is_ahead_of_both = False  # the peer's last poll reply showed that it also lacks what the record shows
         self._is_primary_writing = False  # since the last call, a primary has reported that it uses the same witness
         self._unchanged_reads = 0  # in a row, although the primary was writing
@@ -197,12 +198,14 @@ class Witness:
             return None
         return members if len(members.members) == 2 or members.witness else None
 
-    def tick(self, now_ms: int, *, wants_claim: bool, is_serving: bool) -> None:
+    def tick(self, now_ms: int, *, wants_claim: bool, is_serving: bool, is_takeover: bool) -> None:
         """Record what this member needs from the witness, and give up a call that is overdue.
 
         `wants_claim` says that it leads or is being promoted, and that its peer seems to have terminated.
+        `is_takeover` says that only the peer's silence suggests that.
         """
-        self._wants_claim, self._is_serving = wants_claim, is_serving
+        self._wants_claim, self._is_serving, self._is_takeover = wants_claim, is_serving, is_takeover
+        self._has_contact = self._has_contact and wants_claim
         if (configured := self._local.environment.witness) != self._id:
             self._id, self._record, self._error, self._call, self._called_ms = configured, None, None, None, None
         if self._call and self._called_ms is not None and now_ms - self._called_ms >= CALL_TIMEOUT_MS:
@@ -219,8 +222,17 @@ class Witness:
         self._call = WitnessCall(self._call_count, self._id, record and pack_record(record), self._revision)
         return self._call
 
+    @property
+    def _awaits_contact(self) -> bool:
+        """Whether a takeover's claim must wait for a reply from the witness (O3).
+
+        A node that receives nothing, or has just stalled, finds a healthy peer silent. Its claim would lock that peer
+        out, even after the fencing.
+        """
+        return self._wants_claim and self._is_takeover and not self._has_contact
+
     def _interval_ms(self, members: MemberList, record: Record | None) -> int:
-        if record and record.claimant and not self._error:
+        if (self._awaits_contact or (record and record.claimant)) and not self._error:
             return 0  # a failover waits for this call
         is_new_cluster = record is not None and not self._error and not self._own_record(members)
         return RETRY_MS if is_new_cluster or self._wants_claim else CALL_INTERVAL_MS
@@ -234,7 +246,7 @@ class Witness:
             return None  # T15: only a higher number overwrites a claim
         recorded_commit = seen.commit if self._own_record(members) else 0
         record = Record(members.cluster, members.number, max(local.commit, recorded_commit))
-        if self._wants_claim and self._may_claim(members) and not self.permits(members):
+        if self._wants_claim and not self._awaits_contact and self._may_claim(members) and not self.permits(members):
             return record._replace(claimant=local.store, claimant_node=local.member.node)
         # An unchanged record is written too, because only a write shows that the witness could store a claim.
         return record if self._is_serving else None
@@ -244,6 +256,7 @@ class Witness:
         if self._call is None or reply.number != self._call.number:
             return
         self._call, self._error = None, reply.error
+        self._has_contact = self._wants_claim and not reply.error
         if reply.error:
             return
         # A serving primary rewrites an unclaimed record at every call, which raises its revision.

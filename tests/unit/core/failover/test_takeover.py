@@ -1,5 +1,7 @@
 """Scripted tests of the takeover (protocol.md, O1 to O9)."""
 
+from unittest.mock import Mock
+
 import pytest
 from simulator.scripted import bootstrapped, paired
 from simulator.witness import witnessed_pair
@@ -9,7 +11,9 @@ from food.core.environment import Promotability
 from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_INTERIM, SCORE_PRIMARY, TAKEOVER_QUIET_MS
 from food.core.failover.takeover import CALM_MS, FALSE_ALARMS_MAX, LENT_MS_MAX
 from food.core.raft.messages import Seal
+from food.core.roles.primary import HEARTBEAT_MS
 from food.core.two_nodes.witness import CALL_INTERVAL_MS
+from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, AgentRequests
 
 pytestmark = pytest.mark.quick
 
@@ -280,3 +284,60 @@ def test_a_flapping_link_causes_only_a_few_takeovers():
     assert takeover.required_silence_ms == 2 * TAKEOVER_MS
     takeover.tick(sim.replica("n1").primary, None, sim.now + CALM_MS)
     assert takeover.required_silence_ms == TAKEOVER_MS
+
+
+def test_a_goodbye_cancels_the_takeover_even_if_it_arrives_with_the_last_heartbeat():
+    sim = three()
+    sim.tick("n1", ms=HEARTBEAT_MS)
+    sim.node("n1").stop()
+    for sent in sim.wire:
+        sim.node(sent.target).take((sent.sender, sent.message))
+    sim.drop()
+    sim.run(2 * DONE_MS)
+    assert not primaries(sim)
+
+
+@pytest.mark.parametrize("fault", ["receives nothing", "stalls"])
+def test_a_failing_primary_does_not_claim_what_its_healthy_peer_will_need(fault):
+    sim = two()
+    if fault == "stalls":  # it runs again for a moment, and its own stall looks like a silence of its peer
+        sim.run(TAKEOVER_MS + 100, "n2")
+        sim.run(50)
+    else:
+        sim.cut_from_witness, sim.calls = {"n1"}, []
+        run_apart(sim, TAKEOVER_MS + 200)
+        (call,) = (call for name, call in sim.calls if name == "n1")
+        sim.witnesses.execute(call)
+    sim.node("n1").crash()
+    sim.run(DONE_MS)
+    assert primaries(sim) == ["n2"]
+
+
+@pytest.mark.parametrize("fails_again", [False, True])
+def test_no_monitor_fails_while_the_promoted_node_outbids_a_takeover(fails_again):
+    sim = three()
+    while sim.replica("n2").local.promise.number == 1:
+        sim.drop(target="n1")
+        sim.deliver(sim.wire[0]) if sim.wire else sim.tick("n2", "n3")
+    while sim.role("n1") == "primary":
+        sim.drop(kind=Seal)
+        sim.deliver(sim.wire[0]) if sim.wire else sim.tick("n1")
+    if fails_again:
+        run_apart(sim, DONE_MS, ("n2", "n3"))
+    agent = AgentRequests(sim.replica("n1"), Mock(), Mock(), Mock())
+    for _ in range(300):
+        sim.deliver(sim.wire[0]) if sim.wire else sim.tick()
+        assert agent.monitor(sim.now) == (OCF_RUNNING_PROMOTED, "")
+    assert primaries(sim) == ["n1"]
+
+
+def test_no_monitor_fails_while_a_primary_without_the_parameter_replaces_its_epoch():
+    sim = bootstrapped(3)
+    n3 = sim.replica("n3")
+    n3.backup = None
+    n3.local.promise_epoch(n3.local.promise._replace(number=2, candidate=n3.local.store))
+    agent = AgentRequests(sim.replica("n1"), Mock(), Mock(), Mock())
+    for _ in range(100):
+        sim.deliver(sim.wire[0]) if sim.wire else sim.tick()
+        assert agent.monitor(sim.now) == (OCF_RUNNING_PROMOTED, "")
+    assert primaries(sim) == ["n1"] and sim.replica("n1").local.promise.number == 3
