@@ -156,6 +156,17 @@ def test_a_pair_waits_for_an_operator_if_the_store_had_written_alone(make_pair):
     assert not try_to_promote(sim, "n2")
 
 
+def test_a_store_that_may_have_written_alone_renounces_nothing():
+    sim = witnessed_pair()
+    before = checkpoints(sim)
+    sim.power_off("n2", "n1")
+    assert write(sim, "n1", b"alone")
+    lose_saves(sim.node("n1"), before["n1"])
+    sim.cut_from_witness = {"n1", "n2"}  # a member that stops would now let its peer go on without the witness
+    restart(sim, "n1", "n2")
+    assert not sim.replica("n1").prepare_exit(sim.now)
+
+
 @pytest.mark.parametrize("size", [2, 3])
 def test_no_member_is_promoted_if_all_have_lost_saves(size):
     sim = bootstrapped(size)
