@@ -23,6 +23,7 @@ from food.core.two_nodes.pair import FencingOutlook, Pair
 from food.shared.wire.roles import Role
 
 RECENT_REPLY_MS = 2 * POLL_INTERVAL_MS  # an older poll reply does not show what a peer hears now
+STALL_MS = 2 * POLL_INTERVAL_MS  # even an idle node ticks more often than this
 STAGGER_MS = 300  # between the attempts of two backup nodes, and between two attempts of one
 CAUGHT_UP_MS = 2 * HEARTBEAT_MS  # a node takes its role back only if it had the whole log this recently
 LENT_MS_MAX = 30_000  # then a node that could not take its role back counts as failed
@@ -54,6 +55,7 @@ class Takeover:
         self._now_ms = self._heard_ms = now_ms  # the second: when this node last heard a primary, or was one
         self._promise, self._promised_ms = local.promise, now_ms
         self._next_attempt_ms = now_ms
+        self._running_since_ms = now_ms  # since this node last stalled
         self._silence: Silence | None = None
         self._false_alarms, self._silent_at_ms = 0, now_ms
 
@@ -61,6 +63,8 @@ class Takeover:
 
     def tick(self, primary: Primary | None, backup: Backup | None, now_ms: int) -> None:
         """Record whom this node hears, and tell `Pair` whether the other of two members is silent for too long."""
+        if now_ms - self._now_ms >= STALL_MS:
+            self._running_since_ms = now_ms
         self._now_ms = now_ms
         if primary:
             self._followed, self._heard_ms = None, now_ms
@@ -132,7 +136,11 @@ class Takeover:
         if member is None or primary.draining:
             return False
         peer = self._peers.known.get(member.store)
-        return peer is not None and now_ms - max(primary.last_ack_ms(member.store), peer.polled_ms) >= self._limit_ms
+        if peer is None:
+            return False
+        # A primary that has stalled has asked its peer nothing, and its claim would lock that healthy peer out.
+        heard_ms = max(primary.last_ack_ms(member.store), peer.polled_ms, self._running_since_ms)
+        return now_ms - heard_ms >= self._limit_ms
 
     # --- What the peers learn ---
 

@@ -226,8 +226,8 @@ class Witness:
     def _awaits_contact(self) -> bool:
         """Whether a takeover's claim must wait for a reply from the witness (O3).
 
-        A node that receives nothing, or has just stalled, finds a healthy peer silent. Its claim would lock that peer
-        out, even after the fencing.
+        A node that can send but not receive finds a healthy peer silent. Its claim would lock that peer out, even after
+        the fencing.
         """
         return self._wants_claim and self._is_takeover and not self._has_contact
 

@@ -302,7 +302,7 @@ def test_a_failing_primary_does_not_claim_what_its_healthy_peer_will_need(fault)
     sim = two()
     if fault == "stalls":  # it runs again for a moment, and its own stall looks like a silence of its peer
         sim.run(TAKEOVER_MS + 100, "n2")
-        sim.run(50)
+        run_apart(sim, 100)
     else:
         sim.cut_from_witness, sim.calls = {"n1"}, []
         run_apart(sim, TAKEOVER_MS + 200)
