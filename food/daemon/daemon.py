@@ -36,6 +36,7 @@ from food.daemon.food_state import NodeHealth
 from food.daemon.former_store import FormerStore
 from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.handover import Handover
 from food.daemon.heartbeat_router import HeartbeatRouter
 from food.daemon.memory.control import MemoryControl
 from food.daemon.net.dropped_frames import DroppedFrames
@@ -80,7 +81,7 @@ class Daemon:
         self._addresses = hello["nodes"]  # of the cluster's nodes, and of members that left Corosync
         self._logger = Logger(self._settings["id"], "daemon", self._settings["log_level"])
         self._pipe = pipe
-        self._stopping = False
+        self._stop_handover: Handover | None = None  # set by SIGTERM
         self._handled = 0  # client requests and replies since the last watchdog heartbeat
         self._dropped = DroppedFrames()
         self._space_checked_ms, self._written_bytes_at_space_check = -SPACE_CHECK_MS, 0
@@ -183,7 +184,7 @@ class Daemon:
         transport, replica, agent_requests, ticks = self._transport, self.replica, self._agent_requests, self._ticks
         signal.signal(signal.SIGTERM, self._stop)
         urgent_sources = {transport.agent, transport.monitor.descriptor, self._pipe.fileno()}
-        while not self._stopping:
+        while self._stop_handover is None or self._stop_handover.delays_stop(self._clock.now_ms):
             ready = transport.wait(self._sleep_s())
             now_ms = self._clock.read()
             ticks.begin_iteration(now_ms)
@@ -299,7 +300,7 @@ class Daemon:
                 break
 
     def _stop(self, *_: object) -> None:
-        self._stopping = True
+        self._stop_handover = self._stop_handover or Handover(self.replica, self._clock.now_ms)
 
     def close(self) -> None:
         self._scrubber.close()

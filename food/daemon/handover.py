@@ -14,15 +14,21 @@ from food.core.replica import Replica
 FIRST_REPLY_MS = 1_500
 # A member polls as often as it is polled, and one reply pairs it. Counted in polls, not time, because it may be slow.
 PAIRING_ROUNDS = 4
+INTERIM_STOP_MS_MAX = 3_000
 
 
 class Handover:
-    """Tracks, during one demote of a two-node cluster's primary, whether the peer is ready to take over."""
+    """Tracks, during one demote or stop of a two-node cluster's primary, whether the peer is ready to take over."""
 
     def __init__(self, replica: Replica, now_ms: int) -> None:
         self._replica = replica
         self._started_ms = now_ms
         self._first_round_as_member: int | None = None  # the first poll round in which the peer replied as a member
+
+    def delays_stop(self, now_ms: int) -> bool:
+        """Return whether an interim primary must keep running, because Pacemaker stops it without a demote."""
+        is_in_time = now_ms - self._started_ms < INTERIM_STOP_MS_MAX
+        return self._replica.takeover.is_interim and is_in_time and bool(self.awaited_node(now_ms))
 
     def awaited_node(self, now_ms: int) -> str:
         """Return the node that will soon be able to take over but cannot yet, or "" if there is no reason to wait."""

@@ -25,7 +25,8 @@ from food.core.roles.primary import Primary
 from food.core.two_nodes.pair import FencingOutlook, Pair
 from food.shared.wire.roles import Role
 
-SCORE_INTERIM = 1010  # an interim primary also outbids a promoted node that Pacemaker reaches, but food does not
+# An interim primary outbids a promoted node that Pacemaker reaches but food does not, even beside a sticky virtual IP.
+SCORE_INTERIM = 2000
 SCORE_PRIMARY = 1000  # larger than any difference among backups, so that the role stays put
 SCORE_IN_SYNC = 100
 SCORE_ELIGIBLE = 10

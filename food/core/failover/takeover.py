@@ -158,7 +158,7 @@ class Takeover:
 
     def _is_leaderless(self, now_ms: int) -> bool:
         # Half of the limit, so that the peers know it by the time at which they would take over.
-        return now_ms - self._heard_ms >= self._limit_ms // 2
+        return now_ms - self._heard_ms >= max(self._limit_ms // 2, POLL_INTERVAL_MS)
 
     def is_near(self, now_ms: int) -> bool:
         """Return whether the primary has been silent for half of the time after which this node would take over."""
@@ -269,7 +269,9 @@ class Takeover:
 
     def lend_role(self) -> None:
         """Record that another node has superseded this promoted one, perhaps only as an interim primary (O6)."""
-        if self._limit_ms and self._lent_since_ms is None:
+        # While an operator removes the parameter, a peer may still have it.
+        may_be_takeover = self._limit_ms or any(peer.reply.takeover for peer in self._peers.known.values())
+        if may_be_takeover and self._lent_since_ms is None:
             self._lent_since_ms = self._now_ms
 
     def is_role_lost(self, now_ms: int) -> bool:

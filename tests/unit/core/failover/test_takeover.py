@@ -14,6 +14,7 @@ from food.core.raft.messages import Seal
 from food.core.roles.primary import HEARTBEAT_MS
 from food.core.two_nodes.witness import CALL_INTERVAL_MS
 from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, AgentRequests
+from food.daemon.handover import Handover
 
 pytestmark = pytest.mark.quick
 
@@ -155,6 +156,23 @@ def test_a_promoted_node_that_was_briefly_away_takes_its_role_back(make):
         assert n1.pacemaker_role == "primary" and not n1.deposed and n1.desired_score.score == SCORE_PRIMARY
         assert sim.replica("n2").desired_score.score == SCORE_IN_SYNC
     assert has_lent and primaries(sim) == ["n1"] and writes(sim, *sim.names) and not n1.failure
+
+
+def test_the_parameter_can_be_removed_during_a_takeover():
+    sim = after_a_takeover(three)
+    sim.node("n1").change_environment(takeover_ms=0)
+    sim.run(TAKEOVER_MS)
+    assert primaries(sim) == ["n1"] and not sim.replica("n1").deposed
+
+
+def test_an_interim_primary_that_is_stopped_first_lets_the_promoted_node_rejoin():
+    sim = after_a_takeover(two)
+    handover = Handover(sim.replica("n2"), sim.now)
+    while handover.delays_stop(sim.now):
+        sim.run(50)
+    sim.node("n2").stop()
+    sim.run(DONE_MS)
+    assert writes(sim, "n1")
 
 
 def test_a_promoted_node_takes_its_role_back_from_a_takeover_that_failed():

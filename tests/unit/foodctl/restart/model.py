@@ -153,7 +153,7 @@ class Model:
         node = self.nodes[name]
         if not node.runs:
             return {"fail-count-food#start_0": "INFINITY"} if node.has_failed else {}
-        scores = {self.interim: "1010", self.primary: "-INFINITY"} if self.interim else {self.primary: "1000"}
+        scores = {self.interim: "2000", self.primary: "-INFINITY"} if self.interim else {self.primary: "1000"}
         return {
             "master-food": scores.get(name, "100"),
             "food-store": f"{name}-store, start {node.starts}",

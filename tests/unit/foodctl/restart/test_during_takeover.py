@@ -36,7 +36,7 @@ def test_a_switchover_keeps_its_constraint_while_a_former_interim_primary_has_th
 
     def with_late_score(name):
         is_late = name == "n3" and model.primary == "n2" and model.point < until_point
-        return attributes(name) | ({"master-food": "1010"} if is_late else {})
+        return attributes(name) | ({"master-food": "2000"} if is_late else {})
 
     monkeypatch.setattr(model, "_attributes", with_late_score)
     Foodctl()("switchover", "n2", code=0)
