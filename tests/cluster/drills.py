@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import subprocess
 import time
 
-from cluster.operations import WAIT_S
+from cluster.operations import PACEMAKER_LOG, WAIT_S, assert_clean
+from cluster.pairs import wait_served, wrap_fence_agent
 
 JOURNAL = "/etc/food/drill"
+NO_SUCH_ATTRIBUTE = 105
 
 
 def start(cluster, node, *options):
@@ -48,3 +51,41 @@ def findings(cluster, node):
     """Return the doctor's exit code on a node, and its findings by name."""
     done = cluster.foodctl("doctor", "--output=json", node=node)
     return done.code, {finding["name"]: finding for finding in json.loads(done.out)["findings"]}
+
+
+def forget(cluster, node):
+    for name in ("food-drill", "food-drill-started"):
+        cluster.operator("crm_attribute", f"--node={node}", "--lifetime=forever", f"--name={name}", "--delete")
+
+
+def peers_of(cluster, node):
+    return [other for other in cluster.hosts if other != node]
+
+
+def answer_falsely(cluster, nodes, status):
+    """Make the fence agent on these nodes exit with `status` without doing anything."""
+    wrap_fence_agent(cluster, *nodes)
+    for node in nodes:
+        cluster.sh(node, f"echo {status} >/run/fence-answer")
+
+
+@contextlib.contextmanager
+def writing(cluster, node):
+    """Run a load during the body. Then check that no write was lost, and that no node but `node` was fenced."""
+    peers = peers_of(cluster, node)
+    boots = {peer: cluster.lab.status()["nodes"][peer]["boots"] for peer in peers}
+    mark = cluster.mark()[node]
+    with cluster.load("--timeout=300", writers=2, readers=1) as load:
+        yield load
+        wait_served(cluster, load)
+    assert_clean(load)
+    after = cluster.lab.status()["nodes"]
+    assert all(after[peer]["on"] and after[peer]["boots"] == boots[peer] for peer in peers)
+    log = cluster.lab.path(node, PACEMAKER_LOG).read_bytes()[mark:].decode(errors="replace")
+    assert not [line for line in log.splitlines() if "Requesting fencing" in line and not line.count(f"node {node}")]
+
+
+def wait_stored(cluster, node):
+    """Wait until food has stored the result of the node's drill, although nobody has run `foodctl drill --result`."""
+    query = ["crm_attribute", f"--node={node}", "--lifetime=forever", "--name=food-drill-started", "--query"]
+    cluster.wait(lambda: cluster.lab.run(node, query, check=False).returncode == NO_SUCH_ATTRIBUTE, "the stored result")
