@@ -40,7 +40,8 @@ class Archive:
         self._root = Cell(0)
 
     def has_durable_state(self, fingerprint: Fingerprint) -> bool:
-        return fingerprint[0] in self._root.by_key
+        cell = self._root.by_key.get(fingerprint.rights)
+        return cell is not None and fingerprint.logs in cell.by_key
 
     def visit(self, fingerprint: Fingerprint, former: Fingerprint, depth: int) -> list[Cell]:
         """Count a change from the fingerprint `former`, and return the new one's cells from coarse to fine."""

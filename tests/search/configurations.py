@@ -30,7 +30,7 @@ class Configuration(NamedTuple):
 
 FENCED_LEASES = (("fenced_prefixes", (LOCK_PREFIX,)),)
 PAIR = Configuration("pair", share=3, node_count=2, member_count=2, parameters=FENCED_LEASES)
-WITNESS = Configuration("witness", share=3, node_count=2, member_count=2, witness=WITNESSES[0])
+WITNESS = Configuration("witness", share=3, node_count=2, member_count=2, witness=WITNESSES[0], rare_themes=())
 LIES = WITNESS._replace(
     name="witness-and-lies",
     share=7,

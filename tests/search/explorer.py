@@ -8,22 +8,23 @@ from collections.abc import Callable, Iterable
 from random import Random
 
 from search import checkpoints
+from search.actions import Action
 from search.archive import Archive
 from search.configurations import Configuration
 from search.end_games import end_game, has_disagreement, is_pair
 from search.fingerprint import Fingerprint, Fingerprinter
 from search.healthy import new_world
 from search.runs import Failure, Origin, Run
-from search.walks import walk
+from search.walks import sample_interruptions, walk
 
-WALK_STEPS = (3, 3, 50)  # from each picked world: short walks try its interruptions, and a long one goes further
-NEW_STATE_STEPS = 40  # a walk goes on for at least this long after a new durable state
+PROBES_MAX = 7  # single interruptions that are tried on each picked world
+WALK_STEPS = 45  # counted again from each new durable state
 START_SHARE = 0.05  # of walks, which begin in the healthy cluster
 THEME_WEIGHTS = (45, 45, 10)  # of walks with no rare theme, with one, and with all
 ORDINARY_ORIGIN_SHARE = 0.4  # of walks with themes, which begin in a world that needed none
 SHORTER_TRACE = 0.8  # a world replaces another with its fingerprint if its trace has at most this part of the length
-END_GAMES_MIN = 3  # for each durable state
-END_GAME_SHARE = 0.6  # further end games are played while they have taken less than this part of the walks' steps
+END_GAMES_MIN = 2  # for each durable state
+STEPS_PER_FURTHER_END_GAME = 60
 STEPS_PER_REPAIR = 500
 GC_THRESHOLDS = (50_000, 50, 1_000)  # the archive only grows, and scanning it often would take most of the time
 
@@ -37,7 +38,7 @@ class Explorer:
         self._rng = Random(f"{configuration.name} {seed}")
         self._archives = defaultdict[tuple[str, ...], Archive](Archive)  # by the themes that their traces may use
         self._end_game_counts: dict[object, int] = {}  # by durable state; it has all that were seen
-        self._repair_count = 0
+        self._further_end_game_count = self._repair_count = 0
         try:
             self._start = Origin(checkpoints.save(new_world(configuration)), (), 0)
         except Exception as error:
@@ -46,27 +47,28 @@ class Explorer:
     def explore(self) -> None:
         """Pick a world and walk on from it; raise Failure if an oracle or an assertion fails."""
         rng, rare_themes = self._rng, self.configuration.rare_themes
-        themes = rng.choices([(), (rng.choice(rare_themes),), rare_themes], THEME_WEIGHTS)[0]
+        themes = rare_themes and rng.choices([(), (rng.choice(rare_themes),), rare_themes], THEME_WEIGHTS)[0]
         source = self._archives[() if rng.random() < ORDINARY_ORIGIN_SHARE else themes]
         # Rarity alone would starve the ordinary states near the start.
-        origin = source.pick(rng) if rng.random() >= START_SHARE else None
-        for step_count in WALK_STEPS:
-            run = Run(self.configuration, origin or self._start)
-            self._walk(run, themes, step_count)
+        origin = (source.pick(rng) if rng.random() >= START_SHARE else None) or self._start
+        run, all_themes = Run(self.configuration, origin), self.configuration.usual_themes + themes
+        for step in sample_interruptions(run.world, all_themes, rng, PROBES_MAX):
+            self._follow(Run(self.configuration, origin), [step], themes)
+        self._follow(run, walk(run.world, all_themes, rng), themes)
         if self._repair_count * STEPS_PER_REPAIR < self.step_count:
             self._repair_count += 1
             run.perform(("repair_everything", "n1"))
 
-    def _walk(self, run: Run, themes: tuple[str, ...], step_count: int) -> None:
-        fingerprinter, end_depth = Fingerprinter(run.world), run.depth + step_count
+    def _follow(self, run: Run, actions: Iterable[Action], themes: tuple[str, ...]) -> None:
+        fingerprinter, end_depth = Fingerprinter(run.world), run.depth + WALK_STEPS
         former = fingerprinter.current()
-        for step in walk(run.world, self.configuration.usual_themes + themes, self._rng):
+        for step in actions:
             self.step_count += 1
             run.perform(step)
             fingerprint = fingerprinter.after_action(step[1])
             if fingerprint != former:
-                if fingerprint[0] not in self._end_game_counts:
-                    end_depth = max(end_depth, run.depth + NEW_STATE_STEPS)
+                if fingerprint.durable not in self._end_game_counts:
+                    end_depth = run.depth + WALK_STEPS
                 self._on_change(run, themes, fingerprint, former)
                 former = fingerprint
             if run.depth >= end_depth:
@@ -76,18 +78,19 @@ class Explorer:
         """Keep the world if it is new or was reached sooner, and play an end game on a copy if one is due."""
         ordinary = self._archives[()]
         archive = ordinary if ordinary.has_durable_state(fingerprint) else self._archives[themes]
-        _, processes, leaf = archive.visit(fingerprint, former, run.depth)
+        *_, processes, leaf = archive.visit(fingerprint, former, run.depth)
         if leaf.origin is None or run.depth < SHORTER_TRACE * leaf.origin.depth:
             self.state_count += leaf.origin is None
             leaf.origin = run.origin()
-        played = self._end_game_counts.setdefault(fingerprint[0], 0)
-        if fingerprint[:2] == former[:2] or processes.visits.bit_count() != 1:  # only at visit 1, 2, 4, 8, ...
+        played = self._end_game_counts.setdefault(fingerprint.durable, 0)
+        if fingerprint[:-1] == former[:-1] or processes.visits.bit_count() != 1:  # only at visit 1, 2, 4, 8, ...
             return
-        has_room = self.end_game_step_count < END_GAME_SHARE * self.step_count
+        has_room = self._further_end_game_count * STEPS_PER_FURTHER_END_GAME < self.step_count
         # Members of a pair that agree on the log may still both hold the right to continue alone.
         is_new_pair = played < END_GAMES_MIN and is_pair(run.world)
         if is_new_pair or ((played < END_GAMES_MIN or has_room) and has_disagreement(run.world)):
-            self._end_game_counts[fingerprint[0]] += 1
+            self._end_game_counts[fingerprint.durable] += 1
+            self._further_end_game_count += played >= END_GAMES_MIN
             branch = run.branch()
             for step in end_game(branch.world, self._rng):
                 self.end_game_step_count += 1

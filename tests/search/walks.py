@@ -112,12 +112,19 @@ THEMES: dict[str, Callable[[Node], Iterator[list[Action]]]] = {
 
 def walk(world: World, themes: tuple[str, ...], rng: Random) -> Iterator[Action]:
     """Yield actions without end. The caller must perform each one before it takes the next."""
-    theme_share = 0.6  # the first interruptions matter most, because many walks are short
+    theme_share = 0.6  # for the first interruptions, which meet the world that was picked
     while True:
         for _ in range(rng.choice((0, 1, 1, 2, 3))):
             yield _interruption(world, themes if rng.random() < theme_share else (), rng)
         theme_share = 0.25
         yield from _phase(world, rng)
+
+
+def sample_interruptions(world: World, themes: tuple[str, ...], rng: Random, count: int) -> list[Action]:
+    """Return up to `count` interruptions that are possible now, each of another kind."""
+    sources = _basic, *(THEMES[theme] for theme in themes)
+    kinds = [kind for node in world.nodes.values() for source in sources for kind in source(node) if kind]
+    return [rng.choice(kind) for kind in rng.sample(kinds, min(count, len(kinds)))]
 
 
 def _interruption(world: World, themes: tuple[str, ...], rng: Random) -> Action:
