@@ -142,7 +142,7 @@ POINTS = [
     # --- Quarantine, members, parameters and keys ---
     *_sides(
         "daemon",
-        ("set-aside", "food.daemon.daemon:quarantine", "damage the store"),
+        ("set-aside", "food.daemon.storage.opening:quarantine", "damage the store"),
         ("set-aside-database", "os:rename", "damage the store", r"food\.db'"),
         ("create", STORE + "_create", "damage the store"),
         ("propose-members", "food.core.replica:Replica.change_members", "change members"),

@@ -20,8 +20,8 @@ FAULTS = (
         name="score_outlives_daemon",
         promise="When a daemon dies, its guardian deletes the node's promotion score at once (architecture.md).",
         path="food/guardian/reconciler.py",
-        right="            return\n        self.score.daemon_died()\n",
-        wrong="            return\n",
+        right="self.score.daemon_died(keep_until=now + ROLE_MOVE_LIMIT_S if self.must_restart_first else 0.0)",
+        wrong="pass",
     ),
     Fault(
         name="failed_fencing_is_proof",

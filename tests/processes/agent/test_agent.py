@@ -214,7 +214,9 @@ def test_start_waits_until_the_daemon_is_ready(node: AgentNode) -> None:
     node.replies(monitor=role(1, "still reading"))
     node.count_waits()
 
-    timeouts_ms = count(800, 800)  # on a busy machine, the first ones expire before the daemon's first reply
+    # On a busy machine, the first ones expire before the daemon's first reply. The agent's margin must exceed the 0.1 s
+    # that it then grants the cleanup of the previous attempt.
+    timeouts_ms = count(1_200, 1_200)
 
     def gives_the_reason() -> bool:
         timeout_ms = next(timeouts_ms)

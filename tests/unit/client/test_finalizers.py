@@ -96,10 +96,15 @@ def play(cluster, monkeypatch, target):
 
 @pytest.mark.parametrize("is_complete", [False, pytest.param(True, marks=only_long)])
 def test_finalizer_in_a_background_thread_costs_no_lock(cluster, monkeypatch, is_complete):
+    def is_reached(target):
+        return play(cluster, monkeypatch, target).result.done()
+
     lines = sorted(play(cluster, monkeypatch, None).lines)
     targets = lines if is_complete else lines[:: len(lines) // SAMPLE_LINES]
-    reached = {target[0] for target in targets if play(cluster, monkeypatch, target).result.done()}
-    assert reached >= {"shared_channel.py", "leases.py"}
+    reached = {target[0] for target in targets if is_reached(target)}
+    # Which lines a run passes depends on its timing, so the sample may have missed a file.
+    for name in {"shared_channel.py", "leases.py"} - reached:
+        assert any(is_reached(target) for target in lines if target[0] == name)
 
 
 @contextmanager

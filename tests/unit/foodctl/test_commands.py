@@ -242,7 +242,9 @@ def signals_that_end_the_command() -> list[tuple[int, int]]:
     def is_any_left():
         return any((signal.SIGKILL, pid) not in sent for pid in PARENTS)
 
-    supervising = supervisor._Supervisor(0, 0, 0, supervisor._Deadlines(0.0, 0.0), Mock(take=lambda *_: set()), None)
+    supervising = supervisor._Supervisor(
+        0, 0, 0, supervisor._Deadlines(0.0, 0.0), Mock(take=lambda *_: set()), None, ()
+    )
     with (
         patch.multiple(supervising, _command=COMMAND, _reap=is_any_left, _wait=bool),
         patch.object(processes, "_stat", stats.get),

@@ -10,7 +10,7 @@ from food.conditions.catalog import Code
 from food.core.environment import Promotability
 from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_INTERIM, SCORE_PRIMARY, TAKEOVER_QUIET_MS
 from food.core.failover.takeover import CALM_MS, FALSE_ALARMS_MAX, LENT_MS_MAX
-from food.core.raft.messages import Seal
+from food.core.raft.messages import PollReply, Seal, Sealed
 from food.core.roles.primary import HEARTBEAT_MS
 from food.core.two_nodes.witness import CALL_INTERVAL_MS
 from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, AgentRequests
@@ -103,6 +103,52 @@ def test_the_best_log_tries_first():
     sim.node("n1").crash()
     sim.run(DONE_MS)
     assert primaries(sim) == ["n3"] and sim.replica("n3").local.promise.number == 2
+
+
+def test_a_node_that_would_not_take_over_is_not_waited_for():
+    sim = three()
+    sim.node("n2").change_environment(promotability=Promotability.BANNED)
+    sim.node("n1").crash()
+    sim.run(TAKEOVER_MS // 2)
+    assert sim.replica("n3").takeover.is_near(sim.now + HEARTBEAT_MS)
+    sim.run(TAKEOVER_MS // 2 + HEARTBEAT_MS)
+    assert primaries(sim) == ["n3"]
+
+
+@pytest.mark.parametrize("has_voted", [False, True])
+def test_no_takeover_begins_while_pacemakers_candidate_is_at_work(has_voted):
+    sim = enable(bootstrapped(5))
+    sim.node("n1").crash()
+    sim.run(TAKEOVER_MS // 2)
+    sim.begin_promotion("n5")
+    for _ in range(TAKEOVER_MS // 50 - 2):
+        sim.flow_except("", "n5", Sealed if has_voted else PollReply)
+        sim.tick()
+        assert not any(node.running.takeover.is_interim for node in sim.nodes[1:])
+
+
+def test_a_takeover_ends_if_the_primary_is_heard_before_anything_is_promised():
+    sim = three()
+    n2 = sim.replica("n2")
+    while not n2.takeover.is_interim:
+        sim.flow("n2", "n3")
+        sim.tick("n2", "n3")
+    sim.drop()
+    sim.run(200, "n1", "n2")
+    assert sim.role("n2") == "backup" and n2.local.promise.number == 1
+
+
+def test_an_interim_primary_replaces_its_epoch_after_a_failed_candidacy_and_stays_unpromoted():
+    sim = after_a_takeover(three)
+    sim.node("n1").crash()
+    sim.start("n1")
+    sim.run(500)
+    n1 = sim.replica("n1")
+    n1.backup = None
+    n1.local.promise_epoch(n1.local.promise._replace(number=5, candidate=n1.local.store))
+    sim.run(500)
+    n2 = sim.replica("n2")
+    assert (n2.role, n2.pacemaker_role, n2.local.promise.number) == ("primary", "backup", 6)
 
 
 def test_a_backup_that_is_cut_off_from_the_primary_alone_does_not_take_over():

@@ -78,7 +78,7 @@ def test_a_backup_says_that_it_is_not_the_primary(node: Node, request_: list[Any
     primary = Member("n2", "b")
     node.replica.peers.known[primary.store] = cast(Any, None)  # a backup follows only nodes that have answered it
     epoch = Epoch(1, primary.store)
-    node.replica.step(primary, Heartbeat(epoch, Position(epoch, 0), 0, 1), 0)
+    node.replica.step(primary, Heartbeat(epoch, Position(epoch, 1), 0, 1), 0)
     assert node.ask([8, *request_]) == [8, "not_primary", {"text": ANY, "node": "n1", "primary": "n2:10001"}]
 
 

@@ -100,15 +100,15 @@ def test_a_taken_port_is_named_with_the_remedy(run_dir: Path, offset: int) -> No
     assert "`port`" in str(caught.value)
 
 
+ELSEWHERE = "192.0.2.7"  # reserved for documentation; some virtual machines use the first addresses of that range
+
+
 @pytest.mark.usefixtures("impatient")
 def test_an_address_that_is_not_ours_is_named_with_the_remedy(run_dir: Path) -> None:
     with pytest.raises(CannotListen) as caught:
-        Transport("192.0.2.1", PORT, run_dir, keys=KEYS)
-    assert f"192.0.2.1:{PORT}" in str(caught.value)
+        Transport(ELSEWHERE, PORT, run_dir, keys=KEYS)
+    assert f"{ELSEWHERE}:{PORT}" in str(caught.value)
     assert "`address`" in str(caught.value)
-
-
-ELSEWHERE = "192.0.2.7"  # reserved for documentation, so no machine has it
 
 
 def listening(port: int) -> set[str]:
