@@ -33,7 +33,7 @@ class Verdict(StrEnum):
 
 
 _TEXTS = {
-    Verdict.PASSED: "the node was off before the cluster continued without it",
+    Verdict.PASSED: "the node was off before Pacemaker continued without it",
     Verdict.LIED: "the fence device reported success while the node was still running",
     Verdict.NOT_FENCED: "the fence device did not turn the node off in time",
     Verdict.SHUTDOWN: "the node's processes received SIGTERM, as in an orderly shutdown. Fencing must cut the power",
