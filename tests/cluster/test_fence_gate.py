@@ -121,6 +121,8 @@ def test_fencing_works_without_the_gates_program(pair):
 
 def test_a_leftover_gate_holds_up_nothing_and_the_doctor_removes_it(pair):
     bound = bound_s(pair)
+    pair.sh("n1", f"pcs stonith update {GATE} bound_s=5")
+    pair.sh("n1", findings(pair)["short-fence-gate"]["command"] + " --yes")
     assert not {name for name in findings(pair) if "gate" in name}
     pair.sh("n1", "pcs resource update food takeover_ms=")
     pair.wait(lambda: not any(status.get("takeover_ms") for status in pair.statuses()), "the reload")

@@ -197,6 +197,14 @@ def test_the_doctor_finds_each_fault_and_its_command_repairs_it(gated, name, fau
     assert gated.resource(DEVICE).parameters["pcmk_delay_base"] == "n1:1s"
 
 
+def test_the_removal_of_a_started_gate_needs_no_consent_to_a_restart(simulated):
+    simulated.skip_simulations(of_plans=False)
+    simulated.load(new_cib())
+    simulated.setup("--yes", WITNESS, TAKEOVER)
+    simulated.sh("crm_simulate --xml-file $CIB_file --simulate --save-output $CIB_file")
+    assert GATE not in simulated.setup("--dry-run", "takeover_ms=").json()["stops"]
+
+
 @only_long
 @pytest.mark.parametrize("is_opt_in", [False, True])
 def test_pacemakers_scheduler_lets_the_gate_run_on_both_nodes(simulated, is_opt_in):

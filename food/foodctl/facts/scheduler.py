@@ -98,7 +98,7 @@ def stops_of_change(before: Facts, after: Facts) -> dict[str, list[str]] | None:
     """
     with suppress(*FAILED), tempfile.TemporaryDirectory(prefix="foodctl-change-") as directory:
         actions = {action for action in Scheduler(after, directory).settle() if action.operation in DISTURBING}
-        devices = {device.id for device in fence_devices.stonith_resources(after.cib)}
+        devices = {device.id for facts in (before, after) for device in fence_devices.stonith_resources(facts.cib)}
         if actions := {action for action in actions if action.resource not in devices}:
             actions -= {*Scheduler(before, directory).settle()}
         names = sorted({action.resource for action in actions})
