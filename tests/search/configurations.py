@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from food.core.environment import SizeBounds
+from food.core.environment import Promotability, SizeBounds
 from food.shared.wire.witness import NO_WITNESS
 
 TINY_BOUNDS = SizeBounds(message_bytes=1, kept_entries=4, in_sync_entries=2)
@@ -27,6 +27,10 @@ class Configuration(NamedTuple):
     def nodes(self) -> tuple[str, ...]:
         return tuple(f"n{number}" for number in range(1, self.node_count + 1))
 
+    @property
+    def has_takeover(self) -> bool:
+        return "takeover_ms" in dict(self.parameters)
+
 
 FENCED_LEASES = (("fenced_prefixes", (LOCK_PREFIX,)),)
 PAIR = Configuration("pair", share=3, node_count=2, member_count=2, parameters=FENCED_LEASES)
@@ -48,3 +52,11 @@ LEARNER = Configuration(
     rare_themes=("disks", "witnesses"),
 )
 CONFIGURATIONS = {configuration.name: configuration for configuration in (PAIR, WITNESS, LIES, THREE, LEARNER)}
+
+# The same clusters with takeover_ms. A search explores them only by name, so that they take no steps from the others.
+TAKEOVER = (("takeover_ms", 1_000), ("isolation_ms", 1_500), ("promotability", Promotability.ALLOWED))
+TAKEOVER_CONFIGURATIONS = {
+    name: base._replace(name=name, parameters=base.parameters + TAKEOVER)
+    for name, base in (("takeover-two", LIES), ("takeover-three", THREE))
+}
+ALL_CONFIGURATIONS = CONFIGURATIONS | TAKEOVER_CONFIGURATIONS

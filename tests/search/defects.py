@@ -15,6 +15,7 @@ from simulator.witness import Witnesses
 from food.core.raft.local_metadata import MembershipId
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
+from food.core.two_nodes.fenced_leases import FencedBoot
 from food.core.two_nodes.pair import Pair
 from food.core.two_nodes.witness import Witness
 from food.shared.wire.witness import WitnessReply
@@ -122,4 +123,37 @@ DEFECTS = {
 HARDER_DEFECTS = {
     "T16": lambda: replaced(Witness, "_next_record", primary_records_over_a_claim),
     "T18_PENDING": lambda: while_calling(Pair, "renounce_before_exit", nothing_is_pending),
+}
+
+
+# --- Defects that take effect only in a takeover ---
+
+
+def interim_commits_alone(original, self, now_ms):
+    original(self, now_ms)
+    if self.primary and self.takeover.is_interim:
+        self.primary.commit_and_reply(self.local.log.last.index)
+
+
+def interim_needs_no_votes(original, self, *args):
+    if self.takeover.is_interim and self.candidate and self.candidate.epoch:
+        self.candidate.won = True
+    original(self, *args)
+
+
+def silence_replaces_the_claim(original, self, now_ms):
+    return self._suspected_peer() or original(self, now_ms)
+
+
+def silence_counts_as_fencing(original, self, members):
+    original(self, members)
+    if dropped := self._dropped:
+        self.fenced_boot = FencedBoot(dropped.member.node, dropped.reply.boot)
+
+
+TAKEOVER_DEFECTS = {
+    "interim_commits_alone": lambda: replaced(Replica, "saved", interim_commits_alone),
+    "interim_needs_no_votes": lambda: replaced(Replica, "_end_election_if_decided", interim_needs_no_votes),
+    "silence_replaces_the_claim": lambda: replaced(Pair, "_dispensable_peer", silence_replaces_the_claim),
+    "silence_counts_as_fencing": lambda: replaced(Pair, "on_continue_alone", silence_counts_as_fencing),
 }

@@ -14,6 +14,7 @@ from search.world import World
 
 SILENCE_MS = 700
 ROUND_MS, ROUNDS_MAX = 300, 4
+TAKEOVER_ROUNDS = 6
 LEASE_ROUND_MS = TTL_MS // 2 - 100  # two of these rounds are within a TTL
 
 
@@ -49,6 +50,8 @@ def end_game(world: World, rng: Random) -> Iterator[Action]:
     victim, heir = rng.choice(pairs) if pairs else rng.sample(nodes, 2)
     if world.clients.holds_lock and victim.leads and rng.random() < 0.5:
         yield from _outlast_renewal(victim)
+    elif world.configuration.has_takeover and rng.random() < 0.25:
+        yield from _hold_lock(victim)
     yield from _fail_over(victim, heir, rng)
     if not pairs:
         yield from _fail_over(heir, victim, rng)
@@ -65,6 +68,14 @@ def _outlast_renewal(primary: Node) -> Iterator[Action]:
         yield from healthy_round(nodes, LEASE_ROUND_MS)
 
 
+def _hold_lock(holder: Node) -> Iterator[Action]:
+    """Let a client on this node take a lock, and renew it."""
+    nodes = list(holder.world.nodes.values())
+    for kind in ("lock", "renew"):
+        yield from [(kind, node.name, holder.name) for node in nodes if node.leads]
+        yield from exchange(nodes)
+
+
 def _fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
     """Let one node take a last write without the heir, and be cut off or crash. Then promote the heir, and use both."""
     world = victim.world
@@ -78,10 +89,15 @@ def _fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
     yield "check_peer", heir.name, victim.name
     if rng.random() < 0.5:
         yield "crash", victim.name
-    yield "report_false_fencing" if victim.is_up else "report_exit", victim.name
-    yield "tick", heir.name, SILENCE_MS
-    yield "check_peer", heir.name, victim.name
-    yield "promote", heir.name
+    if world.configuration.has_takeover and rng.random() < 0.5:  # Pacemaker does nothing
+        for _ in range(TAKEOVER_ROUNDS):
+            yield from healthy_round(survivors, ROUND_MS)
+        heir = next((node for node in survivors if node.leads), heir)
+    else:
+        yield "report_false_fencing" if victim.is_up else "report_exit", victim.name
+        yield "tick", heir.name, SILENCE_MS
+        yield "check_peer", heir.name, victim.name
+        yield "promote", heir.name
     revision = world.clients.revision
     for _ in range(ROUNDS_MAX):
         yield from healthy_round(survivors, ROUND_MS)

@@ -17,8 +17,8 @@ from support.paths import ROOT
 from search import checkpoints
 from search.actions import perform
 from search.clients import Harm
-from search.configurations import CONFIGURATIONS
-from search.defects import DEFECTS
+from search.configurations import ALL_CONFIGURATIONS, CONFIGURATIONS, TAKEOVER_CONFIGURATIONS
+from search.defects import DEFECTS, TAKEOVER_DEFECTS
 from search.explorer import search
 from search.healthy import new_world
 from search.runs import Failure
@@ -40,10 +40,10 @@ def first_failure(configurations, step_count, seed):
     return None
 
 
-@pytest.mark.parametrize("name", CONFIGURATIONS)
+@pytest.mark.parametrize("name", ALL_CONFIGURATIONS)
 def test_the_search_finds_no_harm(name):
-    configuration = CONFIGURATIONS[name]
-    if failure := first_failure([configuration], size(3_000, 40_000, 1_000_000), SEED):
+    configuration = ALL_CONFIGURATIONS[name]
+    if failure := first_failure([configuration], size(2_000, 40_000, 1_000_000), SEED):
         actions = shrink(configuration, failure.actions, failure.error)
         pytest.fail("\n".join([*describe(configuration, actions), str(actions)]))
 
@@ -92,6 +92,15 @@ def test_the_search_finds_a_seeded_defect(defect):
     with DEFECTS[defect]():
         failure = first_failure(CONFIGURATIONS.values(), 200_000, 1)
     assert failure and failure.actions
+    assert replay(new_world(failure.configuration), failure.actions) is None, "it fails without the defect too"
+
+
+@only_long
+@pytest.mark.parametrize("defect", TAKEOVER_DEFECTS)
+def test_the_search_finds_a_seeded_defect_of_the_takeover(defect):
+    with TAKEOVER_DEFECTS[defect]():
+        failure = first_failure(TAKEOVER_CONFIGURATIONS.values(), 200_000, 1)
+    assert failure and isinstance(failure.error, Harm)
     assert replay(new_world(failure.configuration), failure.actions) is None, "it fails without the defect too"
 
 

@@ -14,10 +14,12 @@ from food.core.raft.messages import Message
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS
 from search.actions import REMOTE, Action
 from search.configurations import WITNESSES
+from search.healthy import healthy_round
 from search.node import QUEUE_MAX, Node
 from search.world import World
 
 MESSAGE_TYPES = tuple(kind.__name__ for kind in get_args(Message))
+STEADY_SHARE, STEADY_ROUND_MS = 0.3, 400
 TICKS_MS = ((50, 100, 100, 300), (100, 300, 700, 1_100), (50, 100, 300, 700, 1_100, 3_100))
 
 
@@ -117,7 +119,10 @@ def walk(world: World, themes: tuple[str, ...], rng: Random) -> Iterator[Action]
         for _ in range(rng.choice((0, 1, 1, 2, 3))):
             yield _interruption(world, themes if rng.random() < theme_share else (), rng)
         theme_share = 0.25
-        yield from _phase(world, rng)
+        if world.configuration.has_takeover and rng.random() < STEADY_SHARE:
+            yield from _steady_phase(world, rng)
+        else:
+            yield from _phase(world, rng)
 
 
 def sample_interruptions(world: World, themes: tuple[str, ...], rng: Random, count: int) -> list[Action]:
@@ -134,6 +139,14 @@ def _interruption(world: World, themes: tuple[str, ...], rng: Random) -> Action:
         theme = THEMES[rng.choice(themes)]
         kinds = [kind for node in nodes for kind in theme(node) if kind]
     return rng.choice(rng.choice(kinds or [kind for node in nodes for kind in _basic(node)]))
+
+
+def _steady_phase(world: World, rng: Random) -> Iterator[Action]:
+    """Let all nodes but one work without Pacemaker, with clocks that keep pace, as an election timeout needs."""
+    nodes = list(world.nodes.values())
+    silent = rng.choice([node for node in nodes if node.leads] * 2 + nodes)
+    for _ in range(rng.randint(2, 5)):
+        yield from healthy_round([node for node in nodes if node is not silent], STEADY_ROUND_MS)
 
 
 def _phase(world: World, rng: Random) -> Iterator[Action]:
