@@ -214,8 +214,8 @@ def test_start_waits_until_the_daemon_is_ready(node: AgentNode) -> None:
     node.replies(monitor=role(1, "still reading"))
     node.count_waits()
 
-    # On a busy machine, the first ones expire before the daemon's first reply. The agent's margin must exceed the 0.1 s
-    # that it then grants the cleanup of the previous attempt.
+    # On a busy machine, the first ones expire before the daemon's first reply. The agent's margin, a quarter of
+    # the timeout, must cover the fixed waits with which it then cleans up the previous attempt.
     timeouts_ms = count(1_200, 1_200)
 
     def gives_the_reason() -> bool:

@@ -124,8 +124,8 @@ def test_what_the_daemons_user_cannot_have_is_refused_by_both(given, monkeypatch
 
 def test_an_address_of_another_machine_does_not_pass(given):
     validate(given(address="127.0.0.1"))
-    with pytest.raises(InvalidParameter, match=r"192\.0\.2\.1"):
-        validate(given(address="192.0.2.1"))
+    with pytest.raises(InvalidParameter, match=r"192\.0\.2\.7"):
+        validate(given(address="192.0.2.7"))
 
 
 def test_options_that_systemd_would_drop_are_refused_by_both(given):
