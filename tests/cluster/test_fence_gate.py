@@ -65,7 +65,9 @@ def fence_by_hand(cluster, node, target):
     cluster.lab.run(node, ["pcs", "stonith", "fence", target])
     took_s = time.monotonic() - began
     assert cluster.on() == [node]
-    return took_s, re.findall(rf"perform 'reboot' action targeting {target} using (\S+)", log.read_text()[start:])
+    # The controller may fence the node once more, if it notices the loss before it gets the report.
+    request = rf"perform 'reboot' action targeting {target} using (\S+) .*for client stonith_admin"
+    return took_s, re.findall(request, log.read_text()[start:])
 
 
 def findings(cluster):
