@@ -1,0 +1,85 @@
+"""Clusters for the tests of the takeover: three nodes, and a pair with a witness, with or without a quorum device."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+
+from cluster import recipes
+from cluster.operations import new_cluster
+from lab import layout, witness
+
+from food.foodctl.interface import REFUSED
+
+TAKEOVER = "takeover_ms=1000"
+SETUPS = ("three-nodes", "pair", "quorum-device")
+
+
+def set_up(cluster, *parameters):
+    """Run `foodctl setup` with these parameters, and wait until the cluster is healthy."""
+    done = cluster.foodctl("setup", "--yes", *parameters, code=0)
+    cluster.settle()
+    return done
+
+
+@contextlib.contextmanager
+def cluster_for(setup, directory, *parameters):
+    """Run one of SETUPS with Corosync's default timeouts, under which a short outage loses no token."""
+    nodes = 3 if setup == "three-nodes" else 2
+    with new_cluster(setup, nodes, directory, token_ms=recipes.DEFAULT_TOKEN_MS) as cluster:
+        # On a busy machine, Pacemaker would run one action at a time.
+        cluster.set_property("load-threshold", "10000%")
+        if nodes == 2:
+            witness.start(cluster.lab)
+            witness.add_cluster(cluster.lab, setup)
+            parameters = (f"witness={witness.FILE}", *parameters)
+        if setup == "quorum-device":
+            witness.add_quorum_device(cluster.lab)
+            cluster.lab.kill(*cluster.hosts)
+            boot_all(cluster)
+        set_up(cluster, *parameters)
+        yield cluster
+
+
+def add_heuristic(cluster):
+    """Change corosync.conf as `foodctl setup` advises when it refuses the takeover beside a quorum device."""
+    advice = cluster.foodctl("setup", "--yes", TAKEOVER, code=REFUSED).err
+    section = "\n".join(["device {", "heuristics {", *re.findall(r"`(\w+: [^`]+)`", advice), "}"])
+    for node in cluster.hosts:
+        text = cluster.sh(node, f"cat {layout.COROSYNC_CONF}").replace("device {", section)
+        cluster.lab.run(node, ["tee", layout.COROSYNC_CONF], input=text)
+    cluster.sh("n1", re.search(r"run `(.*?)`", advice)[1])
+
+
+def wait_takeover_ready(cluster):
+    def is_ready():
+        status = cluster.status(cluster.primary())
+        return status.get("takeover_ms") and status["role"] == "primary" and not status.get("takeover_blocker")
+
+    cluster.wait_failover_ready()
+    cluster.wait(is_ready, "a possible takeover")
+
+
+def wait_interim(cluster, *nodes):
+    """Wait until one of these nodes serves as the interim primary, and return it."""
+    found = []
+
+    def look():
+        statuses = {node: cluster.status(node) for node in nodes}
+        found[:] = [node for node, status in statuses.items() if status.get("interim") and status["role"] == "primary"]
+        return found
+
+    cluster.wait(look, "an interim primary")
+    return found[0]
+
+
+def boot_all(cluster):
+    """Boot the nodes that are off, each with its quorum device if it has one, and wait until they are online."""
+    lab = cluster.lab
+    off = [node for node in cluster.hosts if not lab.on(node)]
+    if off:
+        lab.start(*off)
+    for node in off:
+        if "device {" in cluster.sh(node, f"cat {layout.COROSYNC_CONF}"):
+            witness.start_quorum_device(lab, node)
+    lab.wait_online()

@@ -1,0 +1,181 @@
+"""The takeover on real Pacemaker, alone and together with an operator's commands."""
+
+import os
+import time
+
+import pytest
+from cluster import takeovers
+from cluster.operations import CLONE, assert_clean
+from cluster.pairs import FENCE_CALLS, times_logged, wait_served, wrap_fence_agent
+from cluster.takeovers import TAKEOVER, wait_interim, wait_takeover_ready
+from support.marks import only_long, only_release
+
+from food.conditions.catalog import Code
+
+pytestmark = pytest.mark.cluster
+
+BEGINS = "tries to become the interim primary"  # in food's log
+DROPS = "continuing ALONE"
+QUIET_S = int(os.environ.get("FOOD_QUIET_S") or 1_800)
+
+
+@pytest.fixture(scope="module", params=["three-nodes", "pair"])
+def running(request, tmp_path_factory):
+    with takeovers.cluster_for(request.param, tmp_path_factory.mktemp(request.param), TAKEOVER) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def ready(running):
+    """Provide a cluster that is ready for a takeover. The test must cause no failed action."""
+    running.repair()
+    wait_takeover_ready(running)
+    yield running
+    assert not running.failures()
+
+
+def lose_primary_with_fencing_held(cluster):
+    """Cut the primary's power, and return it and the interim primary. The fencing ends with `release_fencing`."""
+    old, rest = cluster.primary(), cluster.backups()
+    for node in rest:
+        if "fence_wrapper" not in cluster.sh(node, "ls /run"):
+            wrap_fence_agent(cluster, node)
+        cluster.sh(node, f"rm -f /run/fence-answer; touch /run/fence-hold; truncate --size=0 {FENCE_CALLS}")
+    cluster.lab.kill(old)
+    return old, wait_interim(cluster, *rest)
+
+
+def release_fencing(cluster):
+    for node in cluster.on():
+        cluster.sh(node, "rm -f /run/fence-hold /run/fence-answer")
+
+
+def test_writes_resume_before_the_fencing_ends_and_the_promote_only_confirms(settled):
+    with settled.with_parameters(takeover_ms=1_000), settled.load() as load:
+        wait_takeover_ready(settled)
+        old, interim = lose_primary_with_fencing_held(settled)
+        try:
+            wait_served(settled, load)
+            epoch = settled.epoch(interim)
+            assert Code.INTERIM_PRIMARY().text in settled.foodctl("check", node=interim, code=1).out
+            settled.wait(lambda: settled.score(interim) > 1_000, "the interim primary's score")
+            assert settled.instances()[interim] == "Unpromoted"
+        finally:
+            release_fencing(settled)
+        assert settled.wait_primary_not(old) == interim and settled.epoch(interim) == epoch
+        assert not settled.failures()
+        settled.repair()
+    assert_clean(load)
+
+
+@only_long
+def test_writes_resume_although_the_fencing_never_succeeds(ready):
+    with ready.load() as load:
+        old, interim = lose_primary_with_fencing_held(ready)
+        for node in ready.on():
+            ready.sh(node, "echo 1 >/run/fence-answer; rm /run/fence-hold")
+        ready.wait(lambda: old in ready.status(interim).get("unfenced", ()), "Pacemaker to give up", 300)
+        wait_served(ready, load)
+        ready.foodctl("check", node=interim, code=1)
+        release_fencing(ready)
+        ready.lab.start(old)
+        ready.settle()
+        wait_takeover_ready(ready)
+    assert_clean(load)
+
+
+@only_long
+def test_a_primary_that_was_briefly_away_keeps_its_role(ready):
+    old, mark = ready.primary(), ready.mark()
+    with ready.with_parameters(watchdog_ms=10_000, isolation_ms=10_000), ready.load() as load:
+        wait_takeover_ready(ready)
+        ready.wait(lambda: ready.status(old).get("role") == "primary", "the primary")
+        epoch = ready.epoch(old)
+        ready.sh(old, f"kill -STOP {ready.daemon(old)}; sleep 2; kill -CONT {ready.daemon(old)}")
+        ready.wait(lambda: ready.epoch(old) >= epoch + 2 and ready.status(old)["role"] == "primary", "its return")
+        wait_served(ready, load)
+        ready.settle()
+    assert ready.primary() == old and not ready.actions(mark, "demote", "promote", "stop")
+    assert_clean(load)
+
+
+@only_long
+def test_an_operator_moves_the_role_without_any_takeover(ready):
+    before = {node: times_logged(ready, node, BEGINS) for node in ready.hosts}
+    with ready.load() as load:
+        target = ready.backups()[0]
+        ready.operator("pcs", "resource", "move", CLONE, target, "--promoted")
+        ready.settle()
+        assert ready.primary() == target
+        ready.standby(target)
+        ready.wait_primary_not(target)
+        ready.standby(target, on=False)
+        ready.settle()
+        ready.foodctl("restart", "--yes", code=0, timeout_s=300)
+        wait_served(ready, load)
+    assert before == {node: times_logged(ready, node, BEGINS) for node in ready.hosts}
+    assert_clean(load)
+
+
+@only_long
+def test_maintenance_mode_prevents_a_takeover(ready):
+    old, rest = ready.primary(), ready.backups()
+    with ready.with_property("maintenance-mode", "true"):
+        ready.wait(lambda: ready.status(old).get("takeover_blocker"), "a blocked takeover")
+        ready.sh(old, f"kill -STOP {ready.daemon(old)}")
+        time.sleep(4)
+        roles = [ready.wait_status(node)["role"] for node in rest]
+        ready.sh(old, f"kill -CONT {ready.daemon(old)}")
+    assert set(roles) == {"backup"}
+
+
+@only_long
+@pytest.mark.parametrize("command", ["ban", "standby", "target-role", "maintenance"])
+def test_an_operator_acts_during_a_takeover_and_has_the_last_word(ready, command):
+    with ready.load() as load:
+        old, interim = lose_primary_with_fencing_held(ready)
+        ready.wait(lambda: any(ready.sh(node, f"cat {FENCE_CALLS}") for node in ready.on()), "the fencing to begin")
+        resource = ["crm_resource", "--resource", CLONE]
+        change, undo = {
+            "ban": ([*resource, "--ban", "--promoted", "--node", interim], [*resource, "--clear"]),
+            "standby": (["pcs", "node", "standby", interim], ["pcs", "node", "unstandby", interim]),
+            "target-role": (
+                [*resource, "--meta", "--set-parameter=target-role", "--parameter-value=Unpromoted"],
+                [*resource, "--meta", "--delete-parameter=target-role"],
+            ),
+            "maintenance": (
+                ["pcs", "property", "set", "maintenance-mode=true"],
+                ["pcs", "property", "unset", "maintenance-mode"],
+            ),
+        }[command]
+        ready.operator(*change, node=interim)
+        release_fencing(ready)
+        if command == "maintenance":  # it does not end a takeover
+            wait_served(ready, load)
+        else:
+            if command == "ban":  # a banned node that is alone first lets its peer rejoin
+                ready.boot(old)
+                ready.wait(lambda: "Promoted" in ready.instances().values(), "a promoted node")
+                assert ready.primary() != interim
+            ready.wait(lambda: ready.status(interim).get("role") != "primary", "the interim primary to give way")
+        ready.operator(*undo, node=interim)
+        ready.lab.wait_fenced(old) if not ready.lab.on(old) else None
+        ready.lab.start(*(node for node in ready.hosts if not ready.lab.on(node)))
+        ready.settle()
+        wait_served(ready, load)
+    assert_clean(load)
+
+
+@only_release
+@pytest.mark.timeout(QUIET_S + 600)
+def test_half_an_hour_under_load_causes_no_takeover(ready):
+    """FOOD_QUIET_S sets another duration."""
+
+    def counts():
+        return [times_logged(ready, node, text) for node in ready.hosts for text in (BEGINS, DROPS)]
+
+    before = counts()
+    with ready.load(rate=20) as load:
+        time.sleep(QUIET_S)
+    assert counts() == before
+    assert_clean(load)
