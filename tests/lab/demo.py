@@ -21,7 +21,7 @@ from typing import Any
 
 from support import load
 
-from lab import baselines, packages, plot
+from lab import baselines, initial_files, packages, plot, witness
 from lab.clone import CLIENT_PORT, CLONE, RESOURCE, SETTLE_S, Operator
 from lab.cluster import Lab
 from lab.errors import LabError
@@ -39,10 +39,11 @@ EVENT_DESCRIPTIONS = {
     "fence_race": "all its links cut",
     "fence_fails": "power loss while fencing is broken",
     "all_off": "every node loses power",
+    "takeover": "power loss with the takeover",
 }
-EVENTS = ("move", "kill", "stop", "links_cut", "power_off", "all_off")
+EVENTS = ("move", "kill", "stop", "links_cut", "power_off", "all_off", "takeover")
 # With two nodes, the survivor continues alone. If only food's links are cut neither can, so that event is omitted.
-TWO_NODE_EVENTS = ("move", "kill", "power_off", "backup_off", "fence_fails", "fence_race", "all_off")
+TWO_NODE_EVENTS = ("move", "kill", "power_off", "backup_off", "fence_fails", "fence_race", "all_off", "takeover")
 TWO_NODE_ONLY = {"fence_fails", "fence_race"}
 # The Pacemaker baseline that each event is compared with (tests/lab/baselines.py).
 BASELINE_OF = {
@@ -54,6 +55,7 @@ BASELINE_OF = {
     "backup_off": "power_off",
     "all_off": "all_off",
 }
+FENCING_DELAY_S = 10  # in the event `takeover`, to show that writes do not wait for the fencing
 FENCE_DEVICE = "/run/food-lab.sock"  # through which the lab's fence agent powers nodes off
 
 
@@ -276,6 +278,31 @@ class Demo(Operator):
         self.lab.start(*self.lab.nodes)
         self.log("all nodes are powered on again")
         self.lab.wait_online()
+
+    def _takeover(self, node: str) -> Callable[[], None]:
+        """Enable the takeover, and power off the primary's node. Two nodes get a witness. Both settings stay."""
+        parameters = ["takeover_ms=1000"]
+        if len(self.lab.nodes) == 2:  # their fencing is delayed anyway
+            witness.start(self.lab)
+            witness.add_cluster(self.lab, "demo")
+            parameters.append(f"witness={witness.FILE}")
+        self.operator("foodctl", "setup", "--yes", *parameters)
+        if len(self.lab.nodes) > 2:
+            self.operator("pcs", "stonith", "update", initial_files.FENCE_DEVICE, f"pcmk_delay_base={FENCING_DELAY_S}s")
+        self.settle()
+        power_on = self._power_off(node, "takeover")
+
+        def interim_primary() -> str:
+            output = self.lab.run(self.on()[0], ["foodctl", "--output=json", "status"], check=False).stdout
+            status = json.loads(output or "{}")
+            return status["primary"] if status.get("takeover", {}).get("interim") else ""
+
+        self.lab.wait(interim_primary, SETTLE_S, "an interim primary")
+        self.log(f"{interim_primary()} serves as the interim primary, while Pacemaker still has to fence {node}")
+        self.lab.wait_fenced(node)
+        event = self.events[-1]
+        event.notes.append(f"the fencing ended after {time.monotonic() - event.at:.0f} s")
+        return power_on
 
     # --- The report ---
 
