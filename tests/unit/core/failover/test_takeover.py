@@ -377,6 +377,16 @@ def test_a_failing_primary_does_not_claim_what_its_healthy_peer_will_need(fault)
     assert primaries(sim) == ["n2"]
 
 
+def test_a_peer_that_returns_with_a_new_disk_is_not_taken_for_silent():
+    sim = two()
+    sim.node("n2").wipe()
+    sim.start("n2")
+    for _ in range(DONE_MS // 50):
+        sim.run(50)
+        assert not sim.replica("n1").pair.is_peer_suspected
+    assert primaries(sim) == ["n1"]
+
+
 @pytest.mark.parametrize("fails_again", [False, True])
 def test_no_monitor_fails_while_the_promoted_node_outbids_a_takeover(fails_again):
     sim = three()
