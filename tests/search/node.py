@@ -84,7 +84,9 @@ class Node:
     def end_process(self) -> None:
         """Forget everything that is not on disk, and prepare the next process."""
         self.is_up = False
-        self.local = ReplicaState(self.disk.recover(), f"x{ACCEPTS_NEW_FIELDS}", self.environment())
+        # The daemon's nonce is random. Here it must differ between disks, because each counts its starts from 1.
+        nonce = f"disk{self.disk_count}{ACCEPTS_NEW_FIELDS}"
+        self.local = ReplicaState(self.disk.recover(), nonce, self.environment())
         self.core = Replica(self.local, self.now_ms)
         self.crash_point = ""  # "before save" or "after save": the process dies there
         self.wanted_check = ""  # the node about which the core has requested a peer check

@@ -80,6 +80,16 @@ def test_a_world_that_is_saved_and_restored_acts_like_the_original():
         assert [node.inbox for node in copy.nodes.values()] == [node.inbox for node in original.nodes.values()]
 
 
+def test_a_process_on_a_new_disk_ignores_a_reply_to_a_process_on_the_old_one():
+    actions = [
+        *[("promote", "n3"), ("delay_messages", "n1", "n3", 16), ("crash", "n1"), ("stop", "n3"), ("start", "n3")],
+        *[("start", "n1"), ("receive", "n1", "n3", 16, ()), ("promote", "n1"), ("receive", "n3", "n1", 16, ())],
+        *[("receive", "n1", "n3", 16, ()), ("receive_delayed", "n1", "n3"), ("lose_disk", "n3"), ("start", "n3")],
+        ("receive", "n3", "n1", 16, ()),
+    ]
+    assert replay(new_world(CONFIGURATIONS["three"]), actions) is None
+
+
 def test_a_configuration_sets_further_parameters_of_the_core():
     world = World(CONFIGURATIONS["three"]._replace(parameters=(("isolation_ms", 1_234),)))
     perform(world, ("start", "n2"))
