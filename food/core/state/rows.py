@@ -17,7 +17,6 @@ HASH_BYTES = 8
 _META = Struct(">QQQq")  # revision, created, version, lease
 _HASH, _HASH_AND_META = Struct(">Q"), Struct(">QQQQq")  # unpack_from is faster than slicing
 ROW_HEADER_BYTES = HASH_BYTES + _META.size
-_new_hasher = blake2b(digest_size=HASH_BYTES).copy  # faster than the constructor, which parses its arguments
 VIEW_STRIDE_KEYS = 1_000
 KEPT_BYTES = 200  # memory overhead per row that a view preserves, besides the row and its key
 # Faster than Row's properties, for the write path. HEADER_OF_ROW returns the hash and the fields of `_META`.
@@ -42,14 +41,13 @@ class Row(bytes):
 
     @classmethod
     def of(cls, key: bytes, value: bytes, revision: int, created: int = 0, version: int = 0, lease: int = 0) -> Row:
-        hasher = _new_hasher()
         if version:
             meta = _META.pack(revision, created, version, lease)
-            hasher.update(b"%d %b%b%b" % (len(key), meta, key, value))
+            digest = blake2b(b"%d %b%b%b" % (len(key), meta, key, value), digest_size=HASH_BYTES).digest()
         else:
             meta = _META.pack(revision, revision, 0, 0)
-            hasher.update(b"%d %d %b%b" % (len(key), revision, key, value))
-        return cls(hasher.digest() + meta + value)
+            digest = blake2b(b"%d %d %b%b" % (len(key), revision, key, value), digest_size=HASH_BYTES).digest()
+        return cls(digest + meta + value)
 
     @property
     def hash(self) -> int:
@@ -115,11 +113,10 @@ class RowDamaged(Exception):
 
 def is_intact(key: bytes, row: Row) -> bool:
     """Return whether a row still matches its hash, which covers the key, the value and all metadata."""
-    hasher = _new_hasher()
-    hasher.update(b"%d %b%b%b" % (len(key), row[HASH_BYTES:ROW_HEADER_BYTES], key, row[ROW_HEADER_BYTES:]))
-    if row.startswith(hasher.digest()):
-        return True
-    return not HEADER_OF_ROW(row)[3] and row == Row.of(key, row.value, row.revision)  # version 0 has an older format
+    if not HEADER_OF_ROW(row)[3]:  # version 0 has the older hash format
+        return row == Row.of(key, row.value, row.revision)
+    hashed = b"%d %b%b%b" % (len(key), row[HASH_BYTES:ROW_HEADER_BYTES], key, row[ROW_HEADER_BYTES:])
+    return row.startswith(blake2b(hashed, digest_size=HASH_BYTES).digest())
 
 
 def is_same_hash(actual: int, recorded: int) -> bool:
