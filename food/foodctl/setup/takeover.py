@@ -44,7 +44,7 @@ def _check_members(food: FoodResource) -> None:
         raise Unavailable(f"nothing was changed: {PARAMETER} needs food running on {silent}: see foodctl status")
     if older := ", ".join(food.without_takeover):
         raise Refused(
-            f"nothing was changed: {PARAMETER} needs a food newer than 0.6.0: upgrade and restart it on {older} first"
+            f"nothing was changed: {PARAMETER} needs food 0.7.0 or newer: upgrade and restart it on {older} first"
         )
 
 
