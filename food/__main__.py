@@ -12,7 +12,7 @@ def main() -> int:
 
         return dev(sys.argv[2:])
     if sys.argv[1:2] == ["fence-gate"]:
-        from food.fence_gate import main as fence_gate
+        from food.daemon.fence_gate_command import main as fence_gate
 
         return fence_gate(sys.argv[2:])
     if sys.argv[1:2] == ["install"]:
@@ -20,7 +20,7 @@ def main() -> int:
 
         return install(sys.argv[2:])
     if sys.argv[1:2] == ["salvage"]:
-        from food.salvage import main as salvage
+        from food.salvage.command import main as salvage
 
         return salvage(sys.argv[2:])
     if sys.argv[1:2] == ["witness"]:

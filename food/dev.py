@@ -1,6 +1,7 @@
 """`food dev [DIR]`: run a single node for development, without root, Pacemaker or Corosync.
 
-The daemon is the same as in a cluster (standalone.py). There is no replica, so data that this disk loses is lost.
+The daemon is the same as in a cluster (food/guardian/standalone.py). There is no replica, so data that this disk loses
+is lost.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
-from food import standalone
 from food.client.endpoints import dev_run_dir
+from food.guardian import standalone
 from food.guardian.parameters import BY_NAME, InvalidParameter
 from food.guardian.startup.validation import gateway_options
 from food.shared.security.encryption_keys import derive

@@ -1,6 +1,6 @@
 """Answer the fence gate, which asks whether this node may fence another one at once (protocol.md, O9).
 
-This module does no I/O. food/fence_gate.py is the other side.
+This module does no I/O. food/daemon/fence_gate_command.py is the other side.
 """
 
 from __future__ import annotations

@@ -15,16 +15,7 @@ from food import __version__
 from food.client.defaults import MARGIN_S, TIMEOUT_S
 from food.client.errors import CompareFailed, FoodError, ProtocolError, Taken, Unavailable
 from food.client.text import escape_line
-from food.foodctl import (
-    bench,
-    collect,
-    coordination,
-    key_commands,
-    member_commands,
-    pacemaker_commands,
-    status_commands,
-    users,
-)
+from food.foodctl import bench, coordination, key_commands, member_commands, pacemaker_commands, users
 from food.foodctl.arguments import Commands, positive_seconds, warn_about_wildcards
 from food.foodctl.backups import commands as backup_commands
 from food.foodctl.drill import arguments as drill_arguments
@@ -40,6 +31,8 @@ from food.foodctl.interface import (
     report_error,
 )
 from food.foodctl.members import WAIT_S
+from food.foodctl.status import collect
+from food.foodctl.status import commands as status_commands
 
 SYNOPSIS = "foodctl COMMAND [OPTIONS]"
 COMMANDS = """\

@@ -26,14 +26,14 @@ from food.client.transaction import Delete, Get, Operation, Put
 from food.conditions.refusals import Reason
 from food.foodctl.arguments import WAIT_S_MAX, Commands, duration, lease_id, whole_number
 from food.foodctl.backups.file import json_field
-from food.foodctl.inheritance import Inheritance
 from food.foodctl.interface import COMPARE, argument_bytes, make_client, print_result
+from food.foodctl.lock.inheritance import Inheritance
 from food.foodctl.messages import warn
 from food.foodctl.quoting import split_arguments
 from food.shared.plurals import pluralize
 
 if TYPE_CHECKING:
-    from food.foodctl.supervisor import SupervisedCommand
+    from food.foodctl.lock.supervisor import SupervisedCommand
 
 LOCK_POLL_S, LOCK_POLL_S_MIN = 0.2, 0.02  # how often the lock is checked while the command runs
 RETRY_S = 0.5  # delay before a waiter tries again after an error
@@ -314,7 +314,7 @@ def _run_under_lock(options: argparse.Namespace, is_election: bool) -> int:
     """
     _refuse_late_options(options)
     # Only these commands need ctypes. Import it before the wait, during which an upgrade may replace the files.
-    import_module("food.foodctl.supervisor")
+    import_module("food.foodctl.lock.supervisor")
 
     inheritance = Inheritance()
     argv = options.command[1:] if options.command[:1] == ["--"] else options.command
@@ -363,7 +363,7 @@ def _run_command(
 
     SIGINT and SIGTERM are appended to `stops`. Without `grace_s`, they also raise KeyboardInterrupt at the end.
     """
-    from food.foodctl.supervisor import STOPPING, SupervisedCommand, collecting_signals  # the caller has loaded it
+    from food.foodctl.lock.supervisor import STOPPING, SupervisedCommand, collecting_signals  # the caller has loaded it
 
     variables = {"FOOD_TOKEN": str(term.token)}
     with (

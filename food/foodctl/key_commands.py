@@ -17,6 +17,7 @@ from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from food.client.text import display_text, escape_line
 from food.foodctl.arguments import Commands, add_stale_option, integer, lease_id, whole_number
 from food.foodctl.backups.file import json_field
+from food.foodctl.health.status_text import table
 from food.foodctl.interface import (
     NOT_FOUND,
     STANDARD_STREAM,
@@ -27,7 +28,6 @@ from food.foodctl.interface import (
     standard_input,
 )
 from food.foodctl.messages import warn
-from food.foodctl.status_text import table
 from food.shared.files.text_file import format_size
 from food.shared.plurals import pluralize
 from food.shared.wire.unpack import NUMBER_MAX

@@ -10,6 +10,7 @@ from functools import partial
 
 from food.client.errors import FoodError
 from food.foodctl.arguments import Commands
+from food.foodctl.health.status_text import describe_members, sorted_members
 from food.foodctl.interface import UNAVAILABLE, as_json, make_client, print_result, report_error
 from food.foodctl.members import (
     WAIT_S,
@@ -21,7 +22,6 @@ from food.foodctl.members import (
     survive,
 )
 from food.foodctl.messages import warn
-from food.foodctl.status_text import describe_members, sorted_members
 
 
 def add_commands(commands: Commands) -> None:

@@ -7,4 +7,5 @@ cluster CLI tools     pacemaker, node_state, cli_runner, cleanup
 processes             daemon_process, daemon_link, gateway_process, crash_reporter, child_task, processes, pauses
 parameters, start-up  __main__, parameters, startup/
 run files             run_directory, locks, adoption
+without Pacemaker     standalone, which replaces the guardian for `food dev` and `food witness serve`
 """

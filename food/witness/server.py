@@ -8,9 +8,9 @@ import socket
 
 from food.guardian.parameters import BY_NAME, HISTORY_MIB_MIN
 from food.guardian.processes import notify_systemd_ready_once
+from food.guardian.standalone import PYTHON_PATH, StandaloneDaemon, lock_run_dir
 from food.shared.files.durable import sync_parent
 from food.shared.security.witness_file import join_address
-from food.standalone import PYTHON_PATH, StandaloneDaemon, lock_run_dir
 from food.witness.directory import NAME, Directory
 
 CLIENT_PORT_OFFSET = 2  # from the daemon's parameter `port`

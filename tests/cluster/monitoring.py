@@ -8,7 +8,7 @@ from typing import Any
 from cluster.operations import Cluster
 
 from food.conditions.catalog import Code
-from food.foodctl.health import LEVEL_NAMES
+from food.foodctl.health.evaluation import LEVEL_NAMES
 
 
 def wait_check(cluster: Cluster, node: str, level: int, *values: str, cause: Code | None = None) -> dict[str, Any]:

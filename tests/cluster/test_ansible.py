@@ -23,7 +23,7 @@ from support.older_versions import checkout
 
 from food import __version__
 from food.conditions.catalog import Code
-from food.foodctl.health import WARNING
+from food.foodctl.health.evaluation import WARNING
 
 pytestmark = [pytest.mark.cluster, only_long]
 

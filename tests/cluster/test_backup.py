@@ -20,7 +20,7 @@ from support.marks import only_long
 from support.paths import ROOT, SUPPORT
 
 from food.conditions.catalog import Code
-from food.foodctl.health import CRITICAL, OK, WARNING
+from food.foodctl.health.evaluation import CRITICAL, OK, WARNING
 
 pytestmark = [pytest.mark.cluster, only_long]
 

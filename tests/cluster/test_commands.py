@@ -18,7 +18,7 @@ from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, new_clust
 from cluster.pairs import other, times_logged, wait_served
 from support.marks import only_long
 
-from food.foodctl.health import OK
+from food.foodctl.health.evaluation import OK
 from food.guardian.controllers.failure_report import ROLE_MOVE_LIMIT_S
 
 pytestmark = [pytest.mark.cluster, only_long]

@@ -18,7 +18,7 @@ from cluster.pairs import times_logged, wait_served
 from cluster.stalls import SPARED, daemon_signaller
 from support.marks import only_long
 
-from food.foodctl.health import OK, WARNING
+from food.foodctl.health.evaluation import OK, WARNING
 from food.guardian.controllers.watchdog import EXTENDED_TIMEOUT_S
 
 pytestmark = [pytest.mark.cluster, only_long]

@@ -22,7 +22,7 @@ from support.certificates import issue
 from support.marks import only_long
 
 from food.conditions.catalog import Code
-from food.foodctl.health import CRITICAL, WARNING
+from food.foodctl.health.evaluation import CRITICAL, WARNING
 
 pytestmark = pytest.mark.cluster
 

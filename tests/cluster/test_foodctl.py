@@ -11,7 +11,7 @@ from lab import initial_files
 from support.marks import only_long
 
 from food.conditions.catalog import Code
-from food.foodctl.health import OK, WARNING
+from food.foodctl.health.evaluation import OK, WARNING
 
 pytestmark = [pytest.mark.cluster, only_long]
 

@@ -10,7 +10,7 @@ from cluster.pairs import victim_and_survivor, wait_served
 from support.marks import only_long
 
 from food.conditions.catalog import Code
-from food.foodctl.health import CRITICAL, OK, WARNING
+from food.foodctl.health.evaluation import CRITICAL, OK, WARNING
 
 pytestmark = [pytest.mark.cluster, only_long]
 

@@ -14,7 +14,7 @@ from lab import initial_files, layout
 from support.marks import only_long
 
 from food.conditions.catalog import Code
-from food.foodctl.health import CRITICAL, OK, WARNING
+from food.foodctl.health.evaluation import CRITICAL, OK, WARNING
 
 pytestmark = [pytest.mark.cluster, only_long]
 

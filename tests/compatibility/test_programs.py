@@ -807,7 +807,8 @@ def test_drill_result_of_0_6_0(ctl, monkeypatch, tmp_path):
 
 def test_check_of_0_6_0_says_when_only_the_witness_is_unusable(node, ctl, monkeypatch):
     """The upgrade playbook of 0.6.0 looks for this field. Only its name is checked here, with a given warning."""
-    from food.foodctl import health, status_commands
+    from food.foodctl.health import evaluation as health
+    from food.foodctl.status import commands as status_commands
 
     warning = health.Health(health.WARNING, "a sample", only_witness=True)
     monkeypatch.setattr(status_commands, "probe", lambda *_, **__: warning)

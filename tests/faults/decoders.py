@@ -72,7 +72,7 @@ from food.etcd_snapshot import pages as bolt_pages
 from food.etcd_snapshot import reader as snapshot_reader
 from food.foodctl import members as member
 from food.foodctl.command_line import parser as foodctl_parser
-from food.foodctl.status_text import describe
+from food.foodctl.health.status_text import describe
 from food.gateway.api import Method
 from food.gateway.memory.request_buffers import RequestBuffers
 from food.gateway.proto import messages

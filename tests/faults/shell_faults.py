@@ -68,7 +68,7 @@ FAULTS = (
     Fault(
         name="check_passes_without_a_read",
         promise="`foodctl check` is CRITICAL while food does not serve (status.md).",
-        path="food/foodctl/health.py",
+        path="food/foodctl/health/evaluation.py",
         right='level=CRITICAL, text=f"{health.text}; but {unserved}"',
         wrong='text=f"{health.text}; but {unserved}"',
     ),
@@ -82,7 +82,7 @@ FAULTS = (
     Fault(
         name="command_outlives_its_lock",
         promise="`foodctl lock` and `elect` run their command only while they hold the lock (locks.md).",
-        path="food/foodctl/supervisor.py",
+        path="food/foodctl/lock/supervisor.py",
         right="send_signal(signal.SIGKILL, family)",
         wrong="send_signal(signal.SIGTERM, family)",
     ),

@@ -18,7 +18,7 @@ FOUND_BY = {
     "every_local_user_is_admitted": "unit/gateway/listen/test_admission.py",
     "watch_skips_compacted_change": "unit/gateway/services/watch/test_scenarios.py",
     "joined_reads_are_stale": "unit/gateway/backend/test_batched_gets.py",
-    "check_passes_without_a_read": "unit/foodctl/test_health.py",
+    "check_passes_without_a_read": "unit/foodctl/health/test_evaluation.py",
     "restore_overwrites_a_key": "unit/foodctl/backups/test_restore.py",
     "command_outlives_its_lock": "unit/foodctl/test_commands.py",
 }

@@ -26,7 +26,7 @@ from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.finding import DANGER
 from food.foodctl.facts.drill_result import RESULT_ATTRIBUTE, Result, Verdict
 from food.foodctl.facts.gather import from_status
-from food.foodctl.health import OK, evaluate_status
+from food.foodctl.health.evaluation import OK, evaluate_status
 from food.foodctl.pacemaker.cib import Cib
 from food.guardian.drill_watch import drill_conditions
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, Record, pack_record

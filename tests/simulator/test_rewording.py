@@ -12,7 +12,7 @@ from support.long import SEED, size
 
 from food.client.status import parse
 from food.conditions.catalog import Code
-from food.foodctl.health import evaluate_status, summary
+from food.foodctl.health.evaluation import evaluate_status, summary
 from food.gateway.services import metrics
 from simulator.shell.simulation import ShellSimulation
 

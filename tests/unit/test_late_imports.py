@@ -16,8 +16,8 @@ AT_THE_START = {
     "foodctl/pacemaker_commands.py": {"_doctor", "_restart", "_setup", "_switchover"},
     "foodctl/coordination.py": {"_run_command"},
     "foodctl/drill/arguments.py": {"_drill"},
-    "foodctl/collect.py": {"collect"},
-    "foodctl/status_commands.py": {"_diagnosis"},
+    "foodctl/status/collect.py": {"collect"},
+    "foodctl/status/commands.py": {"_diagnosis"},
     "foodctl/member_commands.py": {"_warn_of_short_consensus"},
     "foodctl/backups/commands.py": {"do_backup", "do_check_backup", "do_restore"},
 }

@@ -42,7 +42,16 @@ MAY_IMPORT = {
     "client": {"client", "conditions", "shared"},
     "aio": {"aio", "client", "conditions", "shared"},
     "etcd_snapshot": {"etcd_snapshot"},
-    "witness": {"witness", "standalone", "client", "conditions", "shared", "guardian.parameters", "guardian.processes"},
+    "witness": {
+        "witness",
+        "client",
+        "conditions",
+        "shared",
+        "guardian.parameters",
+        "guardian.processes",
+        "guardian.standalone",
+    },
+    "salvage": {"salvage", "client", "core", "daemon", "shared", "foodctl.backups.save"},
     "foodctl": {"foodctl", "etcd_snapshot", "client", "conditions", "shared"},
     "install": {
         "install",

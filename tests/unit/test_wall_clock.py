@@ -32,7 +32,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("opening.py", "time.strftime"),  # in the name of a quarantined store, like the next one
         ("rewrite.py", "time.strftime"),
         ("record.py", "time.time"),  # how long a warning of damaged data lasts across a restart
-        ("status_commands.py", "time.strftime"),  # above `foodctl status --watch`
+        ("commands.py", "time.strftime"),  # above `foodctl status --watch`
         ("daemon.py", "time.time_ns"),  # for `foodctl history`, like the next two
         ("status_text.py", "time.localtime"),
         ("status_text.py", "time.strftime"),
@@ -60,7 +60,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("temporary_constraints.py", "time.gmtime"),
         ("temporary_constraints.py", "time.strftime"),
         ("gather.py", "time.time"),  # for `foodctl doctor`
-        ("health.py", "time.time"),  # to warn of certificate expiry, like the next two
+        ("evaluation.py", "time.time"),  # to warn of certificate expiry, like the next two
         ("listeners.py", "time.time"),
         ("tokens.py", "time.time"),  # token expiry, which every gateway must check; likewise the next two
         ("logins.py", "time.time"),

@@ -1,4 +1,4 @@
-"""Directs the scrubber process (food/scrubber.py) through the checks of the store's files, without blocking the loop.
+"""Directs the scrubber process (process.py) through the checks of the store's files, without blocking the loop.
 
 That process reads while the daemon writes. A healthy store must never be reported as damaged, so:
 

@@ -28,7 +28,8 @@ from food.foodctl.drill.worker import STATUS_S, LocalMachine, log_critical, run_
 from food.foodctl.facts import drill_times, fence_devices, fence_gate, gather
 from food.foodctl.facts.drill_result import POWER_BUTTON_REMEDY, Result, Verdict
 from food.foodctl.facts.model import Facts
-from food.foodctl.health import DRILL_BLOCKERS, probe
+from food.foodctl.health.evaluation import DRILL_BLOCKERS, probe
+from food.foodctl.health.status_text import describe_failover_blockers
 from food.foodctl.interface import (
     OUTCOME_UNKNOWN,
     SWITCHOVER_S,
@@ -44,7 +45,6 @@ from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.pacemaker.temporary_constraints import Purpose, delete_leftovers
 from food.foodctl.promoted_role import choose_target, move, read_clone
 from food.foodctl.restart.command import RollingRestart
-from food.foodctl.status_text import describe_failover_blockers
 from food.shared.cluster.drill_attributes import STARTED_ATTRIBUTE
 
 READY_S = 30.0  # for the cluster to settle, before and after the switchover

@@ -21,7 +21,7 @@ from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
 from food.foodctl.facts import causes, fence_devices, sbd_config, scheduler
 from food.foodctl.facts.model import Certificates, Facts, FoodResource, food_resources
 from food.foodctl.facts.sbd_config import read_sbd
-from food.foodctl.health import probe
+from food.foodctl.health.evaluation import probe
 from food.foodctl.interface import OperatorClient
 from food.foodctl.members import nodes_with_data
 from food.foodctl.pacemaker import instances

@@ -14,12 +14,12 @@ from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import from_status
 from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.health import DRILL_BLOCKERS, WITNESS_OUTAGES
+from food.foodctl.health.evaluation import DRILL_BLOCKERS, WITNESS_OUTAGES
+from food.foodctl.health.status_text import describe_failover_blockers
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Resource
 from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.promoted_role import describe_interim
-from food.foodctl.status_text import describe_failover_blockers
 
 # With one of these conditions food keeps running on a node, but would not return from a restart.
 FATAL_AT_START = (Code.AGENT_BROKEN, Code.DISK_DAMAGED, Code.SECRET_CHANGED, Code.START_WOULD_FAIL)

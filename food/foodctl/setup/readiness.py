@@ -16,13 +16,13 @@ from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
 from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.facts import causes, gather, locations, scheduler
 from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.health import OK, WITNESS_OUTAGES, Health, probe
+from food.foodctl.health.evaluation import OK, WITNESS_OUTAGES, Health, probe
+from food.foodctl.health.status_text import describe_failover_blockers
 from food.foodctl.interface import OperatorClient
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli
 from food.foodctl.promoted_role import describe_interim
 from food.foodctl.setup import takeover, witness
-from food.foodctl.status_text import describe_failover_blockers
 
 POLL_S = 0.5
 REPORT_EVERY_S = 10.0  # how often the wait prints its reason

@@ -18,7 +18,7 @@ from support.waiting import eventually
 from food import NoSpace, Put
 from food.core.memory_budget import MIB, MemoryBudget
 from food.core.state.growth import KEY_BYTES
-from food.foodctl.health import CRITICAL, WARNING, evaluate_status
+from food.foodctl.health.evaluation import CRITICAL, WARNING, evaluate_status
 
 PORT, WRITERS = 19_310, 3
 FILLING_S = 600

@@ -16,10 +16,11 @@ import signal
 import sys
 from contextlib import suppress
 
-from food.foodctl import coordination, processes, signal_witness, supervisor
+from food.foodctl import coordination
 from food.foodctl.command_line import main
+from food.foodctl.lock import processes, signal_detector, supervisor
 
-FILES = {module.__file__ for module in (coordination, processes, signal_witness, supervisor)}
+FILES = {module.__file__ for module in (coordination, processes, signal_detector, supervisor)}
 
 
 def fork_for_each_line():

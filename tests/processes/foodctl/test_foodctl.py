@@ -24,8 +24,9 @@ from support.paths import ROOT, SUPPORT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.endpoints import is_listening
-from food.foodctl import collect, endpoints, users
+from food.foodctl import endpoints, users
 from food.foodctl.command_line import parser
+from food.foodctl.status import collect
 from food.shared.security.encryption_keys import derive
 
 PORT = 19_960

@@ -235,7 +235,7 @@ def test_no_moment_lets_the_command_outlive_the_lock(
     assert {point.partition(":")[0] for point in points} == {
         "coordination.py",
         "processes.py",
-        "signal_witness.py",
+        "signal_detector.py",
         "supervisor.py",
     }
     cases = []

@@ -31,7 +31,7 @@ from support.process_tree import descendants
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually, exited
 
 from food import Client
-from food.foodctl.supervisor import GRACE_S
+from food.foodctl.lock.supervisor import GRACE_S
 
 PORT = 20_180
 PARALLEL_RUNS = 6
@@ -63,7 +63,8 @@ sys.exit({CODE})
 # Without --grace, the command would have 5 s, which a busy machine can use up.
 UNHURRIED = f"""
 import resource, sys
-from food.foodctl import __main__, supervisor
+from food.foodctl import __main__
+from food.foodctl.lock import supervisor
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 supervisor.GRACE_S = {HOUR_S}
 sys.exit(__main__.main())

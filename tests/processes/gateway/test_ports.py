@@ -23,7 +23,7 @@ from support.paths import ROOT
 from support.real_node import ADDRESS, RealNode
 from support.waiting import eventually, exited
 
-from food.foodctl.health import OK, evaluate_status
+from food.foodctl.health.evaluation import OK, evaluate_status
 from food.guardian import locks
 
 PORT, METRICS = 23_795, 23_796

@@ -18,7 +18,7 @@ from support.statuses import report
 
 from food.client.status import Status
 from food.core.raft.messages import Append, FetchReply
-from food.foodctl.health import CRITICAL, NO_PROMOTION_HINT, OK, evaluate_status
+from food.foodctl.health.evaluation import CRITICAL, NO_PROMOTION_HINT, OK, evaluate_status
 from simulator.scripted import ScriptedSimulation
 from simulator.shell import cli
 from simulator.shell.instance import NOTHING

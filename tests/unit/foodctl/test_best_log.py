@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from food.client.status import Status
-from food.foodctl.status_text import describe
+from food.foodctl.health.status_text import describe
 
 # The promised epoch, and the epoch and index of the last entry.
 BEST, LONGER, PROMISED, EMPTY = (2, 2, 3), (2, 1, 6), (5, 2, 2), (0, 0, 0)

@@ -22,8 +22,9 @@ from food.client import leases
 from food.client.client import Client
 from food.client.errors import LeaseLost, OutcomeUnknown, Taken, Unavailable
 from food.client.leases import Term
-from food.foodctl import coordination, processes, supervisor
+from food.foodctl import coordination
 from food.foodctl.command_line import parser
+from food.foodctl.lock import processes, supervisor
 
 NOBODY = "127.0.0.1:1"
 LONG_TTL = f"--ttl={10 * HOUR_S}"

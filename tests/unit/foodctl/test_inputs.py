@@ -22,13 +22,14 @@ from food.client.retry import VALUE_BYTES_MAX
 from food.client.status import parse
 from food.core.state.commands import TTL_MS_MAX
 from food.core.state.machine import Result
-from food.foodctl import collect, endpoints, users
+from food.foodctl import endpoints, users
 from food.foodctl.command_line import main
 from food.foodctl.coordination import TTL_S_MAX
 from food.foodctl.disk_space import explain_write_errors
 from food.foodctl.interface import write_private_file
 from food.foodctl.members import Done, MembershipView, next_step
 from food.foodctl.quoting import split_arguments
+from food.foodctl.status import collect
 from food.guardian.parameters import parse_arguments, resolve_parameters
 from food.guardian.startup.preflight import read_config_file
 from food.shared.security.encryption_keys import ClientKeys

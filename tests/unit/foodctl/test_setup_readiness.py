@@ -10,7 +10,7 @@ from food.client.status import Status
 from food.foodctl.baseline import Baseline
 from food.foodctl.facts import gather
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
-from food.foodctl.health import CRITICAL, OK, WARNING, Health
+from food.foodctl.health.evaluation import CRITICAL, OK, WARNING, Health
 from food.foodctl.pacemaker import cli
 from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.setup import readiness

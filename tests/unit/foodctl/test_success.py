@@ -16,7 +16,7 @@ from food.conditions.entry import Kind, Severity
 from food.foodctl.baseline import Baseline
 from food.foodctl.facts import gather
 from food.foodctl.facts.model import food_resources
-from food.foodctl.health import evaluate_status
+from food.foodctl.health.evaluation import evaluate_status
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED
 from food.foodctl.setup import readiness
 

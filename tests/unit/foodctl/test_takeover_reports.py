@@ -7,7 +7,7 @@ import pytest
 
 from food.client.status import Status
 from food.conditions.catalog import Code
-from food.foodctl.status_text import describe
+from food.foodctl.health.status_text import describe
 from food.gateway.services.health import http_response
 from food.gateway.services.metrics import gauges
 from food.shared.wire.schema import to_wire

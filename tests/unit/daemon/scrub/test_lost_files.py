@@ -30,13 +30,13 @@ from food.core.raft.replica_state import FLUSH_MS
 from food.daemon.food_state import NodeHealth
 from food.daemon.former_store import FormerStore
 from food.daemon.scrub import disk_scrubber, pace, scrubber
+from food.daemon.scrub.process import run_check
 from food.daemon.scrub.record import DISK
 from food.daemon.scrub.scrubber import MustRestart
 from food.daemon.storage import watermark
 from food.daemon.storage.database import PAGE_BYTES
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.opening import open_store
-from food.scrubber import run_check
 
 RUNNING = ("idle", "busy", "about to stop")
 DOWN = ("stopped", "crashed", "crashed after a checkpoint", "crashed before the first checkpoint")

@@ -11,11 +11,11 @@ from support.bit_flips import flip_in_file
 from support.marks import only_long
 from support.scrubbed_node import ScrubbedNode
 
+from food.daemon.scrub.process import run_check
 from food.daemon.storage import store
 from food.daemon.storage.checks import CHECKS
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.opening import open_store
-from food.scrubber import run_check
 
 VALUES = {b"key %d" % number: b"the value of %d." % number * 2_000 for number in range(8)}
 

@@ -20,11 +20,11 @@ from support.stores import entries_of, reopen
 from food import salvage
 from food.core.raft.replica_state import FLUSH_MS
 from food.daemon.scrub.disk_scrubber import BEFORE_RESTART, BEFORE_STOP
+from food.daemon.scrub.process import run_check
 from food.daemon.storage import checks, segments, store
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.mending import MendedStore
 from food.daemon.storage.rewrite import Rewrite
-from food.scrubber import run_check
 
 VALUES = {b"key %d" % number: b"the value of %d." % number * (1 + number % 5 * 70) for number in range(12)}
 INTERIOR_TABLE_PAGE = 5  # in SQLite's file format

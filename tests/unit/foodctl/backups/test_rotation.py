@@ -135,7 +135,7 @@ def test_other_large_files_respect_disk_reserve(series, foodctl, words):
     with (
         mock.patch("os.fstatvfs", return_value=disk),
         mock.patch.object(disk_space, "_local_data_directories", return_value=[]),
-        mock.patch("food.foodctl.collect.collect", return_value={}),
+        mock.patch("food.foodctl.status.collect.collect", return_value={}),
     ):
         said = foodctl(*words, series.directory / "file", code=6).err
     assert not series.files and str(series.directory / "file") in said and "512 MiB" in said

@@ -18,14 +18,14 @@ from support.misconfigurations import CASES, VERSION, recorded
 from food.client.errors import Unavailable
 from food.client.status import Status
 from food.conditions.catalog import Code
-from food.foodctl import status_commands
 from food.foodctl.doctor import diagnosis
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.facts import causes, gather, scheduler
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
-from food.foodctl.health import CRITICAL, Health
+from food.foodctl.health.evaluation import CRITICAL, Health
 from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.pacemaker.cli import CliFailed
+from food.foodctl.status import commands as status_commands
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
 ONLINE = {"in_ccm": "true", "crmd": "online", "expected": "member"}

@@ -7,7 +7,7 @@ from unit.foodctl.restart.model import ACTION_POINTS, Model
 from food.foodctl.baseline import Baseline
 from food.foodctl.facts.gather import from_status
 from food.foodctl.facts.model import food_resources
-from food.foodctl.health import OK, Health
+from food.foodctl.health.evaluation import OK, Health
 from food.foodctl.interface import REFUSED
 from food.foodctl.setup import readiness
 

@@ -13,17 +13,17 @@ import signal
 from collections.abc import Collection
 from contextlib import suppress
 
-from food.foodctl.processes import close_descriptors, rename_process, send_signal
+from food.foodctl.lock.processes import close_descriptors, rename_process, send_signal
 
-NAME = b"lock-witness"  # in ps
+NAME = b"lock-signals"  # in ps
 MESSAGE_BYTES = 128  # a question or an answer has a zero byte, and then one byte for each signal
 
 
-class SignalWitness:
-    """A handle on the witness process, which exits when the last copy of the handle is closed."""
+class SignalDetector:
+    """A handle on the detector process, which exits when the last copy of the handle is closed."""
 
     def __init__(self) -> None:
-        """Fork the witness. All signals must be blocked."""
+        """Fork the detector. All signals must be blocked."""
         their_questions, self._questions = os.pipe()
         self._answers, their_answers = os.pipe()
         self.pid = os.fork()
@@ -40,7 +40,7 @@ class SignalWitness:
     def take(self, numbers: Collection[int], timeout_s: float) -> set[int]:
         """Return those of the signals that the group has received since they were last asked for.
 
-        Once the witness has failed to answer in time, the result is always empty. A signal may then reach the command
+        Once the detector has failed to answer in time, the result is always empty. A signal may then reach the command
         twice, but none is lost.
         """
         if self._has_failed or timeout_s <= 0:

@@ -14,7 +14,7 @@ from food.client.text import printable
 from food.conditions.catalog import Code
 from food.conditions.entry import Severity
 from food.conditions.refusals import Reason
-from food.foodctl.status_text import (
+from food.foodctl.health.status_text import (
     describe_failover_blockers,
     describe_quota_warning,
     members_of,

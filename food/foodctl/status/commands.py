@@ -16,11 +16,11 @@ from food.client.endpoints import PACEMAKER_CIB
 from food.client.status import Status
 from food.foodctl.arguments import Commands, add_stale_option
 from food.foodctl.endpoints import is_deleted
-from food.foodctl.health import CRITICAL, LEVEL_NAMES, UNKNOWN, Health, evaluate_status, probe, summary
+from food.foodctl.health.evaluation import CRITICAL, LEVEL_NAMES, UNKNOWN, Health, evaluate_status, probe, summary
+from food.foodctl.health.status_text import describe, describe_history
 from food.foodctl.interface import NOT_FOUND, UNAVAILABLE, as_json, make_client, print_result, print_text
 from food.foodctl.members import DOCTOR_HINT
 from food.foodctl.messages import warn
-from food.foodctl.status_text import describe, describe_history
 
 if TYPE_CHECKING:
     from food.foodctl.doctor.diagnosis import Diagnosis

@@ -23,7 +23,7 @@ from food.shared.wire.codec import pack, unpack
 from food.shared.wire.guardian_packets import EXIT_RESTART, Hello, Settings, ToDaemon, ToGuardian
 
 PYTHON = (sys.executable, "-P")  # -P: a secrets.py in the current directory must not replace Python's own
-PYTHON_PATH = str(Path(__file__).resolve().parents[1])
+PYTHON_PATH = str(Path(__file__).resolve().parents[2])
 PACKET_BYTES_MAX = 64 * 1024
 PROMOTE_MS = 10_000
 

@@ -14,7 +14,7 @@ from support.paths import ROOT
 from food.client.errors import PermissionDenied, Unavailable
 from food.client.status import Status
 from food.conditions.catalog import Code
-from food.foodctl.health import (
+from food.foodctl.health.evaluation import (
     CRITICAL,
     NO_PROMOTION_HINT,
     OK,
@@ -25,7 +25,7 @@ from food.foodctl.health import (
     probe,
     summary,
 )
-from food.foodctl.status_text import describe
+from food.foodctl.health.status_text import describe
 
 A, B = "a:1", "b:1"
 

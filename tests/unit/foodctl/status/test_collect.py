@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from food.foodctl import collect
 from food.foodctl.doctor import command
+from food.foodctl.status import collect
 
 PACEMAKER_LOG = """\
 n1 pacemaker-controld [50] (tengine_stonith_notify) notice: Peer n2 was terminated (reboot) by n1: OK

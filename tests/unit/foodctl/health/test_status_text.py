@@ -8,8 +8,8 @@ import pytest
 
 from food import __version__
 from food.client.status import Status
+from food.foodctl.health.status_text import describe
 from food.foodctl.interface import as_json
-from food.foodctl.status_text import describe
 
 NODES, NOBODY = 3, "127.0.0.1:1"
 

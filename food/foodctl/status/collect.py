@@ -28,10 +28,10 @@ from food.client.text import escape_line
 from food.foodctl.arguments import Commands, add_private_file_argument
 from food.foodctl.disk_space import explain_write_errors, require_space
 from food.foodctl.endpoints import COROSYNC_CONF
+from food.foodctl.health.status_text import describe, describe_history
 from food.foodctl.interface import STANDARD_STREAM, as_json, make_client, write_private_file
 from food.foodctl.messages import warn
 from food.foodctl.parameters import on_command_line, read_clones
-from food.foodctl.status_text import describe, describe_history
 
 COMMAND_S = 20.0
 LINES_MAX = 3_000  # journal lines to include
