@@ -22,17 +22,21 @@ JSON_OUTPUT = """\
  "pause": {
    "estimates": [{"resource": "food", "node": "n2", "primary": true,
                   "terms": [{"name": "token", "seconds": 0.45}, …],
-                  "plus_fence_device": true, "unknown": "", "seconds": 2.5}, …],
+                  "plus_fence_device": true, "unknown": "", "seconds": 2.5, …}, …],
    "advice": [{"setting": "transition-delay", "saves_seconds": 1.0, "text": "…", "command": "crm_attribute …"}],
    "timeouts": [{"resource": "food", "failover_s": 11, "is_set": true, "timeout_s": 14.0, "ttl_s": 21.0,
-                 "patroni": {"ttl": 39, …}, "kubernetes": {"leader-elect-lease-duration": 36, …}}]}}
+                 "patroni": {"ttl": 39, …}, "kubernetes": {"leader-elect-lease-duration": 36, …}}]},
+ "suggestions": []}
 ```
 
 - `safe` is false if a finding is a danger.
 - Scripts should rely on a finding's `level` (`danger`, `warning` or `note`) and `name`, because `text` and `remedy` may
-  be reworded. `command` is empty if there is none.
+  be reworded. `command` is empty if there is none. `suggestions` have the same fields. As text, they appear only on a
+  terminal, or with `--pause`.
 - `pause` is present with or without the option `--pause`. In each estimate, `seconds` is the sum of the terms, or 0 if
   writes would not stop. If there is no estimate, `seconds` is null, and `unknown` gives the reason in words.
+  If a takeover would end the pause, `without_takeover` has the estimate for Pacemaker's failover. If none would
+  despite `takeover_ms`, `no_takeover` says why.
 - `timeouts` has the settings for applications, in seconds. If `is_set` is false, `failover_s` is unset or too short,
   and the entry is for the recommended value.
 
@@ -58,6 +62,8 @@ omits those that are zero.
 | `sbd_msgwait` | The `msgwait` timeout in the header of sbd's shared disk. |
 | `watchdog_timeout` | Pacemaker's `stonith-watchdog-timeout`, if the node has no fence device. |
 | `food` | 0.15 s from the fencing report to the first acknowledged write. |
+| `silence` | With a takeover: `takeover_ms`, or 1.5 times that for the primary of two members. |
+| `takeover` | 0.3 s from then to the first acknowledged write. |
 """
 
 

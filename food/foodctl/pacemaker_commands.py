@@ -8,9 +8,7 @@ from __future__ import annotations
 import argparse
 
 from food.foodctl.arguments import Commands, duration
-from food.foodctl.interface import RESTART_S, SETUP_S
-
-FENCE_S_MAX = 600
+from food.foodctl.interface import FENCE_S_MAX, RESTART_S, SETUP_S
 
 
 def add_setup(commands: Commands) -> None:
@@ -38,11 +36,12 @@ def add_setup(commands: Commands) -> None:
     )
     setup.add_argument(
         "--fence-s",
-        type=duration(FENCE_S_MAX),
+        type=duration(FENCE_S_MAX, zero=True),
         metavar="SECONDS",
         help="how long the fence device takes to turn a node off, which determines failover_s and the fencing delay "
-        "of two nodes (default: what the drills measured, or else 3; with sbd, its msgwait). Its report may take "
-        "2 s longer",
+        "of two nodes (default: 3; with sbd, its msgwait). Its report may take 2 s longer. The cluster remembers the "
+        "value until you give another one, or 0 to forget it. A drill's measurement replaces the default, but "
+        "replaces this value only if it is longer",
     )
     setup.add_argument(
         "--shorten-delay",
@@ -57,7 +56,7 @@ def add_commands(commands: Commands) -> None:
         _doctor,
         "Checks the cluster's configuration, and prints one line for each finding, with the command that fixes it. "
         "Exits with 1 during an outage, or if a finding endangers data or failover. Run it as root on a node; it "
-        "changes nothing.",
+        "changes nothing. On a terminal, it also suggests a witness or the takeover if the cluster lacks them.",
     )
     doctor.add_argument(
         "--pause",

@@ -1,7 +1,11 @@
 """What `foodctl setup` and the doctor make of the drills' results, on a CIB file."""
 
 import dataclasses
+import io
 import itertools
+import sys
+from argparse import Namespace
+from contextlib import nullcontext
 from xml.etree import ElementTree
 
 import pytest
@@ -15,6 +19,7 @@ from food.conditions.catalog import Code
 from food.foodctl.doctor.checks import drills, failover_s
 from food.foodctl.doctor.finding import DANGER
 from food.foodctl.drill import command, limits
+from food.foodctl.drill import report as drill_report
 from food.foodctl.facts import drill_times, fence_delays
 from food.foodctl.facts.drill_result import Result, Verdict
 from food.foodctl.facts.model import FoodResource
@@ -82,6 +87,35 @@ def test_setup_raises_its_settings_for_a_slow_device_and_lowers_them_only_on_req
     assert "fencing-test" not in dict(report.remaining_steps(facts_of(cluster)))
     cluster.setup("--yes", "--shorten-delay")
     assert settings(cluster) <= assumed and not findings(cluster)
+
+
+@pytest.mark.parametrize(
+    "answer, output, terminals, is_raised",
+    [
+        ("y", "text", ("stdin", "stdout", "stderr"), True),
+        pytest.param("n", "text", ("stdin", "stdout", "stderr"), False, marks=only_long),
+        pytest.param("y", "json", ("stdin", "stdout", "stderr"), False, marks=only_long),
+        pytest.param("y", "text", ("stdin", "stderr"), False, marks=only_long),
+        ("y", "text", ("stdout", "stderr"), False),
+    ],
+)
+def test_the_result_offers_the_plan_only_on_a_terminal(
+    cluster, monkeypatch, capsys, answer, output, terminals, is_raised
+):
+    def show_result():
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(f"{answer}\n".encode())))
+        for name in terminals:
+            monkeypatch.setattr(getattr(sys, name), "isatty", lambda: True)
+        options = Namespace(endpoints=None, key_file=None, clear=False, result=True, timeout=None, output=output)
+        return command.do_drill(options), "Plan for food" in capsys.readouterr().out
+
+    monkeypatch.setattr(command, "locked", lambda _: nullcontext(-1))
+    monkeypatch.setattr(drill_report, "read_journal", lambda: None)
+    drill(cluster, "n1", 20)
+    assert show_result() == (1, output == "text" and len(terminals) == 3)
+    assert findings(cluster).keys() == (set() if is_raised else {"short-failover-s", "short-fencing-delay"})
+    if is_raised:
+        assert show_result() == (0, False)
 
 
 @only_long

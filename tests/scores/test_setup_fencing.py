@@ -121,7 +121,37 @@ def test_the_settings_decide_every_race_in_time_and_the_doctor_accepts_them(clus
     kept = {"long-fencing-delay"} if (priority_s, ranges) == (old_priority_s, old_ranges) else set()
     assert [one.line() for one in doctor(cluster) if one.name not in kept] == []
     assert cluster.setup("--yes", *words).json()["changes"] == []
-    assert shorten or cluster.setup("--yes").json()["changes"] == [] or fence_s < 3
+    assert cluster.setup("--yes", *["--shorten-delay"] * shorten).json()["changes"] == []
+
+
+def test_fence_s_is_remembered_until_it_is_changed_or_forgotten(cluster):
+    def shortened(*words):
+        failover_s = cluster.setup("--yes", "--shorten-delay", *words).json()["failover_s"]
+        return delays(cluster)[0], failover_s
+
+    cluster.load(new_cib())
+    cluster.skip_simulations()
+    slow = shortened("--fence-s=19.5")
+    assert_every_race_is_decided(cluster, 19.5)
+    cluster.sh(f"crm_attribute --type nodes --node n1 --name {fence_delays.FENCE_S_ATTRIBUTE} --update nan")
+    assert shortened() == slow and cluster.cib.permanent["n1"] == cluster.cib.permanent["n2"]
+    cluster.sh("crm_resource --resource food --delete-parameter failover_s")
+    assert [one.command.rpartition("=")[2] for one in doctor(cluster)] == [str(slow[1])]
+    assert shortened("--fence-s=0")[0] == 5 and fence_delays.FENCE_S_ATTRIBUTE not in cluster.path.read_text()
+
+
+@only_long
+def test_a_remembered_fence_s_does_not_undercut_sbd(cluster):
+    cluster.load(new_cib())
+    cluster.skip_simulations()
+    cluster.setup("--yes", "--fence-s=20")
+    assert not cluster.setup("--dry-run").json()["changes"]
+    cluster.setup("--yes", "--shorten-delay", "--fence-s=1")
+    assert delays(cluster)[0] == 5
+    cluster.sh(f"""cibadmin --modify --xml-text '<primitive id="{DEVICE}" type="fence_sbd"/>'""")
+    cluster.msgwait_s[DEVICE] = 30
+    cluster.setup("--yes")
+    assert_every_race_is_decided(cluster, 30)
 
 
 @only_long

@@ -16,6 +16,7 @@ from support.marks import only_long
 from food import __version__
 from food.client.status import Status
 from food.foodctl.doctor.checks.run import run_checks
+from food.foodctl.doctor.checks.suggestions import suggestions
 from food.foodctl.doctor.estimate.pause import longest_pause_s
 from food.foodctl.doctor.finding import DANGER, NOTE
 from food.foodctl.facts import drill_times, fence_delays, fence_gate, gather, scheduler
@@ -127,6 +128,17 @@ def test_the_gate_precedes_all_devices_outlasts_every_delay_and_leaves_no_trace(
     cluster.setup(*words, "takeover_ms=")
     assert all(levels_of(cluster, node) == own.get(node, []) for node in cluster.nodes)
     assert GATE not in cluster.path.read_text()
+
+
+@pytest.mark.parametrize("nodes, name", [pytest.param(2, "no-witness", marks=only_long), (3, "no-takeover")])
+def test_the_suggested_command_leads_to_the_takeover(cluster, nodes, name):
+    cluster.load(new_cib(nodes))
+    cluster.setup("--yes")
+    (suggestion,) = suggestions(facts_of(cluster))
+    assert (suggestion.level, suggestion.name) == (NOTE, name)
+    cluster.setup("--yes", *shlex.split(suggestion.command)[2:])
+    assert fence_gate.takeover_ms(cluster.resource()) == 1000
+    assert [*suggestions(facts_of(cluster)), *doctor(cluster)] == []
 
 
 @pytest.fixture

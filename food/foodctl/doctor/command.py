@@ -9,6 +9,7 @@ import sys
 from food.client.errors import Unavailable
 from food.client.text import printable
 from food.foodctl.doctor.checks.run import run_checks
+from food.foodctl.doctor.checks.suggestions import suggestions
 from food.foodctl.doctor.estimate.failover_time import application_timeouts
 from food.foodctl.doctor.estimate.pause import estimate_pause
 from food.foodctl.doctor.finding import DANGER, Finding
@@ -30,12 +31,17 @@ def do_doctor(options: argparse.Namespace) -> int:
     if options.output == "json":
         pause = estimate_pause(facts).as_json()
         pause["timeouts"] = [timeouts.as_json() for timeouts in application_timeouts(facts)]
-        print_text(json.dumps({"safe": safe, "findings": [finding._asdict() for finding in findings], "pause": pause}))
+        document = {"safe": safe, "findings": [finding._asdict() for finding in findings], "pause": pause}
+        print_text(json.dumps(document | {"suggestions": [one._asdict() for one in suggestions(facts)]}))
     else:
+        is_terminal = sys.stdout and sys.stdout.isatty()  # a script or cron may take any output for a finding
         if findings:
             print_text(as_text(findings).removesuffix("\n"))
-        elif sys.stdout and sys.stdout.isatty():  # a script or cron may take any output for a finding
+        elif is_terminal:
             print_text("No problems found.")
+        if is_terminal or options.pause:
+            for suggestion in suggestions(facts):
+                print_text(printable(suggestion.line(), LINE_CHARS_MAX))
         if options.pause:
             lines = estimate_pause(facts).lines()
             lines += [line for timeouts in application_timeouts(facts) for line in timeouts.lines()]

@@ -23,7 +23,8 @@ def add_commands(commands: Commands) -> None:
         "--result",
         action="store_true",
         help="after the reboot: print the result. Exit with 0 if the drill passed and the settings cover its times, "
-        "and otherwise with 1",
+        "and otherwise with 1. On a terminal, it then offers the plan of `foodctl setup`, which does not change the "
+        "exit code",
     )
     mode.add_argument(
         "--clear",

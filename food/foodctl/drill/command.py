@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -22,7 +23,7 @@ from food.foodctl.drill.journal import locked, read_journal
 from food.foodctl.drill.limits import fencing_limits
 from food.foodctl.drill.procedure import Limits
 from food.foodctl.drill.processes import has_armed_watchdog
-from food.foodctl.drill.report import FAILED, do_clear, do_result, result_fields, set_attribute, store_result
+from food.foodctl.drill.report import FAILED, do_clear, print_drill_result, result_fields, set_attribute, store_result
 from food.foodctl.drill.verdict import Setting
 from food.foodctl.drill.worker import STATUS_S, LocalMachine, log_critical, run_detached
 from food.foodctl.facts import drill_times, fence_devices, fence_gate, gather
@@ -45,6 +46,7 @@ from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.pacemaker.temporary_constraints import Purpose, delete_leftovers
 from food.foodctl.promoted_role import choose_target, move, read_clone
 from food.foodctl.restart.command import RollingRestart
+from food.foodctl.setup.command import offer_plan
 from food.shared.cluster.drill_attributes import STARTED_ATTRIBUTE
 
 READY_S = 30.0  # for the cluster to settle, before and after the switchover
@@ -87,7 +89,14 @@ def do_drill(options: argparse.Namespace) -> int:
     with locked(LOCK_S) as lock:
         if options.clear:
             return do_clear(options)
-        return do_result(options, lock) if options.result else _drill(options, lock)
+        if not options.result:
+            return _drill(options, lock)
+        reported = print_drill_result(options, lock)
+    # The question may wait for hours, so it must not hold the lock. A script gets neither a plan nor a question.
+    if options.output == "text" and all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)):
+        for resource in reported.resources:
+            offer_plan(resource)
+    return reported.exit_code
 
 
 def _drill(options: argparse.Namespace, lock: int) -> int:
@@ -208,7 +217,7 @@ def _setting(cluster: Cluster, started: int) -> Setting:
         has_one_peer=len(facts.nodes) == 2,
         detection_s=drill_times.detection_s(facts),
         delay_s=drill_times.shortest_delay_s(facts, node),
-        kdump_s=estimate.terms.get("kdump", 0.0),
+        kdump_s=(estimate.without_takeover or estimate).terms.get("kdump", 0.0),
         fences_itself=drill_times.fences_itself(facts, node),
         has_watchdog=_has_watchdog(facts),
     )

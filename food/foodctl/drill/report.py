@@ -6,11 +6,11 @@ import argparse
 import math
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 from xml.etree import ElementTree
 
 from food.client.errors import FoodError, Unavailable
@@ -49,7 +49,14 @@ REMEDIES = {
 }
 
 
-def do_result(options: argparse.Namespace, lock: int) -> int:
+class Reported(NamedTuple):
+    """The outcome of `foodctl drill --result`."""
+
+    exit_code: int
+    resources: Sequence[str] = ()  # the food resources whose settings may depend on a drill that has passed
+
+
+def print_drill_result(options: argparse.Namespace, lock: int) -> Reported:
     journal = read_journal()
     try:
         if journal and not has_rebooted(lock, journal.setting) and is_frozen():
@@ -61,13 +68,14 @@ def do_result(options: argparse.Namespace, lock: int) -> int:
         lines = [f"{node}: the drill failed: {verdict.text}."] if verdict else []
         lines.append(f"The result cannot be completed: {error}. Once the cluster runs here, repeat this command.")
         print_result(options, lines, result_fields(node, None) | {"verdict": verdict, "error": str(error)})
-        return FAILED
+        return Reported(FAILED)
     node = facts.local
     result = stored_result(facts.cib, node)
     counts = drill_times.current_result(facts, node) is not None
     gaps = list(_uncovered(facts)) if result and counts else []
     lines = [*_describe(facts, node), *_times(result), *(f"Not covered: {gap}." for gap in gaps)]
-    is_good = result is not None and result.verdict is Verdict.PASSED and counts and not gaps
+    has_passed = result is not None and result.verdict is Verdict.PASSED and counts
+    is_good = has_passed and not gaps
     if result and journal and journal.setting.started > result.started and result.has_failed:
         lines.append("A later drill has shown nothing about the fence device, so this result stands.")
     if gaps:
@@ -78,7 +86,7 @@ def do_result(options: argparse.Namespace, lock: int) -> int:
     lines += [line for other in others for line in _describe(facts, other)]
     fields = _node_fields(facts, node) | {"covered": is_good, "others": [_node_fields(facts, one) for one in others]}
     print_result(options, lines, fields)
-    return 0 if is_good else FAILED
+    return Reported(0 if is_good else FAILED, [food.resource.id for food in facts.foods if has_passed])
 
 
 def do_clear(options: argparse.Namespace) -> int:

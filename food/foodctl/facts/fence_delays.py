@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from contextlib import suppress
 from itertools import permutations
 
 from food.foodctl.facts import fence_devices
 from food.foodctl.facts.model import Facts
+from food.foodctl.interface import FENCE_S_MAX
 from food.foodctl.pacemaker.cib import Cib, Resource, score, seconds
 from food.foodctl.pacemaker.commands import Commands
 from food.shared.cluster.cluster_options import PACEMAKER_3_0_2
@@ -16,6 +18,19 @@ PRIORITY_DELAY = "priority-fencing-delay"
 DELAYS = ("pcmk_delay_base", "pcmk_delay_max", "delay")  # the last one is the agents' own
 PRIORITY_DELAY_S, TIE_DELAY_S = 5, 1  # as in the recommended two-node setup
 POWER_OFF_S = 3  # a fence device is assumed to cut the power within this time
+FENCE_S_ATTRIBUTE = "food-fence-s"  # a permanent node attribute with the value of `foodctl setup --fence-s`
+
+
+def remembered_power_off_s(facts: Facts) -> float:
+    """Return the time that the operator has given with `foodctl setup --fence-s`, or 0 if there is none.
+
+    Every node has a copy, so that the value outlasts the removal of a node, and applies to all food resources.
+    """
+    values_s = [0.0]
+    for node in facts.nodes:
+        with suppress(ValueError):
+            values_s.append(float(facts.cib.permanent.get(node, {}).get(FENCE_S_ATTRIBUTE, "")))
+    return max(value_s for value_s in values_s if 0 <= value_s <= FENCE_S_MAX)
 
 
 def can_race(facts: Facts) -> bool:

@@ -179,12 +179,13 @@ def shortest_bound_s(facts: Facts, window: int) -> int:
 def _power_off_s(facts: Facts, ranges: list[tuple[float, float]]) -> float:
     """Return how long a device may take to turn a node off.
 
-    The operator's --fence-s is not stored, but it has gone into the head start that the usual delays give.
+    The head start of the usual delays counts too: it may be the only trace of a slow device, if it was set by hand.
     """
     by_priority_s = fence_delays.priority_delay_s(facts.cib) - fence_delays.greatest_lead_s(ranges)
     head_start_s = max(by_priority_s, fence_delays.certain_lead_s(ranges))
     measured_s = (off_s for off_s, _ in drill_times.device_times_s(facts).values())
-    return max(fence_delays.POWER_OFF_S, head_start_s - SKEW_S, *measured_s, *facts.sbd.msgwait_s.values())
+    given_s = fence_delays.remembered_power_off_s(facts)
+    return max(fence_delays.POWER_OFF_S, given_s, head_start_s - SKEW_S, *measured_s, *facts.sbd.msgwait_s.values())
 
 
 def _uneven_kdump_s(facts: Facts) -> float:

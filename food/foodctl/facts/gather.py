@@ -16,7 +16,7 @@ from food.client.compat import predates_codes
 from food.client.errors import FoodError, Unavailable
 from food.client.status import Status
 from food.client.users import ROOT, SHARED
-from food.conditions.catalog import Code
+from food.conditions.catalog import Code, Condition
 from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
 from food.foodctl.facts import causes, fence_devices, sbd_config, scheduler
 from food.foodctl.facts.model import Certificates, Facts, FoodResource, food_resources
@@ -237,12 +237,20 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
         cluster=(status.best_informed and status.best_informed.cluster) or "",
         witness=(status.best_informed and status.best_informed.witness) or "",
         failover_blockers=status.primary.failover_blockers if status.primary else {},
+        takeover_ms=(status.primary and status.primary.takeover_ms) or 0,
+        takeover_blocker=_takeover_blocker(status.primary),
         witness_offers={
             one.node: one.witness_offered
             for one in status.nodes.values()
             if one.node and one.witness_offered is not None
         },
     )
+
+
+def _takeover_blocker(primary: NodeStatus | None) -> Condition | None:
+    if primary is None or not primary.takeover_blocker:
+        return None
+    return Condition.parse(primary.takeover_blocker_code, primary.takeover_blocker)
 
 
 def _unheard_by(status: NodeStatus) -> set[str]:

@@ -54,6 +54,8 @@ class FoodResource(NamedTuple):
     failover_blockers: Mapping[str, Condition] = {}  # by node: why the primary says that its loss would stop writes
     witness_offers: Mapping[str, str] = {}  # by node: its status field `witness_offered`, which older versions lack
     without_takeover: Sequence[str] = ()  # the nodes whose food does not know the parameter takeover_ms
+    takeover_ms: int = 0  # the value of that parameter on the primary
+    takeover_blocker: Condition | None = None  # why the primary says that no takeover would work
 
 
 class Location(NamedTuple):

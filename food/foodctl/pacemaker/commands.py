@@ -85,6 +85,12 @@ class Commands(NamedTuple):
         """Return the command that sets a cluster option."""
         return self.cib.options.command(name, value, has_pcs=self.has_pcs)
 
+    def node_attribute(self, node: str, name: str, value: str) -> str:
+        """Return the command that sets a permanent node attribute."""
+        change = ("--update", value) if value else ("--delete",)
+        plain = shlex.join(["crm_attribute", "--type", "nodes", "--node", node, "--name", name, *change])
+        return self._pcs_or_plain(("node", "attribute", node, f"{name}={value}"), plain)
+
     def end_mode(self, node: str, mode: str) -> str:
         """Return the command that takes a node out of "standby" or "maintenance" mode.
 

@@ -12,11 +12,12 @@ from food.client.errors import FoodError, Refused, Unavailable
 from food.client.text import escape_line
 from food.foodctl.baseline import Baseline
 from food.foodctl.doctor.checks.run import run_checks
+from food.foodctl.doctor.checks.suggestions import suggestions
 from food.foodctl.doctor.command import ENDANGERED
 from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
 from food.foodctl.doctor.finding import DANGER
 from food.foodctl.facts import gather
-from food.foodctl.facts.model import food_resources
+from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.interface import (
     OUTCOME_UNKNOWN,
     REFUSED,
@@ -32,7 +33,7 @@ from food.foodctl.setup.draft import Draft, scratch_directory
 from food.foodctl.setup.plan import Plan
 from food.foodctl.setup.planner import Planner
 from food.foodctl.setup.readiness import Readiness
-from food.foodctl.setup.request import FenceTimes, Request, choose_name, parse_parameters, read_declarations
+from food.foodctl.setup.request import Request, choose_name, parse_parameters, read_declarations
 
 PLANS_MAX = 5  # a new one is made if the cluster changes first. food itself changes the CIB once per node
 
@@ -74,22 +75,47 @@ def do_setup(options: argparse.Namespace) -> int:
             return report_error(options, text, OUTCOME_UNKNOWN if changed else UNAVAILABLE, **fields)
 
 
+def offer_plan(resource: str) -> None:
+    """Run `foodctl setup` for this resource, with its question, if it would change anything.
+
+    A refusal or an error is only printed, because the caller's exit code is about the caller's own task.
+    """
+    options = argparse.Namespace(id=resource, endpoints=None, key_file=None, timeout=None, output="text", parameters=[])
+    vars(options).update(yes=False, dry_run=False, allow_restart=False, fence_s=None, shorten_delay=False)
+    try:
+        with scratch_directory() as directory:
+            plan, _ = _make_plan(gather.read_cluster_or_explain(), _parse_request(options), resource, directory)
+        if plan.changes:
+            _show(options, ["", "`foodctl setup` allows for a margin, and would make these changes now."])
+            do_setup(options)
+    except (FoodError, OSError, ValueError) as error:
+        warn(f"setup: {error}")
+
+
+def _parse_request(options: argparse.Namespace) -> Request:
+    """Return the request, whose resource `_make_plan` chooses. Raises ValueError and Refused."""
+    declared = read_declarations()
+    return Request("", parse_parameters(options.parameters, declared), declared, options.fence_s, options.shorten_delay)
+
+
+def _make_plan(facts: Facts, request: Request, given_id: str | None, directory: str) -> tuple[Plan, Draft]:
+    """Return the plan for this cluster, and the draft that holds its result."""
+    request = request._replace(name=choose_name(facts.cib, given_id))
+    refusals.check_quorum(facts)
+    draft = Draft(facts.cib, directory)
+    return Planner(facts, request, draft).make_plan(), draft
+
+
 def _plan_and_commit(options: argparse.Namespace, directory: str) -> tuple[Plan, Baseline]:
     """Show the plan and, unless this is a dry run, ask and apply it. Plan again if the cluster changes first.
 
     Return the plan, and what worked just before it was applied.
     """
-    declared = read_declarations()
-    parameters = parse_parameters(options.parameters, declared)
-    fence_times = FenceTimes.from_power_off(options.fence_s) if options.fence_s else None
+    request = _parse_request(options)
     confirmed: Plan | None = None
     for _ in range(PLANS_MAX):
         facts = gather.read_cluster_or_explain()
-        name = choose_name(facts.cib, options.id)
-        refusals.check_quorum(facts)
-        draft = Draft(facts.cib, directory)
-        request = Request(name, parameters, declared, fence_times, options.shorten_delay)
-        plan = Planner(facts, request, draft).make_plan()
+        plan, draft = _make_plan(facts, request, options.id, directory)
         if not confirmed or (plan.changes, plan.stops) != (confirmed.changes, confirmed.stops):
             if confirmed:
                 warn("the cluster has changed meanwhile, so the plan has changed, too")
@@ -98,6 +124,7 @@ def _plan_and_commit(options: argparse.Namespace, directory: str) -> tuple[Plan,
                 return plan, Baseline(facts.cib, None)
             _ask(options, plan)
             confirmed = plan
+        name = plan.facts.foods[0].resource.id
         existing = next((resource for resource in food_resources(facts.cib) if resource.id == name), None)
         food = gather.ask_daemons(existing, gather.DAEMONS_S) if existing else None
         baseline = Baseline(gather.read_cib(), food)
@@ -125,16 +152,19 @@ def _wait_and_report(
     health = Readiness(food, baseline, directory, plan.witness, plan.takeover_ms).wait(options.timeout or SETUP_S)
     facts = gather.gather_facts(food.resource.id)
     findings, steps = run_checks(facts, include_host=True), list(report.remaining_steps(facts))
-    is_safe = all(finding.level != DANGER for finding in findings)
+    suggested, is_safe = list(suggestions(facts)), all(finding.level != DANGER for finding in findings)
     primary = health.status.primary if health.status else None
     state = f"{health.text}. Failover: ready." if primary and primary.failover_ready else f"{health.text}."
-    left = [*(finding.line() for finding in findings), *(text for _, text in steps)]
+    left = [*(finding.line() for finding in [*findings, *suggested]), *(text for _, text in steps)]
     fields = fields | {
         "safe": is_safe,
         "findings": [finding._asdict() for finding in findings],
+        "suggestions": [finding._asdict() for finding in suggested],
         "steps": [{"name": name, "text": text} for name, text in steps],
     }
     lines = [state, "Left for you:", *(f"  - {line}" for line in left)] if left else [state]
+    if not is_safe:
+        lines.append(report.endangered(plan, findings))
     print_result(options, lines, fields)
     return 0 if is_safe else ENDANGERED
 

@@ -160,19 +160,20 @@ def _ranges(facts: Facts) -> list[tuple[float, float]]:
     return by_node
 
 
-def _first_devices(facts: Facts) -> list[Resource]:
+def first_devices(facts: Facts) -> list[Resource]:
+    """Return the devices that Pacemaker may try first against any node."""
     return [device for node in facts.nodes for level in _first_levels(facts, node) for device in level]
 
 
 def _has_only_sbd(facts: Facts) -> bool:
-    return all(one.agent in fence_agents.SBD and one.id in facts.sbd.msgwait_s for one in _first_devices(facts))
+    return all(one.agent in fence_agents.SBD and one.id in facts.sbd.msgwait_s for one in first_devices(facts))
 
 
 def _power_off_s(facts: Facts, request: Request) -> float:
     """Return how long the slowest fence device takes to turn a node off."""
     if request.fence_times:
         return request.fence_times.power_off_s
-    return max(facts.sbd.msgwait_s.get(device.id, POWER_OFF_S) for device in _first_devices(facts))
+    return max(facts.sbd.msgwait_s.get(device.id, POWER_OFF_S) for device in first_devices(facts))
 
 
 def _needed_s(facts: Facts, request: Request, lead_s: float) -> int:

@@ -6,33 +6,56 @@ import math
 from collections.abc import Iterator
 
 from food.foodctl.facts import drill_times
-from food.foodctl.facts.fence_delays import POWER_OFF_S
+from food.foodctl.facts.fence_delays import FENCE_S_ATTRIBUTE, POWER_OFF_S, remembered_power_off_s
 from food.foodctl.facts.model import Facts
-from food.foodctl.setup.request import FenceTimes
+from food.foodctl.pacemaker.commands import join_commands
+from food.foodctl.setup.fencing_delay import first_devices
+from food.foodctl.setup.plan import Change
+from food.foodctl.setup.request import FenceTimes, Request
 
 MARGIN_FACTOR = 1.25  # a drill is a single sample
 
 
-def fence_times(facts: Facts, given: FenceTimes | None) -> FenceTimes | None:
-    """Return the longest of the measured times, with a margin, and of the given ones. Without a drill, return `given`.
+def remember(facts: Facts, request: Request) -> Iterator[Change]:
+    """Yield the change after which every node, also a new one, stores the latest value of --fence-s."""
+    fence_s = remembered_power_off_s(facts) if request.fence_s is None else request.fence_s
+    value = f"{fence_s:g}" if fence_s else ""
+    commands = [
+        facts.commands.node_attribute(node, FENCE_S_ATTRIBUTE, value)
+        for node in facts.nodes
+        if node in facts.cib.permanent and facts.cib.permanent[node].get(FENCE_S_ATTRIBUTE, "") != value
+    ]
+    if commands:
+        text = f"Remember --fence-s {value}" if value else "Forget --fence-s"
+        yield Change(text, join_commands(*commands))
 
-    While some node has had no drill, the result is no shorter than what is assumed without one. sbd guarantees only its
-    msgwait, however fast it was in a drill.
+
+def fence_times(facts: Facts, request: Request) -> FenceTimes | None:
+    """Return the longest of the measured times, with a margin, and of --fence-s. Without either, return None.
+
+    `facts` must show the result of `remember`. Without --fence-s, and while some node has had no drill, the result is
+    no shorter than what is assumed without one. sbd guarantees only its msgwait, however fast it was in a drill.
     """
-    measured = drill_times.device_times_s(facts)
-    if not measured:
-        return given
+    measured, given_s = drill_times.device_times_s(facts), remembered_power_off_s(facts)
+    if not measured and not given_s:
+        return None
     times = [FenceTimes(*(math.ceil(MARGIN_FACTOR * seconds) for seconds in pair)) for pair in measured.values()]
-    if given:
-        times.append(given)
+    by_sbd = {device: FenceTimes(msgwait_s, msgwait_s) for device, msgwait_s in facts.sbd.msgwait_s.items()}
+    if given_s:
+        times.append(FenceTimes.from_power_off(given_s))
+        if request.fence_s is None:  # a remembered value may be for a faster device, which sbd has replaced
+            times += [by_sbd[device.id] for device in first_devices(facts) if device.id in by_sbd]
     else:
-        times += [FenceTimes(msgwait_s, msgwait_s) for msgwait_s in facts.sbd.msgwait_s.values()]
+        times += by_sbd.values()
         if measured.keys() != {*facts.nodes}:
             times.append(FenceTimes.from_power_off(POWER_OFF_S))
     return FenceTimes(max(one.power_off_s for one in times), max(one.report_s for one in times))
 
 
-def notes(facts: Facts, times: FenceTimes | None) -> Iterator[str]:
-    if times and (measured := drill_times.device_times_s(facts)):
+def notes(facts: Facts, request: Request) -> Iterator[str]:
+    """Yield where the fence device's times come from, unless only this command gives them."""
+    if request.fence_s is None and (given_s := remembered_power_off_s(facts)):
+        yield f"The earlier --fence-s {given_s:g} still applies. To change it, give another value, or 0 to forget it."
+    if (times := request.fence_times) and (measured := drill_times.device_times_s(facts)):
         took = ", ".join(f"{node} in {off_s:.1f} s" for node, (off_s, _) in measured.items())
         yield f"In a drill, the fence device turned off {took}. The settings allow for {times.power_off_s:g} s."

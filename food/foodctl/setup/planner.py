@@ -48,11 +48,12 @@ class Planner:
         if self._witness:
             witness.check_location(self._request.parameters[witness.PARAMETER], self._facts)
         takeover.check(self._facts, self._request, self._running)
-        self._request = self._request._replace(fence_times=measured.fence_times(self._facts, self._request.fence_times))
+        self._apply(measured.remember)
+        self._request = self._request._replace(fence_times=measured.fence_times(self._facts, self._request))
         self._apply_settings()
         self._apply(plan.failover_s)
         facts, request = self._facts, self._request
-        notes = [*measured.notes(facts, request.fence_times), *fencing_delay.notes(facts, request)]
+        notes = [*measured.notes(facts, request), *fencing_delay.notes(facts, request)]
         notes += [*plan.failover_notes(facts, request), *plan.fenced_leases_notes(facts, request)]
         notes += [*witness.notes(facts, request), *takeover.notes(facts, request), *gate.notes(facts, request)]
         stops = scheduler.stops_of_change(before, facts) if self._changes else {}
@@ -60,7 +61,7 @@ class Planner:
         if fence_gate.PARAMETER in request.parameters:
             result = result._replace(takeover_ms=fence_gate.takeover_ms(facts.foods[0].resource))
         refusals.check_plan(result, creates=creates)
-        for step in (plan.clone, *SETTINGS, gate.changes, plan.failover_s):
+        for step in (plan.clone, measured.remember, *SETTINGS, gate.changes, plan.failover_s):
             for change in step(facts, request):
                 raise Refused(
                     f"nothing was changed: `{change.command}` would have no effect, because another setting overrides "

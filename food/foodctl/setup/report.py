@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
+from food.foodctl.doctor.finding import DANGER, Finding
 from food.foodctl.facts import drill_times
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import Facts
@@ -50,6 +51,13 @@ def restart_advice(plan: Plan) -> Iterator[str]:
         )
 
 
+def endangered(plan: Plan, findings: Sequence[Finding]) -> str:
+    """Return why the command exits with 1, although it has done its work."""
+    names = ", ".join(dict.fromkeys(finding.name for finding in findings if finding.level == DANGER))
+    done = "The plan is applied" if plan.changes else "No change was needed"
+    return f"{done}. The exit code is 1 only because of the DANGER above ({names})."
+
+
 def remaining_steps(facts: Facts) -> Iterator[tuple[str, str]]:
     """Yield the name and the text of each step that this command can neither take nor verify."""
     resource = facts.foods[0].resource
@@ -75,6 +83,6 @@ def _fencing_test(facts: Facts) -> str:
     if not nodes or len(facts.foods[0].members) < 2:
         return ""
     return (
-        f"Test and measure the fencing of {', '.join(nodes)}, one node at a time, and then run this command again. "
+        f"Test and measure the fencing of {', '.join(nodes)}, one node at a time. "
         "This turns off the node on which you run it: foodctl drill"
     )

@@ -11,9 +11,8 @@ from xml.etree import ElementTree
 
 from food.client.endpoints import DEFAULT_RESOURCE
 from food.client.errors import Refused, Unavailable
-from food.foodctl.doctor.estimate.failover_time import FENCE_DEVICE_S
+from food.foodctl.doctor.estimate.failover_time import REPORT_S
 from food.foodctl.endpoints import PORT_DEFAULT
-from food.foodctl.facts.fence_delays import POWER_OFF_S
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import food_resources
 from food.foodctl.pacemaker import agent, cli
@@ -39,15 +38,16 @@ class FenceTimes(NamedTuple):
     @classmethod
     def from_power_off(cls, power_off_s: float) -> FenceTimes:
         """Return the times of a device that needs as long as the assumed one to verify that the node is off."""
-        return cls(power_off_s, power_off_s + FENCE_DEVICE_S - POWER_OFF_S)
+        return cls(power_off_s, power_off_s + REPORT_S)
 
 
 class Request(NamedTuple):
     name: str  # the ID of the resource, which may not exist yet
     parameters: Mapping[str, str]  # an empty value unsets the parameter
     declared: Mapping[str, Declaration]
-    fence_times: FenceTimes | None = None  # None if they are unknown
+    fence_s: float | None = None  # the value of --fence-s, of which 0 forgets an earlier one
     shorten_delay: bool = False
+    fence_times: FenceTimes | None = None  # those to plan with, which measured.py chooses; None if they are unknown
 
 
 def read_declarations() -> dict[str, Declaration]:

@@ -29,7 +29,7 @@ def check(facts: Facts, request: Request, running: FoodResource | None) -> None:
         if given:
             raise Refused(
                 f"nothing was changed: {PARAMETER} needs a witness on two members, because otherwise only fencing "
-                "keeps the writes safe. Add witness=FILE (handbook/guides/third-machine.md)"
+                "keeps the writes safe. Add witness=FILE (handbook/guides/setup.md#start-the-witness)"
             )
         if "witness" in request.parameters:
             raise Refused(f"nothing was changed: {PARAMETER} needs the witness. To remove both, add {PARAMETER}=")

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from food.client.defaults import TIMEOUT_S
 from food.foodctl.doctor.estimate.failover_time import (
-    FENCE_DEVICE_S,
+    assumed_device_s,
     failover_s_in_effect,
     is_in_args,
     is_unset_or_short,
@@ -42,7 +42,7 @@ def _unset_or_short(facts: Facts, food: FoodResource) -> Finding:
     else:
         remedy = f"Set it to {recommended_s}"
         if not drill_times.longest_pause_s(facts):
-            remedy += f", or higher if your fence device takes more than {FENCE_DEVICE_S} s"
+            remedy += f", or higher if your fence device takes more than {assumed_device_s(facts):g} s"
         command = "" if is_in_args(food) else facts.commands.parameters(food.resource, failover_s=str(recommended_s))
     harm = "can fail or lose their locks in a failover"
     if not failover_s:

@@ -26,19 +26,21 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     if not silence_ms:
         can_fence = all(fence_devices.usable(facts, node) for node in facts.nodes) or facts.has_quorum_device
         if food.witness and can_fence and not obstacle and not food.without_takeover:
-            command = _setup(resource, f"{PARAMETER}={USUAL_TAKEOVER_MS}")
+            command = setup_command(resource, f"{PARAMETER}={USUAL_TAKEOVER_MS}")
             yield Finding(WARNING, "no-fence-gate", text, "Turn on the takeover, which adds the fence gate", command)
     elif obstacle:
         text = f"{PARAMETER} of {resource.id} is unsafe, because {obstacle}"
-        yield Finding(DANGER, "unsafe-takeover", text, "Or turn the takeover off", _setup(resource, f"{PARAMETER}="))
+        yield Finding(
+            DANGER, "unsafe-takeover", text, "Or turn the takeover off", setup_command(resource, f"{PARAMETER}=")
+        )
     elif facts.has_quorum_device:
         if not fence_gate.has_heuristic(facts, resource, silence_ms):
             yield Finding(WARNING, "no-fence-gate", text, fence_gate.heuristic_remedy(facts, resource, silence_ms))
     elif not fence_gate.gates(facts):
-        yield Finding(WARNING, "no-fence-gate", text, "Add the fence gate", _setup(resource))
+        yield Finding(WARNING, "no-fence-gate", text, "Add the fence gate", setup_command(resource))
 
 
-def _setup(resource: Resource, *parameters: str) -> str:
+def setup_command(resource: Resource, *parameters: str) -> str:
     option = () if resource.id == DEFAULT_RESOURCE else ("--id", resource.id)
     return shlex.join(["foodctl", *option, "setup", *parameters])
 
@@ -48,8 +50,8 @@ def _without_effect(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     if locations.size(facts, food) < 2:
         yield Finding(NOTE, "takeover-no-effect", f"{text} it has only one member", "Add a member")
     elif locations.is_pair(facts, food) and not fence_gate.has_witness(food.resource):
-        remedy = "Add one (handbook/guides/third-machine.md), or unset the parameter"
-        command = _setup(food.resource, f"{PARAMETER}=")
+        remedy = "Add one (handbook/guides/setup.md#start-the-witness), or unset the parameter"
+        command = setup_command(food.resource, f"{PARAMETER}=")
         yield Finding(WARNING, "takeover-no-effect", f"{text} its two members have no witness", remedy, command)
     elif food.without_takeover:
         text = f"{text} the older food on {', '.join(food.without_takeover)} does not support it"
@@ -96,7 +98,7 @@ def _devices_in_no_level(facts: Facts, node: str) -> Iterator[Finding]:
 
 def _broken(facts: Facts, resource: Resource, gate: Gate) -> Iterator[Finding]:
     """Yield a finding if the gate does not run before each fencing, or not as it should."""
-    device, remedy, command = gate.device, "Repair it", _setup(resource)
+    device, remedy, command = gate.device, "Repair it", setup_command(resource)
     wanted = fence_gate.fixed_parameters(facts, resource)
     if not fence_devices.is_enabled(device):
         fault = "is disabled"
@@ -134,4 +136,4 @@ def _too_short(facts: Facts, resource: Resource, gate: Gate) -> Iterator[Finding
         text = f"window_s of {name} is {gate.window_s}, but {PARAMETER} needs {window_s} s, {HARM}"
     else:
         return
-    yield Finding(DANGER, "short-fence-gate", text, "Raise it", _setup(resource))
+    yield Finding(DANGER, "short-fence-gate", text, "Raise it", setup_command(resource))

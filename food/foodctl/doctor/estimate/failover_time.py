@@ -9,9 +9,11 @@ from typing import Any, NamedTuple
 
 from food.client.defaults import FAILOVER_S_MAX, default_timeout_s, default_ttl_s
 from food.foodctl.doctor.estimate.pause import NoEstimate, longest_pause_s
+from food.foodctl.facts.fence_delays import POWER_OFF_S, remembered_power_off_s
 from food.foodctl.facts.model import Facts, FoodResource
 
 FENCE_DEVICE_S = 5  # what a fence device is assumed to take until it reports success
+REPORT_S = FENCE_DEVICE_S - POWER_OFF_S  # of that, to verify that the node is off
 MARGIN_S = 3  # for a busy machine: the model's processing times are those of idle ones
 PATRONI_MARGIN_S = 6  # Patroni gives up as much as 3 s before its retry_timeout
 PATRONI_LOOP_WAIT_S = 5  # short, because it adds to ttl
@@ -20,12 +22,19 @@ KUBERNETES_MARGIN_S = 15  # an API server may need 10 s to drop its connection t
 KUBERNETES_LEASE_MARGIN_S = 10  # for a leader that has given up to exit before another one starts
 
 
-def recommended_failover_s(facts: Facts, food: FoodResource, fence_device_s: float = FENCE_DEVICE_S) -> int:
+def assumed_device_s(facts: Facts) -> float:
+    """Return how long a fence device is assumed to take until it reports success, going by an earlier --fence-s."""
+    return (remembered_power_off_s(facts) or POWER_OFF_S) + REPORT_S
+
+
+def recommended_failover_s(facts: Facts, food: FoodResource, fence_device_s: float | None = None) -> int:
     """Return the value for failover_s: the longest pause that the loss of a member can cause, plus a margin.
 
     `fence_device_s` is the time that a fence device takes. It does not apply to sbd, whose time is its msgwait or
     watchdog timeout. The result does not depend on which node is the primary. Raises NoEstimate.
     """
+    if fence_device_s is None:
+        fence_device_s = assumed_device_s(facts)
     return min(math.ceil(longest_pause_s(facts, food, fence_device_s) + MARGIN_S), FAILOVER_S_MAX)
 
 

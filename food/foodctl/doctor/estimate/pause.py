@@ -9,7 +9,15 @@ from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from typing import Any, NamedTuple
 
-from food.foodctl.doctor.estimate.pause_model import TRANSITION_DELAY, UPDATES_PENDING_S, Fencing, Settings, pause_terms
+from food.conditions.catalog import Code
+from food.foodctl.doctor.estimate.pause_model import (
+    TRANSITION_DELAY,
+    UPDATES_PENDING_S,
+    Fencing,
+    Settings,
+    pause_terms,
+    takeover_terms,
+)
 from food.foodctl.facts import (
     drill_times,
     fence_agents,
@@ -38,6 +46,8 @@ class Estimate(NamedTuple):
     terms: dict[str, float]
     plus_fence_device: bool = False  # the time that a fence device takes is not known, and comes on top
     unknown: str = ""  # why there is no estimate
+    without_takeover: Estimate | None = None  # if a takeover would end the pause: the failover through Pacemaker
+    no_takeover: str = ""  # why none would, although takeover_ms is set
 
     @property
     def seconds(self) -> float | None:
@@ -45,17 +55,28 @@ class Estimate(NamedTuple):
 
     def as_json(self) -> dict[str, Any]:
         terms = [{"name": name, "seconds": value} for name, value in self.terms.items()]
-        return self._asdict() | {"seconds": self.seconds, "terms": terms}
+        without = self.without_takeover.as_json() if self.without_takeover else None
+        return self._asdict() | {"seconds": self.seconds, "terms": terms, "without_takeover": without}
 
     def lines(self) -> list[str]:
         loss = f"{self.resource}: losing {self.node}{' (the primary)' if self.primary else ''}"
+        if self.without_takeover:
+            first = f"{loss} would stop writes for about {self.seconds:.1f} s, until the takeover."
+            fallback = self.without_takeover._describe("Without a takeover, that loss")
+            return [first, self._terms_line(), *(f"  {line}" for line in fallback)]
+        reason = [f"  No takeover would shorten that now: {self.no_takeover}."] if self.no_takeover else []
+        return [*self._describe(loss), *reason]
+
+    def _describe(self, loss: str) -> list[str]:
         if self.unknown:
             return [f"{loss}: no estimate, because {self.unknown}."]
         if not self.terms:
             return [f"{loss} would not stop writes."]
         device = ", plus your fence device's run time" if self.plus_fence_device else ""
-        terms = " + ".join(f"{name} {value:g}" for name, value in self.terms.items())
-        return [f"{loss} would stop writes for about {self.seconds:.0f} s{device}.", f"  {terms}"]
+        return [f"{loss} would stop writes for about {self.seconds:.0f} s{device}.", self._terms_line()]
+
+    def _terms_line(self) -> str:
+        return "  " + " + ".join(f"{name} {value:g}" for name, value in self.terms.items())
 
 
 class Advice(NamedTuple):
@@ -87,20 +108,41 @@ class Pause(NamedTuple):
 
 def estimate_pause(facts: Facts) -> Pause:
     """Estimate how long the loss of each node would stop writes to each food resource, and suggest faster settings."""
-    estimates = []
-    for food in facts.foods:
-        for node in facts.nodes:
-            estimate = Estimate(food.resource.id, node, node == food.primary, {})
-            try:
-                _check_failover(facts, food, node)
-                if node == food.primary or (node in food.members and locations.is_pair(facts, food)):
-                    waits, has_device = _fencing(facts, food, node)
-                    terms = pause_terms(_settings(facts), waits)
-                    estimate = estimate._replace(terms=terms, plus_fence_device=has_device)
-            except NoEstimate as error:
-                estimate = estimate._replace(unknown=str(error))
-            estimates.append(estimate)
-    return Pause(estimates, list(_advice(facts)) if any(estimate.terms for estimate in estimates) else [])
+    estimates = [_estimate(facts, food, node) for food in facts.foods for node in facts.nodes]
+    waits_for_pacemaker = any((estimate.without_takeover or estimate).terms for estimate in estimates)
+    return Pause(estimates, list(_advice(facts)) if waits_for_pacemaker else [])
+
+
+def _estimate(facts: Facts, food: FoodResource, node: str) -> Estimate:
+    estimate = Estimate(food.resource.id, node, node == food.primary, {})
+    try:
+        _check_failover(facts, food, node)
+    except NoEstimate as error:
+        return estimate._replace(unknown=str(error))
+    if node != food.primary and not (node in food.members and locations.is_pair(facts, food)):
+        return estimate
+    try:
+        waits, has_device = _fencing(facts, food, node)
+        estimate = estimate._replace(terms=pause_terms(_settings(facts), waits), plus_fence_device=has_device)
+    except NoEstimate as error:
+        estimate = estimate._replace(unknown=str(error))
+    return _with_takeover(food, estimate) if food.takeover_ms else estimate
+
+
+def _with_takeover(food: FoodResource, failover: Estimate) -> Estimate:
+    """Return the estimate for a resource with takeover_ms, given the one for a failover through Pacemaker."""
+    blocker = food.failover_blockers.get(failover.node)
+    if blocker and blocker.code is not Code.BLOCKED_DRILL_FAILED:  # a takeover needs no fence device that works
+        return failover._replace(terms={}, plus_fence_device=False, unknown=blocker.text)
+    blocker = food.takeover_blocker
+    # To continue without its backup node, the primary needs no candidate.
+    if blocker and (failover.primary or blocker.code is not Code.TAKEOVER_NO_CANDIDATE):
+        return failover._replace(no_takeover=blocker.text)
+    factor = fence_gate.BACKUP_FACTOR if failover.primary and len(food.members) == 2 else 1
+    terms = takeover_terms(factor * food.takeover_ms / 1000)
+    if failover.seconds is not None and failover.seconds <= sum(terms.values()):
+        return failover._replace(no_takeover=f"{fence_gate.PARAMETER}={food.takeover_ms} is too long")
+    return Estimate(failover.resource, failover.node, failover.primary, terms, without_takeover=failover)
 
 
 def longest_pause_s(facts: Facts, food: FoodResource, fence_device_s: float) -> float:

@@ -19,6 +19,7 @@ CONTROLLER_SLEEP_S = 1.0
 UPDATES_PENDING_S = 0.03  # a transition-delay of this length lets them finish first
 TRANSITION_DELAY = f"{UPDATES_PENDING_S * 1000:.0f}ms"  # the value that the doctor and setup recommend
 FOOD_S = 0.15  # from the fencing report to the first acknowledged write
+TAKEOVER_S = 0.3  # from the end of the silence, through an election or a claim, to the first acknowledged write
 
 
 class Fencing(NamedTuple):
@@ -39,6 +40,11 @@ class Settings(NamedTuple):
     consensus_s: float
     quorum_device_timeout_s: float = 0.0  # 0 without a quorum device
     transition_delay_s: float = 0.0
+
+
+def takeover_terms(silence_s: float) -> dict[str, float]:
+    """Return the terms of a pause that a takeover ends, which waits neither for Corosync nor for Pacemaker."""
+    return {"silence": round(silence_s, 2), "takeover": TAKEOVER_S}
 
 
 def pause_terms(settings: Settings, fencing: Fencing, *, longest: bool = False) -> dict[str, float]:

@@ -406,6 +406,18 @@ def test_a_terminal_shows_that_nothing_was_found(node: Node, capsys, monkeypatch
     assert capsys.readouterr().out
 
 
+def test_a_suggestion_reaches_a_person_but_is_no_finding_for_a_script(node: Node, capsys, monkeypatch) -> None:
+    node.has(TWO)
+    serving = {"members": ["n1", "n2"], "primary": "n1", "failover_s": 60}
+    monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: FoodResource(resource, {"n1": VERSION}, **serving))
+    assert node.doctor() == (0, "")
+    answer = json.loads(node.doctor("--output", "json")[1])
+    assert (answer["findings"], [one["name"] for one in answer["suggestions"]]) == ([], ["no-witness"])
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    options = Namespace(endpoints=None, key_file=None, id=None, timeout=1, output="text", pause=False)
+    assert command.do_doctor(options) == 0 and "NOTE no-witness: " in capsys.readouterr().out
+
+
 def test_only_danger_exits_with_1(node: Node) -> None:
     node.has(TWO)
     assert node.doctor() == (0, "")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import itertools
+import json
 import random
 import re
 import statistics
@@ -19,6 +20,7 @@ from support.misconfigurations import CASES, facts_of, recorded
 
 from food.client.compat import predates_codes
 from food.client.errors import Unavailable
+from food.conditions.catalog import Code
 from food.foodctl import member_commands
 from food.foodctl.doctor.checks import consensus
 from food.foodctl.doctor.checks.run import run_checks
@@ -113,6 +115,29 @@ def test_the_quorum_device_term_is_the_median_of_two_concurrent_timers(consensus
 
 
 # --- The estimate ---
+
+
+@pytest.mark.parametrize(("name", "node", "measured_s"), [(THREE, "n1", 1.4), (TWO, "n1", 1.74), (TWO, "n2", 1.09)])
+def test_a_takeover_ends_the_pause_but_shortens_no_timeout(name: str, node: str, measured_s: float) -> None:
+    plain, taking = cluster(name), cluster(name, takeover_ms=1000)
+    estimate = loss(taking, node)
+    assert estimate.seconds == pytest.approx(measured_s, abs=0.25) and not estimate.plus_fence_device
+    assert estimate.without_takeover == loss(plain, node)
+    assert json.loads(json.dumps(estimate.as_json()))["without_takeover"]["seconds"] == loss(plain, node).seconds
+    assert f" {estimate.seconds} s" in estimate.lines()[0]
+    assert recommended_failover_s(taking, taking.foods[0]) == recommended_failover_s(plain, plain.foods[0])
+
+
+def test_no_takeover_is_promised_that_would_not_happen() -> None:
+    def estimates(**food: object) -> list[float | None]:
+        return [one.seconds for one in pause(cluster(TWO, **{"takeover_ms": 1000} | food)).estimates]
+
+    slow, fast = estimates(takeover_ms=0), estimates()
+    assert estimates(takeover_blocker=Code.TAKEOVER_NEEDS_WITNESS()) == estimates(takeover_ms=20_000) == slow
+    assert estimates(takeover_blocker=Code.TAKEOVER_NO_CANDIDATE()) == [slow[0], fast[1]]
+    assert estimates(failover_blockers={"n1": Code.WITNESS_UNREACHABLE(node="n2", detail="")}) == [None, fast[1]]
+    assert estimates(failover_blockers={"n1": Code.BLOCKED_DRILL_FAILED(node="n1")}) == fast
+    assert loss(cluster(THREE, takeover_ms=1000), "n2").seconds == 0
 
 
 def test_two_nodes_wait_for_the_fencing_of_either_one() -> None:
