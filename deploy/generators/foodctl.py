@@ -50,7 +50,6 @@ def reference_page() -> str:
         if usage != name:
             blocks.append(f"Usage: `foodctl {usage}`")
         blocks.append(argument_list(name, command, option_names(top), first_use))
-        has_options = bool(option_names(command) - option_names(top))
-        if example != f"foodctl {name}" and has_options:  # without options, the usage line says the same
+        if " --" in example or "=" in example:  # without an option or a parameter, the usage line says the same
             blocks.append(markdown.code_block(example, "sh"))
     return markdown.page("foodctl", "foodctl's --help texts", *blocks)

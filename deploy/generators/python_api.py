@@ -41,6 +41,17 @@ SECTIONS: dict[str, list[Any]] = {
 CALLED_BY_USERS = [client.Client, *SECTIONS["Conditions"], client.Put, client.Delete, client.Get]
 # These members have public names, which releases must keep, but only food's own code calls them.
 INTERNAL = {"packed", "take", "free", "over", "renew_lost", "best_informed", "with_shared_as_root", "for_loading"}
+# A guide has a fuller example of these methods, so the page links to it instead of repeating the docstring's.
+GUIDE_EXAMPLES = {
+    "put": "python.md#read-and-write-keys",
+    "items": "python.md#list-keys",
+    "range": "python.md#list-keys",
+    "watch": "python.md#watch-for-changes",
+    "lease": "python.md#let-a-key-expire",
+    "queue": "python.md#run-a-work-queue",
+    "lock": "locks.md#take-a-lock-in-python",
+    "elect": "locks.md#elect-a-leader-in-python",
+}
 # A section of a docstring in Google's style: its title, and its indented body.
 DOCSTRING_SECTION = re.compile(r"^(Args|Attributes|Returns|Yields|Raises|Example):\n((?:(?: {4}.*)?\n)*)", re.M)
 LITERAL_BLOCK = re.compile(r"::(?:\n(?: {4}.*|$))+", re.M)
@@ -65,6 +76,14 @@ def convert_example(match: re.Match[str]) -> str:
 def description(item: Any) -> str:
     """Return an object's docstring as Markdown."""
     return DOCSTRING_SECTION.sub(convert_section, f"{inspect.getdoc(item) or ''}\n").strip()
+
+
+def client_method_description(name: str, method: Any) -> str:
+    """Return the description of a client's method, with a link in place of an example that a guide has too."""
+    text = description(method)
+    if name not in GUIDE_EXAMPLES:
+        return text
+    return f"{text.partition('**Example:**')[0]}**Example:** See [the guide](../guides/{GUIDE_EXAMPLES[name]})."
 
 
 def signature(name: str, function: Callable[..., Any]) -> str:
@@ -95,7 +114,7 @@ def members(cls: type) -> Iterator[str]:
         if is_public and (is_property or inspect.isfunction(member)) and member.__doc__:
             yield f"#### `{cls.__name__}.{name}`"
             yield "" if is_property else signature(name, member)
-            yield description(member)
+            yield client_method_description(name, member) if cls is client.Client else description(member)
 
 
 def entry(item: Any) -> Iterator[str]:

@@ -27,6 +27,7 @@ _NO_PEER = "See [a peer that cannot be started](guides/two-node-recovery.md#if-t
 _DIVERGED = "See [states that differ](guides/recovery.md#states-that-differ)."
 _LOST_SAVES = "the store has lost its latest saves"
 _SEE_LOST_SAVES = "See [a store that has lost saves](guides/recovery.md#a-store-that-has-lost-saves)."
+_UNMANAGED = "Pacemaker does not start, promote or demote food meanwhile."
 _NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
 _DETAIL = "{detail}"  # the reporting process supplies the text, which names the value and the remedy
 
@@ -81,9 +82,9 @@ class Code(Enum):
         doc="The primary of [two nodes](concepts/two-nodes.md) continues without its peer. Repair the peer and start"
             " it.")
     AWAITING_TAKEOVER = Entry(Kind.ROLE, WARNING, "in sync; its peer {node} is silent",
-        doc="The peer, normally the primary, does not answer. This node takes over once Pacemaker has fenced it or"
-            " stopped food there.")
-    PEER_SILENT = Entry(Kind.ROLE, WARNING, _SILENT, doc=f"Pacemaker must fence the peer first. {_TWO_NODES}")
+        doc="This node continues after a takeover, or once Pacemaker has fenced the peer or stopped food there.")
+    PEER_SILENT = Entry(Kind.ROLE, WARNING, _SILENT,
+        doc=f"Unless a takeover is possible, Pacemaker must fence the peer first. {_TWO_NODES}")
     PEER_SILENT_FENCING_DISABLED = Entry(Kind.ROLE, WARNING, f"{_SILENT}; fencing is disabled", "start {node}",
         doc="Start the peer, and enable fencing.")
     PEER_SILENT_FENCING_FAILED = Entry(Kind.ROLE, WARNING, f"{_SILENT}; its fencing failed", _CONFIRM,
@@ -138,8 +139,7 @@ class Code(Enum):
     INTERIM_PRIMARY = Entry(Kind.ROLE, WARNING, "interim primary: Pacemaker has not promoted this node yet",
         "if this lasts, see why with crm_mon -1",
         doc="This node serves all clients after a [takeover](concepts/failover.md#the-takeover). Pacemaker promotes it"
-            " once it has fenced the lost node. Until then, resources that are colocated with the Promoted role do not"
-            " move.")
+            " once it has fenced the lost node.")
     ROLE_LENT = Entry(Kind.ROLE, WARNING, "still promoted, but an interim primary has taken over",
         doc="The other nodes did not hear this one for `takeover_ms`. It takes its role back once it has caught up, or"
             " Pacemaker moves the role.")
@@ -407,34 +407,26 @@ class Code(Enum):
     PEER_DIVERGED = Entry(Kind.PEER, WARNING,
         "its data differs from the reporting node's at log entry {entry} (hash {there}, not {here})",
         doc=_DIVERGED)
-    PEER_AWAY = Entry(Kind.PEER, WARNING, "away, {state}: the node rejoins as a voter once it has caught up",
-        doc="The primary continued without this node.")
+    PEER_AWAY = Entry(Kind.PEER, WARNING, "away, {state}: the node rejoins as a voter once it has caught up", doc="")
     PEER_DEPARTED = Entry(Kind.PEER, WARNING,
-        "away, cannot rejoin while not in Corosync's node list", "foodctl member remove {node}",
-        doc="The node cannot rejoin, because it is not in Corosync's node list.")
-    PEER_LEARNER = Entry(Kind.PEER, WARNING, "learner, {state}", "{command}",
-        doc="The node receives all data but does not vote ([members](guides/members.md)). After a disk was"
-            " replaced, follow [the recovery steps](guides/recovery.md).")
+        "away, cannot rejoin while not in Corosync's node list", "foodctl member remove {node}", doc="")
+    PEER_LEARNER = Entry(Kind.PEER, WARNING, "learner, {state}", "{command}", doc="See `learner`.")
 
     # --- Failover blockers ---
 
-    BLOCKED_NO_MAJORITY = Entry(Kind.FAILOVER, WARNING, "no majority would be left: {causes}",
-        doc="Too few of the other members can acknowledge a write. The rest of the text names them.")
+    BLOCKED_NO_MAJORITY = Entry(Kind.FAILOVER, WARNING, "no majority would be left: {causes}", doc="")
     BLOCKED_ALONE = Entry(Kind.FAILOVER, WARNING,
-        "only {node} has the newest writes, so no node can take over until {peers} has rejoined",
-        doc="One of two nodes is ALONE. Bring its peer back.")
+        "only {node} has the newest writes, so no node can take over until {peers} has rejoined", doc="")
     BLOCKED_SILENT = Entry(Kind.FAILOVER, WARNING, "{node} does not answer", doc="Start food there, or open its ports.")
-    BLOCKED_CATCHING_UP = Entry(Kind.FAILOVER, WARNING, "{node} is still catching up", doc="Wait.")
+    BLOCKED_CATCHING_UP = Entry(Kind.FAILOVER, WARNING, "{node} is still catching up", doc="")
     BLOCKED_DEPARTED = Entry(Kind.FAILOVER, WARNING, "{node} left Corosync, but is still a voter",
-        "foodctl member remove {node}", doc="The command is shown only while the primary has a majority.")
+        "foodctl member remove {node}", doc="")
     BLOCKED_NEW_STORE = Entry(Kind.FAILOVER, WARNING,
-        "{node} has a new data directory, so it is not a voting member yet", "{command}",
-        doc="The command is shown only while the primary has a majority.")
+        "{node} has a new data directory, so it is not a voting member yet", "{command}", doc="")
     BLOCKED_DIVERGED = Entry(Kind.FAILOVER, WARNING, "{node} does not vote, because its data differs or is incomplete",
         "see its food-state in crm_mon -A1", doc=_DIVERGED)
     BLOCKED_NO_SCORE = Entry(Kind.FAILOVER, WARNING, "{node} has no promotion score",
-        "see its food-state in crm_mon -A1",
-        doc="No backup node may be promoted.")
+        "see its food-state in crm_mon -A1", doc="")
     BLOCKED_NO_SPACE = Entry(Kind.FAILOVER, WARNING,
         "{node} is out of disk space, and as primary would accept only deletes",
         "free some space there", doc="")
@@ -442,18 +434,15 @@ class Code(Enum):
         "food on {node} runs, but Pacemaker has not started the resource there",
         doc="With `external=true`: let Pacemaker start the resource there.")
     BLOCKED_AGENT_BROKEN = Entry(Kind.FAILOVER, WARNING, "the agent on {node} cannot use its Python libraries",
-        "see its food-state in crm_mon -A1",
-        doc="Promote and demote would fail there. See `agent_broken`.")
+        "see its food-state in crm_mon -A1", doc="See `agent_broken`.")
     BLOCKED_NEVER_LEADS = Entry(Kind.FAILOVER, WARNING, "{node} is deliberately banned from promotion",
-        doc="That is the [small third machine](guides/third-machine.md). The text also says what the other server"
-            " lacks.")
+        doc="That is the [small third machine](guides/third-machine.md).")
     BLOCKED_BANNED = Entry(Kind.FAILOVER, WARNING,
         "{constraint} bans {node} from promotion, see pcs constraint; to lift the ban",
-        "{command}", doc="A constraint, often left by a move, keeps the role from the backup node.")
-    BLOCKED_UNMANAGED = Entry(Kind.FAILOVER, WARNING, "{clone} is unmanaged or in maintenance, see pcs status",
-        doc="Pacemaker would promote nobody. End the maintenance.")
+        "{command}", doc="A move often leaves such a constraint behind.")
+    BLOCKED_UNMANAGED = Entry(Kind.FAILOVER, WARNING, "{clone} is unmanaged or in maintenance, see pcs status", doc="")
     BLOCKED_MAINTENANCE = Entry(Kind.FAILOVER, WARNING,
-        "the cluster is in maintenance mode, so Pacemaker would neither fence nor promote", doc="End the maintenance.")
+        "the cluster is in maintenance mode, so Pacemaker would neither fence nor promote", doc="")
     BLOCKED_FENCING_DISABLED = Entry(Kind.FAILOVER, WARNING, "fencing is disabled",
         "once foodctl doctor finds no other fault in the fencing, {command}",
         doc="Two nodes need fencing. If you enable it without a fence device, Pacemaker stops managing all resources.")
@@ -461,7 +450,7 @@ class Code(Enum):
         doc="See `drill_failed`.")
     BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING,
         "{node} could not take over alone, because {peer} has not confirmed the member list yet{cause}",
-        doc="This is normal for a second after a start. If it persists, the peer runs a version without two-node mode.")
+        doc="This is normal for a second after a start. If it persists, upgrade the peer.")
     BLOCKED_RESTART_PENDING = Entry(Kind.FAILOVER, WARNING,
         "food has failed on {node}, and Pacemaker is about to restart it",
         doc="Wait. After a restart, one of two nodes must hear from its peer before it can continue alone.")
@@ -470,13 +459,12 @@ class Code(Enum):
         "see the system log on {peer}",
         doc="The peer lacks the attribute `food-store`. This is normal for a few seconds after a start.")
     BLOCKED_PEER_CHECK_FAILS = Entry(Kind.FAILOVER, WARNING, "{node} cannot query Pacemaker for the state of {peer}",
-        "see the system log on {node}", doc="Pacemaker's commands fail on the first node. Its log names the command.")
+        "see the system log on {node}", doc="")
     BLOCKED_PACEMAKER_STOPPED = Entry(Kind.FAILOVER, WARNING,
         "Pacemaker does not run on {peer}, so that node would not be fenced if it failed", "start the cluster there",
         doc="food keeps running there, for example with `external=true`.")
     BLOCKED_RENAMED = Entry(Kind.FAILOVER, WARNING,
-        "{node} cannot continue alone while it is listed as {former}, its former name",
-        doc="One of two nodes was renamed. Run the commands that `foodctl status` names.")
+        "{node} cannot continue alone while it is listed as {former}, its former name", doc="See `member_renamed`.")
 
     # --- Why Pacemaker does not run or promote food. foodctl finds these when root runs it on a node. ---
 
@@ -504,23 +492,19 @@ class Code(Enum):
         witnessed=f"repair its fence device. Otherwise first make sure that {{node}} is off, {_RUN_TWICE}, then"
         " {command}",
         doc="Pacemaker promotes no node while another one is `UNCLEAN`.")
-    NODE_OFFLINE = Entry(Kind.CLUSTER, WARNING, "{node} is offline", "start the cluster there",
-        doc="The node is off, cut off, or does not run Pacemaker.")
+    NODE_OFFLINE = Entry(Kind.CLUSTER, WARNING, "{node} is offline", "start the cluster there", doc="")
     LAST_RUNNING_STORE = Entry(Kind.CLUSTER, CRITICAL, "only {here} runs with data",
         "start the missing nodes; only if the data of {nodes} is lost for good, run {command} on {here}, which loses"
         " any writes that {here} lacks",
         doc="All other nodes are offline or empty. Starting them loses nothing. See"
             " [recovery](guides/recovery.md#a-majority-of-the-disks-is-lost-for-good).")
-    NODE_STANDBY = Entry(Kind.CLUSTER, WARNING, "{node} is in standby", "{command}",
-        doc="food does not run on a node in standby.")
-    NODE_MAINTENANCE = Entry(Kind.CLUSTER, WARNING, "{node} is in maintenance mode", "{command}",
-        doc="Pacemaker does not start, promote or demote food there. Run the command when the work is done.")
+    NODE_STANDBY = Entry(Kind.CLUSTER, WARNING, "{node} is in standby", "{command}", doc="")
+    NODE_MAINTENANCE = Entry(Kind.CLUSTER, WARNING, "{node} is in maintenance mode", "{command}", doc=_UNMANAGED)
     CLUSTER_MAINTENANCE = Entry(Kind.CLUSTER, WARNING, "the cluster is in maintenance mode", "{command}",
-        doc="Pacemaker does not start, promote or demote food. Run the command when the work is done.")
+        doc=_UNMANAGED)
     CLONE_UNMANAGED = Entry(Kind.CLUSTER, WARNING, "Pacemaker does not manage {clone} ({setting})", "{command}",
-        doc="Pacemaker does not start, promote or demote food. Run the command when the work is done.")
-    CLONE_DISABLED = Entry(Kind.CLUSTER, CRITICAL, "{clone} is disabled ({setting})", "{command}",
-        doc="An operator has told Pacemaker to stop food, or to promote no node.")
+        doc=_UNMANAGED)
+    CLONE_DISABLED = Entry(Kind.CLUSTER, CRITICAL, "{clone} is disabled ({setting})", "{command}", doc="")
     NOT_INSTALLED = Entry(Kind.CLUSTER, WARNING, "Pacemaker found food not installed on {node}{reason}",
         "once it is installed there, {command}",
         doc="Usually the node joined the cluster before food was installed. Pacemaker does not try again by itself.")
