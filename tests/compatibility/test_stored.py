@@ -44,6 +44,7 @@ from food.foodctl.command_line import main as foodctl
 from food.foodctl.drill import journal
 from food.foodctl.facts.drill_result import parse_result, unread_drill
 from food.foodctl.facts.drill_times import current_result
+from food.foodctl.facts.fence_delays import remembered_power_off_s
 from food.foodctl.facts.model import Facts
 from food.foodctl.mounts import Mount
 from food.foodctl.pacemaker.cib import Cib
@@ -416,3 +417,9 @@ def test_released_drill_results_still_count():
     cib = Cib(ElementTree.parse(SEVENTH / "drill/cib.xml").getroot())
     result = current_result(Facts(cib, DRILL["corosync"], (), 0.0, ""), "n1")
     assert (result.verdict, result.device_s, unread_drill(cib, "n2")) == ("passed", 1.5, result.started + 600)
+
+
+@pytest.mark.quick
+def test_a_remembered_fence_s_is_read():
+    cib = Cib(ElementTree.parse(SAMPLES / "7654a585/cib.xml").getroot())
+    assert remembered_power_off_s(Facts(cib, DRILL["corosync"], (), 0.0, "")) == 7.5

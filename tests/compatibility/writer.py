@@ -814,6 +814,22 @@ def drill(sample):
     write_fields(directory / "expected.json", expected | {"results": {one.format(): one._asdict() for one in results}})
 
 
+def remembered_fence_s(sample):
+    """Write a CIB after the commands with which `foodctl setup --fence-s 7.5` stores that value."""
+    from food.foodctl.facts.model import Facts
+    from food.foodctl.pacemaker.cib import Cib
+    from food.foodctl.setup import measured
+    from food.foodctl.setup.request import Request
+
+    nodes = '<nodes><node id="1" uname="n1"/><node id="2" uname="n2"/></nodes>'
+    text = f'<cib validate-with="none" admin_epoch="0" epoch="1" num_updates="0"><configuration>{nodes}</configuration>'
+    path = sample / "cib.xml"
+    path.write_text(f"{text}<status/></cib>")
+    facts = Facts(Cib(ElementTree.parse(path).getroot()), DRILLED_COROSYNC, (), 0.0, "", has_pcs=False)
+    (change,) = measured.remember(facts, Request("food", {}, {}, 7.5))
+    subprocess.run(["sh", "-ec", change.command], env=os.environ | {"CIB_file": str(path)}, check=True)
+
+
 def last_good_witness(sample):
     """Write the last good values of fenced_leases and witness."""
     from food.guardian.startup.last_good import LastGoodParameters
