@@ -6,15 +6,16 @@ Three members with default timeouts run on the lab's nodes, so that a lost node 
 from __future__ import annotations
 
 import contextlib
-import itertools
 import json
 import os
 import shutil
 import subprocess
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from bench import traces
 from bench.systems import BenchError
 from lab import Lab, layout, packages
 from lab.host_process import HostProcess
@@ -26,27 +27,56 @@ WAIT_S = 60.0
 
 
 def measure(rounds: dict[str, int], directory: Path) -> dict[str, Any]:
-    """Return the write gaps in `etcd_ms`, by event. `rounds` says how often each event occurs."""
+    """Return the write gaps in `etcd_ms`, by event, and the writes through the median power loss in `trace`.
+
+    `rounds` says how often each event occurs.
+    """
     with Lab(f"etcd{os.getpid()}", 3, fencing=False) as lab, contextlib.ExitStack() as stack:
-        members = Members(lab, directory, stack)
-        for node in lab.nodes:
-            members.start(node)
-        gaps_ms = {event: [members.gap_ms(event) for _ in range(count)] for event, count in rounds.items()}
-    return {"etcd_ms": gaps_ms}
+        members = Members(lab, lab.nodes, directory, stack)
+        members.start_all()
+        found = {event: [members.trace(event) for _ in range(count)] for event, count in rounds.items()}
+    gaps_ms = {event: [one["gap_ms"] for one in samples] for event, samples in found.items()}
+    return {"etcd_ms": gaps_ms, "trace": traces.median(found["power_off"])}
 
 
 class Members:
-    def __init__(self, lab: Lab, directory: Path, stack: contextlib.ExitStack) -> None:
+    """An etcd cluster with one member on each of these hosts of a lab."""
+
+    def __init__(self, lab: Lab, hosts: Sequence[str], directory: Path, stack: contextlib.ExitStack) -> None:
         self._lab, self._directory, self._stack = lab, directory, stack
+        self._addresses = {
+            host: layout.CLIENT_ADDRESS if host == layout.CLIENT else lab.address(host) for host in hosts
+        }
+        self.endpoints = [f"{address}:{CLIENT_PORT}" for address in self._addresses.values()]
         self._processes: dict[str, HostProcess] = {}
         self._etcd, self._etcdctl = (shutil.which(name) or name for name in ("etcd", "etcdctl"))
 
     def _url(self, node: str, port: int = CLIENT_PORT) -> str:
-        return f"http://{self._lab.address(node)}:{port}"
+        return f"http://{self._addresses[node]}:{port}"
 
-    def start(self, node: str) -> None:
+    def start_all(self) -> None:
+        """Start the members, and wait until they report their real version: Patroni chooses its API by it."""
+        for host in self._addresses:
+            self._start(host)
+
+        def knows_version(host: str) -> bool:
+            reply = self._lab.run_client(["curl", "--silent", f"{self._url(host)}/version"], check=False).stdout
+            return '"etcdcluster":"3.5.' in reply
+
+        self._lab.wait(lambda: all(map(knows_version, self._addresses)), WAIT_S, "etcd's cluster version")
+
+    def boot(self, node: str) -> None:
+        """Boot a node that has lost power, and start its member."""
+        self._lab.start(node)
+        self._restart(node)
+
+    def _restart(self, node: str) -> None:
+        self._processes[node].wait()
+        self._start(node)
+
+    def _start(self, node: str) -> None:
         client, peer = self._url(node), self._url(node, PEER_PORT)
-        cluster = ",".join(f"{other}={self._url(other, PEER_PORT)}" for other in self._lab.nodes)
+        cluster = ",".join(f"{other}={self._url(other, PEER_PORT)}" for other in self._addresses)
         argv = [self._etcd, "--name", node, "--data-dir", "/var/lib/food/etcd", "--initial-cluster", cluster]
         argv += ["--listen-client-urls", client, "--advertise-client-urls", client]
         argv += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
@@ -58,7 +88,7 @@ class Members:
 
     def _wait_leader(self) -> tuple[str, dict[str, int]]:
         """Wait until all members know the same leader. Return its node, and the members' IDs by node."""
-        nodes = {self._url(node): node for node in self._lab.nodes}
+        nodes = {self._url(node): node for node in self._addresses}
         argv = [self._etcdctl, "--endpoints", ",".join(nodes), "endpoint", "status", "--write-out=json"]
         statuses: dict[str, Any] = {}
 
@@ -73,10 +103,20 @@ class Members:
         ids = {node: status["header"]["member_id"] for node, status in statuses.items()}
         return next(node for node in ids if ids[node] == statuses[node]["leader"]), ids
 
-    def gap_ms(self, event: str) -> int:
-        """Cause the event, and return the longest time between two acknowledgements of a client of a follower."""
+    def move_leader(self, node: str) -> None:
         leader, ids = self._wait_leader()
-        follower, successor = (node for node in self._lab.nodes if node != leader)
+        if leader != node:
+            self._cause("move", leader, ids[node])
+            self._check_leader(node)
+
+    def _check_leader(self, expected: str) -> None:
+        if (leader := self._wait_leader()[0]) != expected:
+            raise BenchError(f"etcd's leader is on {leader}, although it was moved to {expected}")
+
+    def trace(self, event: str) -> traces.Trace:
+        """Cause the event, and return the trace of a follower's client."""
+        leader, ids = self._wait_leader()
+        follower, successor = (node for node in self._addresses if node != leader)
         path = self._directory / "acknowledgements"
 
         def times() -> list[float]:
@@ -86,25 +126,27 @@ class Members:
             time.sleep(QUIET_S)
             self._lab.wait(lambda: max(times(), default=0) > since + QUIET_S, WAIT_S, "a write to etcd")
 
-        argv = [packages.PYTHON, "-u", str(WRITER), self._lab.address(follower), str(CLIENT_PORT)]
+        argv = [packages.PYTHON, "-u", str(WRITER), self._addresses[follower], str(CLIENT_PORT)]
         with path.open("w") as output, self._lab.popen(layout.CLIENT, argv, stdout=output) as writer:
             try:
                 wait_acknowledged(time.monotonic())
+                if event == "power_off":
+                    time.sleep(traces.BEFORE_S)
                 began = time.monotonic()
                 self._cause(event, leader, ids[successor])
                 wait_acknowledged(time.monotonic())
+                until = traces.watch(began) if event == "power_off" else time.monotonic()
             finally:
                 writer.kill()
-        gap_s = max(after - before for before, after in itertools.pairwise(times()) if after > began)
         if event == "power_off":
-            self._lab.start(leader)
-        if event != "move":
-            self._processes[leader].wait()
-            self.start(leader)
-        elif self._wait_leader()[0] != successor:
-            raise BenchError(f"etcd's leader did not move from {leader} to {successor}")
-        print(f"etcd, {event}: writes paused for {gap_s * 1000:.0f} ms")
-        return round(gap_s * 1000)
+            self.boot(leader)
+        elif event == "kill":
+            self._restart(leader)
+        else:
+            self._check_leader(successor)
+        trace = traces.trace(times(), traces.longest_gap(times(), began), until)
+        print(f"etcd, {event}: writes paused for {trace['gap_ms']} ms")
+        return trace
 
     def _cause(self, event: str, leader: str, successor_id: int) -> None:
         if event == "move":

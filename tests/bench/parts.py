@@ -17,16 +17,21 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from bench import tables, throughput
+from bench import setups, tables, throughput
 from bench.systems import ROOT, BenchError, EtcdGrpc
 from lab import packages
 
 IN_LAB = ("three-nodes", "two-nodes")
 ON_LOOPBACK = ("small", "large")
-RECOMMENDED = (*tables.SETUPS, tables.ETCD_PAUSES)
-PARTS = (*IN_LAB, *ON_LOOPBACK, *RECOMMENDED)
-NEED_ETCD = (*ON_LOOPBACK, tables.ETCD_PAUSES)
-POWER_LOSSES, BASELINE_POWER_LOSSES, ROUNDS = 6, 4, 5  # of the recommended setups; a round has a move and a kill
+RECOMMENDED = (*setups.PAUSES, setups.ETCD_PAUSES)
+PATRONI = (*setups.PATRONI, setups.ETCD_PATRONI)
+# The parts run in this order. The README's come first, and of those the most important.
+PARTS = tuple(dict.fromkeys((*tables.README_PARTS, *RECOMMENDED, *IN_LAB)))
+SELECTIONS = {"readme": tables.README_PARTS, "recommended": RECOMMENDED, "patroni": PATRONI}
+NEED_ETCD = (*ON_LOOPBACK, setups.ETCD_PAUSES, setups.ETCD_PATRONI)
+POWER_LOSSES = 5  # an odd number, so that the median is a pause that the plot can show
+ROUNDS = 5  # of a move and a kill
+PATRONI_POWER_LOSSES = 3
 COMPARED_ROUNDS = 7
 RESULT, ERROR = "result.json", "error.txt"
 
@@ -42,14 +47,31 @@ print(f"food {food.__version__} with {found} and uvloop {importlib.metadata.vers
 
 def measure(part: str, short: bool, directory: Path) -> dict[str, Any]:
     machine = throughput.machine(directory)
-    if part in (*IN_LAB, *tables.SETUPS):
-        software = f"{_food(packages.PYTHON)}; {_debian('pacemaker')} and {_debian('corosync')}"
-        software += f" of {platform.freedesktop_os_release()['PRETTY_NAME']}"
-        found = (_write_gaps if part in IN_LAB else _recommended)(part, short, directory)
+    software = _software(part)
+    if part in IN_LAB:
+        found = _write_gaps(part, short, directory)
+    elif part in setups.PAUSES:
+        found = _recommended(part, short, directory)
+    elif part in PATRONI:
+        found = _patroni(part, short, directory)
     else:
-        software = f"{_food(sys.executable)}; etcd {EtcdGrpc.version()}"
-        found = {"small": _small, "large": _large, tables.ETCD_PAUSES: _etcd_pauses}[part](short, directory)
+        found = {"small": _small, "large": _large, setups.ETCD_PAUSES: _etcd_pauses}[part](short, directory)
     return {"short": short, "machine": machine, "software": software, **found}
+
+
+def _software(part: str) -> str:
+    """Return the versions of the programs that a part measures."""
+    found = []
+    if part in ON_LOOPBACK:
+        found.append(_food(sys.executable))
+    if part in NEED_ETCD:
+        found.append(f"etcd {EtcdGrpc.version()}")
+    else:
+        system = platform.freedesktop_os_release()["PRETTY_NAME"]
+        found += [_food(packages.PYTHON), f"{_debian('pacemaker')} and {_debian('corosync')} of {system}"]
+    if part in PATRONI:
+        found.append(_debian("patroni"))
+    return "; ".join(found)
 
 
 def _write_gaps(part: str, short: bool, directory: Path) -> dict[str, Any]:
@@ -64,13 +86,22 @@ def _write_gaps(part: str, short: bool, directory: Path) -> dict[str, Any]:
 def _recommended(part: str, short: bool, directory: Path) -> dict[str, Any]:
     from bench import recommended  # imported late, because it needs pyzmq
 
-    setup = part.removeprefix("recommended-")
-    losses, baseline_losses, rounds = (1, 1, 1) if short else (POWER_LOSSES, BASELINE_POWER_LOSSES, ROUNDS)
-    if setup == "quorum-device":  # it takes no part in a move or a kill
+    setup = setups.PAUSES[part]
+    losses, rounds = (1, 1) if short else (POWER_LOSSES, ROUNDS)
+    if setup.has_quorum_device:  # it takes no part in a move or a kill
         rounds = 0
-    result = recommended.measure(recommended.Plan(setup, losses, baseline_losses, rounds), directory)
-    del result["plan"]["checkout"]  # the result is committed, and a local path means nothing elsewhere
-    return result
+    return recommended.measure(recommended.Plan(setup, losses, rounds), directory)
+
+
+def _patroni(part: str, short: bool, directory: Path) -> dict[str, Any]:
+    from bench import patroni  # imported late, because it needs pyzmq
+
+    losses = PATRONI_POWER_LOSSES
+    if short:  # the lost node returns only before a second loss, which the part with the shortest pauses tries
+        losses = 2 if part == "patroni-fenced-leases" else 1
+    if part == setups.ETCD_PATRONI:
+        return patroni.measure_etcd(losses, directory)
+    return patroni.measure_food(setups.PATRONI[part], losses, directory)
 
 
 def _etcd_pauses(short: bool, directory: Path) -> dict[str, Any]:
@@ -85,8 +116,8 @@ def compare(checkout: str, short: bool, directory: Path) -> dict[str, Any]:
     from bench import recommended  # imported late, because it needs pyzmq
 
     rounds = 1 if short else COMPARED_ROUNDS
-    plans = (recommended.Plan("two-nodes", 0, 0, rounds, one) for one in (str(ROOT), checkout))
-    return {"checkouts": [recommended.measure(plan, directory) for plan in plans]}
+    plans = {one: recommended.Plan(setups.PAIR, 0, rounds, one) for one in (str(ROOT), checkout)}
+    return {"checkouts": {one: recommended.measure(plan, directory) for one, plan in plans.items()}}
 
 
 def _small(short: bool, directory: Path) -> dict[str, Any]:

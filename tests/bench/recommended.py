@@ -1,270 +1,206 @@
-"""Measures failovers with Corosync's default timeouts and the recommended recipes. Parts of tests/bench/figures."""
+"""Measures failovers with Corosync's default timeouts and the settings of `foodctl setup`, for tests/bench/figures."""
 
 from __future__ import annotations
 
 import contextlib
 import json
 import os
-import subprocess
 import time
-from collections.abc import Callable, Iterator
-from dataclasses import asdict, dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from bench import setups, traces
+from bench.setups import Setup
 from bench.systems import BenchError
-from cluster import recipes
+from cluster import recipes, takeovers
 from cluster.operations import Cluster, Load, check_loads
 from cluster.pairs import LEADS, times_logged, wait_served
-from lab import Lab, baselines, layout
+from lab import Lab, witness
 from lab.clone import RESOURCE
-from support.history import write_gap_ms
+from support.history import write_gap
 
-BASELINE_RESOURCE = "floor"  # the clone whose agent does nothing
-TOKEN_COEFFICIENT_MS = 650  # Corosync's default for each node above two; the lab sets it to 0
 WRITERS, READERS, RATE = 2, 1, 100
 QUIET_S = 0.5  # before an event, so that the tools that waited for the cluster have exited
 HEARTBEAT_S = 8.0  # from corosync-qdevice to qnetd, with the default quorum.device.timeout
-DEVICE = (
-    f"device {{\nmodel: net\nvotes: 1\nnet {{\nhost: {layout.CLIENT_ADDRESS}\nalgorithm: ffsplit\ntls: off\n}}\n}}\n"
-)
-
-Samples = dict[str, list[int]]  # milliseconds, by event
 
 
 @dataclass(frozen=True)
 class Plan:
-    setup: str  # one of recipes.SETUPS
+    setup: Setup
     power_losses: int
-    floor_power_losses: int  # of the baseline, Pacemaker alone; with 0, it is not measured at all
-    rounds: int  # of a move and a kill, with and without the tuning
-    checkout: str = str(layout.REPOSITORY)  # whose food is installed
-
-    @property
-    def nodes(self) -> int:
-        return 3 if self.setup == "three-nodes" else 2
-
-    @property
-    def token_ms(self) -> int:
-        return recipes.DEFAULT_TOKEN_MS + (self.nodes - 2) * TOKEN_COEFFICIENT_MS
+    rounds: int  # of a move and a kill
+    checkout: str = ""  # whose food is installed, if not this one's
 
 
 def measure(plan: Plan, directory: Path) -> dict[str, Any]:
     """Return the samples of one setup.
 
-    `food_ms` are write gaps with the recipes, `untuned_ms` those without the transition delay.
-    `pacemaker_ms` are the times of the agent that does nothing. `doctor_s` has the estimate before each power loss.
+    `food_ms` has the write gaps by event, and `trace` the writes through the median power loss. Without the takeover,
+    `doctor_s` has the doctor's estimate before each power loss.
     """
-    with Lab(f"recommended{os.getpid()}", plan.nodes, token_ms=plan.token_ms) as lab, contextlib.ExitStack() as stack:
-        for node in lab.nodes:
-            lab.run(node, [f"{plan.checkout}/deploy/install"])
-        run = Run(lab, plan, directory)
-        if plan.setup == "quorum-device":
-            stack.enter_context(run.quorum_device())
-        run.create()
-        recipes.apply_recommended(lab, plan.setup)
-        with run.load(writers=WRITERS, readers=READERS, rate=RATE) as load:
-            run.moves_and_kills(load)
+    with started(plan.setup, directory, plan.checkout) as cluster:
+        with cluster.load(writers=WRITERS, readers=READERS, rate=RATE) as load:
+            events = Events(cluster, load)
             for number in range(plan.power_losses):
-                run.power_loss(load, number)
+                events.power_loss(cluster.hosts[number % len(cluster.hosts)], (number + 0.5) / plan.power_losses)
+            for _ in range(plan.rounds):
+                events.move()
+                events.kill()
         verdict = check_loads(load)
         if verdict.problems or verdict.lost or verdict.duplicated or verdict.stale:
             raise BenchError(f"the load's check failed: {verdict.problems}; its history is {load.path}")
-        if plan.floor_power_losses:
-            run.pacemaker_alone()
     return {
-        "plan": asdict(plan) | {"token_ms": plan.token_ms},
-        "food_ms": run.food_ms,
-        "untuned_ms": run.untuned_ms,
-        "pacemaker_ms": run.pacemaker_ms,
-        "doctor_s": run.doctor_s,
+        "options": plan.setup.options,
+        "food_ms": events.gaps_ms,
+        "doctor_s": events.doctor_s,
         "acknowledged": verdict.acknowledged,
+        "trace": traces.median(events.traces),
     }
 
 
-class Run(Cluster):
-    """The events on one cluster, and their samples."""
+@contextlib.contextmanager
+def started(setup: Setup, directory: Path, checkout: str = "") -> Iterator[SetupCluster]:
+    """Start a lab, and create food in it with `foodctl setup`."""
+    with Lab(f"figures{os.getpid()}", setup.nodes, token_ms=setup.token_ms, install=not checkout) as lab:
+        if checkout:
+            for node in lab.nodes:
+                lab.run(node, [f"{checkout}/deploy/install"])
+        cluster = SetupCluster(lab, setup, directory)
+        cluster.set_up()
+        yield cluster
 
-    def __init__(self, lab: Lab, plan: Plan, directory: Path) -> None:
+
+class SetupCluster(Cluster):
+    """A cluster that has one of the measured setups."""
+
+    def __init__(self, lab: Lab, setup: Setup, directory: Path) -> None:
         super().__init__(lab)
-        self.plan, self.directory = plan, directory
-        self.food_ms: Samples = {}
-        self.untuned_ms: Samples = {}
-        self.pacemaker_ms: Samples = {}
-        self.doctor_s: list[float | None] = []
+        self.setup, self.directory = setup, directory
+        self.has_takeover = setups.TAKEOVER in setup.options
         self._device_started: dict[str, float] = {}  # by node, in monotonic seconds
 
+    def set_up(self) -> None:
+        if setups.WITNESS in self.setup.options:
+            witness.start(self.lab)
+            witness.add_cluster(self.lab, "figures")
+        if self.setup.has_quorum_device:
+            witness.add_quorum_device(self.lab)
+            self.lab.kill(*self.hosts)
+            self._power_on(*self.hosts)
+        takeovers.set_up(self, *(option.replace("FILE", witness.FILE) for option in self.setup.options))
+        if self.status(self.primary()).get("takeover_ms") and not self.has_takeover:
+            raise BenchError("foodctl setup has turned the takeover on, but this setup's row would not say so")
+
     def wait_ready(self) -> str:
-        """Wait until a failover would work, and return the primary."""
+        """Wait until a failover would work, and a takeover if the setup has it. Return the primary."""
         self.settle()
-        primary = self.primary()
-        self.wait(lambda: "Failover: ready" in self._foodctl(primary, "status"), "a cluster that could fail over")
-        return primary
+        if self.has_takeover:
+            takeovers.wait_takeover_ready(self)
+        else:
+            self.wait_failover_ready()
+        return self.primary()
 
-    def _foodctl(self, node: str, *arguments: str) -> str:
-        return self.lab.run(node, ["foodctl", *arguments], check=False).stdout
+    def move_primary(self, node: str) -> None:
+        """Make `node` the primary, and wait until the cluster is ready to lose it."""
+        if self.wait_ready() == node:
+            return
+        recipes.move_role(self.lab, RESOURCE, node)
+        if self.wait_ready() != node:
+            raise BenchError(f"the promoted role did not stay on {node}")
 
-    def _record_gap(self, samples: Samples, event: str, load: Load, began: float) -> None:
-        """Record the write gap of the event that started at `began`. Call this once another node is promoted."""
-        time.sleep(QUIET_S)  # reading the history takes processor time from the clients
-        wait_served(self, load)
-        gap_ms = round(write_gap_ms(load.history(), began, before_s=0.1, after_s=time.monotonic() - began - 0.1))
-        samples.setdefault(event, []).append(gap_ms)
-        self.log(f"{event}{'' if samples is self.food_ms else ', untuned'}: writes paused for {gap_ms} ms")
-
-    @contextlib.contextmanager
-    def _until_promotion(self) -> Iterator[None]:
-        """Wait after the body until a node has become primary. This reads logs: tools would slow the failover down."""
-
-        def promotions() -> int:
-            return sum(times_logged(self, node, LEADS) for node in self.hosts)
-
-        before = promotions()
-        yield
-        self.wait(lambda: promotions() > before, "a new primary")
-
-    # --- Moves and kills ---
-
-    def moves_and_kills(self, load: Load) -> None:
-        """Measure moves and kills, alternating the settings because the machine's speed drifts. End with the tuned
-        ones.
-        """
-        for _ in range(self.plan.rounds):
-            for samples in (self.untuned_ms, self.food_ms):
-                self._tune(samples is self.food_ms)
-                self._move(samples, load)
-                self._kill(samples, load)
-
-    def _tune(self, tuned: bool) -> None:
-        run = recipes.shell_runner(self.lab)
-        undo = "crm_attribute --name transition-delay --delete"
-        run("n1", "\n".join(recipes.shell("transition-delay.sh")) if tuned else undo)
-
-    def _move(self, samples: Samples, load: Load) -> None:
-        """Create the ban that `pcs resource move` creates, without the seconds that pcs needs around it."""
-        old, command = self.wait_ready(), ["crm_resource", "--resource", self.clone]
-        time.sleep(QUIET_S)
-        began = time.monotonic()
-        with self._until_promotion():
-            self.lab.run(old, [*command, "--ban", "--promoted", "--node", old])
-        self._record_gap(samples, "move", load, began)
-        self.lab.run(old, [*command, "--clear"])
-
-    def _kill(self, samples: Samples, load: Load) -> None:
-        old = self.wait_ready()
-        pid = self.daemon(old)
-        time.sleep(QUIET_S)
-        began = time.monotonic()
-        with self._until_promotion():
-            self.lab.signal_pids(old, "KILL", pid)
-        self._record_gap(samples, "kill", load, began)
-        self.wait_restarted(old, pid)
-
-    # --- Power losses ---
-
-    def power_loss(self, load: Load, number: int) -> None:
-        victim = self.hosts[number % len(self.hosts)]
-        self.wait_ready()
-        recipes.move_role(self.lab, RESOURCE, victim)
-        if self.wait_ready() != victim:
-            raise BenchError(f"the promoted role did not stay on {victim}")
-        self.doctor_s.append(self._estimate_s(victim))
-        self._wait_for_phase(victim, (number + 0.5) / self.plan.power_losses)
-        began = time.monotonic()
-        with self._until_promotion():
-            self.lab.kill(victim)
-        self._record_gap(self.food_ms, "power_off", load, began)
-        self.log(f"that was {victim}; the doctor expected {self.doctor_s[-1]} s")
-        self._boot(victim)
-
-    def _boot(self, node: str) -> None:
+    def bring_back(self, node: str) -> None:
+        """Boot a node that has lost power, once it has been fenced."""
         self.lab.wait_fenced(node)
-        self.lab.start(node)
-        if self._device_started:
-            self._start_device(node)
+        self._power_on(node)
+
+    def _power_on(self, *nodes: str) -> None:
+        self.lab.start(*nodes)
+        if self.setup.has_quorum_device:
+            for node in nodes:
+                witness.start_quorum_device(self.lab, node)
+                self._device_started[node] = time.monotonic()
         self.lab.wait_online()
 
-    def _estimate_s(self, victim: str) -> float | None:
-        report = json.loads(self._foodctl(victim, "doctor", "--output", "json") or "{}")
-        estimates = report.get("pause", {}).get("estimates", [])
-        return next((one["seconds"] for one in estimates if (one["resource"], one["node"]) == (RESOURCE, victim)), None)
-
-    # --- Pacemaker alone ---
-
-    def pacemaker_alone(self) -> None:
-        """Stop food, and repeat the events with an agent that does nothing."""
-        self.operator("pcs", "resource", "disable", self.clone)
-        baselines.create(self.lab, BASELINE_RESOURCE)
-        self.operator("pcs", "resource", "meta", BASELINE_RESOURCE, "priority=1")  # for any fencing delay
-        for _ in range(self.plan.rounds):
-            self._baseline_move()
-            self._baseline_kill()
-        for number in range(self.plan.floor_power_losses):
-            self._baseline_power_loss(number)
-        self.log(f"Pacemaker alone: {self.pacemaker_ms} ms")
-
-    def _baseline_move(self) -> None:
-        old, command = self._wait_baseline_idle(), ["crm_resource", "--resource", f"{BASELINE_RESOURCE}-clone"]
-        baseline = self._time_baseline(lambda: self.lab.run(old, [*command, "--ban", "--promoted", "--node", old]))
-        self.pacemaker_ms.setdefault("move", []).append(baseline.actions_ms)
-        self.lab.run(old, [*command, "--clear"])
-
-    def _baseline_kill(self) -> None:
-        old = self._wait_baseline_idle()
-        argv = ["attrd_updater", "--name", f"master-{BASELINE_RESOURCE}", "--delete", "--node", old]
-        self.pacemaker_ms.setdefault("kill", []).append(self._time_baseline(lambda: self.lab.run(old, argv)).ms)
-
-    def _baseline_power_loss(self, number: int) -> None:
-        victim = self.hosts[number % len(self.hosts)]
-        self._wait_baseline_idle()
-        recipes.move_role(self.lab, BASELINE_RESOURCE, victim)
-        if self._wait_baseline_idle() != victim:
-            raise BenchError(f"the promoted role of {BASELINE_RESOURCE} did not stay on {victim}")
-        self._wait_for_phase(victim, (number + 0.5) / self.plan.floor_power_losses)
-        self.pacemaker_ms.setdefault("power_off", []).append(self._time_baseline(lambda: self.lab.kill(victim)).ms)
-        self._boot(victim)
-
-    def _wait_baseline_idle(self) -> str:
-        time.sleep(QUIET_S)  # during the transition delay, Pacemaker still looks idle
-        self.wait(
-            lambda: self.idle() and baselines.promoted_node(self.lab, BASELINE_RESOURCE), f"an idle {BASELINE_RESOURCE}"
-        )
-        return baselines.promoted_node(self.lab, BASELINE_RESOURCE) or ""
-
-    def _time_baseline(self, trigger: Callable[[], object]) -> baselines.Baseline:
-        return baselines.time_promotion(self.lab, BASELINE_RESOURCE, self.hosts, trigger)
-
-    # --- The quorum device ---
-
-    @contextlib.contextmanager
-    def quorum_device(self) -> Iterator[None]:
-        """Run qnetd on the client's host, without TLS, and boot the nodes with the device instead of `two_node`."""
-        server = f"mkdir -p /run/corosync-qnetd; exec corosync-qnetd -f -s off -l {layout.CLIENT_ADDRESS}"
-        with self.lab.popen_client(["sh", "-c", server], stderr=subprocess.DEVNULL) as process:
-            try:
-                for node in self.hosts:
-                    text = self.lab.run(node, ["cat", layout.COROSYNC_CONF]).stdout
-                    text = text.replace("  two_node: 1\n  wait_for_all: 1\n", DEVICE)
-                    self.lab.run(node, ["tee", layout.COROSYNC_CONF], input=text)
-                self.lab.kill(*self.hosts)
-                self.lab.start(*self.hosts)
-                for node in self.hosts:
-                    self._start_device(node)
-                self.lab.wait_online()
-                yield
-            finally:
-                process.kill()
-
-    def _start_device(self, node: str) -> None:
-        self.wait(lambda: not self.lab.run(node, ["corosync-cmapctl", "quorum."], check=False).returncode, "Corosync")
-        self.lab.run(node, ["sh", "-c", "mkdir -p /run/corosync-qdevice; corosync-qdevice"])
-        self._device_started[node] = time.monotonic()
-
-    def _wait_for_phase(self, node: str, share: float) -> None:
-        """Let the node become quiet. With a device, also wait until that share of its heartbeat period has passed.
+    def wait_for_heartbeat_phase(self, node: str, share: float) -> None:
+        """Wait until this share of the heartbeat period of the node's quorum device has passed, if it has one.
 
         The pause depends on when the last heartbeat was sent. Spreading the losses evenly keeps the median stable.
         """
-        time.sleep(QUIET_S)
         if node in self._device_started:
             time.sleep((self._device_started[node] + share * HEARTBEAT_S - time.monotonic()) % HEARTBEAT_S)
+
+    def doctors_estimate_s(self, victim: str) -> float | None:
+        report = json.loads(self.foodctl("doctor", "--output", "json", node=victim).out or "{}")
+        estimates = report.get("pause", {}).get("estimates", [])
+        return next((one["seconds"] for one in estimates if (one["resource"], one["node"]) == (RESOURCE, victim)), None)
+
+
+class Events:
+    """Causes events on a cluster under load, and collects their samples."""
+
+    def __init__(self, cluster: SetupCluster, load: Load) -> None:
+        self._cluster, self._lab, self._load = cluster, cluster.lab, load
+        self.gaps_ms: dict[str, list[int]] = {}  # by event
+        self.doctor_s: list[float | None] = []
+        self.traces: list[traces.Trace] = []
+
+    def move(self) -> None:
+        """Create the ban that `pcs resource move` creates, without the seconds that pcs needs around it."""
+        old, command = self._cluster.wait_ready(), ["crm_resource", "--resource", self._cluster.clone]
+        time.sleep(QUIET_S)
+        with self._until_promotion() as began:
+            self._lab.run(old, [*command, "--ban", "--promoted", "--node", old])
+        self._record_gap("move", began)
+        self._lab.run(old, [*command, "--clear"])
+
+    def kill(self) -> None:
+        old = self._cluster.wait_ready()
+        pid = self._cluster.daemon(old)
+        time.sleep(QUIET_S)
+        with self._until_promotion() as began:
+            self._lab.signal_pids(old, "KILL", pid)
+        self._record_gap("kill", began)
+        self._cluster.wait_restarted(old, pid)
+
+    def power_loss(self, victim: str, heartbeat_share: float) -> None:
+        cluster = self._cluster
+        cluster.move_primary(victim)
+        if not cluster.has_takeover:
+            self.doctor_s.append(cluster.doctors_estimate_s(victim))
+        time.sleep(traces.BEFORE_S)
+        cluster.wait_for_heartbeat_phase(victim, heartbeat_share)
+        with self._until_promotion() as began:
+            self._lab.kill(victim)
+        until = traces.watch(began)
+        cluster.wait_primary_not(victim)  # after a takeover, the gap must also cover Pacemaker's promote
+        gap = self._record_gap("power_off", began)
+        acknowledged = [write for write in self._load.history().writes if write.outcome == "ack"]
+        slowest = next(write.writer for write in acknowledged if write.end == gap[1])
+        self.traces.append(traces.trace([write.end for write in acknowledged if write.writer == slowest], gap, until))
+        cluster.bring_back(victim)
+
+    @contextlib.contextmanager
+    def _until_promotion(self) -> Iterator[float]:
+        """Yield the time, and wait after the body until a node has become primary.
+
+        This reads logs, because tools would slow the failover down.
+        """
+
+        def promotions() -> int:
+            return sum(times_logged(self._cluster, node, LEADS) for node in self._cluster.hosts)
+
+        before = promotions()
+        yield time.monotonic()
+        self._cluster.wait(lambda: promotions() > before, "a new primary")
+
+    def _record_gap(self, event: str, began: float) -> tuple[float, float]:
+        """Record and return the write gap of the event that started at `began`, once another node is primary."""
+        time.sleep(QUIET_S)  # reading the history takes processor time from the clients
+        wait_served(self._cluster, self._load)
+        gap = write_gap(self._load.history(), began, before_s=0.1, after_s=time.monotonic() - began - 0.1)
+        gap_ms = round((gap[1] - gap[0]) * 1000)
+        self.gaps_ms.setdefault(event, []).append(gap_ms)
+        self._cluster.log(f"{event}: writes paused for {gap_ms} ms")
+        return gap

@@ -1,12 +1,13 @@
-"""Renders the raw results of tests/bench/figures as the pages' tables and a plot. Does no I/O."""
+"""Renders the raw results of tests/bench/figures as the pages' tables and plots. Does no I/O."""
 
 from __future__ import annotations
 
 import re
 import statistics
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from bench import setups
 from bench.systems import BenchError
 from bench.throughput import format_clients
 from lab import plot
@@ -15,9 +16,11 @@ Result = Mapping[str, Any]
 Results = Mapping[str, Result]  # by part; one that was not measured is missing
 
 PAGES = {
-    "deploy/handbook/reference/figures.md": ("machine", "recommended", "three-nodes", "two-nodes", "small", "large"),
+    "deploy/handbook/reference/figures.md": (
+        "machine", "recommended", "three-nodes", "two-nodes", "patroni", "small", "large",
+    ),
     "README.md": ("headline",),
-}
+}  # fmt: skip
 END = "<!-- end of figures -->"
 
 EVENTS = {
@@ -33,13 +36,12 @@ EVENTS = {
 # Goals for three nodes, in ms above Pacemaker alone, or in total for events that have no such baseline.
 GOALS_MS = {"move": 200, "kill": 200, "stop": 2_500, "links_cut": 2_500, "power_off": 1_500, "all_off": 2_000}
 
-SETUPS = {  # by part
-    "recommended-two-nodes": "two nodes",
-    "recommended-quorum-device": "two nodes and a quorum device",
-    "recommended-three-nodes": "three nodes",
-}
-ETCD_PAUSES = "recommended-etcd"
-RECOMMENDED_EVENTS = ("move", "kill", "power_off")
+# In the order in which they are measured: the most important first, in case the run is cut short.
+README_PARTS = (setups.ETCD_PAUSES, *setups.README_PAUSES, "small", "large", setups.ETCD_PATRONI, *setups.PATRONI)
+PAUSE_COLUMNS = {"power_off": "Node loses power", "kill": "Daemon is killed", "move": "Planned move"}
+OPTIONS = "Options of `foodctl setup`"
+POWER_LOSS_PICTURE = "power-loss.svg"
+POWER_LOSS_TITLE = "Acknowledged writes when the primary's node loses power"
 NOT_MEASURED = "Not measured: run `tests/bench/figures --only {}`."
 
 PEER = "etcd-grpc"
@@ -75,8 +77,8 @@ def block(name: str, results: Results) -> str:
     if name in ("machine", "headline"):
         summary = machine if name == "machine" else headline
         return summary(results) if results else "Not measured: run `tests/bench/figures`."
-    if name == "recommended":
-        return recommended(results)
+    if name in ("recommended", "patroni"):
+        return (recommended if name == "recommended" else patroni)(results)
     if name not in results:
         return NOT_MEASURED.format(name)
     return {"small": small, "large": large}.get(name, write_gaps)(results[name])
@@ -85,15 +87,31 @@ def block(name: str, results: Results) -> str:
 def machine(results: Results) -> str:
     """Describe the hardware and software, separately for parts that were measured on different ones."""
     lines = []
-    for topic, describe in (("Hardware", _hardware), ("Software", lambda result: result["software"])):
-        groups = _grouped(results, describe)
-        for text, parts in groups.items():
-            which = f" for {', '.join(f'`{part}`' for part in parts)}" if len(groups) > 1 else ""
-            if topic == "Hardware":
-                syncs = statistics.median(results[part]["machine"]["fsync_ms"] for part in parts)
-                text += f", and a disk that syncs 4 KiB in {number(syncs)} ms"
-            lines.append(f"- **{topic}**{which}: {text}.")
+    for text, parts in _grouped(results, _hardware).items():
+        syncs = statistics.median(results[part]["machine"]["fsync_ms"] for part in parts)
+        lines.append(
+            f"- **Hardware**{_for_parts(parts, results)}: {text}, and a disk that syncs 4 KiB in {number(syncs)} ms."
+        )
+    users: dict[str, list[str]] = {}
+    for part, result in results.items():
+        for program in result["software"].split("; "):
+            users.setdefault(program, []).append(part)
+    for program, parts in users.items():
+        name = program.split()[0]
+        has_other_version = any(other != program and other.split()[0] == name for other in users)
+        lines.append(f"- {program}{_for_parts(parts, results) if has_other_version else ''}.")
     return "\n".join(lines)
+
+
+def _for_parts(parts: Sequence[str], results: Results) -> str:
+    if len(parts) == len(results):
+        return ""
+    return f" for {', '.join(f'`{part}`' for part in parts)}"
+
+
+def _version(result: Result, program: str) -> str:
+    """Return a program's name with the version that was measured, such as "etcd 3.5.16"."""
+    return re.findall(rf"\b{program} [^ ;]+", result["software"])[0]
 
 
 def _hardware(result: Result) -> str:
@@ -127,44 +145,63 @@ def write_gaps(result: Result) -> str:
     )
 
 
-def recommended(results: Results) -> str:
-    """Return the table of the recommended setups, and a line for each of their parts that has no result."""
-    measured = {label: results[part] for part, label in SETUPS.items() if part in results}
-    if not measured:
-        return NOT_MEASURED.format("recommended")
-    etcd_ms = results.get(ETCD_PAUSES, {}).get("etcd_ms", {})
+def _stores(results: Results, food: Mapping[str, setups.Setup], etcd: str) -> list[tuple[str, str, Result]]:
+    """Return the label, the options and the result of each of these parts that has a result. etcd is the last."""
     rows = []
-    for event in RECOMMENDED_EVENTS:
-        for label, result in measured.items():
-            if ours := result["food_ms"].get(event):
-                others = (result["untuned_ms"].get(event), result["pacemaker_ms"].get(event), etcd_ms.get(event))
-                estimates_s = result["doctor_s"] if event == "power_off" else []
-                doctor = f"{statistics.median(estimates_s) * 1000:,.0f}" if estimates_s and all(estimates_s) else ""
-                cells = [_spread(samples) if samples else "" for samples in (ours, *others)]
-                rows.append([f"{EVENTS[event]}: {label}", str(len(ours)), *cells, doctor])
-    head = [
-        "Event",
-        "Samples",
-        "Write gap, ms",
-        "Untuned, ms",
-        "Pacemaker alone, ms",
-        "etcd, ms",
-        "Doctor's estimate, ms",
-    ]
-    acknowledged = sum(result["acknowledged"] for result in measured.values())
-    notes = [f"Of {acknowledged:,} acknowledged writes, none was lost or duplicated, and no read was stale."]
-    notes += [NOT_MEASURED.format(part) for part in (*SETUPS, ETCD_PAUSES) if part not in results]
-    return "\n\n".join([_table(head, rows), *notes])
+    for part, setup in food.items():
+        if result := results.get(part):
+            options = f"`{' '.join(result['options'])}`" if result["options"] else "none"
+            rows.append((f"{_version(result, 'food')}, {setup.label}", options, result))
+    if result := results.get(etcd):
+        rows.append((f"{_version(result, 'etcd')}, three members", "", result))
+    return rows
 
 
-def comparison(checkouts: Sequence[Result]) -> str:
+def _gaps_ms(result: Result) -> Mapping[str, Sequence[int]]:
+    return result.get("food_ms") or result["etcd_ms"]
+
+
+def _not_measured(results: Results, parts: Iterable[str]) -> list[str]:
+    missing = [part for part in parts if part not in results]
+    return [NOT_MEASURED.format(" --only ".join(missing))] if missing else []
+
+
+def recommended(results: Results) -> str:
+    """Return the table of the write gaps with default timeouts, and a line about the parts that have no result."""
+    rows, acknowledged = [], 0
+    for label, options, result in _stores(results, setups.PAUSES, setups.ETCD_PAUSES):
+        gaps_ms, estimates_s = _gaps_ms(result), result.get("doctor_s")
+        cells = [_spread(gaps_ms[event]) if event in gaps_ms else "" for event in PAUSE_COLUMNS]
+        doctor = f"{statistics.median(estimates_s) * 1000:,.0f}" if estimates_s and all(estimates_s) else ""
+        rows.append([label, options, str(len(gaps_ms["power_off"])), *cells, doctor])
+        acknowledged += result.get("acknowledged", 0)
+    head = ["Write gap, ms", OPTIONS, "Power losses", *PAUSE_COLUMNS.values(), "Doctor's estimate"]
+    paragraphs = [_table(head, rows, text_columns=2)] if rows else []
+    if acknowledged:
+        paragraphs.append(
+            f"Of food's {acknowledged:,} acknowledged writes, none was lost or duplicated, and no read was stale."
+        )
+    return "\n\n".join(paragraphs + _not_measured(results, [*setups.PAUSES, setups.ETCD_PAUSES]))
+
+
+def patroni(results: Results) -> str:
+    stores = _stores(results, setups.PATRONI, setups.ETCD_PATRONI)
+    paragraphs = []
+    if stores:
+        rows = [[label, options, str(len(one["pause_ms"])), _spread(one["pause_ms"])] for label, options, one in stores]
+        committed = sum(result["committed"] for _, _, result in stores)
+        paragraphs.append(_table(["Store", OPTIONS, "Samples", "Time without commits, ms"], rows, text_columns=2))
+        paragraphs.append(f"Of {committed:,} committed transactions, none was lost.")
+    return "\n\n".join(paragraphs + _not_measured(results, [*setups.PATRONI, setups.ETCD_PATRONI]))
+
+
+def comparison(checkouts: Results) -> str:
     rows = [
-        [f"{event}: {result['plan']['checkout']}", _spread(result["food_ms"][event]), _spread(untuned)]
+        [f"{event}: {checkout}", _spread(result["food_ms"][event])]
         for event in ("move", "kill")
-        for result in checkouts
-        for untuned in [result["untuned_ms"][event]]
+        for checkout, result in checkouts.items()
     ]
-    return _table(["Two nodes", "Write gap, ms", "Untuned, ms"], rows)
+    return _table(["Two nodes", "Write gap, ms"], rows)
 
 
 def small(result: Result) -> str:
@@ -203,7 +240,41 @@ def _beside_etcd(result: Result, system: str, kind: str, clients: int) -> float:
     return statistics.median(_ratios(result, system, kind, clients))
 
 
-def small_picture(result: Result) -> str:
+def pictures(results: Results) -> dict[str, str]:
+    """Return the plots for which there are results, as SVG by file name."""
+    found = {}
+    if "small" in results:
+        found["throughput.svg"] = _small_picture(results["small"])
+    if strips := _power_loss_strips(results):
+        found[POWER_LOSS_PICTURE] = plot.pauses(
+            POWER_LOSS_TITLE,
+            "Writes per second of one client, in the power loss with the median pause",
+            strips,
+            ["Without the takeover, add the time that your fence device takes. All nodes ran on one machine."],
+        )
+    return found
+
+
+def _power_loss_strips(results: Results) -> list[plot.Pause]:
+    """Return a strip for each of the README's setups that has a trace, or none unless food and etcd both have one."""
+    strips = []
+    for label, _, result in _stores(results, setups.README_PAUSES, setups.ETCD_PAUSES):
+        if not (trace := result.get("trace")):
+            continue
+        if "etcd_ms" in result:
+            name, colour = label, plot.OCHRE
+        elif setups.TAKEOVER in result["options"]:
+            name, colour = f"{label}, with the takeover", plot.BLUE
+        else:
+            name, colour = f"{label}, without the takeover", plot.FAINT_INK
+        before = plot.Curve(-trace["step_s"] * len(trace["before"]), trace["step_s"], trace["before"])
+        after = plot.Curve(trace["gap_ms"] / 1000, trace["step_s"], trace["after"])
+        strips.append(plot.Pause(name, colour, before, after, _seconds([trace["gap_ms"]])))
+    has_etcd = results.get(setups.ETCD_PAUSES, {}).get("trace")
+    return strips if has_etcd and len(strips) > 1 else []
+
+
+def _small_picture(result: Result) -> str:
     """Plot the throughput ratios to etcd as SVG."""
     panels = []
     for kind in result["plan"]["kinds"]:
@@ -238,6 +309,40 @@ def _medians(result: Result, step: str) -> tuple[float, float]:
 
 
 def headline(results: Results) -> str:
+    """Return the README's figures. Whatever has no result is left out."""
+    shown = {part: results[part] for part in README_PARTS if part in results}
+    if not shown:
+        return NOT_MEASURED.format("readme")
+    paragraphs = [*_headline_pauses(shown), *_headline_patroni(shown), *_headline_ratios(shown)]
+    return "\n\n".join([*paragraphs, f"Measured by `tests/bench/figures` on {'; '.join(_grouped(shown, _hardware))}."])
+
+
+def _headline_pauses(results: Results) -> Iterator[str]:
+    if _power_loss_strips(results):
+        yield f"![{POWER_LOSS_TITLE}, on food and on etcd](deploy/handbook/images/{POWER_LOSS_PICTURE})"
+    rows = [
+        [label, options, *(_seconds(_gaps_ms(result)[event]) for event in PAUSE_COLUMNS)]
+        for label, options, result in _stores(results, setups.README_PAUSES, setups.ETCD_PAUSES)
+    ]
+    if rows:
+        yield _table(["Pause in writes", OPTIONS, *PAUSE_COLUMNS.values()], rows, text_columns=2)
+
+
+def _headline_patroni(results: Results) -> Iterator[str]:
+    stores = _stores(results, setups.PATRONI, setups.ETCD_PATRONI)
+    if stores:
+        rows = [[label, options, _seconds(result["pause_ms"])] for label, options, result in stores]
+        head = ["Pause in commits, Patroni with default timeouts", OPTIONS, "Leader's node loses power"]
+        yield _table(head, rows, text_columns=2)
+    if any(setups.FENCED_LEASES in options for _, options, _ in stores):
+        yield (
+            "[`fenced_leases`](deploy/handbook/guides/locks.md#release-the-locks-of-a-fenced-node) ends the leader's\n"
+            "lease at the fencing, so add your fence device's time to that row. **With this option, a false fencing\n"
+            "report can give PostgreSQL two leaders.**"
+        )
+
+
+def _headline_ratios(results: Results) -> Iterator[str]:
     rows = []
     if found := results.get("small"):
         counts = found["plan"]["clients"]
@@ -246,31 +351,26 @@ def headline(results: Results) -> str:
                 " / ".join(ratio(_beside_etcd(found, system, kind, clients)) for clients in counts)
                 for system in ("food", "gateway-grpc")
             )
-            label = f"{kind} per second with {' / '.join(map(str, counts))} clients, as a ratio to etcd over gRPC"
-            rows.append([label, f"food's own client {own}; etcd's clients {gateway}"])
+            label = f"{kind} per second with {' / '.join(map(str, counts))} clients; higher is better"
+            rows.append([label, _versions(found), f"food's own client {own}; etcd's clients {gateway}"])
     if found := results.get("large"):
         shares = (_medians(found, step) for step in ("range_ms", "backup_s", "restore_s"))
-        label = f"cost of a range read / backup / restore of {found['plan']['keys']:,} keys, as a ratio to etcd"
-        rows.append([label, " / ".join(ratio(ours / theirs) for ours, theirs in shares)])
-    where = "; ".join(_grouped(results, _hardware))
-    others = _table(["Benchmark", "Result"], rows, "---")
-    versions = " and ".join(sorted({result["software"].partition(" with ")[0] for result in results.values()}))
-    return f"{_headline_pauses(results)}\n\n{others}\n\nMeasured by `tests/bench/figures` with {versions}, on {where}."
+        label = f"cost of a range read / backup / restore of {found['plan']['keys']:,} keys; lower is better"
+        rows.append([label, _versions(found), " / ".join(ratio(ours / theirs) for ours, theirs in shares)])
+    if not rows:
+        return
+    if len({versions for _, versions, _ in rows}) == 1:
+        yield _table(["Speed of three members", rows[0][1]], [[label, cell] for label, _, cell in rows], text_columns=2)
+    else:
+        yield _table(["Speed of three members", "Versions", "Ratio"], rows, text_columns=3)
 
 
-def _headline_pauses(results: Results) -> str:
-    """Return the medians with the recommended settings. Moves and kills are those of three nodes, as etcd's are."""
-    etcd_ms = results.get(ETCD_PAUSES, {}).get("etcd_ms", {})
-    wanted = [(event, "recommended-three-nodes") for event in ("move", "kill")]
-    wanted += [("power_off", part) for part in SETUPS]
-    rows = []
-    for event, part in wanted:
-        if result := results.get(part):
-            label = f"{EVENTS[event]}: {SETUPS[part]}"
-            columns = (result["food_ms"][event], result["pacemaker_ms"][event], etcd_ms.get(event))
-            rows.append([label, *(f"{number(statistics.median(ms) / 1000)} s" if ms else "" for ms in columns)])
-    head = ["Pause in writes when", "food", "Pacemaker alone", "etcd, three members"]
-    return _table(head, rows) if rows else NOT_MEASURED.format("recommended")
+def _versions(result: Result) -> str:
+    return f"{_version(result, 'food')} ÷ {_version(result, 'etcd')}"
+
+
+def _seconds(samples_ms: Sequence[float]) -> str:
+    return f"{number(statistics.median(samples_ms) / 1000)} s"
 
 
 def number(value: float) -> str:
@@ -288,6 +388,7 @@ def _spread(values: Sequence[float]) -> str:
     return f"{median} ({min(values):,.0f} to {max(values):,.0f})" if len(values) > 1 else median
 
 
-def _table(head: Sequence[str], rows: Iterable[Sequence[str]], align: str = "---:") -> str:
+def _table(head: Sequence[str], rows: Iterable[Sequence[str]], text_columns: int = 1) -> str:
+    """Return a Markdown table. The columns after the first `text_columns` are aligned to the right."""
     lines = [f"| {' | '.join(cells)} |" for cells in (head, *rows)]
-    return "\n".join([lines[0], "|---|" + f"{align}|" * (len(head) - 1), *lines[1:]])
+    return "\n".join([lines[0], "|" + "---|" * text_columns + "---:|" * (len(head) - text_columns), *lines[1:]])

@@ -1,11 +1,12 @@
-"""Tests the tables that tests/bench/figures renders from raw results, and its handling of a failed part."""
+"""Tests the tables and plots that tests/bench/figures renders from raw results, and its handling of a failed part."""
 
 import json
 import runpy
+from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from bench import large, parts, tables
+from bench import large, parts, patroni, setups, tables, traces
 from bench.maintenance import MaintainedFood
 from bench.systems import ROOT, BenchError
 from support.marks import only_long
@@ -48,25 +49,46 @@ def costs():
     return {"plan": {"keys": 100_000, "prefix_watches": 1_000, "key_watches": 10_000, "rounds": 3}, "samples": samples}
 
 
-def pauses(*events):
-    samples = {"move": [140, 150, 190], "kill": [260], "power_off": [8300, 9200, 9400, 10300]}
+def trace(gap_s, lost_at=500.0):
+    """Return the trace of a client that writes 100 times a second, except during the gap."""
+    times = [lost_at - number / 100 for number in range(300)]
+    times += [lost_at + gap_s + number / 100 for number in range(2_000)]
+    return traces.trace(times, traces.longest_gap(times, lost_at), lost_at + traces.WATCH_S)
+
+
+def pauses(setup):
+    has_takeover = setups.TAKEOVER in setup.options
+    power_off = [1500, 1700, 1900] if has_takeover else [8300, 9300, 10300]
+    moves_and_kills = {} if setup.has_quorum_device else {"move": [140, 150, 190], "kill": [260]}
     return {
-        "plan": {"checkout": "/here"},
-        "food_ms": {event: samples[event] for event in events},
-        "untuned_ms": {event: [110] for event in events if event != "power_off"},
-        "pacemaker_ms": {event: [samples[event][0] - 50] for event in events},
-        "doctor_s": [8.6, 9.6],
+        "options": list(setup.options),
+        "food_ms": {"power_off": power_off, **moves_and_kills},
+        "doctor_s": [] if has_takeover else [8.6, 9.6],
         "acknowledged": 1000,
+        "trace": trace(power_off[1] / 1000),
     }
 
 
-EVERY_PAUSE = pauses(*tables.RECOMMENDED_EVENTS)
-ETCD = {"etcd_ms": {"move": [20], "kill": [1200], "power_off": [1500]}}
-FOUND = (gaps(3), gaps(2), rates(), costs(), EVERY_PAUSE, pauses("power_off"), EVERY_PAUSE, ETCD)
-RESULTS = {
-    part: {"short": False, "machine": MACHINE, "software": "food 1" if part in parts.IN_LAB else "food 2", **found}
-    for part, found in zip(parts.PARTS, FOUND, strict=True)
+FOUND = {
+    "three-nodes": gaps(3),
+    "two-nodes": gaps(2),
+    "small": rates(),
+    "large": costs(),
+    **{part: pauses(setup) for part, setup in setups.PAUSES.items()},
+    setups.ETCD_PAUSES: {"etcd_ms": {"move": [20], "kill": [1200], "power_off": [1300]}, "trace": trace(1.3)},
+    **{part: {"options": one.options, "pause_ms": [15_200], "committed": 9} for part, one in setups.PATRONI.items()},
+    setups.ETCD_PATRONI: {"pause_ms": [34_400, 34_600, 36_000], "committed": 9},
 }
+SOFTWARE = "food 2.0 with Python 3; etcd 3.5.9"
+RESULTS = {part: {"short": False, "machine": MACHINE, "software": SOFTWARE, **FOUND[part]} for part in parts.PARTS}
+
+
+def only(*names):
+    return {name: RESULTS[name] for name in names}
+
+
+def svg_texts(picture):
+    return [element.text for element in ElementTree.fromstring(picture).iter()]
 
 
 def empty(page):
@@ -84,18 +106,70 @@ def test_write_gaps_are_compared_with_pacemaker_and_their_goal():
     assert "goal" not in tables.block("two-nodes", RESULTS)
 
 
-def test_recommended_setups_are_compared_with_pacemaker_etcd_and_the_doctor():
+def test_recommended_setups_are_compared_with_etcd_and_the_doctor():
     rows = tables.block("recommended", RESULTS).splitlines()
-    assert rows[2] == "| an operator moves the primary: two nodes | 3 | 150 (140 to 190) | 110 | 90 | 20 |  |"
-    assert rows[6].endswith("loses power: two nodes | 4 | 9,300 (8,300 to 10,300) |  | 8,250 | 1,500 | 9,100 |")
-    assert "loses power: two nodes | 9.3 s | 8.2 s | 1.5 s |" in tables.block("headline", RESULTS)
-    assert "| kill: /here | 260 | 110 |" in tables.comparison([EVERY_PAUSE])
+    assert rows[3].startswith("| food 2.0, three nodes | `takeover_ms=1000` | 3 | 1,700 (1,500 to 1,900) | 260 |")
+    assert rows[4] == "| food 2.0, two nodes | none | 3 | 9,300 (8,300 to 10,300) | 260 | 150 (140 to 190) | 9,100 |"
+    assert rows[7] == "| etcd 3.5.9, three members |  | 1 | 1,300 | 1,200 | 20 |  |"
+    assert "| kill: /here | 260 |" in tables.comparison({"/here": pauses(setups.PAIR)})
 
 
 def test_a_recommended_setup_without_a_result_or_an_estimate_shows_no_figure():
-    only = {"recommended-two-nodes": RESULTS["recommended-two-nodes"] | {"doctor_s": [8.6, None]}}
-    text = tables.block("recommended", only)
-    assert "| 8,250 |  |  |" in text and "--only recommended-etcd" in text and "three nodes" not in text
+    pair = {"recommended-two-nodes": RESULTS["recommended-two-nodes"] | {"doctor_s": [8.6, None]}}
+    text = tables.block("recommended", pair)
+    assert "| 150 (140 to 190) |  |" in text and "--only recommended-etcd" in text and "three nodes" not in text
+
+
+def test_each_row_of_the_readme_names_its_version_and_options():
+    old = {part: RESULTS[part] | {"software": "food 1.0; etcd 3.5.1"} for part in ("recommended-two-nodes", "large")}
+    text = tables.block("headline", RESULTS | old)
+    for row in (
+        "| food 2.0, two nodes and a witness | `witness=FILE takeover_ms=1000` | 1.7 s | 0.26 s | 0.15 s |",
+        "| food 1.0, two nodes | none | 9.3 s | 0.26 s | 0.15 s |",
+        "| etcd 3.5.9, three members |  | 1.3 s | 1.2 s | 0.020 s |",
+        "takeover_ms=1000 etcd_port=2379 fenced_leases=/service/` | 15 s |",
+        "| etcd 3.5.9, three members |  | 35 s |",
+        "| food 2.0 ÷ etcd 3.5.9 | food's own client 2.0; etcd's clients 0.50 |",
+        "| food 1.0 ÷ etcd 3.5.1 | 220 / 220 / 220 |",
+    ):
+        assert row in text
+
+
+@pytest.mark.parametrize("count", range(len(tables.README_PARTS) + 1))
+def test_the_readme_shows_only_what_an_interrupted_run_has_measured(count):
+    results = only(*tables.README_PARTS[:count], "two-nodes")
+    text = tables.block("headline", results)
+    assert (tables.POWER_LOSS_PICTURE in text) == (tables.POWER_LOSS_PICTURE in tables.pictures(results)) == (count > 1)
+    assert text.count("| food 2.0, ") == len(results.keys() & {*setups.README_PAUSES, *setups.PATRONI})
+    assert ("two leaders" in text) == ("patroni-fenced-leases" in results)
+
+
+def test_the_plot_of_a_power_loss_has_the_medians_of_the_table():
+    texts = svg_texts(tables.pictures(RESULTS)[tables.POWER_LOSS_PICTURE])
+    for name, pause in {
+        "food 2.0, two nodes and a witness, with the takeover": "1.7 s",
+        "food 2.0, two nodes, without the takeover": "9.3 s",
+        "etcd 3.5.9, three members": "1.3 s",
+    }.items():
+        assert next(text for text in texts[texts.index(name) :] if text and text.endswith(" s")) == pause
+    assert parts.POWER_LOSSES % 2
+    assert traces.median([trace(3), trace(1), trace(2)])["gap_ms"] == 2_000
+
+
+def test_a_trace_covers_the_time_around_its_gap_and_has_no_dip_at_its_ends():
+    found = trace(2.1)
+    assert len(found["before"]) * traces.STEP_S == traces.BEFORE_S
+    assert 0 <= traces.WATCH_S - 2.1 - len(found["after"]) * traces.STEP_S < traces.STEP_S
+    assert all(96 <= rate <= 104 for rate in found["before"] + found["after"])
+
+
+def test_patroni_gets_the_guides_configuration_without_timeouts():
+    text = patroni.configuration("n2", "192.0.2.2", Path("/postgresql/bin"), etcd3="ETCD")
+    assert {"name: n2", "etcd3: ETCD", "  bin_dir: /postgresql/bin", "    synchronous_mode: true"} <= {
+        *text.split("\n")
+    }
+    assert "192.0.2.2:8008" in text and "password: SECRET" in text
+    assert not any(f"{name}:" in text for name in patroni.TIMEOUTS)
 
 
 def test_every_event_that_is_measured_has_a_row_and_a_median_that_occurred():
@@ -108,15 +182,18 @@ def test_ratios_to_etcd_are_taken_within_each_round():
     row = "| writes, 64 clients | 100 (7.2 ms) | **2.0** · 150 (7.2 ms) |"
     row += " **0.50** · 50 (7.2 ms) | **15** · 1,500 (7.2 ms) |"
     assert tables.block("small", RESULTS).splitlines()[2] == row
-    texts = {element.text for element in ElementTree.fromstring(tables.small_picture(RESULTS["small"])).iter()}
+    texts = set(svg_texts(tables.pictures(RESULTS)["throughput.svg"]))
     assert {"2.00", "0.50", "15.00", "etcd", "64 clients"} <= texts
 
 
 def test_results_of_different_machines_say_so():
-    assert tables.machine({part: RESULTS[part] for part in parts.PARTS[:4]}).splitlines() == [
+    old = {"two-nodes": RESULTS["two-nodes"] | {"software": "food 1.0; Pacemaker 2"}}
+    assert tables.machine(old | only("small", "large")).splitlines() == [
         "- **Hardware**: 2 cores (Some CPU), 24 GiB of memory, and a disk that syncs 4 KiB in 0.16 ms.",
-        "- **Software** for `three-nodes`, `two-nodes`: food 1.",
-        "- **Software** for `small`, `large`: food 2.",
+        "- food 1.0 for `two-nodes`.",
+        "- Pacemaker 2.",
+        "- food 2.0 with Python 3 for `small`, `large`.",
+        "- etcd 3.5.9.",
     ]
     mixed = RESULTS | {"large": RESULTS["large"] | {"machine": MACHINE | {"processors": 8}}}
     assert "- **Hardware** for `large`: 8 cores" in tables.machine(mixed)
@@ -147,21 +224,16 @@ def test_wrong_markers_are_refused(text):
         tables.filled(PAGE, text, RESULTS)
 
 
-@pytest.mark.parametrize("part", [part for part in parts.PARTS if (ROOT / f"tests/bench/results/{part}.json").exists()])
-def test_the_pages_show_the_saved_results(part):
+def test_the_pages_and_plots_show_the_saved_results():
     """If this fails, run tests/bench/figures --write."""
     saved = {one: ROOT / f"tests/bench/results/{one}.json" for one in parts.PARTS}
     results = {one: json.loads(file.read_text()) for one, file in saved.items() if file.exists()}
-    assert not results[part]["short"]
-    assert tables.block("recommended" if part in parts.RECOMMENDED else part, results) in (ROOT / PAGE).read_text()
-    assert tables.block("headline", results) in (ROOT / "README.md").read_text()
-
-
-def test_the_picture_shows_the_saved_results():
-    """If this fails, run tests/bench/figures --write."""
-    saved = ROOT / "tests/bench/results"
-    result = json.loads((saved / "small.json").read_text())
-    assert (ROOT / IMAGES / "throughput.svg").read_text() == tables.small_picture(result)
+    assert results and not any(result["short"] for result in results.values())
+    for page in tables.PAGES:
+        text = (ROOT / page).read_text()
+        assert text == tables.filled(page, text, results)
+    for name, picture in tables.pictures(results).items():
+        assert (ROOT / IMAGES / name).read_text() == picture
 
 
 # --- The command ---
@@ -210,6 +282,13 @@ def test_a_part_that_fails_loses_no_other_and_can_be_repeated(run, tmp_path, cap
     for page in tables.PAGES:
         assert (tmp_path / page).read_text() == tables.filled(page, empty(page), RESULTS)
     assert run("--write") == (0, [])
+
+
+@only_long
+def test_one_selection_measures_all_that_the_readme_shows(run, tmp_path):
+    assert run("--only", "readme") == (0, list(tables.README_PARTS))
+    assert tables.block("headline", RESULTS) in (tmp_path / "README.md").read_text()
+    assert (tmp_path / IMAGES / tables.POWER_LOSS_PICTURE).exists()
 
 
 @only_long

@@ -209,6 +209,10 @@ class Curve:
     step: float
     rates: list[float] = field(default_factory=list)
 
+    @property
+    def end(self) -> float:
+        return self.begin + self.step * len(self.rates)
+
 
 OVERVIEW_HEIGHT, CLOSE_HEIGHT = 130, 130
 OVERVIEW_STEPS, CLOSE_STEP_S = 300, 0.1
@@ -301,6 +305,49 @@ def _strip(
     canvas.text((frame.left - 6, frame.bottom + 4), f"{number * STRIP_S / 60:g} min", 10.5, FAINT_INK, "end")
 
 
+@dataclass(frozen=True)
+class Pause:
+    """One system's writes before and after a gap that begins at second 0. `gap_text` is the gap's label."""
+
+    name: str
+    colour: str
+    before: Curve
+    after: Curve
+    gap_text: str
+
+
+PAUSE_HEIGHT, PAUSE_PITCH = 52, 90
+
+
+def pauses(title: str, subtitle: str, systems: Sequence[Pause], notes: Sequence[str] = ()) -> str:
+    """Return an SVG with one strip for each system, all on the same axes."""
+    canvas = Canvas(HEAD + len(systems) * PAUSE_PITCH + 34 + len(notes) * LINE + 12)
+    _heading(canvas, title, subtitle)
+    begin = min(one.before.begin for one in systems)
+    end = max(one.after.end for one in systems)
+    most = max(rate for one in systems for rate in one.before.rates + one.after.rates)
+    left = MARGIN + 30
+    scale = (WIDTH - left - MARGIN) / (end - begin)
+    zero = left - begin * scale
+    for number, one in enumerate(systems):
+        frame = Frame(left, HEAD + 34 + number * PAUSE_PITCH, WIDTH - left - MARGIN, PAUSE_HEIGHT)
+        canvas.text((frame.left, frame.top - 9), one.name, 14, INK, bold=True)
+        canvas.box(zero, frame.top, one.after.begin * scale, frame.height, SHADE)
+        for part in (one.before, one.after):
+            area = Frame(zero + part.begin * scale, frame.top, (part.end - part.begin) * scale, frame.height)
+            _draw(canvas, area, part, part.end, most, one.colour)
+        canvas.line((zero, frame.top), (zero, frame.bottom), RED, 1, "4 3")
+        canvas.text((zero + one.after.begin * scale / 2, frame.top + 31), one.gap_text, 14, RED, "middle", bold=True)
+        canvas.line((frame.left, frame.bottom), (frame.right, frame.bottom), FAINT_INK)
+        step = tick(most, 2)
+        for rate in (0, most // step * step):
+            y = frame.bottom - rate / (most * 1.08) * frame.height
+            canvas.text((frame.left - 6, y + 4), short(rate), 10.5, FAINT_INK, "end")
+    _seconds(canvas, frame, begin, end)
+    _notes(canvas, notes)
+    return canvas.svg(title)
+
+
 def _overview(canvas: Canvas, frame: Frame, times: Sequence[float], marks: Sequence[Mark]) -> None:
     begin, end = times[0], times[-1]
     found = curve(times, begin, end, (end - begin) / OVERVIEW_STEPS)
@@ -340,13 +387,13 @@ def _close_up(canvas: Canvas, frame: Frame, times: Sequence[float], mark: Mark) 
     _seconds(canvas, frame, -BEFORE_S, end - mark.at)
 
 
-def _draw(canvas: Canvas, frame: Frame, found: Curve, end: float, most: float) -> None:
+def _draw(canvas: Canvas, frame: Frame, found: Curve, end: float, most: float, colour: str = BLUE) -> None:
     scale = frame.width / (end - found.begin)
     points = []
     for number, rate in enumerate(found.rates):
         y = frame.bottom - rate / (most * 1.08) * frame.height
         points += [(frame.left + min((number + edge) * found.step, end - found.begin) * scale, y) for edge in (0, 1)]
-    canvas.area(points, frame.bottom, BLUE)
+    canvas.area(points, frame.bottom, colour)
 
 
 def _rates(canvas: Canvas, frame: Frame, most: float) -> None:
