@@ -101,42 +101,94 @@ def evaluate_status(status: Status) -> Health:
     primary = status.primary
     if primary is None:
         return _without_primary(status)
-    voters = [member for member in primary.stores if member.voting]
-    lagging = [member for member in voters if not member.in_sync]
-    away = [member for member in primary.members if member.away]
-    full = [node for node in status.nodes.values() if node.no_space]
-    perfdata_fields: dict[str, float] = {
-        "members": len(voters) + len(away),
-        "in_sync": len(voters) - len(lagging),
-        "lag": max((member.lag or 0 for member in voters), default=0),
-    }
-    text = f"{_name(primary.node)} is primary, {perfdata_fields['in_sync']} of {perfdata_fields['members']} in sync"
-    if len(voters) == 1 and away:
-        text += ", ALONE: on one disk only"
-    text = "; ".join([text, *(f"{_name(member.node)}: {printable(member.state)}" for member in lagging + away)])
-    text = "; ".join([text, *(f"{_name(node.node)}: {printable(node.no_space)}" for node in full)])
-    text = "; ".join([text, *(printable(member.advice) for member in voters if member.advice)])
+    certificates = _certificates(status, time.time())
+    level = max(_level(status, primary), certificates.level)
+    parts = [
+        *_describe_members(primary),
+        *_describe_full_disks(status),
+        *(printable(member.advice) for member in _voters(primary) if member.advice),
+        *_describe_conditions_and_blockers(status, primary),
+        *filter(None, [_quota_warning(primary), certificates.text, unfinished_import(primary)]),
+    ]
+    only_witness = level == WARNING and certificates.level == OK and not _has_warning_besides_witness(status, primary)
+    return Health(level, "; ".join(parts), {**_perfdata(primary), **certificates.perfdata}, only_witness=only_witness)
+
+
+def _level(status: Status, primary: NodeStatus) -> int:
+    """Return the level of a cluster that has a primary, apart from its certificates."""
+    if primary.no_space or primary.full or primary.importing:  # it refuses writes
+        return CRITICAL
+    if any(one.severity is Severity.CRITICAL for one in primary.conditions.get(primary.node or "", ())):
+        return CRITICAL
+    if _is_degraded(status, primary) or describe_failover_blockers(primary) or status.conditions:
+        return WARNING
+    return OK
+
+
+def _is_degraded(status: Status, primary: NodeStatus) -> bool:
+    """Return whether a member lags or is away, a node's disk is full, or the store is near its quota."""
+    return bool(_lagging(primary) or _away(primary) or _describe_full_disks(status) or _quota_warning(primary))
+
+
+def _has_warning_besides_witness(status: Status, primary: NodeStatus) -> bool:
+    """Return whether `_level` would still warn if the witness were usable."""
+    if _is_degraded(status, primary) or describe_failover_blockers(primary, ignored=WITNESS_OUTAGES):
+        return True
+    return any(one.code not in WITNESS_OUTAGES for conditions in status.conditions.values() for one in conditions)
+
+
+def _voters(primary: NodeStatus) -> list[MemberStatus]:
+    return [member for member in primary.stores if member.voting]
+
+
+def _lagging(primary: NodeStatus) -> list[MemberStatus]:
+    return [member for member in _voters(primary) if not member.in_sync]
+
+
+def _away(primary: NodeStatus) -> list[MemberStatus]:
+    return [member for member in primary.members if member.away]
+
+
+def _count_members(primary: NodeStatus) -> tuple[int, int]:
+    """Return how many members are in sync, and how many there are, including those that are away."""
+    voters = len(_voters(primary))
+    return voters - len(_lagging(primary)), voters + len(_away(primary))
+
+
+def _describe_members(primary: NodeStatus) -> list[str]:
+    """Return a headline with the primary and the number of members in sync, and the state of each one that is not."""
+    in_sync, members = _count_members(primary)
+    headline = f"{_name(primary.node)} is primary, {in_sync} of {members} in sync"
+    if len(_voters(primary)) == 1 and _away(primary):
+        headline += ", ALONE: on one disk only"
+    return [headline, *(f"{_name(one.node)}: {printable(one.state)}" for one in _lagging(primary) + _away(primary))]
+
+
+def _describe_full_disks(status: Status) -> list[str]:
+    return [f"{_name(node.node)}: {printable(node.no_space)}" for node in status.nodes.values() if node.no_space]
+
+
+def _describe_conditions_and_blockers(status: Status, primary: NodeStatus) -> list[str]:
+    """Return the nodes' conditions and then the failover blockers, without a condition that a blocker repeats."""
     blockers = describe_failover_blockers(primary)
     shown = "; ".join(blockers)
-    warnings = (warning for warning in other_conditions(status, shown) if warning not in shown)
-    text = "; ".join([text, *dict.fromkeys(warnings), *blockers])
+    conditions = (text for text in other_conditions(status, shown) if text not in shown)
+    return [*dict.fromkeys(conditions), *blockers]
+
+
+def _quota_warning(primary: NodeStatus) -> str:
+    return describe_quota_warning(primary.usage) if primary.usage else ""
+
+
+def _perfdata(primary: NodeStatus) -> dict[str, float]:
+    in_sync, members = _count_members(primary)
+    lag = max((member.lag or 0 for member in _voters(primary)), default=0)
+    fields: dict[str, float] = {"members": members, "in_sync": in_sync, "lag": lag}
     if primary.failover_ready is not None:
-        perfdata_fields["failover_ready"] = int(primary.failover_ready)
-    usage, quota_warning = primary.usage, ""
-    if usage:
-        perfdata_fields |= {"size": usage.size, "quota": usage.quota}
-        quota_warning = describe_quota_warning(usage)
-    certificates = _certificates(status, time.time())
-    perfdata_fields.update(certificates.perfdata)
-    text = "; ".join(filter(None, [text, quota_warning, certificates.text, unfinished_import(primary)]))
-    critical = any(one.severity is Severity.CRITICAL for one in primary.conditions.get(primary.node or "", ()))
-    if critical or primary.no_space or primary.full or primary.importing:
-        return Health(CRITICAL, text, perfdata_fields)
-    is_degraded = lagging or away or full or quota_warning
-    level = max(WARNING if is_degraded or blockers or status.conditions else OK, certificates.level)
-    codes = {one.code for conditions in status.conditions.values() for one in conditions} - {*WITNESS_OUTAGES}
-    has_other_cause = is_degraded or codes or certificates.level or describe_failover_blockers(primary, WITNESS_OUTAGES)
-    return Health(level, text, perfdata_fields, only_witness=level == WARNING and not has_other_cause)
+        fields["failover_ready"] = int(primary.failover_ready)
+    if primary.usage:
+        fields |= {"size": primary.usage.size, "quota": primary.usage.quota}
+    return fields
 
 
 def _certificates(status: Status, now: float) -> Health:
