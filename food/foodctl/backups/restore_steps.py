@@ -49,6 +49,15 @@ class _Marks(NamedTuple):
     may_have_granted: bool  # by a restore of this file; food 0.2.0 and 0.3.0 granted without RESTORE_GRANT_LEASE
 
 
+class _Cluster(NamedTuple):
+    """The cluster's users and past, as they matter for the decision to load the backup's users."""
+
+    users: Users
+    never_had_keys: bool
+    is_in_use: bool  # it may have clients, which other users would lock out
+    has_wanted_users: bool  # those that the restore would load, with or without the temporary root role
+
+
 class _Steps(NamedTuple):
     """The plan for a restore apart from its keys: the users to load, the marker leases, and a temporary root role."""
 
@@ -147,36 +156,99 @@ def _plan_steps(client: Client, saved: Users, has_keys: bool, marks: _Marks, opt
     Also decide whether it takes over the marker leases of an unfinished restore. Only reads from the cluster. Raises
     Refused if keys that authentication protected would be left unprotected.
     """
-    users, present = NO_USERS if options.no_users else saved, client.users()
-    never_had_keys = not has_keys and client.revision() <= 1
-    in_use = has_keys
-    if options.missing and not has_keys:
-        # An empty cluster may not be new: keys may have been deleted by mistake, and users on purpose.
-        is_new = marks.may_have_granted or (never_had_keys and not users.enabled)
-        in_use = not is_new or (present.empty and client.users_ever_changed())
-    has_them = not users.empty and present in (users, users.with_shared_as_root(True))
-    loads = not has_them and plan.loads_users(users, present, in_use)
-
-    owns_marks = marks.is_same_file or not (has_keys and marks.leases)
-    exceeds_file = grant.shared_is_root(present) and not present.empty and not grant.shared_is_root(saved)
-    # food 0.3.0 loaded the users before it marked the restore. But in a cluster that is in use, the operator may have
-    # granted the role since the backup, and clients may need it.
-    is_unmarked_grant = present == saved.with_shared_as_root(True) and (never_had_keys or (has_them and not in_use))
-    inherits_grant = owns_marks and (
-        (RESTORE_GRANT_LEASE in marks.leases and not present.empty)
-        or (exceeds_file and (marks.may_have_granted or is_unmarked_grant))
+    wanted = NO_USERS if options.no_users else saved
+    cluster = _read_cluster(client, wanted, has_keys, marks, options)
+    owns_marks = _owns_marks(has_keys, marks)
+    inherits_grant = owns_marks and _has_leftover_grant(cluster, saved, marks)
+    warnings = [] if inherits_grant else _warnings_about_root(cluster.users, saved, marks)
+    keys_only = _Steps(
+        load=None,
+        restores_users=False,
+        owns_marks=owns_marks,
+        inherits_grant=inherits_grant,
+        has_grant=inherits_grant,
+        warnings=warnings,
     )
-    grants = loads and users.enabled and not grant.shared_is_root(users) and not options.is_root_on_node()
-    with_users = loads or (has_them and (present == users or inherits_grant))
 
-    warnings = [] if users.empty or with_users else [plan.NOT_RECREATED if present.empty else plan.KEPT]
-    is_unexplained = exceeds_file or (grant.shared_is_root(present) and marks.leases and not marks.is_same_file)
-    if present.enabled and is_unexplained and not inherits_grant:
-        warnings.append(grant.OUTSTANDING if RESTORE_GRANT_LEASE in marks.leases else grant.UNRECORDED)
-    load = users.with_shared_as_root(True) if grants else users if loads else None
-    resumes = inherits_grant or (marks.is_same_file and not options.missing)
-    restores_users = loads or (with_users and resumes)
-    return _Steps(load, restores_users, owns_marks, inherits_grant, inherits_grant or grants, warnings)
+    # There are no users to restore.
+    if wanted.empty:
+        return keys_only
+
+    # The cluster has the file's users, and an earlier run has added the temporary root role.
+    if cluster.has_wanted_users and inherits_grant:
+        return keys_only._replace(restores_users=True)
+
+    # The cluster has exactly the file's users. They count as restored only if this run resumes a full restore.
+    if cluster.users == wanted:
+        return keys_only._replace(restores_users=marks.is_same_file and not options.missing)
+
+    # The cluster has users of its own, has given the shared key the role root, or may have deleted users on purpose.
+    if cluster.has_wanted_users or not plan.loads_users(wanted, cluster.users, cluster.is_in_use):
+        reason = plan.NOT_RECREATED if cluster.users.empty else plan.KEPT
+        return keys_only._replace(warnings=[reason, *warnings])
+
+    # The cluster is new, and the file's users would lock this process out before it has written the keys.
+    if wanted.enabled and not grant.shared_is_root(wanted) and not options.is_root_on_node():
+        return keys_only._replace(load=wanted.with_shared_as_root(True), restores_users=True, has_grant=True)
+
+    # The cluster is new, and this process keeps its access.
+    return keys_only._replace(load=wanted, restores_users=True)
+
+
+def _read_cluster(client: Client, wanted: Users, has_keys: bool, marks: _Marks, options: Options) -> _Cluster:
+    """Read the cluster's users, and decide whether it is in use. `wanted` are the users that the restore would load."""
+    users = client.users()
+    never_had_keys = not has_keys and client.revision() <= 1
+    if has_keys:
+        is_in_use = True
+    elif not options.missing:
+        is_in_use = False
+    elif marks.may_have_granted or (never_had_keys and not wanted.enabled):
+        is_in_use = users.empty and client.users_ever_changed()  # somebody may have deleted the users on purpose
+    else:
+        is_in_use = True  # an empty cluster may not be new: its keys may have been deleted by mistake
+    has_wanted_users = not wanted.empty and users in (wanted, wanted.with_shared_as_root(True))
+    return _Cluster(users, never_had_keys, is_in_use, has_wanted_users)
+
+
+def _owns_marks(has_keys: bool, marks: _Marks) -> bool:
+    """Return whether this restore may replace and revoke the marker leases.
+
+    It may not if they belong to the restore of another file that has written keys: that must stay unfinished.
+    """
+    return marks.is_same_file or not (has_keys and marks.leases)
+
+
+def _has_leftover_grant(cluster: _Cluster, saved: Users, marks: _Marks) -> bool:
+    """Return whether an unfinished restore has given the shared key the role root, so that this one must revoke it."""
+    if cluster.users.empty:  # no earlier run got as far as loading users
+        return False
+    if RESTORE_GRANT_LEASE in marks.leases:
+        return True
+    if not _has_root_beyond_file(cluster.users, saved):
+        return False
+    if marks.may_have_granted:  # food 0.2.0 and 0.3.0 granted without that lease
+        return True
+    # food 0.3.0 loaded the users before it marked the restore, so its grant may have no mark at all.
+    if cluster.users != saved.with_shared_as_root(True):
+        return False
+    # But in a cluster that is in use, the operator may have granted the role since the backup, and clients may need it.
+    return cluster.never_had_keys or (cluster.has_wanted_users and not cluster.is_in_use)
+
+
+def _has_root_beyond_file(present: Users, saved: Users) -> bool:
+    """Return whether the cluster's users give the shared key the role root, although the file's users do not."""
+    return not present.empty and grant.shared_is_root(present) and not grant.shared_is_root(saved)
+
+
+def _warnings_about_root(present: Users, saved: Users, marks: _Marks) -> list[str]:
+    """Return a warning if the shared key has a root role that another restore may have granted, and this one leaves."""
+    if not present.enabled or not grant.shared_is_root(present):
+        return []
+    is_other_restore_unfinished = marks.leases and not marks.is_same_file
+    if not is_other_restore_unfinished and not _has_root_beyond_file(present, saved):
+        return []
+    return [grant.OUTSTANDING if RESTORE_GRANT_LEASE in marks.leases else grant.UNRECORDED]
 
 
 def _load_users_and_mark(client: Client, header: BackupHeader, has_keys: bool, marks: _Marks, steps: _Steps) -> None:
