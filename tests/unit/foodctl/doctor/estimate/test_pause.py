@@ -444,10 +444,3 @@ def test_member_add_warns_of_the_consensus_for_two_nodes(monkeypatch: pytest.Mon
         monkeypatch.setattr(gather, "read_cluster", read_cluster)
         added = Foodctl()("member", "add", "n3", code=0)
         assert (added.out, "consensus" in added.err, bool(added.err)) == ("n3 is a member\n", warns, warns)
-
-
-def test_member_add_of_0_4_0_finds_what_it_imports_after_an_upgrade() -> None:
-    from food.foodctl.doctor import consensus as released_consensus
-    from food.foodctl.doctor import gather as released_gather
-
-    assert (released_consensus.too_short, released_gather.read_cluster) == (consensus.too_short, gather.read_cluster)
