@@ -77,6 +77,10 @@ def is_busy(directory: Path) -> bool:
     return True
 
 
+def is_stopped(pid: int) -> bool:
+    return "State:\tT" in Path(f"/proc/{pid}/status").read_text()
+
+
 @contextmanager
 def running(argv: list[str], directory: Path, **keywords) -> Iterator[subprocess.Popen]:
     """Start a program as a shell starts a job. Afterwards, kill it and what is left of FAMILY in the directory."""
@@ -275,7 +279,8 @@ def test_children_of_a_killed_command_end_before_the_release(food: Client, tmp_p
 
 @only_long
 def test_terminal_input_ctrl_z_and_ctrl_c(food: Client, tmp_path: Path) -> None:
-    (tmp_path / "script").write_text(f'{FAMILY}echo rea""dy; while read line; do echo "got $line"; done')
+    echo_lines = 'echo $$ >command; echo rea""dy; while read line; do echo "got $line"; done'
+    (tmp_path / "script").write_text(FAMILY + echo_lines)
     with ExitStack() as stack:
         keyboard, terminal = pty.openpty()
         for descriptor in (keyboard, terminal):
@@ -303,6 +308,8 @@ def test_terminal_input_ctrl_z_and_ctrl_c(food: Client, tmp_path: Path) -> None:
         start(HOUR_S)
         press("one\n", "got one")
         press("\x1a", "code=148.")
+        # The shell prompts as soon as foodctl has stopped. Until the command has too, its pending read takes a key.
+        eventually("a stopped command", lambda: is_stopped(int((tmp_path / "command").read_text())))
         press("fg\n", "script")
         press("two\n", "got two")
         press("\x03", "code=130.")
