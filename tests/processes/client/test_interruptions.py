@@ -147,7 +147,7 @@ async def check_invariant(program: Program) -> None:
         assert not lease.held and not tokens_held()
     await until("a lease must be renewed exactly while it is held", lambda: lease.held == (lease in renewing))
     for term, waiter in program.waiters:
-        await until("a waiter hangs", lambda: waiter.done() != term.held)  # noqa: B023
+        await until("a waiter hangs", lambda: waiter.done() != term.held)  # noqa: B023  # awaited at once
     if not program.may_be_closed:
         await do(lease.end())
         await do(lease.begin())

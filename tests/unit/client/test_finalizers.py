@@ -38,7 +38,7 @@ def notices_stalls_soon(monkeypatch):
 def wait_for_renewals(lease, count, or_until=bool):
     for _ in range(count):
         before = lease._expires_at
-        eventually("a renewal", lambda: lease._expires_at > before or or_until())  # noqa: B023
+        eventually("a renewal", lambda: lease._expires_at > before or or_until())  # noqa: B023  # called at once
 
 
 class Collector:
