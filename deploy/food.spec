@@ -12,14 +12,16 @@ Requires: python(abi) = 3.12
 Requires: python3-msgpack >= 1.0.3
 Requires: python3-sortedcontainers >= 2.4.0
 Requires: python3-zmq >= 24.0.1
-Requires: corosync
-Requires: pacemaker >= 2.1
-Requires: pacemaker-cli
 Requires: systemd
 Requires: util-linux
 Recommends: python3-hpack
 Recommends: python3-prometheus_client
 Recommends: python3-uvloop
+# The package is also for witnesses and clients, which need no Pacemaker. dnf does not install what is only suggested.
+Suggests: corosync
+Suggests: pacemaker
+Suggests: pacemaker-cli
+Conflicts: pacemaker < 2.1
 
 %description
 Pacemaker runs food as a promotable clone with an instance on each node. Every

@@ -20,6 +20,7 @@ USER = "food"
 DATA = Path("/var/lib/food")
 RUN = Path("/run/food")
 WITNESS_LOCK = Path("/var/lib/food-witness/run/daemon.lock")  # of food-witness.service
+PACKAGED_COMMAND = "/usr/bin/food"
 DEFAULT_PORTS = (9999, 10000, 10001)
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"  # after `su`, root's PATH may lack useradd
 
@@ -45,7 +46,7 @@ def install(interpreter: str) -> Iterator[str]:
     yield from warnings
     yield from hardening_warnings(interpreter)
     if not _find_command("crm_attribute"):
-        yield "Pacemaker's commands are missing here: install Pacemaker and Corosync, unless this host is a witness"
+        yield "Pacemaker's commands are missing here: a node needs Pacemaker and Corosync, a witness or client does not"
     for name in _running():
         yield f"{name} runs here, and keeps its version until it restarts: upgrade all nodes, then run foodctl restart"
     if _is_held(WITNESS_LOCK):
@@ -136,11 +137,11 @@ def _is_held(lock: Path) -> bool:
 
 
 def _has_package() -> bool:
-    """Return whether a deb or RPM package owns the agent. The package has its own commands, unit and user."""
+    """Return whether a deb or RPM package of food is installed. Each of them owns the command `food`."""
     for query in (("dpkg-query", "--search"), ("rpm", "--query", "--file")):
-        if os.path.exists(files.AGENT) and _find_command(query[0]):
+        if os.path.exists(PACKAGED_COMMAND) and _find_command(query[0]):
             with suppress(Refused):
-                _run(*query, files.AGENT)
+                _run(*query, PACKAGED_COMMAND)
                 return True
     return False
 

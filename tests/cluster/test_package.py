@@ -41,7 +41,7 @@ def test_the_pages_lead_from_no_food_to_the_first_write_to_a_newer_package_and_b
         cluster.operator("foodctl", "setup", "--yes")  # test_setup.py compares its output with the page
         reader.follow("deploy/handbook/guides/setup.md", "Check the cluster")
 
-        (older,) = checkout.glob("*.deb")
+        (older,) = checkout.glob("food_*.deb")
         newer = build_package(tmp_path)  # the version contains the build time in seconds
         node = cluster.backups()[0]
         with cluster.load(writers=2, readers=1) as load:

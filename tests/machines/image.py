@@ -114,7 +114,8 @@ def package(commit: str = "") -> Path:
             run("sh", "-c", f"git archive {commit} | tar -x -C {tree}", cwd=ROOT)
             run(f"{tree}/deploy/package", directory, env=os.environ | {"SOURCE_DATE_EPOCH": str(LONG_AGO_S)})
 
-    [found] = cached(f"package-{commit or 'checkout'}", [] if commit else contents(*PACKAGED), build).iterdir()
+    built = cached(f"package-{commit or 'checkout'}", [] if commit else contents(*PACKAGED), build)
+    [found] = built.glob("food_*.deb")
     return found
 
 

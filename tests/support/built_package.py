@@ -9,7 +9,7 @@ from support.paths import ROOT
 
 
 def build(folder: Path, *options: str, tree: Path = ROOT) -> Path:
-    """Build a package in `folder`, and return its path."""
+    """Build the packages in `folder`, and return the path of the one for nodes, or of the .changes file."""
     done = subprocess.run([tree / "deploy/package", *options, folder], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
-    return Path(done.stdout.strip())
+    return Path(done.stdout.splitlines()[0])

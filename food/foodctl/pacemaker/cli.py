@@ -10,6 +10,8 @@ from food.client.errors import Unavailable
 
 CLI_TIMEOUT_S = 20.0
 SBIN = "/usr/sbin:/sbin"  # which cron does not search
+PACEMAKER_PREFIXES = ("attrd_updater", "cibadmin", "crm_", "crmadmin", "stonith_admin")
+NO_PACEMAKER = "Pacemaker's tools are not installed here, and this command works only on a node of the cluster"
 
 
 class CliFailed(Unavailable):
@@ -45,6 +47,8 @@ def run(*argv: str, accepted: tuple[int, ...] = (0,), timeout_s: float | None = 
     except subprocess.TimeoutExpired:
         raise Unavailable(f"{argv[0]}: the command did not finish within {limit_s:g} s") from None
     except OSError as error:
+        if isinstance(error, FileNotFoundError) and argv[0].startswith(PACEMAKER_PREFIXES):
+            raise Unavailable(f"{argv[0]}: {NO_PACEMAKER}") from None
         raise Unavailable(f"{argv[0]}: {error.strerror}") from None
     if done.returncode not in accepted:
         first_line = done.stderr.decode(errors="replace").strip().partition("\n")[0].removeprefix(f"{argv[0]}: ")

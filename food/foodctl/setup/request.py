@@ -54,6 +54,8 @@ def read_declarations() -> dict[str, Declaration]:
     try:
         metadata = ElementTree.fromstring(cli.run(agent.AGENT, "meta-data"))
     except (Unavailable, ElementTree.ParseError) as error:
+        if not cli.is_installed("cibadmin"):
+            raise Refused(cli.NO_PACEMAKER) from None
         raise Refused(f"food's resource agent cannot be run ({error}): install food on every node first") from None
     return {
         one.get("name", ""): Declaration(one.findall("content")[0].get("default", ""), is_true(one.get("reloadable")))

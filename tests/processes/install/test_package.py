@@ -41,14 +41,17 @@ def extracted(deb: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def laid_out(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Provide the files that deploy/package hands to dpkg-buildpackage, which takes ten times as long as the rest."""
+    """Provide the node package's files, with the others' beside them, without the slow rest of dpkg-buildpackage."""
     directory = tmp_path_factory.mktemp("laid-out")
     fake = directory / "dpkg-buildpackage"
     version = "$(sed -n '1s/.*(\\(.*\\)).*/\\1/p' debian/changelog)"
-    fake.write_text(f"#!/bin/sh\nmv tree {directory} && touch ../food_{version}_all.deb\n")
+    fake.write_text(
+        f"#!/bin/sh -e\ndebian/rules override_dh_auto_install\ntouch ../food_{version}_all.deb ../food-client.deb\n"
+        f"mv debian/food debian/food-witness debian/food-client {directory}\n"
+    )
     fake.chmod(0o755)
     output("env", f"PATH={directory}:{os.environ['PATH']}", ROOT / "deploy/package", directory)
-    return directory / "tree"
+    return directory / "food"
 
 
 @pytest.fixture(scope="module", params=["laid_out", pytest.param("extracted", marks=only_long)])
@@ -66,6 +69,22 @@ def files(directory: Path) -> set[str]:
 def test_all_modules_are_in_the_package(unpacked: Path) -> None:
     modules = {str(path.relative_to(ROOT)) for path in (ROOT / "food").rglob("*.py")}
     assert {f"{DEB_SITE}/{module}" for module in modules} <= files(unpacked)
+
+
+def test_each_package_contains_the_smaller_ones(laid_out: Path) -> None:
+    node, witness, client = (files(laid_out.with_name(name)) for name in ("food", "food-witness", "food-client"))
+    assert node > witness > client
+    assert {AGENT, "/usr/sbin/fence_food_gate"} <= node - witness
+    assert {"/usr/lib/systemd/system/food-witness.service", "/usr/lib/sysusers.d/food.conf"} <= witness - client
+    assert {path for path in node if path.startswith(("/usr/bin/", DEB_SITE))} <= client
+
+
+def test_only_the_package_for_nodes_asks_for_pacemaker() -> None:
+    relations = {}
+    for stanza in (ROOT / "deploy/debian/control").read_text().split("\nPackage: ")[1:]:
+        relations[stanza.split()[0]] = stanza.partition("\nDescription:")[0]
+    assert {*relations} == {"food", "food-witness", "food-client"}
+    assert [name for name, text in relations.items() if re.search("pacemaker|corosync|pcs", text)] == ["food"]
 
 
 def test_the_playbooks_and_the_recipes_that_they_run_are_in_the_package(unpacked: Path) -> None:
@@ -107,8 +126,9 @@ def test_the_rpm_has_the_same_files_and_names_what_it_needs(rpm: Path, extracted
     found = {line.split()[0] for line in listed.splitlines() if line.split()[1].startswith("-")}
     assert common(found) == {path.replace(DEB_SITE, RPM_SITE) for path in common(files(extracted))}
     needs = output("rpm", "--query", "--package", "--requires", rpm)
-    for name in ("python(abi) = 3.12", "pacemaker >=", "corosync", *map("python3-{} >=".format, NEEDED)):
+    for name in ("python(abi) = 3.12", *map("python3-{} >=".format, NEEDED)):
         assert name in needs
+    assert not re.search("pacemaker|corosync", needs + output("rpm", "--query", "--package", "--recommends", rpm))
 
 
 def test_invalid_arguments_are_refused() -> None:
