@@ -29,9 +29,11 @@ PATRONI = (*setups.PATRONI, setups.ETCD_PATRONI)
 PARTS = tuple(dict.fromkeys((*tables.README_PARTS, *RECOMMENDED, *IN_LAB)))
 SELECTIONS = {"readme": tables.README_PARTS, "recommended": RECOMMENDED, "patroni": PATRONI}
 NEED_ETCD = (*ON_LOOPBACK, setups.ETCD_PAUSES, setups.ETCD_PATRONI)
-POWER_LOSSES = 5  # an odd number, so that the median is a pause that the plot can show
-ROUNDS = 5  # of a move and a kill
-PATRONI_POWER_LOSSES = 3
+# Odd numbers, so that the median is a pause that the plot can show.
+POWER_LOSSES = 3
+SCATTERED_POWER_LOSSES = 5  # where chance decides: etcd's election timeout, and the heartbeat of a quorum device
+ROUNDS = 3  # of a move and a kill
+PATRONI_POWER_LOSSES = 2  # each takes more than a minute, and timers decide the pause
 COMPARED_ROUNDS = 7
 RESULT, ERROR = "result.json", "error.txt"
 
@@ -87,9 +89,11 @@ def _recommended(part: str, short: bool, directory: Path) -> dict[str, Any]:
     from bench import recommended  # imported late, because it needs pyzmq
 
     setup = setups.PAUSES[part]
-    losses, rounds = (1, 1) if short else (POWER_LOSSES, ROUNDS)
-    if setup.has_quorum_device:  # it takes no part in a move or a kill
-        rounds = 0
+    losses, rounds = POWER_LOSSES, ROUNDS
+    if setup.has_quorum_device:
+        losses, rounds = SCATTERED_POWER_LOSSES, 0  # it takes no part in a move or a kill
+    if short:
+        losses, rounds = 1, min(rounds, 1)
     return recommended.measure(recommended.Plan(setup, losses, rounds), directory)
 
 
@@ -107,7 +111,7 @@ def _patroni(part: str, short: bool, directory: Path) -> dict[str, Any]:
 def _etcd_pauses(short: bool, directory: Path) -> dict[str, Any]:
     from bench import etcd_pauses
 
-    rounds = {"move": ROUNDS, "kill": ROUNDS, "power_off": POWER_LOSSES}
+    rounds = {"move": ROUNDS, "kill": ROUNDS, "power_off": SCATTERED_POWER_LOSSES}
     return etcd_pauses.measure(dict.fromkeys(rounds, 1) if short else rounds, directory)
 
 

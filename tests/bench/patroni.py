@@ -40,7 +40,7 @@ def measure_food(setup: Setup, power_losses: int, directory: Path) -> dict[str, 
 
 
 def measure_etcd(power_losses: int, directory: Path) -> dict[str, Any]:
-    with Lab(f"figures{os.getpid()}", 2, fencing=False) as lab, contextlib.ExitStack() as stack:
+    with Lab(f"figures{os.getpid()}", 2, fencing=False, wait=False) as lab, contextlib.ExitStack() as stack:
         members = etcd_pauses.Members(lab, [*lab.nodes, layout.CLIENT], directory, stack)
         members.start_all()
         patroni = Patroni(lab, directory, etcd3=json.dumps({"hosts": members.endpoints}))

@@ -173,9 +173,10 @@ def recommended(results: Results) -> str:
         gaps_ms, estimates_s = _gaps_ms(result), result.get("doctor_s")
         cells = [_spread(gaps_ms[event]) if event in gaps_ms else "" for event in PAUSE_COLUMNS]
         doctor = f"{statistics.median(estimates_s) * 1000:,.0f}" if estimates_s and all(estimates_s) else ""
-        rows.append([label, options, str(len(gaps_ms["power_off"])), *cells, doctor])
+        samples = " / ".join(str(len(gaps_ms[event])) for event in PAUSE_COLUMNS if event in gaps_ms)
+        rows.append([label, options, samples, *cells, doctor])
         acknowledged += result.get("acknowledged", 0)
-    head = ["Write gap, ms", OPTIONS, "Power losses", *PAUSE_COLUMNS.values(), "Doctor's estimate"]
+    head = ["Write gap, ms", OPTIONS, "Samples", *PAUSE_COLUMNS.values(), "Doctor's estimate"]
     paragraphs = [_table(head, rows, text_columns=2)] if rows else []
     if acknowledged:
         paragraphs.append(

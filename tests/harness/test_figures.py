@@ -108,9 +108,9 @@ def test_write_gaps_are_compared_with_pacemaker_and_their_goal():
 
 def test_recommended_setups_are_compared_with_etcd_and_the_doctor():
     rows = tables.block("recommended", RESULTS).splitlines()
-    assert rows[3].startswith("| food 2.0, three nodes | `takeover_ms=1000` | 3 | 1,700 (1,500 to 1,900) | 260 |")
-    assert rows[4] == "| food 2.0, two nodes | none | 3 | 9,300 (8,300 to 10,300) | 260 | 150 (140 to 190) | 9,100 |"
-    assert rows[7] == "| etcd 3.5.9, three members |  | 1 | 1,300 | 1,200 | 20 |  |"
+    assert rows[3].startswith("| food 2.0, three nodes | `takeover_ms=1000` | 3 / 1 / 3 | 1,700 (1,500 to 1,900) |")
+    assert rows[4].endswith("two nodes | none | 3 / 1 / 3 | 9,300 (8,300 to 10,300) | 260 | 150 (140 to 190) | 9,100 |")
+    assert rows[7] == "| etcd 3.5.9, three members |  | 1 / 1 / 1 | 1,300 | 1,200 | 20 |  |"
     assert "| kill: /here | 260 |" in tables.comparison({"/here": pauses(setups.PAIR)})
 
 
@@ -152,7 +152,7 @@ def test_the_plot_of_a_power_loss_has_the_medians_of_the_table():
         "etcd 3.5.9, three members": "1.3 s",
     }.items():
         assert next(text for text in texts[texts.index(name) :] if text and text.endswith(" s")) == pause
-    assert parts.POWER_LOSSES % 2
+    assert parts.POWER_LOSSES % 2 and parts.SCATTERED_POWER_LOSSES % 2
     assert traces.median([trace(3), trace(1), trace(2)])["gap_ms"] == 2_000
 
 
