@@ -148,10 +148,13 @@ class ControlPlane:
         sockets = self.sockets_of(layout.CLIENT)
         self.apis = {name: Api((address, API_PORT), *files, sockets) for name, address in addresses.items()}
 
+    def lease(self, node: str, program: str = CONTROLLER_MANAGER) -> dict[str, Any]:
+        """Return the spec of a program's leader election Lease, according to this node's API server."""
+        return self.apis[node].get(f"{LEASES}/{program}")["spec"]
+
     def leaders(self, node: str) -> dict[str, str]:
         """Return the nodes of the leading scheduler and controller manager, according to this node's API server."""
-        leases = {name: self.apis[node].get(f"{LEASES}/{name}") for name in ELECTED}
-        return {name: lease["spec"]["holderIdentity"].partition("_")[0] for name, lease in leases.items()}
+        return {name: self.lease(node, name)["holderIdentity"].partition("_")[0] for name in ELECTED}
 
     def refilled_caches(self, node: str) -> dict[str, int]:
         """Return the watch caches that this API server has initialized more than once, with their counts.

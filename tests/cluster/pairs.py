@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
+from collections.abc import Iterator
 
 from cluster.operations import FOOD_LOG, Cluster, Load
 
@@ -66,3 +68,15 @@ def wrap_fence_agent(cluster: Cluster, *nodes: str, takes_s: int = 0) -> None:
     for node in nodes:
         cluster.sh(node, install, input=FENCE_AGENT.format(calls=FENCE_CALLS, takes_s=takes_s))
         cluster.sh(node, "mount --bind /run/fence_wrapper /usr/sbin/fence_lab")
+
+
+@contextlib.contextmanager
+def fencing_held(cluster: Cluster, node: str) -> Iterator[None]:
+    """Keep the node's fence agent from reporting during the body, and then wait until its peer is fenced."""
+    wrap_fence_agent(cluster, node)
+    cluster.sh(node, "touch /run/fence-hold")
+    try:
+        yield
+    finally:
+        cluster.sh(node, "rm /run/fence-hold; umount --lazy /usr/sbin/fence_lab")
+    cluster.lab.wait_fenced(other(cluster, node))

@@ -1,6 +1,6 @@
 """Kubernetes with real pods on two nodes, with food in etcd's place, as deploy/handbook/guides/kubernetes.md says.
 
-Only `tests/run --kubernetes` runs these tests. They share one cluster, and the last one replaces it.
+Only `tests/run --kubernetes` runs these tests. They share one cluster, which the last ones change for good.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import tempfile
 import time
 from base64 import b64encode
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -33,8 +34,10 @@ from cluster.kubernetes_objects import (
 )
 from cluster.kubernetes_pods import DNS, OTHER_PODS, WEB, Pods
 from cluster.operations import CLONE, Cluster, new_cluster
+from cluster.pairs import fencing_held, wrap_fence_agent
 from cluster.recipes import VIP, assert_sane, vip_holders
-from lab import layout
+from cluster.takeovers import wait_takeover_ready
+from lab import layout, witness
 from support.kubernetes_api import Refused, collection, named, versions
 from support.kubernetes_programs import CONTROLLER_MANAGER, link_programs, version
 
@@ -45,6 +48,8 @@ pytestmark = [
 ]
 
 TOKEN_MS = 3_000  # Corosync's default
+LEASE_S, RENEW_DEADLINE_S = 15, 10  # the defaults of Kubernetes' leader election
+FENCE_DEVICE_S = 5
 MIB = 1 << 20
 GROUP = "food.example"
 SET_UP, CERTIFICATES, ETCD_PORT, INIT, ALLOW_PODS, DEPLOY = steps("Set up")
@@ -54,7 +59,7 @@ RESET, JOIN_AGAIN, DELETE_KEYS = steps("Reset a node")
 
 @pytest.fixture(scope="module")
 def pair() -> Iterator[Cluster]:
-    """Provide two nodes that are ready for kubeadm. Assert afterwards that the machine's settings are unchanged."""
+    """Provide two nodes for kubeadm, and a witness. Assert afterwards that the machine's settings are unchanged."""
     settings = kubelets.machine_settings()
     with (
         # `foodctl restore --replace` refuses to save the current keys in /tmp.
@@ -63,6 +68,8 @@ def pair() -> Iterator[Cluster]:
         new_cluster("kubernetes", 2, Path(directory), token_ms=TOKEN_MS) as cluster,
     ):
         kubelets.install(cluster.lab, link_programs(cluster.directory / "bin"), cgroup)
+        witness.start(cluster.lab)
+        witness.add_cluster(cluster.lab, "kubernetes")
         yield cluster
     assert kubelets.machine_settings() == settings
 
@@ -71,8 +78,7 @@ def pair() -> Iterator[Cluster]:
 def plane(pair: Cluster) -> Iterator[ControlPlane]:
     """Provide Kubernetes after all of the page's setup steps."""
     with contextlib.closing(ControlPlane(pair, version(pair.directory / "bin"))) as found:
-        timeouts = re.findall(r"- \{name: leader-elect.*", found.follow(SET_UP))
-        assert timeouts and all(line in (found.home("n1") / "kubeadm.yaml").read_text() for line in timeouts)
+        found.follow(SET_UP)
         found.follow(CERTIFICATES)
         found.follow(ETCD_PORT)
         move_address(found, "n2")  # where no API server runs during `kubeadm init`
@@ -237,15 +243,7 @@ def foodctl_restart(plane: ControlPlane, load: Load, node: str) -> None:
     assert not {*enumerate(daemons)} & {*enumerate(map(plane.cluster.daemon, plane.nodes))}
 
 
-def standby(plane: ControlPlane, load: Load, node: str) -> None:
-    """Put the node in standby. Its API server must keep working through the other node's food."""
-    plane.cluster.operator("pcs", "node", "standby", node)
-    plane.cluster.wait_alone(plane.other(node))
-    load.wait_served(*plane.apis)
-    plane.cluster.operator("pcs", "node", "unstandby", node)
-
-
-@pytest.mark.parametrize("event", [move, kill_daemon, kill_gateway, foodctl_restart, standby])
+@pytest.mark.parametrize("event", [move, kill_daemon, kill_gateway, foodctl_restart])
 def test_nothing_is_lost_or_restarted_by_an_event_at_the_primary(plane: ControlPlane, event, figures) -> None:
     load, leaders = Load(plane, event.__name__.replace("_", "-")), plane.leaders("n1")
     with load.checked(*plane.nodes), Pods(plane).always_served(), load.writing(*plane.apis):
@@ -253,6 +251,45 @@ def test_nothing_is_lost_or_restarted_by_an_event_at_the_primary(plane: ControlP
         plane.cluster.repair()
     assert plane.leaders("n1") == leaders
     figures(f"Kubernetes, {event.__name__}: longest pause in writes", load.longest_pause_s(*plane.nodes), "s")
+
+
+def wait_renewed(plane: ControlPlane, node: str, after: float) -> None:
+    """Wait until the leading controller manager has renewed its lease after this wall-clock time."""
+    plane.wait(lambda: datetime.fromisoformat(plane.lease(node)["renewTime"]).timestamp() > after, "a renewed lease")
+
+
+@contextlib.contextmanager
+def keeps_its_leadership(plane: ControlPlane, node: str) -> Iterator[None]:
+    """Assert that the node's controller manager leads throughout the body, and that no container restarts there."""
+    assert plane.leaders(node)[CONTROLLER_MANAGER] == node
+    before = plane.lease(node)
+    with Pods(plane).none_restarts([node]):
+        yield
+        wait_renewed(plane, node, time.time())
+    after = plane.lease(node)
+    assert after == before | {"renewTime": after["renewTime"]}
+
+
+@pytest.mark.parametrize("lost", ["primary", "backup"])
+def test_a_power_loss_costs_no_leadership_with_the_default_timeouts(plane: ControlPlane, lost: str, figures) -> None:
+    """`lost` is the role of the lost node's food. The fencing outlasts the lease, so only the takeover can save it."""
+    survivor = plane.leaders("n1")[CONTROLLER_MANAGER]
+    node, load = plane.other(survivor), Load(plane, f"lost-{lost}")
+    assert not plane.lab.pids_of(survivor, "^kube-(controller-manager|scheduler) .*--leader-elect-")
+    assert plane.lease(survivor)["leaseDurationSeconds"] == LEASE_S
+    move_primary(plane, node if lost == "primary" else survivor)
+    wait_takeover_ready(plane.cluster)
+    with (
+        load.checked(survivor),
+        keeps_its_leadership(plane, survivor),
+        fencing_held(plane.cluster, survivor),
+        load.writing(survivor),
+    ):
+        plane.lab.kill(node)
+        wait_renewed(plane, survivor, time.time() + LEASE_S)
+    figures(f"Kubernetes, power loss of food's {lost}: longest pause in writes", load.longest_pause_s(survivor), "s")
+    plane.cluster.repair()
+    plane.wait_ready()
 
 
 @pytest.mark.parametrize("lost", ["follower", "leader"])
@@ -265,7 +302,7 @@ def test_a_power_loss_restarts_nothing_on_the_survivor(plane: ControlPlane, lost
     pods.spread()
     move_primary(plane, node)
     move_address(plane, node)
-    plane.cluster.wait_failover_ready()
+    wait_takeover_ready(plane.cluster)
     user, kept = pods.user(survivor), pods.ready(WEB, on=survivor).items()
     with load.checked(survivor), user.running():
         with waiter_gets_its_turn(plane, survivor), load.writing(survivor, VIP):
@@ -277,12 +314,31 @@ def test_a_power_loss_restarts_nothing_on_the_survivor(plane: ControlPlane, lost
     assert kept <= pods.ready(WEB).items() and plane.leaders(survivor)[CONTROLLER_MANAGER] == survivor
     assert began <= user.last_failure < replaced
     title = f"Kubernetes {plane.version}, power loss of the {lost}: until"
-    figures(f"{title} the API answers", load.longest_pause_s(survivor, VIP), "s")
+    figures(f"{title} the survivor's API server takes writes", load.longest_pause_s(survivor), "s")
+    figures(f"{title} the virtual IP takes writes", load.longest_pause_s(VIP), "s")
     figures(f"{title} the Service is correct", round(user.last_failure - began), "s")
     figures(f"{title} the pod is replaced", round(replaced - began), "s")
     plane.cluster.repair()
     plane.wait_ready()
     pods.wait_served()
+
+
+def test_the_other_node_serves_while_one_is_in_standby(plane: ControlPlane, figures) -> None:
+    """The node has food's primary and the virtual IP. Its API server stops serving, because it uses no other food."""
+    survivor = plane.leaders("n1")[CONTROLLER_MANAGER]
+    node, load = plane.other(survivor), Load(plane, "standby")
+    leave, come_back = ([(at, line.replace("n2", node)) for at, line in step] for step in steps("Maintain the nodes"))
+    move_primary(plane, node)
+    move_address(plane, node)
+    with load.checked(survivor), keeps_its_leadership(plane, survivor), load.writing(*plane.apis):
+        plane.follow(leave)
+        plane.wait(lambda: vip_holders(plane.cluster) == [survivor], f"the virtual IP on {survivor}")
+        load.wait_served(survivor, VIP)
+        plane.follow(come_back)
+        plane.cluster.settle()
+    figures("Kubernetes, standby: longest pause in the other node's writes", load.longest_pause_s(survivor), "s")
+    plane.wait_ready()
+    Pods(plane).wait_served()
 
 
 def test_a_cold_start_brings_the_pods_back(plane: ControlPlane) -> None:
@@ -343,7 +399,9 @@ def test_a_snapshot_brings_everything_back_after_all_disks_are_lost(plane: Contr
         for node in plane.nodes:
             plane.cluster.wait_state(node, "member bootstrap")
         plane.follow(*steps("Restore after all disks are lost"))
+        witness.add_cluster(plane.lab, "restored")
         plane.follow(START)
+    wait_takeover_ready(plane.cluster)
     assert plane.apis["n2"].has(collection("events", "restored") + "/e")
 
 
@@ -406,3 +464,36 @@ def test_a_cluster_moves_in_from_its_own_etcd_while_its_pods_serve(plane: Contro
     plane.type("n1", f"kubectl delete pods -l {WEB}")
     pods.wait_served()
     assert plane.stored("n2", "/registry/pods/default/").keys() == pods.ready(WEB).keys()
+
+
+# --- Without a witness ---
+
+
+def test_without_a_witness_the_doctors_timeouts_outlast_the_fencing(plane: ControlPlane, figures) -> None:
+    plane.type("n1", "foodctl setup witness= takeover_ms=")
+    printed = plane.follow(*steps("A pair without a witness"))
+    options = re.findall(r"- (\{name: leader-elect.*)", printed)
+    (lease_s,) = re.findall(r"lease-duration, value: (\d+)s", printed)
+    grace = f"{{name: node-monitor-grace-period, value: {lease_s}s}}"
+    sections = f"controllerManager: {{extraArgs: [{', '.join([*options, grace])}]}}\n"
+    sections += f"scheduler: {{extraArgs: [{', '.join(options)}]}}\n"
+    for node in plane.nodes:
+        recipe = plane.home(node) / "kubeadm.yaml"
+        recipe.write_text(recipe.read_text().replace("apiServer:\n", f"{sections}apiServer:\n"))
+        for part in ("controller-manager", "scheduler"):
+            plane.type(node, f"kubeadm init phase control-plane {part} --config kubeadm.yaml")
+    for node in plane.nodes:
+        restarted = "^kube-(controller-manager|scheduler) .*--leader-elect-renew-deadline"
+        plane.wait(lambda: len(plane.lab.pids_of(node, restarted)) == 2, "the new timeouts")  # noqa: B023  # called at once
+    plane.wait(lambda: plane.lease("n1")["leaseDurationSeconds"] == int(lease_s), "a leader with the new timeouts")
+
+    survivor = plane.leaders("n1")[CONTROLLER_MANAGER]
+    node, load = plane.other(survivor), Load(plane, "no-witness")
+    move_primary(plane, node)
+    plane.cluster.wait_failover_ready()
+    wrap_fence_agent(plane.cluster, survivor, takes_s=FENCE_DEVICE_S)
+    with load.checked(survivor), keeps_its_leadership(plane, survivor), load.writing(survivor):
+        plane.lab.kill(node)
+        plane.lab.wait_fenced(node)
+    assert load.longest_pause_s(survivor) > RENEW_DEADLINE_S, "the default timeouts would have been enough"
+    figures("Kubernetes without a witness, power loss: longest pause in writes", load.longest_pause_s(survivor), "s")

@@ -10,7 +10,6 @@ import subprocess
 import pytest
 from support.paths import ROOT
 
-from food.foodctl.doctor.estimate.failover_time import Timeouts
 from food.gateway.listen.tls import context
 from food.guardian.parameters import resolve_parameters
 
@@ -57,10 +56,8 @@ def shake_hands(server, client, address):
     assert ends[1].getpeercert()["subject"] == ((("commonName", "kubernetes"),),)
 
 
-def test_the_certificates_serve_both_endpoints_and_loopback(certificates, tmp_path):
+def test_the_certificates_serve_both_nodes_and_loopback(certificates, tmp_path):
     assert certificates(*NODES).returncode == 0
-    endpoints = re.findall(r"- https://(.*):(\d+)", KUBEADM)
-    assert endpoints == [(address, str(parameters()["etcd_port"])) for address in NODES]
     for address in (*NODES, "127.0.0.1"):
         shake_hands(*contexts(tmp_path), address)
     assert {key.stat().st_mode & 0o777 for key in tmp_path.rglob("*.key")} == {0o600}
@@ -93,12 +90,7 @@ def test_the_probe_sets_its_delay_with_update_both():
     assert {"--delay", "--update-both"} <= set(hook.split())
 
 
-@pytest.mark.parametrize("program", ["controllerManager", "scheduler"])
-def test_the_timeouts_are_those_that_the_doctor_prints_for_the_usual_failover(program):
-    (failover_s,) = re.findall(r"failover_s=(\d+)", KUBEADM)
-    assert f"failover_s={failover_s}\n" in (ROOT / "deploy/handbook/guides/setup.md").read_text()
-    expected = Timeouts("food", int(failover_s), True).kubernetes
-    if program == "controllerManager":
-        expected["node-monitor-grace-period"] = expected["leader-elect-lease-duration"]
-    (section,) = re.findall(rf"^{program}:\n((?: .*\n)+)", KUBEADM, re.M)
-    assert {name: int(seconds) for name, seconds in re.findall(r"name: (\S+), value: (\d+)s", section)} == expected
+def test_an_api_server_uses_only_its_own_node_and_the_default_timeouts():
+    """Requests to a second endpoint would hang for the whole renew deadline after that node has lost power."""
+    assert re.findall(r"- (https://.*)", KUBEADM) == [f"https://127.0.0.1:{parameters()['etcd_port']}"]
+    assert "leader-elect" not in KUBEADM
