@@ -22,10 +22,10 @@ from textwrap import dedent
 from typing import Any
 
 import pytest
-from cluster import recipes
+from cluster import recipes, takeovers
 from cluster.operations import Cluster, new_cluster
-from cluster.pairs import times_logged, wrap_fence_agent
-from lab import layout
+from cluster.pairs import fencing_held, other, times_logged, wrap_fence_agent
+from lab import layout, witness
 from support.long import LONG, RELEASE, SEED, size
 from support.marks import only_long, only_release
 from support.paths import ROOT
@@ -37,6 +37,7 @@ pytestmark = pytest.mark.cluster
 
 PAGE = ROOT / "deploy" / "handbook" / "guides" / "patroni.md"
 MOVES = ROOT / "deploy" / "handbook" / "guides" / "migrate-etcd.md"
+RECOMMENDED, ETCD_PORT, FENCED_LEASES = re.findall(r"foodctl setup ([^`\n]+)", PAGE.read_text())  # their parameters
 CONFIG, DATA = "/etc/patroni/config.yml", "/var/lib/postgresql"
 DISK = "/var/cache"  # private to the node, while DATA is shared with the host
 SUPERUSER = {"PGPASSWORD": "SECRET", "PGUSER": "postgres", "PGCONNECT_TIMEOUT": "3"}
@@ -82,9 +83,10 @@ class Postgres:
     """PostgreSQL under Patroni on both nodes, with food as its store."""
 
     store = "food"
+    parameters: Sequence[str] = (ETCD_PORT,)
 
     def __init__(self, cluster: Cluster, timeouts: dict[str, int] = DEFAULT_TIMEOUTS if RELEASE else SHORT_TIMEOUTS):
-        """Override the page's timeouts with `timeouts`: the page's would add half a minute to each failover."""
+        """Add `timeouts` to the page's configuration, which has none."""
         self.cluster, self.lab, self.timeouts = cluster, cluster.lab, timeouts
         self.disk = f"{DISK}/postgresql-{time.time_ns()}"  # each test begins without a database
         addresses = ",".join(map(self.lab.address, cluster.hosts))
@@ -94,12 +96,11 @@ class Postgres:
 
     def prepare(self) -> None:
         (usermod,) = re.findall(r"^ *(usermod .*)", PAGE.read_text(), re.M)
-        (parameters,) = re.findall(r"^ *foodctl setup (.*)", PAGE.read_text(), re.M)
         for node in self.cluster.hosts:
             self.cluster.operator(*usermod.split(), node=node)
         # `foodctl setup` would also change the fencing delays, which other tests of this cluster rely on.
         # test_setup.py checks that it sets parameters.
-        self.cluster.operator("pcs", "resource", "update", "food", *parameters.split(), "etcd_local=group")
+        self.cluster.operator("pcs", "resource", "update", "food", *self.parameters, "etcd_local=group")
         runs_with, hosts = self.cluster.runs_with, self.cluster.hosts
         self.cluster.wait(lambda: all(runs_with(node, "etcd_local") == "group" for node in hosts), "the restarts")
         self.cluster.settle()
@@ -142,7 +143,7 @@ class Postgres:
         whole, login = map(dedent, re.findall(r"```yaml\n(.*?) *```", PAGE.read_text(), re.S))
         text = re.sub(r"etcd3: .*\n", login, whole)
         for name, seconds in self.timeouts.items():
-            text = re.sub(rf"\b{name}: \d+", f"{name}: {seconds}", text)
+            text = text.replace("  dcs:\n", f"  dcs:\n    {name}: {seconds}\n")
         (version,) = (path.parent.name for path in Path("/usr/lib/postgresql").glob("*/bin"))
         address = self.lab.address(node)
         text = text.replace("n1", node).replace("10.0.0.1", address).replace("/15/", f"/{version}/")
@@ -153,7 +154,7 @@ class Postgres:
         prepare = f"mkdir -p {self.disk} && chown postgres: {self.disk} && mount --bind {self.disk} {DATA}"
         self.lab.run(node, ["sh", "-c", f"{prepare}; install -d -o postgres /run/postgresql"])
         as_postgres = ["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups"]
-        waits = re.findall(r"^ *ExecStartPre=(.*)", PAGE.read_text(), re.M) if self.store == "food" else []
+        waits = re.findall(r"^ *ExecStartPre=(.*)", PAGE.read_text(), re.M) if self.store != "etcd" else []
         argv = [*as_postgres, "sh", "-c", " && ".join([*waits, f"exec patroni {CONFIG}"])]
         with self.log(node).open("a") as log:
             self.patronis[node] = self.lab.popen(node, argv, stdout=log, stderr=log)
@@ -179,6 +180,21 @@ class Postgres:
             if found := self.page(node, "cluster"):
                 return {member["name"]: member for member in found["members"]}
         return {}
+
+    def postmaster(self, node: str) -> str:
+        """Return the process ID, data directory and start time of the node's PostgreSQL."""
+        return self.lab.run(node, ["head", "-3", f"{DATA}/main/postmaster.pid"]).stdout
+
+    def wait_for_renewal(self, leader: str) -> None:
+        """Wait until the leader renews its lease once more, and assert that it was never demoted."""
+        read = self.log(leader).read_text
+        renewals = read().count(RENEWED)
+        self.cluster.wait(lambda: (log := read()).count(RENEWED) > renewals or "demot" in log.lower(), "a renewal")
+        assert "demot" not in read().lower(), read()[-3000:]
+
+    def commit(self, node: str, statement: str) -> None:
+        env = {**SUPERUSER, "PGHOST": self.lab.address(node)}
+        self.lab.run(layout.CLIENT, ["psql", "-c", statement, "postgres"], env=env, timeout_s=FAILOVER_S)
 
     def roles(self) -> dict[str, str]:
         return {name: f"{one['role']}, {one['state']}" for name, one in self.members().items()}
@@ -234,6 +250,13 @@ class Postgres:
             ended.set()
             thread.join()
         assert not found, f"{found} times in {rounds}, both nodes were primaries"
+
+
+class PostgresWithFencedLeases(Postgres):
+    """PostgreSQL under Patroni, with the page's option that ends a fenced node's leases early."""
+
+    store = "food+fenced_leases"
+    parameters = ETCD_PORT, FENCED_LEASES
 
 
 class PostgresWithEtcd(Postgres):
@@ -398,9 +421,43 @@ def postgres(settled_pair: Cluster, request: pytest.FixtureRequest) -> Iterator[
         yield found
 
 
+@contextmanager
+def recommended_pair(directory: Path) -> Iterator[Cluster]:
+    """Start two nodes with Corosync's default token, and set food up as the page begins."""
+    with new_cluster("patroni", 2, directory, token_ms=recipes.DEFAULT_TOKEN_MS) as cluster:
+        witness.start(cluster.lab)
+        witness.add_cluster(cluster.lab, "patroni")
+        takeovers.set_up(cluster, *RECOMMENDED.split())
+        yield cluster
+
+
+@only_long
+def test_the_takeover_keeps_the_leader_with_patronis_default_timeouts(tmp_path: Path, figures: Any) -> None:
+    """The standby's node, which has food's primary, loses power. Its fencing outlasts the leader's lease."""
+    with recommended_pair(tmp_path) as cluster:
+        postgres = Postgres(cluster, timeouts={})
+        postgres.bootstrap()
+        leader = postgres.wait_in_sync()
+        victim, started = other(cluster, leader), postgres.postmaster(leader)
+        config = DEFAULT_TIMEOUTS | postgres.page(leader, "config")
+        assert config.items() >= DEFAULT_TIMEOUTS.items()
+        takeovers.wait_takeover_ready(cluster)
+        assert cluster.primary() == victim
+        with fencing_held(cluster, leader):
+            cluster.lab.kill(victim)
+            lost = time.monotonic()
+            postgres.commit(leader, "CREATE TABLE t (n int)")
+            figures("Patroni's standby loses power, with the takeover: no commit", round(time.monotonic() - lost), "s")
+            time.sleep(max(0, lost + config["ttl"] - time.monotonic()))
+            postgres.wait_for_renewal(leader)
+        postgres.wait_for_renewal(leader)
+        assert postgres.postmaster(leader) == started and postgres.page(leader, "patroni")["timeline"] == 1
+        postgres.stop()
+
+
 @pytest.fixture
 def slowly_fenced(tmp_path: Path) -> Iterator[Cluster]:
-    """Start two nodes with Corosync's default token, the recommended settings and a slow fence device."""
+    """Start two nodes without a witness, with Corosync's default token and a slow fence device."""
     with new_cluster("patroni", 2, tmp_path, token_ms=recipes.DEFAULT_TOKEN_MS) as cluster:
         cluster.create()
         recipes.apply_recommended(cluster.lab)
@@ -412,47 +469,26 @@ def slowly_fenced(tmp_path: Path) -> Iterator[Cluster]:
 
 @only_long
 @pytest.mark.timeout(600 + 300 * POWER_LOSSES)
-def test_leader_is_not_demoted_when_the_other_node_loses_power(slowly_fenced: Cluster, figures: Any) -> None:
+def test_without_a_witness_the_doctors_timeouts_keep_the_leader(slowly_fenced: Cluster, figures: Any) -> None:
     """The lost node has food's primary and the synchronous standby. FOOD_PATRONI_ROUNDS sets the number of losses."""
     cluster, lab, chance = slowly_fenced, slowly_fenced.lab, random.Random(SEED)
     postgres = Postgres(cluster, timeouts={})
     postgres.bootstrap()
     leader = postgres.wait_in_sync()
-    (victim,) = {*cluster.hosts} - {leader}
-    env = {**SUPERUSER, "PGHOST": lab.address(leader)}
+    victim, started = other(cluster, leader), postgres.postmaster(leader)
+    postgres.commit(leader, "CREATE TABLE t (n int)")
 
-    def leader_log() -> str:
-        return postgres.log(leader).read_text()
-
-    def postmaster() -> str:
-        return lab.run(leader, ["head", "-3", f"{DATA}/main/postmaster.pid"]).stdout
-
-    def wait_for_renewal() -> None:
-        renewals = leader_log().count(RENEWED)
-        cluster.wait(lambda: (log := leader_log()).count(RENEWED) > renewals or "demot" in log.lower(), "a renewal")
-        assert "demot" not in leader_log().lower(), leader_log()[-3000:]
-
-    def commit(statement: str) -> None:
-        lab.run(layout.CLIENT, ["psql", "-c", statement, "postgres"], env=env, timeout_s=FAILOVER_S)
-
-    started = postmaster()
-    commit("CREATE TABLE t (n int)")
-
-    # The page's command for a running cluster must turn Patroni's defaults into the page's configuration.
-    config = postgres.page(leader, "config")
-    defaults = [f"--set={name}={seconds}" for name, seconds in DEFAULT_TIMEOUTS.items()]
-    cluster.operator("patronictl", "-c", CONFIG, "edit-config", "--force", *defaults, "--pg=wal_sender_timeout=60s")
-    cluster.wait(lambda: postgres.page(leader, "config") not in (None, config), "Patroni's defaults")
-    wait_for_renewal()
-    (edit,) = re.findall(r"^patronictl .* edit-config .*", PAGE.read_text(), re.M)
+    (doctor,) = re.findall(r"`(foodctl doctor .*?)`", PAGE.read_text())
+    (edit,) = re.findall(r"patronictl .*", cluster.operator(*doctor.split()))
     cluster.operator(*edit.split())
-    cluster.wait(lambda: postgres.page(leader, "config") == config, "the page's configuration")
-    sender_timeout = config["postgresql"]["parameters"]["wal_sender_timeout"]
-    cluster.wait(lambda: postgres.sql("SHOW wal_sender_timeout").strip() == sender_timeout, "the reload of PostgreSQL")
+    timeouts = dict(re.findall(r"(\w+)=(\w+)", edit))
+    cluster.wait(
+        lambda: postgres.sql("SHOW wal_sender_timeout").strip() == timeouts["wal_sender_timeout"], "the new timeouts"
+    )
 
-    # With the page's timeouts, a rolling restart of food needs no preparation.
+    # With these timeouts, a rolling restart of food needs no preparation.
     cluster.operator("foodctl", "restart", "--yes")
-    wait_for_renewal()
+    postgres.wait_for_renewal(leader)
 
     for number in range(POWER_LOSSES):
         if number:
@@ -465,19 +501,19 @@ def test_leader_is_not_demoted_when_the_other_node_loses_power(slowly_fenced: Cl
         cluster.wait_failover_ready()
         cluster.settle()
         assert cluster.primary() == victim
-        time.sleep(chance.uniform(0, config["loop_wait"]))
+        time.sleep(chance.uniform(0, int(timeouts["loop_wait"])))
         lab.kill(victim)
         lost = time.monotonic()
         cluster.operator("foodctl", "--timeout", f"{FAILOVER_S}", "put", "round", str(number), node=leader)
         event, pause_s = f"Patroni's standby loses power, round {number + 1}", time.monotonic() - lost
         figures(f"{event}: food pauses", round(pause_s, 1), "s")
         assert pause_s > FENCING_DELAY_S + FENCE_DEVICE_S, "the fencing was not delayed"
-        wait_for_renewal()
-        commit(f"INSERT INTO t VALUES ({number})")
+        postgres.wait_for_renewal(leader)
+        postgres.commit(leader, f"INSERT INTO t VALUES ({number})")
         figures(f"{event}: no commit", round(time.monotonic() - lost, 1), "s")
-        assert postmaster() == started and postgres.page(leader, "patroni")["timeline"] == 1
+        assert postgres.postmaster(leader) == started and postgres.page(leader, "patroni")["timeline"] == 1
         lab.wait_fenced(victim)
-    wait_for_renewal()
+    postgres.wait_for_renewal(leader)
     postgres.stop()
 
 
@@ -581,7 +617,7 @@ def test_postgresql_keeps_serving_when_food_goes_back_to_a_backup(postgres: Post
 
 def test_postgresql_fails_over(settled_pair: Cluster) -> None:
     """The plain run saves the switchover before the power loss, and the node's return after it."""
-    with running(Postgres(settled_pair), leader_with_primary=not LONG) as postgres:
+    with running(PostgresWithFencedLeases(settled_pair), leader_with_primary=not LONG) as postgres:
         survivor = settled_pair.backups()[0]
         ended_early = times_logged(settled_pair, survivor, "lease ended early")
         fail_over(postgres, lambda *_: None, returns=LONG)
@@ -589,13 +625,12 @@ def test_postgresql_fails_over(settled_pair: Cluster) -> None:
 
 
 @only_release
-@pytest.mark.parametrize("kind", [Postgres, PostgresWithEtcd], ids=lambda kind: kind.store)
+@pytest.mark.parametrize("kind", [Postgres, PostgresWithFencedLeases, PostgresWithEtcd], ids=lambda kind: kind.store)
 @pytest.mark.parametrize("sample", range(3))
 def test_time_without_commits(kind: Any, sample: int, tmp_path: Path, figures: Any) -> None:
-    """Measure for figures.md: food has the recommended settings, and with etcd, Patroni has its defaults."""
-    with new_cluster("patroni", 2, tmp_path, token_ms=recipes.DEFAULT_TOKEN_MS) as cluster:
-        cluster.operator("foodctl", "setup", "--yes")
-        postgres = Postgres(cluster, timeouts={}) if kind is Postgres else kind(cluster)
+    """Measure for figures.md: food has a witness and the takeover, and Patroni has its default timeouts."""
+    with recommended_pair(tmp_path) as cluster:
+        postgres = kind(cluster)
         try:
             postgres.bootstrap(leader_with_primary=True)
             fail_over(postgres, figures, returns=False)
@@ -642,6 +677,8 @@ def fail_over(postgres: Postgres, figures: Any, returns: bool = True) -> None:
             figures(f"Patroni with {postgres.store}, switchover: no commit", pause_ms())
         postgres.lead_store(second)
         postgres.fill_store()
+        if cluster.status(second).get("takeover_ms"):
+            takeovers.wait_takeover_ready(cluster)
         cluster.wait_failover_ready()
         lab.kill(second)
         cluster.wait(lambda: postgres.leader() == first, "another leader", FAILOVER_S)
@@ -673,7 +710,7 @@ def test_patroni_moves_from_etcd_to_food_and_back(postgres: Moving, figures: Any
     postgres.sql("CREATE TABLE t (at timestamptz)")
 
     def servers() -> list[str]:
-        return [lab.run(node, ["head", "-3", f"{DATA}/main/postmaster.pid"]).stdout for node in cluster.hosts]
+        return [*map(postgres.postmaster, cluster.hosts)]
 
     def goes_on(mark: int) -> None:
         """Check that Patroni is in charge again, uses its new store, and has not restarted PostgreSQL."""
