@@ -209,7 +209,6 @@ def test_either_link_fails(settled_pair: Cluster) -> None:
     assert [cluster.daemon(node) for node in cluster.hosts] == pids, "a node was fenced, or a daemon restarted"
 
 
-@only_long
 def test_only_foods_links_are_cut(loaded: tuple[Cluster, Load]) -> None:
     """Pacemaker fences nobody, so nobody may write."""
     cluster, load = loaded
