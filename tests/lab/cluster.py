@@ -29,6 +29,7 @@ from lab.layout import Settings
 ONLINE_TIMEOUT_S = 120.0
 # After a failed poll, sleep this multiple of its duration, because most polls start subprocesses.
 POLL_SLEEP_FACTOR, POLL_SLEEP_S_MAX = 3, 0.4
+POLL_SLEEP_SHARE_MIN = 0.25  # of the time waited so far: a long wait need not end promptly
 PROGRESS_EVERY_S = 5.0
 REQUEST_TIMEOUT_S = 120.0
 DOWN_TIMEOUT_S = 30.0
@@ -358,7 +359,8 @@ class Lab:
             if began - last_progress >= PROGRESS_EVERY_S:
                 last_progress = began
                 self._print_progress(f"lab {self.settings.name}: waiting for {what} ({began - started:.0f} s)")
-            time.sleep(min(POLL_SLEEP_FACTOR * (time.monotonic() - began), POLL_SLEEP_S_MAX))
+            sleep_s = max(POLL_SLEEP_FACTOR * (time.monotonic() - began), POLL_SLEEP_SHARE_MIN * (began - started))
+            time.sleep(min(sleep_s, POLL_SLEEP_S_MAX))
             return False
 
         try:
