@@ -43,7 +43,7 @@ def first_failure(configurations, step_count, seed):
 @pytest.mark.parametrize("name", ALL_CONFIGURATIONS)
 def test_the_search_finds_no_harm(name):
     configuration = ALL_CONFIGURATIONS[name]
-    if failure := first_failure([configuration], size(2_000, 40_000, 1_000_000), SEED):
+    if failure := first_failure([configuration], size(500, 40_000, 1_000_000), SEED):
         actions = shrink(configuration, failure.actions, failure.error)
         pytest.fail("\n".join([*describe(configuration, actions), str(actions)]))
 

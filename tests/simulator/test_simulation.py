@@ -63,6 +63,14 @@ KINDS = {
 }
 
 
+def test_a_sample_of_the_default_seeds_violates_no_rule() -> None:
+    """The sample has runs with an old log version, with applications, with users and with a quota."""
+    for seed in DEFAULT_SEEDS[::3]:
+        outcome = run_checked(seed, None)
+        assert outcome.acknowledged and outcome.reads and outcome.faults.keys() <= KINDS, f"seed {seed}"
+
+
+@only_long
 def test_default_seeds_violate_no_rule_and_do_enough_work() -> None:
     outcomes, runs = [run_checked(seed, None) for seed in DEFAULT_SEEDS], len(DEFAULT_SEEDS)
     assert sum(outcome.commits for outcome in outcomes) >= 200 * runs

@@ -21,7 +21,8 @@ from simulator.profiles import PAIR, SLOW, Profile
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 from simulator.seed_runs import missing_faults, run_checked
 
-DEFAULT_SEEDS = range(0, 280, 21)  # a quarter of the runs have a third node, which joins and leaves the membership
+# A quarter of the runs have a third node, which joins and leaves the membership.
+DEFAULT_SEEDS = range(0, 280, size(42, 21, 21))
 ADDITIONAL_RUNS, BATCH = size(0, 400, 1_400), 50
 RARE_SEEDS_MAX = 600
 RARE = (
