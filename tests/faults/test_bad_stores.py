@@ -100,8 +100,7 @@ def killed_seed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize(
-    "damage",
-    one_of_each_kind(DAMAGES, lambda row: row.fault, "keys changed", "another format", "noise in the write-ahead log"),
+    "damage", one_of_each_kind(DAMAGES, lambda row: row.fault, "another format", "noise in the write-ahead log")
 )
 def test_damaged_store_is_quarantined_intact_and_the_reason_is_recorded(
     node: RealNode, seed: Path, killed_seed: Path, damage: Damage

@@ -23,9 +23,7 @@ from food.guardian import locks
 
 PLAIN = {
     "daemon-commit-after-die",
-    "daemon-cut-tail-after-die",
     "daemon-promise-before-die",
-    "daemon-stage-before-die",
     "guardian-delete-score-after-die",
     "agent-promoting-before-late",
     "daemon-acknowledge-after-both",
@@ -35,6 +33,8 @@ PLAIN = {
 }
 # These represent their kinds in the long run. Any other kind is represented by its last failpoint.
 LONG = {
+    "daemon-cut-tail-after-die",
+    "daemon-stage-before-die",
     "daemon-publish-before-die",
     "daemon-life-after-die",
     "daemon-promoted-after-die",

@@ -20,6 +20,7 @@ SEEDS = [SEED + offset for offset in (range(200) if RELEASE else (0, 1, 2, 3, 7,
 SEEDS_PER_TEST = 50
 
 
+@only_long
 def test_one_night_of_each_kind() -> None:
     generate("--tour", TOUR_SEED)
 

@@ -331,6 +331,7 @@ def compare(food: Side, etcd: Side, commands: str, kept: Collection[str] = ()) -
     return dict(ours)
 
 
+@only_long
 def test_etcdctl_prints_the_same(tmp_path: Path) -> None:
     with sides(tmp_path) as (food, etcd):
         compare(food, etcd, COMMANDS)
