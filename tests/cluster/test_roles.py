@@ -20,6 +20,7 @@ STOOD_STILL_S = 3.0  # twice the default of the limits
 NEVER_MS = "600000"  # their greatest value
 
 
+@only_long
 @pytest.mark.parametrize("to_a_named_node", [False, pytest.param(True, marks=only_release)], ids=["away", "to a node"])
 def test_pcs_moves_the_role(settled: Cluster, to_a_named_node: bool) -> None:
     """`pcs resource move` waits, removes its constraint, and fails if the role then moves again."""
