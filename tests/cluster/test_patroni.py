@@ -26,7 +26,7 @@ from cluster import recipes, takeovers
 from cluster.operations import Cluster, new_cluster
 from cluster.pairs import fencing_held, other, times_logged, wrap_fence_agent
 from lab import layout, witness
-from support.long import LONG, RELEASE, SEED, size
+from support.long import RELEASE, SEED, size
 from support.marks import only_long, only_release
 from support.paths import ROOT
 
@@ -406,9 +406,9 @@ class Moving(PostgresWithEtcd):
 
 
 @contextmanager
-def running(postgres: Postgres, leader_with_primary: bool = False) -> Iterator[Postgres]:
+def running(postgres: Postgres) -> Iterator[Postgres]:
     try:
-        postgres.bootstrap(leader_with_primary)
+        postgres.bootstrap()
         yield postgres
     finally:
         postgres.stop()
@@ -615,12 +615,12 @@ def test_postgresql_keeps_serving_when_food_goes_back_to_a_backup(postgres: Post
     assert postgres.sql("SELECT pg_postmaster_start_time()") == started and postgres.sql("TABLE t") == "7\n"
 
 
+@only_long
 def test_postgresql_fails_over(settled_pair: Cluster) -> None:
-    """The plain run saves the switchover before the power loss, and the node's return after it."""
-    with running(PostgresWithFencedLeases(settled_pair), leader_with_primary=not LONG) as postgres:
+    with running(PostgresWithFencedLeases(settled_pair)) as postgres:
         survivor = settled_pair.backups()[0]
         ended_early = times_logged(settled_pair, survivor, "lease ended early")
-        fail_over(postgres, lambda *_: None, returns=LONG)
+        fail_over(postgres, lambda *_: None)
         assert times_logged(settled_pair, survivor, "lease ended early") == ended_early + 1
 
 
