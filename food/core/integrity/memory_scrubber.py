@@ -136,7 +136,8 @@ class MemoryScrubber:
         now. A new pass tells the two apart.
         """
         state, work = self._local.state, 0
-        self._report_damaged_record()
+        if state.damaged_record:
+            self._report_damaged_record()
         while state.removed_rows and work < REMOVED_WORK_MAX:
             key, row = state.removed_rows.pop()
             work += 1 + (len(row) >> 10)
@@ -156,12 +157,12 @@ class MemoryScrubber:
         if damaged_keys := state.damaged_changes():
             self.report(*damaged_keys)
         state.verify_changed_records()
-        self._report_damaged_record()
+        if state.damaged_record:
+            self._report_damaged_record()
         return not self.damage
 
     def _report_damaged_record(self) -> None:
-        if name := self._local.state.damaged_record:
-            self.report(cause=f"the checksum of {name} does not match")
+        self.report(cause=f"the checksum of {self._local.state.damaged_record} does not match")
 
     def verify_users(self) -> bool:
         """Return whether the table of users and roles is intact."""

@@ -169,12 +169,12 @@ class State:
         self.read_bytes = 0  # running total of key and value bytes read
         # The scrubber's progress. Invariant: `scrubbed_hash` is the XOR of the hashes of the rows below that key.
         self.scrubbed_below, self.scrubbed_hash = b"", 0
-        self.removed_rows: list[tuple[bytes, Row]] = []  # overwritten or deleted, and not yet verified by the scrubber
+        self.removed_rows: list[tuple[bytes, Row]] = []  # overwritten or deleted, and left to the scrubber to verify
         self.damaged_record = ""  # names a lease, the users or the import record, once one has failed its verification
         self._added_import_hash = 0  # like `Lease.added_hash`
         self._has_written = False  # whether the current command has changed a key
         self._changed_rows: dict[bytes, Row | None] = {}  # since the last flush to disk; None for a deletion
-        # A CRC of each of these keys and rows. Before a flush, it is five times as fast to check as the row's hash.
+        # A CRC of each of these keys and rows. It is five times as fast to check as the row's hash.
         self._changed_crcs: dict[bytes, int] = {}
         self._changed_records: set[int] = set()  # likewise: the record numbers of sessions, leases, users, the import
         self._emptied = False  # the state had no keys at some point since the last flush
@@ -492,11 +492,13 @@ class State:
         """
         for view in self.views:
             view.preserve_row(key)
-        self._changed_rows[key] = row
-        self._changed_crcs[key] = crc32(row or b"", crc32(key))
-        self.recent.add(self.revision + 1, key, row, old)
-        if old:
+        crcs, key_crc = self._changed_crcs, crc32(key)
+        # The old row's hash leaves the state hash, so that row must be verified. If it is unsaved, its CRC does that.
+        if old and not (key in crcs and crcs[key] == crc32(old, key_crc)):
             self.removed_rows.append((key, old))
+        self._changed_rows[key] = row
+        crcs[key] = crc32(row or b"", key_crc)
+        self.recent.add(self.revision + 1, key, row, old)
         self.work += 1 + (len(row or old or b"") >> 10)
         self._has_written = True
 

@@ -111,6 +111,27 @@ def test_damage_does_not_outlive_what_is_removed(case):
     assert is_contained(node, saved_index)
 
 
+@pytest.mark.parametrize("case", ["overwritten row", "deleted row", "row of a revoked lease"])
+def test_damage_does_not_outlive_a_row_that_was_never_saved(case):
+    _, damage, change = REMOVALS[case]
+    node = filled()
+    saved_index = node.disk.applied
+    node.write("txn", [], [["put", b"key", b"unsaved", 7]], [])
+    assert node.disk.applied == saved_index
+    damage(node.state)
+    change(node)
+    assert is_contained(node, saved_index)
+
+
+def test_only_the_saved_row_of_a_key_is_hashed_again():
+    state = filled().state
+    saved_row = state.rows[b"other"]
+    for value in (b"first", b"second", b"third"):
+        state.put(b"other", value)
+    state.delete(b"other")
+    assert state.removed_rows == [(b"other", saved_row)]
+
+
 @pytest.mark.parametrize("case", SAVES)
 def test_a_damaged_record_is_not_saved(case):
     make_node, change, damage = SAVES[case]
