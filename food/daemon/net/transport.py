@@ -32,6 +32,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 import zmq
+import zmq.backend
 from zmq.utils import garbage
 
 from food.core.memory_budget import LARGE, MemoryBudget
@@ -89,6 +90,8 @@ _NOBLOCK = int(zmq.NOBLOCK)
 _MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
 _SRCFD, _NO_ORIGIN = int(zmq.SRCFD), zmq.Frame()
 _EVENTS, _READABLE, _WRITABLE, _RCVMORE = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.POLLOUT), int(zmq.RCVMORE)
+# `zmq.Socket.send` only adds options for draft socket types to this method, and doubles its cost.
+_send_part = zmq.backend.Socket.send
 
 # Tuned for a LAN: connection attempts time out early, so that a repaired network is used at once instead of after TCP's
 # exponential backoff.
@@ -479,7 +482,7 @@ class Transport:
         If `backlog` is given, each client's connection is recorded in it. A socket that was found empty will signal its
         next message, so `wait` need not check it.
         """
-        if (yield from receive(socket, backlog)):
+        if (yield from receive(socket, backlog, is_router=socket is self.peers)):
             self._maybe_readable.discard(socket)
 
     def _poll(self, wait_s: float) -> list[tuple[int, int]]:
@@ -508,7 +511,7 @@ class Transport:
         self._maybe_readable.add(socket)
         if reader is None:
             return _send(socket, [*route, frame])
-        if self.reply_backlog.is_over_limit(reader, HARD_LIMIT):  # a multiple of all clients' budget
+        if reader.marks and self.reply_backlog.is_over_limit(reader, HARD_LIMIT):  # a multiple of all clients' budget
             return False
         if len(route) > 1:  # the routing frames of proxies take memory too
             reader.untracked_bytes += sum(MESSAGE_BYTES + len(part) for part in route)
@@ -611,25 +614,32 @@ def _send(socket: zmq.Socket[bytes], frames: list[bytes | zmq.Frame]) -> bool:
     """
     last = len(frames) - 1
     try:
-        socket.send(frames[0], _MORE if last else _NOBLOCK)
+        _send_part(socket, frames[0], _MORE if last else _NOBLOCK)
     except zmq.ZMQError as error:
         if error.errno not in (zmq.EAGAIN, zmq.EHOSTUNREACH):
             raise
         return False
-    for position in range(1, last + 1):
-        socket.send(frames[position], _MORE if position < last else _NOBLOCK)
+    if last:
+        for part in frames[1:last]:
+            _send_part(socket, part, _MORE)
+        _send_part(socket, frames[last], _NOBLOCK)
     return True
 
 
-def receive(socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> Generator[list[bytes], None, bool]:
+def receive(
+    socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None, *, is_router: bool = False
+) -> Generator[list[bytes], None, bool]:
     """Yield up to one batch of the messages waiting on a socket, and return whether the socket is now empty.
 
     A message whose route is too long is dropped and yielded as [b""]; ZeroMQ has all its parts in memory before it
     delivers the first. If `backlog` is given, each client's descriptor and current request frame are recorded in it.
+
+    `getsockopt` costs more than receiving a part. `is_router` saves a call: a routing ID is never the last part.
     """
     recv, getsockopt = socket.recv, socket.getsockopt
     size = 0
-    if getsockopt(_RCVMORE) and not _discard_parts(socket):  # the last iteration did not finish discarding a message
+    # The last iteration may not have finished discarding a client's message. Those of others are discarded at once.
+    if backlog is not None and getsockopt(_RCVMORE) and not _discard_parts(socket):
         return False
     for received in range(BATCH_MAX):
         # Receiving from an empty socket raises an exception, which costs as much as several polls. So poll after each
@@ -640,19 +650,22 @@ def receive(socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> G
             frames = [recv(_NOBLOCK)]
         except zmq.Again:
             return True
-        reader = None
-        if backlog is not None:
+        if backlog is None:
+            reader, has_more = None, is_router or getsockopt(_RCVMORE)
+        else:
             # The first part is the routing id, which libzmq 4.3.4 may give without its connection's properties.
             second, reader = recv(_NOBLOCK, copy=False), backlog.reader(socket, frames[0])
             frames.append(second.bytes)
             reader.descriptor, reader.origin = second.get(_SRCFD), second
-        while getsockopt(_RCVMORE):
+            has_more = second.more
+        while has_more:
             if len(frames) > ROUTE_PARTS_MAX or len(frames[-1]) > ROUTE_PART_BYTES_MAX:
                 while not _discard_parts(socket) and backlog is None:
                     pass  # ZeroMQ aborts if we close a connection in the middle of a message, as we do with peers'
                 yield [b""]
                 return False
             frames.append(recv(_NOBLOCK))
+            has_more = getsockopt(_RCVMORE)
         try:
             yield frames
         finally:
