@@ -30,7 +30,7 @@ from collections.abc import Callable
 from typing import Any
 
 from food.conditions.catalog import Code, Condition
-from food.core.catch_up.donor import Donor
+from food.core.catch_up.donor import DELAYED_COMMAND_BYTES_MIN, Donor
 from food.core.environment import Environment
 from food.core.failover.commit_stall import CommitStall
 from food.core.failover.former_primary import LONG_MS, PrimaryTracker
@@ -338,7 +338,8 @@ class Replica:
             return self._refuse_request(request)
         if self.local.scrubber.damage:
             return self.local.outbox.reply(request, self.local.damage_refusal("busy"))
-        if self.donor.must_delay_write(command) or self.primary.join_throttle.must_delay_write(command):
+        is_large = len(command) >= DELAYED_COMMAND_BYTES_MIN
+        if is_large and (self.donor.must_delay_large_writes() or self.primary.join_throttle.must_delay_large_writes()):
             return self.local.outbox.reply(
                 request, Result("busy", {"text": "large writes are throttled while a node is catching up: try again"})
             )

@@ -535,7 +535,7 @@ def voters_taken_from_corosync() -> list[Any]:
 def list_outlives_its_truncation(original: Any, self: Log, index: int) -> None:
     lists = list(self._lists)
     original(self, index)
-    self._lists = lists
+    self._set_lists(lists)
 
 
 @defect_of_several

@@ -238,15 +238,15 @@ class Donor:
     def _end_installing(self) -> None:
         self._installing_index, self._appended_bytes_max = None, self._local.log.appended_bytes
 
-    def must_delay_write(self, command: bytes) -> bool:
-        """Return whether a large client write must wait because it would outrun a node that is catching up.
+    def must_delay_large_writes(self) -> bool:
+        """Return whether large client writes must wait because they would outrun a node that is catching up.
 
         During a snapshot transfer, new entries and overwritten rows are retained in limited memory. If that fills up,
         the transfer must restart. So writes may fill a quarter of it at the start, rising to three quarters at the
         end. While the node then fetches the log after the snapshot, clients may write half as many bytes as it
         receives.
         """
-        if not self._backpressure or len(command) < DELAYED_COMMAND_BYTES_MIN:
+        if not self._backpressure:
             return False
         snapshot, (_, requested_ms) = self._snapshot, self._log_holds[self._receiver]
         if self._now_ms - requested_ms > BACKPRESSURE_TIMEOUT_MS or self._now_ms - self._progress_ms > SOURCE_IDLE_MS:

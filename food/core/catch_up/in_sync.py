@@ -51,6 +51,8 @@ class InSyncBound:
         local, log = self._local, self._local.log
         entries_max = min(IN_SYNC_ENTRIES, local.environment.bounds.in_sync_entries)
         lowest = max(start, local.commit - entries_max, log.base.index, self._overdue_index)
+        if log.size <= IN_SYNC_BYTES:  # no part of the log can be too large, so spare each poll reply the scan
+            return lowest
         lag_bytes = 0
         for entry in reversed(log.between(lowest, local.commit)):
             lag_bytes += len(entry.data)

@@ -61,8 +61,8 @@ class JoinThrottle:
             return Progress(matched, allowed_bytes, former.until_ms, deficit_bytes - received_bytes)
         return Progress(matched, allowed_bytes, self._now_ms + BACKPRESSURE_TIMEOUT_MS)
 
-    def must_delay_write(self, command: bytes) -> bool:
-        if not self._progress or len(command) < DELAYED_COMMAND_BYTES_MIN:
+    def must_delay_large_writes(self) -> bool:
+        if not self._progress:
             return False
         appended_bytes = self._local.log.appended_bytes
         return any(

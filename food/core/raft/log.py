@@ -12,7 +12,7 @@ from typing import Any
 
 import msgpack
 
-from food.core.raft.messages import MEMBERS, START, Entry, Member, MemberList, Position
+from food.core.raft.messages import MEMBERS, START, Entry, Member, MemberList, Position, data_bytes
 from food.shared.wire.unpack import is_uint63, new, unpack_one
 
 MEMBERS_MAX = 1_000  # when decoding; Corosync's node lists are far shorter
@@ -69,14 +69,17 @@ class Log:
         self.base = self.last = base
         self._entries: list[Entry] = []
         self.appended_bytes = self._removed_bytes = 0  # of memory, approximately
-        # (index of its entry, member list), ascending. The first one may be from the compacted part.
-        self._lists: list[tuple[int, MemberList]] = [(base.index, members)] if members else []
+        self._set_lists([(base.index, members)] if members else [])
         self.append(entries)
 
-    @property
-    def members(self) -> MemberList | None:
-        """The current membership, committed or not; None before bootstrap."""
-        return self._lists[-1][1] if self._lists else None
+    def _set_lists(self, lists: list[tuple[int, MemberList]]) -> None:
+        """Replace the log's memberships, which are (index of its entry, member list), ascending.
+
+        The first one may be from the compacted part.
+        """
+        self._lists = lists
+        # The current membership, committed or not; None before bootstrap. A write reads it a dozen times.
+        self.members = lists[-1][1] if lists else None
 
     @property
     def members_number(self) -> int:
@@ -129,13 +132,13 @@ class Log:
     def after(self, index: int, bytes_max: int) -> tuple[Entry, ...]:
         """Return as many entries after `index` as fit in `bytes_max`, but at least one if any exists."""
         start = stop = index - self.base.index
-        size = 0
-        while stop < len(self._entries):
-            size += len(self._entries[stop].data) + 16
+        entries, end, size = self._entries, len(self._entries), 0
+        while stop < end:
+            size += len(entries[stop].data) + 16
             if size > bytes_max and stop > start:
                 break
             stop += 1
-        return tuple(self._entries[start:stop])
+        return tuple(entries[start:stop])
 
     def append(self, entries: Iterable[Entry]) -> None:
         last_epoch, last_index = self.last
@@ -147,7 +150,7 @@ class Log:
             self._entries.append(entry)
             self.appended_bytes += ENTRY_BYTES + len(data)
             if kind == MEMBERS:
-                self._lists.append((index, unpack_members(data)))
+                self._set_lists([*self._lists, (index, unpack_members(data))])
         self.last = new(Position, (last_epoch, last_index))
 
     def truncate(self, index: int) -> None:
@@ -156,8 +159,7 @@ class Log:
         before = self.position(index - 1)
         self._remove(index - self.base.index - 1, len(self._entries))
         self.last = before
-        while self._lists and self._lists[-1][0] >= index:
-            self._lists.pop()
+        self._set_lists([(since, members) for since, members in self._lists if since < index])
 
     def compact(self, index: int) -> None:
         """Discard the entries through `index`, which the state machine has already applied."""
@@ -165,10 +167,11 @@ class Log:
         assert members is not None, "a committed log has a membership"
         self._remove(0, index - self.base.index)
         self.base = position
-        self._lists = [(index, members), *((since, later) for since, later in self._lists if since > index)]
+        self._set_lists([(index, members), *((since, later) for since, later in self._lists if since > index)])
 
     def _remove(self, start: int, stop: int) -> None:
-        self._removed_bytes += sum(ENTRY_BYTES + len(entry.data) for entry in self._entries[start:stop])
+        removed = self._entries[start:stop]
+        self._removed_bytes += ENTRY_BYTES * len(removed) + data_bytes(removed)
         del self._entries[start:stop]
 
     def compaction_index(self, bytes_max: int, entries_max: int) -> int:
@@ -191,6 +194,6 @@ class Log:
         suffix = self._entries[base.index - self.base.index :] if self.has(base) else []
         self._remove(0, len(self._entries))
         self.base = self.last = base
-        self._lists = [(base.index, members)]
+        self._set_lists([(base.index, members)])
         self.append(suffix)
         return suffix

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum, IntFlag
+from operator import itemgetter
 from typing import NamedTuple
 
 
@@ -111,6 +112,15 @@ class Entry(NamedTuple):
     epoch: Epoch
     kind: int
     data: bytes
+
+
+# For `map`, which passes over a batch of entries several times as fast as a loop in Python.
+KIND_OF_ENTRY, DATA_OF_ENTRY = itemgetter(Entry._fields.index("kind")), itemgetter(Entry._fields.index("data"))
+
+
+def data_bytes(entries: Iterable[Entry]) -> int:
+    """Return the total size of the entries' data."""
+    return sum(map(len, map(DATA_OF_ENTRY, entries)))
 
 
 # --- Continuous polling: who is responsive, and who could be promoted ---

@@ -519,7 +519,8 @@ class ReplicaState:
         written_bytes = appended_bytes - self._flushed_bytes
         is_small = (
             unflushed_entries < FLUSH_ENTRIES
-            and written_bytes < min(FLUSH_BYTES, self.budget.replies)
+            and written_bytes < FLUSH_BYTES
+            and written_bytes < self.budget.replies
             and self.state.changed_keys < unflushed_entries + FLUSH_KEYS
         )
         interval_ms = FLUSH_MS if is_small else 0

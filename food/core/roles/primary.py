@@ -20,7 +20,20 @@ from food.conditions.refusals import Reason
 from food.core.catch_up.in_sync import InSyncBound
 from food.core.catch_up.join_throttle import JoinThrottle
 from food.core.raft.log import pack_members, pack_version
-from food.core.raft.messages import COMMAND, Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
+from food.core.raft.messages import (
+    COMMAND,
+    KIND_OF_ENTRY,
+    MEMBERS,
+    Ack,
+    Append,
+    Entry,
+    Epoch,
+    Heartbeat,
+    Kind,
+    Member,
+    MemberList,
+    Position,
+)
 from food.core.raft.replica_state import ReplicaState
 from food.core.requests import restore_guard
 from food.core.requests.admission import Admission
@@ -389,7 +402,7 @@ class Primary:
             append = Append(self.epoch, self._last_published, entries, self._local.commit)
             # A membership must be saved before it is published, because it takes effect on append
             # (protocol.md, M5).
-            after_save = ready.publish_saved or any(entry.kind == Kind.MEMBERS for entry in entries)
+            after_save = ready.publish_saved or MEMBERS in map(KIND_OF_ENTRY, entries)
             (ready.publish_saved if after_save else ready.publish).append(append)
             self._last_published = Position(entries[-1].epoch, entries[-1].index)
 

@@ -168,7 +168,8 @@ class ClientRequests:
             self._reject_malformed(ClientRequest(socket, route, 0, reader=reader), error)
             return 1
         request_id, kind, body = decoded
-        received_s, size = self._received_s, sum(map(len, frames))
+        received_s = self._received_s
+        size = 0 if kind == "w" else sum(map(len, frames))  # `_dispatch` estimates a write's reply instead
         # `new` builds the tuple faster than its constructor. The last fields are `reserved`, `batch` and `boot`.
         request = new(ClientRequest, (socket, route, request_id, kind, received_s, reader, caller, 0, None, b""))
         if self.is_witness and socket is self._transport.clients:

@@ -86,7 +86,7 @@ def decode(frame: bytes) -> Envelope:
             type(cluster) is type(node) is type(store) is str and isinstance(code, int) and code in _DECODERS
         ):
             try:
-                return Envelope(cluster, Member(node, store), _DECODERS[code](fields))
+                return new(Envelope, (cluster, new(Member, (node, store)), _DECODERS[code](fields)))
             except (ValueError, TypeError, LookupError) as error:
                 raise InvalidFrame(f"invalid message of type {code} from {node!r:.40}: {error!s:.200}") from None
     raise InvalidFrame("the received data is not a message between food's daemons")
@@ -151,12 +151,12 @@ def _conditions(value: Any) -> tuple[tuple[str, str], ...]:
 
 def _epoch(value: Any) -> Epoch:
     number, candidate = value
-    return Epoch(_int(number), _text(candidate))
+    return new(Epoch, (_int(number), _text(candidate)))
 
 
 def _position(value: Any) -> Position:
     epoch, index = value
-    return Position(_epoch(epoch), _int(index))
+    return new(Position, (_epoch(epoch), _int(index)))
 
 
 def _incarnation(value: Any) -> tuple[int, str] | None:
@@ -188,7 +188,7 @@ def _append(fields: list[Any]) -> Append:
     entries = unpack_runs(position.index, runs)
     if entries and not position.epoch <= entries[0].epoch <= entries[-1].epoch <= epoch:
         raise ValueError("its log entries' epochs must lie between the preceding entry's and the sender's")
-    return Append(epoch, position, entries, _int(commit))
+    return new(Append, (epoch, position, entries, _int(commit)))
 
 
 def _heartbeat(fields: list[Any]) -> Heartbeat:
@@ -199,7 +199,7 @@ def _heartbeat(fields: list[Any]) -> Heartbeat:
 
 def _ack(fields: list[Any]) -> Ack:
     epoch, matched, round_, *_ = fields
-    return Ack(_epoch(epoch), _int(matched), _int(round_))
+    return new(Ack, (_epoch(epoch), _int(matched), _int(round_)))
 
 
 def _fetch_reply(fields: list[Any]) -> FetchReply:

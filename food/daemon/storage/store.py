@@ -15,7 +15,6 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
-from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -24,7 +23,20 @@ import msgpack
 from food.core.memory_budget import LARGE, MemoryBudget
 from food.core.raft.local_metadata import LocalMetadata, MetadataRows
 from food.core.raft.log import Log, pack_members, unpack_members, unpack_version
-from food.core.raft.messages import MEMBERS, NO_EPOCH, START, VERSION, Entry, Epoch, Kind, Member, MemberList, Position
+from food.core.raft.messages import (
+    KIND_OF_ENTRY,
+    MEMBERS,
+    NO_EPOCH,
+    START,
+    VERSION,
+    Entry,
+    Epoch,
+    Kind,
+    Member,
+    MemberList,
+    Position,
+    data_bytes,
+)
 from food.core.raft.promotions import Promotion
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import Recovered
@@ -81,7 +93,6 @@ SCHEMA = (
     SESSIONS,
 )
 META_DEFAULTS = {"starts": 0, "promise": NO_EPOCH, "commit": 0, "base": [START, None], "state": [0, 0, "0"]}
-KIND = itemgetter(Entry._fields.index("kind"))
 PROMOTION_HISTORY = "promotions"  # in `meta`: the most recent promotions, for operators
 QUARANTINE_PREFIX = "set-aside-"  # prefix of the directories of quarantined stores
 WAS_EMPTY_FILE = "was-empty"  # marker file in such a directory: the store held no log
@@ -336,7 +347,7 @@ class Store:
             yield commit, entries
 
     def _raise_format_for_entries(self, entries: Sequence[Entry]) -> None:
-        if {VERSION, MEMBERS}.isdisjoint(map(KIND, entries)):  # the usual case, without a loop in Python
+        if {VERSION, MEMBERS}.isdisjoint(map(KIND_OF_ENTRY, entries)):  # the usual case, without a loop in Python
             return
         for entry in entries:
             if entry.kind == VERSION:
@@ -431,7 +442,8 @@ class Store:
             self._append(row, save.commit)
         if save.promise:
             self._put_meta("promise", save.promise)
-        self._put_metadata_rows(save.metadata_rows)
+        if save.metadata_rows:
+            self._put_metadata_rows(save.metadata_rows)
         if save.promotions:
             self._put_meta(PROMOTION_HISTORY, save.promotions)
         if changes := save.changes:
@@ -716,6 +728,9 @@ def _record_name(number: int) -> str:
 
 def _log_rows(entries: list[Entry]) -> Iterator[list[Entry]]:
     """Group entries into rows of bounded size, because SQLite limits values and a truncation may rewrite a row."""
+    if 0 < len(entries) <= ROW_ENTRIES_MAX and data_bytes(entries) <= ROW_BYTES_MAX:  # the usual case
+        yield entries
+        return
     row: list[Entry] = []
     size = 0
     for entry in entries:

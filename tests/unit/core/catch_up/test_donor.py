@@ -306,7 +306,7 @@ def holds_at(local: ReplicaState, donor: Donor, monkeypatch: pytest.MonkeyPatch)
 
     def holds(percent: int) -> bool:
         monkeypatch.setattr(replica_state, "KEEP_FOR_READER_BYTES", 100 * local.log.size // percent)
-        return donor.must_delay_write(bytes(2_000))
+        return donor.must_delay_large_writes()
 
     monkeypatch.setattr(replica_state, "KEEP_BYTES", 0)
     return holds
@@ -321,7 +321,7 @@ def send_all(local: ReplicaState, donor: Donor, now_ms: int) -> None:
 def test_large_writes_wait_for_a_reader_that_would_have_to_begin_again(local, donor, holds_at) -> None:
     assert not holds_at(90), "nobody reads"
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
-    assert not holds_at(20) and holds_at(40) and not donor.must_delay_write(b"small")
+    assert not holds_at(20) and holds_at(40)
     donor.on_ack("b", 0, BACKPRESSURE_TIMEOUT_MS)
     donor.tick(BACKPRESSURE_TIMEOUT_MS)
     assert holds_at(40), "a turn of the reader may be long"

@@ -113,5 +113,6 @@ def test_hovering_at_the_quota_is_logged_once():
 
 def test_write_delayed_by_snapshot_backpressure_gets_busy(monkeypatch):
     sim = bootstrapped(1)
-    monkeypatch.setattr(sim.replica("n1").donor, "must_delay_write", lambda command: True)
+    monkeypatch.setattr(sim.replica("n1").donor, "must_delay_large_writes", lambda: True)
     assert put(sim, b"k", 2_000).status == "busy" and not sim.replica("n1").local.state.rows
+    assert put(sim, b"k", 10).status == 0, "small writes are never delayed"
