@@ -109,7 +109,7 @@ class Log:
 
     def position(self, index: int) -> Position:
         """Return the (epoch, index) position of the entry at `index`, which may be the compacted base."""
-        return self.base if index == self.base.index else Position(self.entry(index).epoch, index)
+        return self.base if index == self.base.index else new(Position, (self.entry(index).epoch, index))
 
     def members_at(self, index: int) -> MemberList | None:
         """Return the membership in effect at log index `index`."""

@@ -15,7 +15,7 @@ def majority(stores: Collection[str]) -> int:
 
 def has_majority(stores: Collection[str], present: Collection[str]) -> bool:
     """Return whether `present` includes a majority of `stores`."""
-    return sum(store in present for store in stores) >= majority(stores)
+    return sum(map(present.__contains__, stores)) >= majority(stores)
 
 
 def majority_value(stores: Collection[str], values: Mapping[str, int]) -> int:

@@ -13,6 +13,7 @@ from food.core.raft.messages import Ack, Append, Chunk, Epoch, FetchReply, Heart
 from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
 from food.core.raft.snapshot import SnapshotProgress
+from food.shared.wire.unpack import new
 
 
 class Backup:
@@ -55,7 +56,7 @@ class Backup:
             self._fetcher.on_fetch_reply(now_ms)
         if message.entries:
             newest = message.entries[-1]
-            self.primary_last = max(self.primary_last, Position(newest.epoch, newest.index))
+            self.primary_last = max(self.primary_last, new(Position, (newest.epoch, newest.index)))
         matched = self._local.merge(message.prev, message.entries, self.matched)
         if matched is not None:
             self._match(matched, message.commit)
@@ -93,4 +94,4 @@ class Backup:
         """
         if self._ack_due:
             self._ack_due = False
-            self._local.outbox.send(self.primary.node, Ack(self.epoch, self.matched, self._round))
+            self._local.outbox.send(self.primary.node, new(Ack, (self.epoch, self.matched, self._round)))

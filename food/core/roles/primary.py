@@ -399,12 +399,12 @@ class Primary:
         while self._last_published.index < log.last.index:
             bytes_max = min(APPEND_BYTES_MAX, self._local.environment.bounds.message_bytes)
             entries = log.after(self._last_published.index, bytes_max)
-            append = Append(self.epoch, self._last_published, entries, self._local.commit)
+            append = new(Append, (self.epoch, self._last_published, entries, self._local.commit))
             # A membership must be saved before it is published, because it takes effect on append
             # (protocol.md, M5).
             after_save = ready.publish_saved or MEMBERS in map(KIND_OF_ENTRY, entries)
             (ready.publish_saved if after_save else ready.publish).append(append)
-            self._last_published = Position(entries[-1].epoch, entries[-1].index)
+            self._last_published = new(Position, (entries[-1].epoch, entries[-1].index))
 
     # --- Counting ---
 

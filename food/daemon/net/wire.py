@@ -151,7 +151,9 @@ def _conditions(value: Any) -> tuple[tuple[str, str], ...]:
 
 def _epoch(value: Any) -> Epoch:
     number, candidate = value
-    return new(Epoch, (_int(number), _text(candidate)))
+    if type(number) is int and 0 <= number <= NUMBER_MAX and type(candidate) is str:  # an Append has three epochs
+        return new(Epoch, (number, candidate))
+    return Epoch(_int(number), _text(candidate))  # raises the error for the invalid field
 
 
 def _position(value: Any) -> Position:

@@ -22,6 +22,7 @@ from food.core.raft.local_metadata import LocalMetadata, LogEnd
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import Recovered
 from food.shared.files.durable import sync_path
+from food.shared.wire.unpack import new
 
 PREFIX = "food.db-saved-"  # the recovery steps move food.db*, and so keep the file with its store
 RENAME_INTERVAL_S = 0.2
@@ -55,7 +56,7 @@ class Watermark(NamedTuple):
             # Until the log has an entry of the promised epoch, a shorter one may replace it, except for what is
             # committed. Its end would then look like a loss.
             last_epoch, last_index = 0, save.commit
-        return Watermark(starts, promised_epoch, renounced, last_epoch, last_index)
+        return new(Watermark, (starts, promised_epoch, renounced, last_epoch, last_index))
 
     @property
     def log_end(self) -> LogEnd:
