@@ -1,7 +1,7 @@
 """Measures how long PostgreSQL under Patroni commits nothing after a power loss. Parts of tests/bench/figures.
 
-Patroni runs on two nodes with the guide's configuration and its own default timeouts. The lost node has PostgreSQL's
-leader, and also food's primary or etcd's leader. etcd's third member runs where food's witness does.
+Patroni runs on two nodes with the guide's configuration, which keeps its default timeouts. The lost node has
+PostgreSQL's leader, and also food's primary or etcd's leader. etcd's third member runs where food's witness does.
 """
 
 from __future__ import annotations
@@ -25,7 +25,6 @@ GUIDE = ROOT / "deploy/handbook/guides/patroni.md"
 WRITER = Path(__file__).with_name("postgres_writer.py")
 CONFIG = "/etc/patroni/config.yml"
 DISK = "/var/cache/postgresql-disk"  # private to the node, while /var/lib/postgresql is shared with the host
-TIMEOUTS = ("ttl", "loop_wait", "retry_timeout")
 LOOP_WAIT_S = 10.0  # Patroni's default
 LOGIN = "dbname=postgres user=postgres password=SECRET target_session_attrs=read-write connect_timeout=2"
 WAIT_S = 240.0
@@ -48,9 +47,8 @@ def measure_etcd(power_losses: int, directory: Path) -> dict[str, Any]:
 
 
 def configuration(node: str, address: str, bin_directory: Path, etcd3: str = "") -> str:
-    """Return the guide's configuration for a node, without timeouts. `etcd3` replaces the guide's store."""
+    """Return the guide's configuration for a node. `etcd3` replaces the guide's store."""
     text = textwrap.dedent(re.findall(r"```yaml\n(.*?) *```", GUIDE.read_text(), re.S)[0])
-    text = re.sub(rf"^ *({'|'.join(TIMEOUTS)}): .*\n", "", text, flags=re.M)
     text = text.replace("name: n1", f"name: {node}").replace("10.0.0.1", address)
     if etcd3:
         text = re.sub(r"etcd3: .*", f"etcd3: {etcd3}", text)

@@ -1,7 +1,7 @@
 """Tests Patroni on two nodes with food in place of etcd and authentication enabled, as the handbook says.
 
-A transaction counts as committed once psql has said so. None of them may be missing after a failover. The release run
-does the same with a real etcd, to compare the times. A leader must also outlast the loss of the other node.
+A transaction counts as committed once psql has said so. None of them may be missing after a failover.
+A leader must also outlast the loss of the other node.
 """
 
 from __future__ import annotations
@@ -121,9 +121,6 @@ class Postgres:
         self.cluster.repair()
         for words in UNDO:
             self.cluster.operator("foodctl", *words.split())
-
-    def lead_store(self, node: str) -> None:
-        """Move the store's leader to the node. For food, the fixture has already put the primary there."""
 
     def fill_store(self) -> None:
         """Put the store above its quota, which a reload sets in the running daemons."""
@@ -298,27 +295,9 @@ class PostgresWithEtcd(Postgres):
         with (self.cluster.directory / f"etcd-{host}.log").open("a") as log:
             return self.lab.popen(host, argv, stdout=log, stderr=log)
 
-    def lead_store(self, node: str) -> None:
-        etcdctl = ["env", "ETCDCTL_API=3", "etcdctl", f"--endpoints={self.endpoints}"]
-        status = self.lab.run(layout.CLIENT, [*etcdctl, "endpoint", "status"]).stdout
-        found = re.search(rf"^{self.addresses[node]}:2379, (\w+)", status, re.M)
-        assert found, status
-        self.lab.run(layout.CLIENT, [*etcdctl, "move-leader", found[1]])
-
-    def fill_store(self) -> None:
-        """Do nothing: a full etcd grants no lease."""
-
-    def assert_full(self) -> None:
-        """Do nothing: etcd's store is never filled."""
-
     def configure(self, node: str) -> None:
         super().configure(node)
         self.lab.run(node, ["sed", "-i", f's/^etcd3:.*/etcd3: {{hosts: "{self.endpoints}"}}/', CONFIG])
-
-    def start(self, node: str) -> None:
-        if self.etcd[node].poll() is not None:  # the node was off
-            self.etcd[node] = self.start_etcd(node)
-        super().start(node)
 
     def stop(self) -> None:
         super().stop()
@@ -350,9 +329,6 @@ class Moving(PostgresWithEtcd):
                 own = f"{self.disk}-{host}-{owner}"
                 self.lab.run(host, ["sh", "-c", f"install -d -o {owner} {own} && mount --bind {own} {path}"])
         super().prepare()
-
-    def start(self, node: str) -> None:
-        Postgres.start(self, node)
 
     def clean_up(self) -> None:
         self.cluster.set_parameters(etcd_port="", etcd_local="")
@@ -625,10 +601,8 @@ def test_postgresql_fails_over(settled_pair: Cluster) -> None:
 
 
 @only_release
-@pytest.mark.parametrize("kind", [Postgres, PostgresWithFencedLeases, PostgresWithEtcd], ids=lambda kind: kind.store)
-@pytest.mark.parametrize("sample", range(3))
-def test_time_without_commits(kind: Any, sample: int, tmp_path: Path, figures: Any) -> None:
-    """Measure for figures.md: food has a witness and the takeover, and Patroni has its default timeouts."""
+@pytest.mark.parametrize("kind", [Postgres, PostgresWithFencedLeases], ids=lambda kind: kind.store)
+def test_postgresql_fails_over_with_the_takeover(kind: Any, tmp_path: Path, figures: Any) -> None:
     with recommended_pair(tmp_path) as cluster:
         postgres = kind(cluster)
         try:
@@ -641,8 +615,7 @@ def test_time_without_commits(kind: Any, sample: int, tmp_path: Path, figures: A
 def fail_over(postgres: Postgres, figures: Any, returns: bool = True) -> None:
     """Switch over to the node of food's primary, power it off, and check that no committed transaction is lost.
 
-    The store's leader loses power too. food's store is full by then.
-    If `returns` is set, the lost node then returns as a standby.
+    food's store is full by then. If `returns` is set, the lost node then returns as a standby.
     """
     cluster, lab = postgres.cluster, postgres.lab
     leader = postgres.wait_in_sync()
@@ -675,7 +648,6 @@ def fail_over(postgres: Postgres, figures: Any, returns: bool = True) -> None:
             cluster.operator("patronictl", "-c", CONFIG, "switchover", "--candidate", second, "--force", node=first)
             assert postgres.wait_in_sync() == second
             figures(f"Patroni with {postgres.store}, switchover: no commit", pause_ms())
-        postgres.lead_store(second)
         postgres.fill_store()
         if cluster.status(second).get("takeover_ms"):
             takeovers.wait_takeover_ready(cluster)

@@ -163,13 +163,13 @@ def test_a_trace_covers_the_time_around_its_gap_and_has_no_dip_at_its_ends():
     assert all(96 <= rate <= 104 for rate in found["before"] + found["after"])
 
 
-def test_patroni_gets_the_guides_configuration_without_timeouts():
+def test_patroni_gets_the_guides_configuration_which_sets_no_timeouts():
     text = patroni.configuration("n2", "192.0.2.2", Path("/postgresql/bin"), etcd3="ETCD")
     assert {"name: n2", "etcd3: ETCD", "  bin_dir: /postgresql/bin", "    synchronous_mode: true"} <= {
         *text.split("\n")
     }
     assert "192.0.2.2:8008" in text and "password: SECRET" in text
-    assert not any(f"{name}:" in text for name in patroni.TIMEOUTS)
+    assert not any(f"{name}:" in text for name in ("ttl", "loop_wait", "retry_timeout"))
 
 
 def test_every_event_that_is_measured_has_a_row_and_a_median_that_occurred():
