@@ -12,6 +12,7 @@ from lab import layout, witness
 from food.foodctl.interface import REFUSED
 
 TAKEOVER = "takeover_ms=1000"
+BEGINS = "tries to become the interim primary"  # in food's log
 SETUPS = ("three-nodes", "pair", "quorum-device")
 
 

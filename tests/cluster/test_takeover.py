@@ -2,24 +2,27 @@
 
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster import takeovers
 from cluster.operations import CLONE, assert_clean
-from cluster.pairs import FENCE_CALLS, times_logged, wait_served, wrap_fence_agent
-from cluster.takeovers import TAKEOVER, wait_interim, wait_takeover_ready
+from cluster.pairs import BLOCKED_WRITES_S, FENCE_CALLS, times_logged, wait_served, wrap_fence_agent
+from cluster.takeovers import BEGINS, TAKEOVER, wait_interim, wait_takeover_ready
+from cluster.upgrading import daemons
 from support.marks import only_long, only_release
 
 from food.conditions.catalog import Code
 
 pytestmark = pytest.mark.cluster
 
-BEGINS = "tries to become the interim primary"  # in food's log
-DROPS = "continuing ALONE"
+DROPS = "continuing ALONE"  # in food's log
 QUIET_S = int(os.environ.get("FOOD_QUIET_S") or 1_800)
 
+only_pair = pytest.mark.parametrize("running", ["pair"], indirect=True, scope="module")
 
-@pytest.fixture(scope="module", params=["three-nodes", "pair"])
+
+@pytest.fixture(scope="module", params=["pair", "three-nodes"])  # pytest groups tests by the parameter's index
 def running(request, tmp_path_factory):
     with takeovers.cluster_for(request.param, tmp_path_factory.mktemp(request.param), TAKEOVER) as cluster:
         yield cluster
@@ -129,9 +132,7 @@ def test_maintenance_mode_prevents_a_takeover(ready):
     assert set(roles) == {"backup"}
 
 
-@only_long
-@pytest.mark.parametrize("command", ["ban", "standby", "target-role", "maintenance"])
-def test_an_operator_acts_during_a_takeover_and_has_the_last_word(ready, command):
+def act_during_takeover(ready, command):
     with ready.load() as load:
         old, interim = lose_primary_with_fencing_held(ready)
         ready.wait(lambda: any(ready.sh(node, f"cat {FENCE_CALLS}") for node in ready.on()), "the fencing to begin")
@@ -163,6 +164,74 @@ def test_an_operator_acts_during_a_takeover_and_has_the_last_word(ready, command
         ready.lab.start(*(node for node in ready.hosts if not ready.lab.on(node)))
         ready.settle()
         wait_served(ready, load)
+    assert_clean(load)
+
+
+@only_long
+@pytest.mark.parametrize("command", ["ban", "target-role", "maintenance"])
+def test_an_operator_acts_during_a_takeover_and_has_the_last_word(ready, command):
+    act_during_takeover(ready, command)
+
+
+@only_long
+@only_pair  # of three nodes, one that is lost and one in standby leave no majority, so that any promote fails
+def test_standby_ends_a_takeover_from_a_lost_node(ready):
+    act_during_takeover(ready, "standby")
+
+
+@only_long
+@pytest.mark.parametrize("command", ["move", "restart", "standby"])
+def test_a_command_that_begins_during_a_short_takeover_ends_well(ready, command):
+    old, rest = ready.primary(), ready.backups()
+    attempts = {node: times_logged(ready, node, BEGINS) for node in rest}
+
+    def candidates():
+        return [node for node in rest if times_logged(ready, node, BEGINS) > attempts[node]]
+
+    with ready.with_parameters(watchdog_ms=10_000, isolation_ms=10_000), ready.load() as load:
+        wait_takeover_ready(ready)
+        before = daemons(ready)
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(ready.sh, old, f"kill -STOP {before[old]}; sleep 4; kill -CONT {before[old]}")
+            ready.wait(candidates, "a takeover")
+            interim = candidates()[0]
+            script = {
+                "move": f"pcs resource move {CLONE} {interim} --promoted",
+                "restart": "foodctl restart --yes",
+                "standby": f"pcs node standby {interim} --wait; pcs node unstandby {interim}",
+            }[command]
+            ready.sh(interim, script, timeout_s=600)
+        ready.settle()
+        wait_served(ready, load)
+        restarted = {node for node, pid in daemons(ready).items() if pid != before[node]}
+        assert restarted == {"move": set(), "restart": set(ready.hosts), "standby": {interim}}[command]
+        assert command != "move" or ready.primary() == interim
+    assert "rsc_location" not in ready.operator("cibadmin", "--query", "--scope", "constraints")
+    assert_clean(load)
+
+
+@only_long
+@only_pair
+def test_a_lock_of_the_lost_node_passes_on_only_after_the_fencing(ready):
+    def is_locked(node):
+        return "/locks/a" in ready.sh(node, "foodctl put /locks/probe x && foodctl get --prefix /locks/")
+
+    with ready.with_parameters(fenced_leases="/locks/"), ready.load("--shared") as load:
+        wait_takeover_ready(ready)
+        lock = ["foodctl", "lock", "--ttl", "3600", "/locks/a", "--", "sleep", "3600"]
+        with ready.lab.popen(ready.primary(), lock):
+            ready.wait(lambda: is_locked(ready.primary()), "the lock")
+            _, interim = lose_primary_with_fencing_held(ready)
+        try:
+            ready.wait(lambda: ready.sh(interim, f"cat {FENCE_CALLS}"), "the fencing to begin")
+            time.sleep(BLOCKED_WRITES_S)
+            wait_served(ready, load)
+            assert is_locked(interim)
+        finally:
+            release_fencing(ready)
+        ready.wait(lambda: not is_locked(interim), "the end of the lease")
+        assert not ready.failures()
+        ready.repair()
     assert_clean(load)
 
 

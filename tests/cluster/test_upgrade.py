@@ -11,8 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster.operations import Cluster, assert_clean
-from cluster.pairs import boot_alone, wait_served
+from cluster.pairs import boot_alone, times_logged, wait_served
 from cluster.playbooks import NEWEST, Ansible
+from cluster.takeovers import BEGINS, TAKEOVER, set_up, wait_takeover_ready
 from cluster.upgrading import build_package, daemons, install, restart, speed_up_apt, upgrade_command, versions
 from lab import Lab, layout, witness
 from support import bundle, wheel
@@ -22,6 +23,7 @@ from support.older_versions import checkout
 from support.paths import ROOT
 
 from food import __version__
+from food.foodctl.interface import REFUSED
 
 pytestmark = [pytest.mark.cluster, only_long]
 
@@ -276,6 +278,45 @@ def test_either_node_of_an_upgraded_pair_with_a_witness_starts_alone(readable_pa
                 wait_served(cluster, load)
                 lab.start(second)
                 cluster.settle()
+        assert_clean(load)
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_the_takeover_takes_effect_only_once_all_nodes_are_upgraded(readable_path, nodes):
+    """`foodctl setup` refuses the parameter during the upgrade, but an operator can force it into the CIB."""
+    with released_cluster(nodes, readable_path, FIRST_WITH_WITNESS, "0.6.0") as cluster:
+        lab, (last, *others) = cluster.lab, (cluster.primary(), *cluster.backups())
+        if nodes == 2:
+            install(cluster, layout.CLIENT, *by_script(readable_path / "old", readable_path))
+            witness.start(lab)
+            witness.add_cluster(lab, "upgraded")
+            cluster.foodctl("setup", "--yes", f"witness={witness.FILE}", code=0)
+        with cluster.load(writers=2, readers=1) as load:
+            for node in others:
+                install(cluster, node, *by_script(ROOT, readable_path))
+                restart(cluster, node)
+            assert last in cluster.foodctl("setup", "--yes", TAKEOVER, node=others[0], code=REFUSED).err
+            cluster.set_parameters(takeover_ms=1_000)
+            cluster.settle()
+            cluster.wait_failover_ready()
+            assert cluster.primary() == last
+            lab.kill(last)
+            cluster.wait_primary_not(last)
+            wait_served(cluster, load)
+            assert not any(times_logged(cluster, node, BEGINS) for node in others)
+            cluster.boot(last)
+            cluster.settle()
+
+            install(cluster, last, *by_script(ROOT, readable_path))
+            restart(cluster, last)
+            set_up(cluster, TAKEOVER)
+            wait_takeover_ready(cluster)
+            lost, survivors = cluster.primary(), cluster.backups()
+            lab.kill(lost)
+            cluster.wait_primary_not(lost)
+            wait_served(cluster, load)
+            assert any(times_logged(cluster, node, BEGINS) for node in survivors)
+            assert not cluster.failures()
         assert_clean(load)
 
 
