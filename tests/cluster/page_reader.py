@@ -16,7 +16,8 @@ class Reader:
     """Types the commands of a page's section, word for word, and compares what they print with what the page shows.
 
     The line before a code block says where it runs: on all nodes if it contains "every node", on the client host if it
-    contains "checkout", and otherwise on n1. Python programs are skipped, because test_examples.py runs them.
+    contains "checkout" or "witness's host", and otherwise on n1. Python programs are skipped, because test_examples.py
+    runs them.
     """
 
     def __init__(self, cluster: Cluster, checkout: Path):
@@ -27,23 +28,23 @@ class Reader:
         blocks = code_blocks((self.checkout / page).read_text(), heading)
         assert blocks, f"{page} has no commands below {heading}"
         for before, code in ((before, code) for before, language, code in blocks if language != "python"):
-            if "every node" in before:
-                hosts = self.cluster.lab.nodes
-            else:
-                hosts = [layout.CLIENT if "checkout" in before else "n1"]
-            for host in hosts:
+            for host in self.hosts(before):
                 if PROMPT in code:
                     self.compare(host, code)
                 else:
                     self.run(host, code)
 
+    def hosts(self, before: str) -> list[str]:
+        """Return the hosts on which to run the code block that follows this line."""
+        if "every node" in before:
+            return list(self.cluster.lab.nodes)
+        return [layout.CLIENT if "checkout" in before or "witness's host" in before else "n1"]
+
     def compare(self, host: str, code: str) -> None:
         for step in code.removeprefix(PROMPT).split(f"\n{PROMPT}"):
             self.cluster.settle()
             command, *printed = self.here(step).splitlines()
-            shown = self.run(host, command)
-            missing = {*map(general, printed)} - {*map(general, shown.splitlines()), "  …"}
-            assert not missing, shown
+            assert_shown(printed, self.run(host, command))
 
     def run(self, host: str, code: str) -> str:
         print(f"{host}# {code}")
@@ -62,6 +63,11 @@ def code_blocks(text: str, heading: str) -> list[tuple[str, str, str]]:
     section = text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     found = re.findall(r"([^\n]*)\n+ *```(\w*)\n(.*?)\n( *)```", section, re.S)
     return [(before, language, re.sub(f"(?m)^{indent}", "", code)) for before, language, code, indent in found]
+
+
+def assert_shown(printed: list[str], shown: str) -> None:
+    """Assert that a command's output has each line that a page prints, apart from the numbers."""
+    assert not {*map(general, printed)} - {*map(general, shown.splitlines()), "  …"}, shown
 
 
 def general(line: str) -> str:

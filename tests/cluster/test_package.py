@@ -38,7 +38,7 @@ def test_the_pages_lead_from_no_food_to_the_first_write_to_a_newer_package_and_b
         cluster = Cluster(lab)
         cluster.directory, reader = tmp_path, Reader(cluster, checkout)
         reader.follow("deploy/handbook/guides/setup.md", "Install the Debian package")
-        cluster.operator("foodctl", "setup", "--yes")  # test_setup.py compares its output with the page
+        cluster.operator("foodctl", "setup", "--yes")  # test_setup_guide.py compares its output with the page
         reader.follow("deploy/handbook/guides/setup.md", "Check the cluster")
 
         (older,) = checkout.glob("food_*.deb")

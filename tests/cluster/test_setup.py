@@ -7,7 +7,6 @@ import subprocess
 import pytest
 from cluster import doctor, recipes
 from cluster.operations import AGENT, RESOURCE, WAIT_S, Cluster, assert_clean, new_cluster
-from cluster.page_reader import PROMPT, code_blocks, general
 from cluster.pairs import victim_and_survivor, wait_served
 from cluster.upgrading import install
 from lab import Lab
@@ -104,13 +103,9 @@ def test_one_command_sets_up_a_new_cluster(tmp_path, nodes, shell):
         assert_ready(cluster)
         recipes.assert_sane(cluster)
         assert not cluster.failures() and ("pcs " in output) == (shell == "pcs")
+        assert f"NOTE {'no-witness' if nodes == 2 else 'no-takeover'}: " in output
         if shell == "crmsh":
             assert "clone food-clone food" in cluster.operator("crm", "configure", "show")
-        if (nodes, shell) == (2, "pcs"):
-            page = (ROOT / "deploy/handbook/guides/setup.md").read_text()
-            ((_, _, shown),) = code_blocks(page, "Run foodctl setup")
-            lines = [line for line in shown.splitlines() if not line.startswith((PROMPT, "Apply"))]
-            assert [*map(general, lines)] == [*map(general, output.replace("n1 is", "n2 is").splitlines())]
 
 
 @only_long

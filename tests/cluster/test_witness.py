@@ -4,11 +4,10 @@ import itertools
 import json
 import re
 import time
-from contextlib import closing
 
 import pytest
+from cluster import witness_host
 from cluster.operations import assert_clean, check_loads, new_cluster
-from cluster.outside import HOME, Units
 from cluster.page_reader import code_blocks
 from cluster.pairs import (
     BLOCKED_WRITES_S,
@@ -28,10 +27,9 @@ from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, UNAVAILABLE, USAGE
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-GUIDE = ROOT / "deploy/handbook/guides/third-machine.md"
+GUIDES = ROOT / "deploy/handbook/guides"
 SETUP = ("setup", "--yes", f"witness={witness.FILE}")
 ALONE = "continuing ALONE"  # in food's log
-DIRECTORIES = {"XDG_CONFIG_HOME": "/var/lib", "XDG_STATE_HOME": "/var/lib"}  # where StateDirectory leads
 NAMES = (f"cluster{number}" for number in itertools.count())
 
 
@@ -71,21 +69,17 @@ def id_in(text):
 
 
 def test_the_guide_adds_a_witness_under_load_without_a_pause(plain, figures):
-    """The installed unit runs under a real systemd. It is a user's manager, whose directories are redirected."""
-    lab, epoch = plain.lab, plain.epoch("n1")
-    start, add, install, setup, show = (code for _, _, code in code_blocks(GUIDE.read_text(), "Add a witness"))
-    plain.sh(layout.CLIENT, "mount -t tmpfs -o mode=0755 tmpfs /var/lib")
+    epoch, page = plain.epoch("n1"), (GUIDES / "third-machine.md").read_text()
+    start, add, install = (code for _, _, code in code_blocks((GUIDES / "setup.md").read_text(), "Start the witness"))
+    setup, *_, show = (code for _, _, code in code_blocks(page, "Add a witness"))
     for host in (layout.CLIENT, *plain.hosts):
-        plain.sh(host, f"mkdir -p /run/home; echo '{layout.CLIENT_ADDRESS} witness.example' >>/etc/hosts")
+        plain.sh(host, "mkdir -p /run/home")
 
     def run(host, code, **options):
-        script = f'cd /run/home; systemctl() {{ command systemctl --user "$@"; }}; {code}'
-        return plain.sh(host, script, env=HOME | DIRECTORIES, **options)
+        return witness_host.run(plain, host, f"cd /run/home; {code}", **options)
 
-    with closing(Units(lab, "basic.target", **DIRECTORIES)) as units:
-        units.start(layout.CLIENT)
-        run(layout.CLIENT, "chmod 0777 $XDG_RUNTIME_DIR/systemd/notify")  # as the system's is, for the unit's user
-        run(layout.CLIENT, start)
+    with witness_host.with_systemd(plain):
+        run(layout.CLIENT, start.splitlines()[-1])  # test_setup_guide.py also installs the package
         run(layout.CLIENT, add)
         text = run(layout.CLIENT, "cat shop1.witness")
         modes = run(layout.CLIENT, "stat -c '%a %U' shop1.witness /var/lib/food-witness/secret")
@@ -101,10 +95,8 @@ def test_the_guide_adds_a_witness_under_load_without_a_pause(plain, figures):
             figures("the longest write gap while a witness is added", load.gap_ms(began))
         assert not assert_clean(load).unknown
         assert text.split()[-1] not in plain.foodctl("collect", code=0).out
-        plain.foodctl("setup", "--yes", "witness=", code=0)
+        plain.foodctl("setup", "--yes", "witness=", "takeover_ms=", code=0)
         assert plain.wait_status("n1")["cluster"] in run(layout.CLIENT, show)
-        run(layout.CLIENT, "systemctl disable --now food-witness")
-    plain.sh(layout.CLIENT, "umount /var/lib")
 
 
 def test_setup_refuses_an_unusable_witness_before_anything_changes(plain):

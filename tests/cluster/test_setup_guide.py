@@ -1,0 +1,201 @@
+"""The recommended setup, built with the commands of setup.md from a Pacemaker pair and a third host.
+
+The lab's client host is the third host. All tests share that one cluster, and the last one gives it a quorum device.
+"""
+
+import os
+import re
+import shlex
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+from cluster import doctor, drills, takeovers, witness_host
+from cluster.operations import WAIT_S, Cluster, assert_clean
+from cluster.page_reader import PROMPT, Reader, assert_shown, code_blocks
+from cluster.pairs import times_logged, wait_served, wrap_fence_agent
+from cluster.upgrading import speed_up_apt
+from lab import Lab, layout, witness
+from lab.initial_files import DEFAULT_TOKEN_MS
+from support.marks import only_long
+from support.paths import ROOT
+from support.wheel import copy_source
+
+from food.conditions.catalog import Code
+from food.foodctl.interface import SETUP_S
+
+pytestmark = [pytest.mark.cluster, only_long]
+
+SETUP = "deploy/handbook/guides/setup.md"
+CLUSTER_SOFTWARE = re.compile(r"pacemaker|corosync|^pcs$")
+UNITS = "/usr/local/lib/systemd/system"  # where the lab's systemd looks
+SLOW_DEVICE_S = 5  # longer than `foodctl setup` assumes
+
+
+class Followed(NamedTuple):
+    cluster: Cluster
+    reader: Reader
+    pulled_in: dict[str, set[str]]  # by package: what apt would install with it on an empty host
+    witness_files: list[str]
+    setup_output: str
+
+
+def blocks(page, heading):
+    return code_blocks((ROOT / page).read_text(), heading)
+
+
+def type_in(cluster, node, command):
+    """Run a command on a terminal, and answer its question with yes. Return its exit code and its output."""
+    argv = ["script", "--quiet", "--return", "--command", command, "/dev/null"]
+    done = cluster.lab.run(node, argv, input="y\n", check=False, timeout_s=SETUP_S + WAIT_S)
+    print(f"{node}# {command}\n{done.stdout}")
+    return done.returncode, done.stdout.replace("[y/N] ", "[y/N] y\n")  # the terminal has echoed it too early
+
+
+def packages_for_empty_host(cluster, package: Path):
+    plan = cluster.sh(layout.CLIENT, f"apt-get --simulate -o Dir::State::status=/dev/null install {package}")
+    return set(re.findall(r"^Inst (\S+)", plan, re.M))
+
+
+def hide_cluster_software(cluster):
+    """Delete Pacemaker's and Corosync's programs from the third host's own view of the machine's /usr."""
+    files = "dpkg --listfiles pacemaker pacemaker-cli-utils corosync pcs | grep -E '^/usr/(s?bin|lib/pacemaker)/'"
+    cluster.sh(layout.CLIENT, f"{files} | xargs rm -f; ln -sf /bin/true /usr/bin/mandb")
+
+
+@pytest.fixture(scope="module")
+def followed(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("setup-guide")
+    checkout = copy_source(directory / "food")
+    with Lab(f"setup-guide-{os.getpid()}", 2, token_ms=DEFAULT_TOKEN_MS) as lab:
+        speed_up_apt(lab)
+        cluster = Cluster(lab)
+        cluster.directory, reader = directory, Reader(cluster, checkout)
+        cluster.set_property("load-threshold", "10000%")  # on a busy machine, Pacemaker would run one action at a time
+        hide_cluster_software(cluster)
+        reader.follow(SETUP, "Install the Debian package")
+        pulled_in = {
+            name: packages_for_empty_host(cluster, *checkout.glob(f"{name}_*.deb")) for name in ("food", "food-witness")
+        }
+
+        (_, _, first), *steps = blocks(SETUP, "Start the witness")
+        install, start = first.splitlines()
+        cluster.sh(layout.CLIENT, "mount -n -t tmpfs lists /var/lib/apt/lists")  # apt would index them again
+        reader.run(layout.CLIENT, install)  # before `with_systemd` hides dpkg's database
+        files = cluster.sh(layout.CLIENT, "dpkg --listfiles food-witness").splitlines()
+        (unit,) = (path for path in files if path.endswith(".service"))
+        cluster.sh(layout.CLIENT, f"install -D --target-directory={UNITS} {unit}")
+        with witness_host.with_systemd(cluster):
+            witness_host.run(cluster, layout.CLIENT, start)
+            for before, _, code in steps:
+                for host in reader.hosts(before):
+                    reader.run(host, code)
+            ((_, _, shown),) = blocks(SETUP, "Run foodctl setup")
+            code, output = type_in(cluster, "n1", shown.splitlines()[0].removeprefix(PROMPT))
+            assert code == 0
+            yield Followed(cluster, reader, pulled_in, files, output)
+
+
+@pytest.fixture
+def cluster(followed):
+    takeovers.boot_all(followed.cluster)
+    takeovers.wait_takeover_ready(followed.cluster)
+    return followed.cluster
+
+
+def test_one_setup_leaves_nothing_to_change_or_to_suggest(followed):
+    cluster = followed.cluster
+    typed = [code for _, code in re.findall(r"(?ms)^( *)```\w*\n(.*?)^\1```", (ROOT / SETUP).read_text())]
+    assert "".join(typed).count("foodctl setup") == 1
+    assert all(status["witness"] and status["takeover_ms"] == 1000 for status in cluster.statuses())
+    report = cluster.foodctl("--output=json", "doctor", node="n2", code=0).json()
+    assert (report["findings"], report["suggestions"]) == ([], [])
+    print(cluster.foodctl("doctor", "--pause", code=0).out)
+    assert not cluster.foodctl("--output=json", "setup", "--dry-run", code=0).json()["changes"]
+    followed.reader.follow(SETUP, "Check the cluster")
+    ((_, _, shown),) = blocks(SETUP, "Run foodctl setup")
+    assert_shown(shown.splitlines()[1:], followed.setup_output.replace("n1 is", "n2 is"))
+    assert re.search(r"failover_s=\d+", shown)[0] in followed.setup_output
+
+
+def test_the_third_host_has_no_pacemaker(followed):
+    assert {"pacemaker", "corosync"} <= followed.pulled_in["food"], "this question to apt shows nothing"
+    assert {"food-witness", "python3-zmq"} <= followed.pulled_in["food-witness"]
+    assert not [name for name in followed.pulled_in["food-witness"] if CLUSTER_SOFTWARE.search(name)]
+    # food's Python modules have Pacemaker in their names, but they are not its programs, units or agents.
+    others = [path for path in followed.witness_files if not re.search("/dist-packages/|/share/doc/", path)]
+    assert not [path for path in others if CLUSTER_SOFTWARE.search(path) or "/ocf" in path]
+    for program in ("pacemakerd", "corosync", "crm_mon", "cibadmin", "corosync-cmapctl"):
+        assert not followed.cluster.sh(layout.CLIENT, f"command -v {program} || true")
+
+
+def test_a_power_loss_causes_a_takeover(cluster, figures):
+    old, (new,) = cluster.primary(), cluster.backups()
+    wrap_fence_agent(cluster, new)
+    cluster.sh(new, "touch /run/fence-hold")  # so only a takeover can resume the writes
+    with cluster.load(writers=2, readers=1) as load:
+        began = time.monotonic()
+        cluster.lab.kill(old)
+        assert takeovers.wait_interim(cluster, new)
+        wait_served(cluster, load)
+        figures("the write gap of the recommended pair", load.gap_ms(began))
+        cluster.sh(new, "rm /run/fence-hold")
+        cluster.boot(old)
+    assert_clean(load)
+    cluster.sh(new, "umount --lazy /usr/sbin/fence_lab")
+
+
+def test_a_drill_prints_what_its_page_shows_and_offers_the_plan(cluster):
+    page = (ROOT / "deploy/handbook/guides/drill.md").read_text()
+    command, *printed = re.search(rf"(?s){PROMPT}(.*?)\n *```", page)[1].replace("\n   ", "\n").splitlines()
+    wrap_fence_agent(cluster, "n2", takes_s=SLOW_DEVICE_S)
+    with drills.start(cluster, "n1") as drill:
+        drills.finish(drill)
+    cluster.boot("n1")
+    drills.wait_stored(cluster, "n1")
+    takeovers.wait_takeover_ready(cluster)
+    shown = cluster.foodctl(*shlex.split(command)[1:], node="n1", code=1).out
+    print(shown)
+    assert_shown(printed, re.sub(r"\d{4}-\d\d-\d\d", "YYYY-MM-DD", shown))
+    assert type_in(cluster, "n1", command)[0] == 1
+    assert drills.result(cluster, "n1")[1]["covered"]
+    drills.forget(cluster, "n1")
+
+
+def test_setup_says_that_it_has_applied_a_change_although_the_witness_is_down(cluster):
+    witness_host.run(cluster, layout.CLIENT, "systemctl stop food-witness")
+    try:
+        cluster.wait_state(cluster.primary(), Code.WITNESS_UNREACHABLE)
+        code, output = type_in(cluster, "n1", "foodctl setup log_level=debug")
+        assert code == 1 and re.match(r"The plan is applied\..* 1 .*no-failover", output.splitlines()[-1])
+        assert all(times_logged(cluster, node, "log_level=debug") for node in cluster.hosts)
+        assert {one["seconds"] for one in doctor.report(cluster).pause["estimates"]} == {None}
+    finally:
+        witness_host.run(cluster, layout.CLIENT, "systemctl start food-witness")
+        cluster.operator("crm_resource", "--resource=food", "--delete-parameter=log_level")
+
+
+def test_with_the_guides_quorum_device_a_node_that_starts_alone_serves(cluster):
+    """The packages are installed already, and the test starts their programs as their units would."""
+    lab, steps = cluster.lab, blocks("deploy/handbook/guides/third-machine.md", "Add a witness")
+    _, server, section, on_nodes, setup, _ = (code for _, _, code in steps)
+    install, reload, start = on_nodes.splitlines()
+    assert start.endswith(install.split()[-1])
+    cluster.sh(layout.CLIENT, f"mkdir -p /run/corosync-qnetd; {server.split()[-1]}")
+    for node in cluster.hosts:
+        text = re.sub(r"(?ms)^quorum \{.*?^\}", section, cluster.sh(node, f"cat {layout.COROSYNC_CONF}"))
+        lab.run(node, ["tee", layout.COROSYNC_CONF], input=text)
+    with cluster.load(writers=2, readers=1) as load:
+        for node in cluster.hosts:
+            cluster.sh(node, reload)
+            witness.start_quorum_device(lab, node)
+        cluster.wait(lambda: "quorum-device-silent" not in drills.findings(cluster, "n1")[1], "the device's vote")
+        assert type_in(cluster, "n1", setup)[0] == 0
+        assert drills.findings(cluster, "n2") == (0, {})
+        assert "food-gate" not in cluster.sh("n1", "cibadmin --query --scope configuration")
+        lab.kill(*cluster.hosts)
+        lab.start("n2")
+        witness.start_quorum_device(lab, "n2")
+        wait_served(cluster, load)
+    assert_clean(load)
