@@ -157,6 +157,7 @@ def doctor_commands() -> Iterator[Words]:
         "add_monitor": [("plain", "Promoted", 10), ("plain", "Unpromoted", 11)],
         "restart": [("food-clone", "n2")],
         "cleanup": [("food", "n2")],
+        "node_attribute": [("n1", "food-fence-s", "7.5"), ("n1", "food-fence-s", "")],
         "update_operation": [("plain-start", "enabled", "true")],
         "delete_location": [("ban",)],
         "allow": [("fencing", "n2")],
