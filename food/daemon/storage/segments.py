@@ -28,8 +28,9 @@ STORED_MAX, STORED_LOW_SPACE_MAX = 2.0, 1.1
 SLACK_BYTES, SLACK_LOW_SPACE_BYTES = 1024 * 1024, 64 * 1024
 # One flush sweeps this much, plus twice the size of the log entries that it covers. More would delay writers.
 SWEEP_BYTES_MAX, SWEEP_LOW_SPACE_BYTES_MAX = 256 * 1024, 4 * 1024 * 1024
-# While defragmenting, a flush may also drop this much of segments without live rows.
-DROP_BYTES_MAX = 64 * 1024 * 1024
+# While defragmenting, a flush may also drop this much of segments without live rows. It reads and verifies them, and
+# the node sends no heartbeat meanwhile, so much more could cause a takeover.
+DROP_BYTES_MAX = 4 * 1024 * 1024
 
 StateRow = tuple[Any, ...]  # the arguments of `Row.of`, or (key, None, 0) for a deleted key
 KEY, VALUE, REVISION = range(3)  # positions in a StateRow

@@ -12,6 +12,7 @@ import pytest
 from support.bit_flips import flip_bit
 from support.commands import command, put
 from support.long import size
+from support.marks import only_long
 from support.stores import ONE, applied
 
 from food.core.raft.messages import Entry, Kind
@@ -103,6 +104,24 @@ def test_a_flush_sweeps_little_unless_the_disk_is_nearly_full(tmp_path: Path) ->
             store.save(Save(changes=state.take_changes()))
             swept.append(before - stored_bytes(store))
         assert 0 < swept[0] < 2_000_000 < 3_000_000 < swept[1]
+
+
+@only_long
+def test_defragmenting_drops_deleted_rows_in_small_steps(tmp_path: Path) -> None:
+    """A primary sends no heartbeat during a flush, so a long one would cause a takeover."""
+    with closing(Store(tmp_path, "n1")) as store:
+        state = State()
+        for key in range(1, 61):
+            state.apply(key, put(b"%d" % key, bytes(500_000)))
+        store.save(Save(changes=state.take_changes(), promise=ONE))
+        for key in range(1, 61):
+            state.apply(60 + key, command("del", b"%d" % key))
+        store.begin_defragmenting()
+        while store.sweep_due:
+            before = stored_bytes(store)
+            store.save(Save(changes=state.take_changes()))
+            assert before - stored_bytes(store) < 12_000_000
+        assert stored_bytes(store) < 100_000
 
 
 def test_damage_to_a_segment_is_noticed_when_it_is_swept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
