@@ -133,6 +133,9 @@ class Code(Enum):
         "see foodctl doctor", doc="Repair the device, and repeat the [drill](guides/drill.md).")
     DRILL_UNREAD = Entry(Kind.FENCING, WARNING, "the result of {node}'s drill is not stored yet",
         "if no drill is running, run foodctl drill --result there", doc="This is normal for a few seconds.")
+    GATE_WITHOUT_DEVICE = Entry(Kind.FENCING, WARNING,
+        "Pacemaker cannot fence {node}, because no fence device is in a level behind the fence gate",
+        "create a fence device if there is none, and run foodctl setup", doc="This follows the deletion of a device.")
 
     # --- The takeover ---
 
@@ -448,6 +451,8 @@ class Code(Enum):
         doc="Two nodes need fencing. If you enable it without a fence device, Pacemaker stops managing all resources.")
     BLOCKED_DRILL_FAILED = Entry(Kind.FAILOVER, WARNING, "the fencing of {node} has failed in a drill",
         doc="See `drill_failed`.")
+    BLOCKED_GATE_WITHOUT_DEVICE = Entry(Kind.FAILOVER, WARNING, "the fencing levels of {node} have no fence device",
+        doc="See `gate_without_device`.")
     BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING,
         "{node} could not take over alone, because {peer} has not confirmed the member list yet{cause}",
         doc="This is normal for a second after a start. If it persists, upgrade the peer.")

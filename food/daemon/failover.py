@@ -36,7 +36,7 @@ def failover_blockers(health: NodeHealth, now_ms: int) -> dict[str, Condition | 
         assessment.name(member): assessment.loss_blocker(member)
         or stall_cause
         or assessment.witness_host_blocker(member)
-        or assessment.drill_blocker(member)
+        or assessment.fence_device_blocker(member)
         for member in members.members
     }
 
@@ -94,15 +94,17 @@ class FailoverAssessment:
         first, *others = dict.fromkeys(_takeover_blocker(peers[store]) for store in voting_stores)
         return first.followed_by(*others) if first and all(others) else None
 
-    def drill_blocker(self, lost: Member) -> Condition | None:
-        """Return a failover blocker if writes would wait for this member's fencing, and that has failed in a drill."""
+    def fence_device_blocker(self, lost: Member) -> Condition | None:
+        """Return a failover blocker if writes would wait for this member's fencing, and that is known not to work."""
         if lost.store == self._own_store:
-            has_failed = any(condition.code is Code.DRILL_FAILED for condition in self._health.problems)
+            codes = {str(condition.code) for condition in self._health.problems}
         elif len(self._members.members) == 2 and (peer := self._replica.peers.known.get(lost.store)):
-            has_failed = str(Code.DRILL_FAILED) in peer.reply.condition_codes
+            codes = set(peer.reply.condition_codes)
         else:
             return None  # a majority continues without a backup, whether or not that is fenced
-        return Code.BLOCKED_DRILL_FAILED(node=self.name(lost)) if has_failed else None
+        if str(Code.GATE_WITHOUT_DEVICE) in codes:
+            return Code.BLOCKED_GATE_WITHOUT_DEVICE(node=self.name(lost))
+        return Code.BLOCKED_DRILL_FAILED(node=self.name(lost)) if str(Code.DRILL_FAILED) in codes else None
 
     def witness_host_blocker(self, lost: Member) -> Condition | None:
         """Return a failover blocker if this node, or the member itself, has found that the witness runs on its node."""

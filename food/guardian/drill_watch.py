@@ -2,7 +2,7 @@
 
 Invariant: the conditions follow the same node attributes as the doctor's findings, so `foodctl check` agrees with it.
 They never affect the promotion score. A node that cannot be fenced can still serve, and must be promoted for its next
-drill.
+drill. The same query reads the node's fencing levels for fence_levels.py, which saves a process.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import signal
 from collections.abc import Callable
 
 from food.conditions.catalog import Code, Condition
+from food.guardian import fence_levels
 from food.guardian.child_task import ChildTask
 from food.guardian.pacemaker import EXIT_OK, Argv, Instance, parse_xml, xpath_literal
 from food.guardian.processes import child_environment, package_command
@@ -59,6 +60,7 @@ class DrillWatch:
         elif elements := parse_xml(EXIT_OK, output)[1]:  # after a failed query, the last conditions stay
             pairs = (fields for tag, fields, _ in elements if tag == "nvpair")
             self._on_attributes({pair.get("name", ""): pair.get("value", "") for pair in pairs}, now)
+            self.conditions += fence_levels.conditions(self._instance.node, elements)
         return True
 
     def _on_attributes(self, attributes: dict[str, str], now: float) -> None:
@@ -87,7 +89,9 @@ def drill_conditions(node: str, attributes: dict[str, str]) -> list[Condition]:
 
 
 def _query(node: str) -> Argv:
-    return ["cibadmin", "--query", "--xpath", f"/cib/configuration/nodes/node[@uname={xpath_literal(node)}]"]
+    entry = f"/cib/configuration/nodes/node[@uname={xpath_literal(node)}]"
+    paths = entry, f"{entry}//nvpair", *fence_levels.paths(node)  # no children, because a device's include its password
+    return ["cibadmin", "--query", "--no-children", "--xpath", " | ".join(paths)]
 
 
 def _execute(argv: Argv) -> str:

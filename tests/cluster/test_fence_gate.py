@@ -10,6 +10,7 @@ from cluster.pairs import FENCE_CALLS, victim_and_survivor, wait_served, wrap_fe
 from lab import initial_files, layout, witness
 from support.marks import only_long
 
+from food.conditions.catalog import Code
 from food.foodctl.facts.fence_gate import PROGRAM
 from food.foodctl.interface import REFUSED, USAGE
 
@@ -121,6 +122,18 @@ def test_fencing_works_without_the_gates_program(pair):
         pair.sh("n1", f"mv /var/log/fence_food_gate {PROGRAM}")
 
 
+def test_a_device_that_is_in_no_level_fails_the_check_until_its_advice_is_followed(pair):
+    """Pacemaker has the same levels after pcs has deleted the device and created another one."""
+    pair.sh("n1", f"""cibadmin --delete-all --force --xpath "//fencing-level[@devices='{DEVICE}']" """)
+    advice = Code.GATE_WITHOUT_DEVICE(node="n1").text
+    pair.wait(lambda: advice in pair.foodctl("check", node="n1").out, "the warning")
+    pair.foodctl("check", node="n1", code=1)
+    pair.wait(lambda: not pair.foodctl("--output=json", "status").json()["failover"]["ready"], "a blocked failover")
+    pair.foodctl("setup", "--yes", code=0)
+    pair.foodctl("check", node="n1", code=0)
+    assert fence_by_hand(pair, "n1", "n2")[1] == [GATE, DEVICE]
+
+
 def test_a_leftover_gate_holds_up_nothing_and_the_doctor_removes_it(pair):
     bound = bound_s(pair)
     pair.sh("n1", f"pcs stonith update {GATE} bound_s=5")
@@ -129,8 +142,10 @@ def test_a_leftover_gate_holds_up_nothing_and_the_doctor_removes_it(pair):
     pair.sh("n1", "pcs resource update food takeover_ms=")
     pair.wait(lambda: not any(status.get("takeover_ms") for status in pair.statuses()), "the reload")
     remedy = findings(pair)["fence-gate-leftover"]["command"]
-    took_s, devices = fence_by_hand(pair, "n1", "n2")
-    assert took_s < bound and devices == [GATE, DEVICE]
+    log = pair.lab.path("n1", PACEMAKER_LOG)
+    start = len(log.read_text())
+    assert fence_by_hand(pair, "n1", "n2")[1] == [GATE, DEVICE]
+    assert set(re.findall(r"fence gate (passed|held)", log.read_text()[start:])) == {"passed"}
     pair.repair()
     pair.sh("n1", remedy)
     assert GATE not in pair.sh("n1", "cibadmin --query --scope configuration")

@@ -70,5 +70,6 @@ def notes(facts: Facts, request: Request) -> Iterator[str]:
             yield (
                 f"A node that may not continue alone waits {gate.bound_s} s before it fences its peer. So does any "
                 "fencing of a node on which food still works, also one by hand or for another resource. If the fence "
-                "device fails on the node that may continue, the other one still turns that node off."
+                "device fails on the node that may continue, the other one still turns that node off. "
+                "After you add or replace a fence device, run this command again."
             )

@@ -34,6 +34,8 @@ from food.shared.wire.schema import (
 )
 
 AT_MS_MAX = 253_402_300_800_000  # the year 10000: no calendar goes beyond
+# These block a failover through Pacemaker, but not a takeover, which needs no fence device that works.
+FENCE_DEVICE_BLOCKERS = (Code.BLOCKED_DRILL_FAILED, Code.BLOCKED_GATE_WITHOUT_DEVICE)
 
 
 class Trouble(NamedTuple):
@@ -326,8 +328,7 @@ class NodeStatus:
         """
         if not self.takeover_ms or not self.failover:
             return None
-        # A takeover needs no fence device that works.
-        is_blocked = self.failover_codes.get(self.node or "") not in (None, Code.BLOCKED_DRILL_FAILED)
+        is_blocked = self.failover_codes.get(self.node or "") not in (None, *FENCE_DEVICE_BLOCKERS)
         return not is_blocked and not self.takeover_blocker
 
     @property

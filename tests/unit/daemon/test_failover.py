@@ -46,13 +46,17 @@ def test_a_healthy_cluster_survives_the_loss_of_any_node(size: int) -> None:
 @pytest.mark.parametrize(
     ("size", "node", "blocks"), [(2, "n1", True), (2, "n2", True), (3, "n1", True), (3, "n2", False)]
 )
-def test_a_failed_drill_blocks_each_failover_that_needs_the_fencing(size: int, node: str, blocks: bool) -> None:
+@pytest.mark.parametrize(
+    ("problem", "blocker"),
+    [(Code.DRILL_FAILED, Code.BLOCKED_DRILL_FAILED), (Code.GATE_WITHOUT_DEVICE, Code.BLOCKED_GATE_WITHOUT_DEVICE)],
+)
+def test_a_useless_fence_device_blocks_each_failover_that_needs_it(size, node, blocks, problem, blocker) -> None:
     sim = paired() if size == 2 else bootstrapped(size)
     sim.run(2_000)
     scores = [sim.node(name).health.replica.desired_score for name in sim.names]
-    change(sim, node, problems=(Code.DRILL_FAILED(node=node),))
+    change(sim, node, problems=(problem(node=node),))
     sim.run(2_000)
-    assert blocked(sim) == ({node: Code.BLOCKED_DRILL_FAILED(node=node).text} if blocks else {})
+    assert blocked(sim) == ({node: blocker(node=node).text} if blocks else {})
     assert [sim.node(name).health.replica.desired_score for name in sim.names] == scores
 
 

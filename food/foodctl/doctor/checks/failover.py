@@ -28,6 +28,7 @@ BLOCKERS_IN_CIB = (
     Code.BLOCKED_MAINTENANCE,
     Code.BLOCKED_FENCING_DISABLED,
     Code.BLOCKED_DRILL_FAILED,
+    Code.BLOCKED_GATE_WITHOUT_DEVICE,
 )
 # The clone's options that limit its instances, with the minimum that food needs.
 LIMITS = {"promoted-max": 1, "promoted-node-max": 1, "master-max": 1, "master-node-max": 1, "clone-node-max": 1}

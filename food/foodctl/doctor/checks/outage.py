@@ -32,7 +32,7 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
 def examine_conditions(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     name = food.resource.id
     for node, condition in food.conditions:
-        if condition.code in drills.CONDITIONS:  # it has a finding of its own, from the CIB
+        if condition.code in (*drills.CONDITIONS, Code.GATE_WITHOUT_DEVICE):  # it has its own finding, from the CIB
             continue
         if condition.code is Code.SECRET_CHANGED:
             remedy, command = installation.read_secret_again(facts, food.resource)
