@@ -67,8 +67,8 @@ def fence_by_hand(cluster, node, target):
     took_s = time.monotonic() - began
     assert cluster.on() == [node]
     # The controller may fence the node once more, if it notices the loss before it gets the report.
-    request = rf"perform 'reboot' action targeting {target} using (\S+) .*for client stonith_admin"
-    return took_s, re.findall(request, log.read_text()[start:])
+    result = rf"Operation 'reboot' \[\d+\] targeting {target} using (\S+) returned .* from stonith_admin"
+    return took_s, re.findall(result, log.read_text()[start:])
 
 
 def findings(cluster):

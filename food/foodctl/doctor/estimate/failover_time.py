@@ -102,6 +102,7 @@ class Timeouts(NamedTuple):
         patroni += " -p wal_sender_timeout={wal_sender_timeout}s"
         return [
             f"{self.resource}: with {value}, food's clients default to {own}.",
+            "  Patroni and Kubernetes need these timeouts only to outlast a failover without a takeover.",
             "  For Patroni:",
             f"    patronictl -c /etc/patroni/config.yml edit-config --force {patroni.format(**self.patroni)}",
             "  For Kubernetes, in the extraArgs of controllerManager and scheduler in kubeadm.yaml:",
