@@ -7,7 +7,7 @@ import json
 import subprocess
 import time
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any
 
@@ -89,12 +89,15 @@ class Load:
         self.writers = {at: Writer(at.replace(".", "-"), api, self._path) for at, api in plane.apis.items()}
 
     @contextlib.contextmanager
-    def checked(self, *staying: str) -> Iterator[None]:
-        """Assert that the body loses no write, and that it cancels no watch and restarts no container on `staying`."""
+    def checked(self, *staying: str, interrupted: Sequence[str] = ()) -> Iterator[None]:
+        """Assert that the body loses no write, and that it cancels no watch and restarts no container on `staying`.
+
+        `Pods.none_restarts` explains `interrupted`.
+        """
         plane = self._plane
         with watched(plane, self._path) as watchers:
             watchers = {node: watchers[node] for node in staying}
-            with no_watch_is_cancelled(plane, watchers), Pods(plane).none_restarts(staying):
+            with no_watch_is_cancelled(plane, watchers), Pods(plane).none_restarts(staying, interrupted=interrupted):
                 yield
                 wait_seen(plane, watchers, self._path, f"/registry/configmaps/{self._name}/")
         objects = plane.apis[staying[0]].get(self._path)["items"]

@@ -79,9 +79,15 @@ class Pods:
         assert [user.last_failure for user in users] == [0, 0]
 
     @contextlib.contextmanager
-    def none_restarts(self, nodes: Sequence[str], pods: str = ".") -> Iterator[None]:
-        """Assert that the containers on these nodes keep running during the body. `pods` matches their pods' names."""
+    def none_restarts(self, nodes: Sequence[str], pods: str = ".", interrupted: Sequence[str] = ()) -> Iterator[None]:
+        """Assert that the containers on these nodes keep running during the body. `pods` matches their pods' names.
+
+        On the nodes in `interrupted`, food's port closes for a while. A leading controller manager or scheduler there
+        exits if it cannot renew its lease in time.
+        """
         before = {node: kubelets.containers(self._plane.lab, node, pods) for node in nodes}
+        for node in interrupted:
+            before[node] -= kubelets.containers(self._plane.lab, node, "^kube-(controller-manager|scheduler)-")
         yield
         for node, containers in before.items():
             assert containers and containers <= kubelets.containers(self._plane.lab, node, pods), node

@@ -244,12 +244,15 @@ def foodctl_restart(plane: ControlPlane, load: Load, node: str) -> None:
 
 
 @pytest.mark.parametrize("event", [move, kill_daemon, kill_gateway, foodctl_restart])
-def test_nothing_is_lost_or_restarted_by_an_event_at_the_primary(plane: ControlPlane, event, figures) -> None:
-    load, leaders = Load(plane, event.__name__.replace("_", "-")), plane.leaders("n1")
-    with load.checked(*plane.nodes), Pods(plane).always_served(), load.writing(*plane.apis):
-        event(plane, load, plane.cluster.primary())
+def test_an_event_at_the_primary_loses_nothing_and_restarts_no_workload(plane: ControlPlane, event, figures) -> None:
+    """An API server uses only food on its own node, so a leader keeps its lease for certain only on other nodes."""
+    load, leaders, node = Load(plane, event.__name__.replace("_", "-")), plane.leaders("n1"), plane.cluster.primary()
+    interrupted = {move: [], foodctl_restart: plane.nodes}.get(event, [node])
+    with load.checked(*plane.nodes, interrupted=interrupted), Pods(plane).always_served(), load.writing(*plane.apis):
+        event(plane, load, node)
         plane.cluster.repair()
-    assert plane.leaders("n1") == leaders
+        wait_renewed(plane, "n1", time.time() + LEASE_S)  # by then, a leader that has lost its lease has exited
+    assert {(name, at) for name, at in leaders.items() if at not in interrupted} <= plane.leaders("n1").items()
     figures(f"Kubernetes, {event.__name__}: longest pause in writes", load.longest_pause_s(*plane.nodes), "s")
 
 
