@@ -16,13 +16,13 @@ def paths(node: str) -> tuple[str, ...]:
     """Return the XPath expressions that select the node's fencing levels and all fence devices."""
     return (
         f"/cib/configuration/fencing-topology/fencing-level[@target={xpath_literal(node)}]",
-        "/cib/configuration/resources//primitive[@class='stonith']",
+        "/cib/configuration/resources//primitive[@class='stonith' or @template]",  # a template holds the class
     )
 
 
 def conditions(node: str, elements: list[Element]) -> list[Condition]:
     """Return the health conditions that follow from the elements that `paths` has selected."""
-    agents = {fields.get("id"): fields.get("type") for tag, fields, _ in elements if tag == "primitive"}
+    agents = {fields.get("id"): fields.get("type", "") for tag, fields, _ in elements if tag == "primitive"}
     levels = [fields.get("devices", "").split(",") for tag, fields, _ in elements if tag == "fencing-level"]
     agents_by_level = [{agents.get(device) for device in level} for level in levels]
     has_gate = any(GATE_AGENT in level for level in agents_by_level)

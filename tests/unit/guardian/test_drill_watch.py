@@ -78,6 +78,7 @@ def test_a_drill_that_begins_while_food_runs_is_left_to_its_worker(node):
     [
         ((), False),
         (("gate", "ipmi"), False),
+        (("gate", "templated"), False),
         (("gate", "deleted", "ipmi,pdu"), False),
         (("deleted",), False),  # without the gate, the levels are the operator's own
         (("gate",), True),
@@ -89,6 +90,7 @@ def test_a_drill_that_begins_while_food_runs_is_left_to_its_worker(node):
 def test_levels_in_which_only_the_gate_works_are_reported(node, levels, is_reported):
     agents = {"gate": GATE, "ipmi": "fence_ipmilan", "pdu": "fence_apc"}
     elements = [f'<primitive id="{name}" type="{agent}"/>' for name, agent in agents.items()]
+    elements.append('<primitive id="templated" template="boards"/>')
     elements += [f'<fencing-level devices="{devices}"/>' for devices in levels]
     node.cib.write_text(f"<xpath-query>{''.join(elements)}</xpath-query>")
     assert node.run(1) == [Code.GATE_WITHOUT_DEVICE] * is_reported
