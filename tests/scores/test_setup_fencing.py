@@ -140,6 +140,35 @@ def test_fence_s_is_remembered_until_it_is_changed_or_forgotten(cluster):
     assert shortened("--fence-s=0")[0] == 5 and fence_delays.FENCE_S_ATTRIBUTE not in cluster.path.read_text()
 
 
+SET_DEVICE = f"crm_resource --resource {DEVICE} --set-parameter"
+SET_DELAY = f"crm_attribute --name {fence_delays.PRIORITY_DELAY} --update"
+
+
+@pytest.mark.parametrize(
+    "finding, change",
+    [
+        ("short-fencing-delay", f"{SET_DELAY} 5s"),
+        pytest.param("no-fencing-delay", f"{SET_DELAY} 0; {SET_DEVICE} pcmk_delay_base -v 0", marks=only_long),
+        pytest.param("long-fencing-delay", f"{SET_DEVICE} pcmk_delay_max -v 10", marks=only_long),
+        pytest.param("fencing-timeout", "crm_attribute --name stonith-timeout --update 20s", marks=only_long),
+        pytest.param("short-failover-s", "crm_resource -r food --set-parameter failover_s -v 60", marks=only_long),
+    ],
+)
+def test_the_doctor_and_its_commands_allow_for_a_remembered_fence_s(cluster, finding, change):
+    cluster.load(new_cib())
+    cluster.skip_simulations()
+    cluster.has_pcs = False
+    cluster.setup("--yes", "--fence-s=30")
+    cluster.sh(change)
+    command = {one.name: one.command for one in doctor(cluster)}[finding]
+    if command == "foodctl setup":
+        cluster.setup("--yes")
+    else:
+        cluster.sh(command)
+    assert_every_race_is_decided(cluster, 30)
+    assert doctor(cluster) == []
+
+
 @only_long
 def test_a_remembered_fence_s_does_not_undercut_sbd(cluster):
     cluster.load(new_cib())
@@ -272,6 +301,7 @@ def test_setup_decides_the_fence_race_in_a_cluster_with_unfencing(cluster):
     cluster.setup("--yes", "--fence-s=3")
     assert delays(cluster) == (8, [(4, 4), (0, 0)]) and doctor(cluster) == []
     cluster.sh(f"crm_resource --resource {DEVICE} --set-parameter pcmk_delay_base --parameter-value n1:1s")
-    assert [(one.name, one.command) for one in doctor(cluster)] == [("no-fencing-delay", "")]
+    commands = {one.name: one.command for one in doctor(cluster)}
+    assert commands == {"no-fencing-delay": "", "short-fencing-delay": "foodctl setup"}
     cluster.setup("--yes", "--fence-s=3")
     assert doctor(cluster) == []

@@ -96,7 +96,7 @@ MEANINGS = {
     "short-consensus": "Corosync's `consensus` timeout is so short that a brief outage can get a node fenced.",
     "short-failover-s": "The loss of a node can stop writes for longer than `failover_s`.",
     "short-fence-gate": "The fence gate's bound, window or timeout is too short.",
-    "short-fencing-delay": "A drill has shown that a fence race can turn both nodes off.",
+    "short-fencing-delay": "A drill or `--fence-s` shows that a fence race can turn both nodes off.",
     "slow-failover": "The last loss of a node stopped writes for longer than `failover_s`.",
     "standby": "One of food's nodes is in standby.",
     "takeover-no-effect": "`takeover_ms` is set, but has no effect.",

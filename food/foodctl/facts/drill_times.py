@@ -150,9 +150,11 @@ def device_times_s(facts: Facts) -> dict[str, tuple[float, float]]:
 
 
 def why_race_is_unsafe(facts: Facts) -> str:
-    """Return why a fence race could turn both of two nodes off, going by the measured times, or ""."""
-    off_s = max((off_s for off_s, _ in device_times_s(facts).values()), default=None)
-    if off_s is None or not facts.foods or not fence_delays.can_race(facts):
+    """Return why a fence race could turn both of two nodes off, going by the drills and --fence-s, or ""."""
+    known_times = [(off_s, f"took {off_s:.1f} s in a drill") for off_s, _ in device_times_s(facts).values()]
+    if given_s := fence_delays.remembered_power_off_s(facts):
+        known_times.append((given_s, f"takes {given_s:g} s according to --fence-s"))
+    if not known_times or not facts.foods or not fence_delays.can_race(facts):
         return ""
     ranges = [_device_delays_s(facts, node) for node in facts.nodes]
     lead_s = fence_delays.certain_lead_s(ranges)
@@ -161,11 +163,12 @@ def why_race_is_unsafe(facts: Facts) -> str:
         lead_s = (
             min(lead_s, by_priority_s) if fence_delays.tie_causes(facts, facts.foods[0].resource) else by_priority_s
         )
+    off_s, evidence = max(known_times)
     if lead_s > off_s:
         return ""
     return (
-        f"the winner of a fence race has a head start of {lead_s:g} s, but the fence device took {off_s:.1f} s in a "
-        "drill, so a broken link can turn both nodes off"
+        f"the winner of a fence race has a head start of {lead_s:g} s, but the fence device {evidence}, so a broken "
+        "link can turn both nodes off"
     )
 
 

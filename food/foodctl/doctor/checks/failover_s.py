@@ -11,9 +11,10 @@ from food.foodctl.doctor.estimate.failover_time import (
     failover_s_in_effect,
     is_in_args,
     is_unset_or_short,
+    known_pause_s,
     recommended_failover_s,
 )
-from food.foodctl.doctor.estimate.pause import NoEstimate, longest_pause_s
+from food.foodctl.doctor.estimate.pause import NoEstimate
 from food.foodctl.doctor.finding import WARNING, Finding
 from food.foodctl.facts import drill_times
 from food.foodctl.facts.model import Facts, FoodResource
@@ -50,6 +51,6 @@ def _unset_or_short(facts: Facts, food: FoodResource) -> Finding:
         return Finding(WARNING, "no-failover-s", text, remedy, command)
     text = (
         f"failover_s of {name} is {failover_s}, but the loss of a node can stop writes for "
-        f"{math.ceil(longest_pause_s(facts, food, 0))} s, so clients with the default timeout and TTL {harm}"
+        f"{math.ceil(known_pause_s(facts, food))} s, so clients with the default timeout and TTL {harm}"
     )
     return Finding(WARNING, "short-failover-s", text, remedy, command)

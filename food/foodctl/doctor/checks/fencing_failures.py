@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from food.foodctl.doctor.estimate.failover_time import FENCE_DEVICE_S
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.facts import fence_devices, fence_timeouts
+from food.foodctl.facts import fence_delays, fence_devices, fence_timeouts
 from food.foodctl.facts.locations import may_run
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker import instances
@@ -54,12 +54,13 @@ def _failed_devices(facts: Facts, node: str) -> Iterator[Finding]:
 
 
 def _timeouts(facts: Facts) -> Iterator[Finding]:
-    """Yield a finding for each timeout that expires even if a device other than sbd takes no time."""
+    """Yield a finding for each timeout that expires within the delays plus sbd's msgwait or the time of --fence-s."""
+    given_s = fence_delays.remembered_power_off_s(facts)
     timeouts = sorted(fence_timeouts.first_timeouts(facts), key=lambda one: one.delay_s)
     findings = {}
     for timeout in timeouts:  # of those that share a setting, the one with the longest delay remains
-        msgwait_s, name = facts.sbd.msgwait_s.get(timeout.device.id, 0), timeout.name(facts.cib)
-        if (least_s := timeout.delay_s + msgwait_s) < fence_timeouts.GRACE_FACTOR * timeout.limit_s:
+        device_s, name = facts.sbd.msgwait_s.get(timeout.device.id, given_s), timeout.name(facts.cib)
+        if (least_s := timeout.delay_s + device_s) < fence_timeouts.GRACE_FACTOR * timeout.limit_s:
             continue
         text = f"fencing {timeout.node} can take {least_s:g} s, and then fails, because {name} is {timeout.limit_s:g} s"
         if timeout.delay_s:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
 from food.foodctl.doctor.checks import false_fencing, sbd_quorum
@@ -135,6 +136,7 @@ def _long_delay(facts: Facts) -> Iterator[Finding]:
     if fence_delays.can_race(facts):
         msgwait_s = max(facts.sbd.msgwait_s.values(), default=0.0)
         enough_s = max(SLOW_DEVICE_S, int(msgwait_s) + TIE_DELAY_S + 1)  # sbd may take that long to turn a node off
+        enough_s = max(enough_s, _priority_delay_for_fence_s(facts))
         only_breaks_tie = fence_delays.is_tie_break(ranges, devices_s) and 2 * devices_s <= priority_s
         if delay_s <= enough_s + TIE_DELAY_S or devices_s <= TIE_DELAY_S or only_breaks_tie:
             return
@@ -153,6 +155,11 @@ def _long_delay(facts: Facts) -> Iterator[Finding]:
     yield Finding(level, "long-fencing-delay", text, remedy, command)
 
 
+def _priority_delay_for_fence_s(facts: Facts) -> int:
+    """Return the shortest `priority-fencing-delay` that allows for the remembered --fence-s, if there is one."""
+    return math.ceil(fence_delays.remembered_power_off_s(facts)) + 1 + TIE_DELAY_S
+
+
 def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], priority_s: int) -> str:
     """Return the shell commands that set the fencing delays recommended for two nodes.
 
@@ -160,6 +167,7 @@ def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], prior
     that are tried first against each node, and `priority_s` is the `priority-fencing-delay` that would do without ties.
     """
     commands, food, tie_s = [], facts.foods[0].resource, TIE_DELAY_S
+    priority_s = max(priority_s, _priority_delay_for_fence_s(facts))
     if fence_delays.tie_causes(facts, food):  # the tie needs the same margin as the priority
         tie_s = max(priority_s - TIE_DELAY_S, int(max([POWER_OFF_S, *facts.sbd.msgwait_s.values()])) + 1)
         priority_s = 2 * tie_s

@@ -53,13 +53,18 @@ def is_in_args(food: FoodResource) -> bool:
     return "--failover-s" in food.resource.parameters.get("args", "").replace("_", "-")
 
 
+def known_pause_s(facts: Facts, food: FoodResource) -> float:
+    """Return the longest pause with a fence device that takes only the time of --fence-s, or none. Raise NoEstimate."""
+    return longest_pause_s(facts, food, remembered_power_off_s(facts))
+
+
 def is_unset_or_short(facts: Facts, food: FoodResource) -> bool:
-    """Return whether failover_s is needed but unset, or too short even with a fence device that takes no time."""
+    """Return whether failover_s is needed but unset, or shorter than `known_pause_s`."""
     if not food.primary or len(food.members) < 2:
         return False
     failover_s = failover_s_in_effect(food)
     try:
-        return not failover_s or failover_s < min(longest_pause_s(facts, food, 0), FAILOVER_S_MAX)
+        return not failover_s or failover_s < min(known_pause_s(facts, food), FAILOVER_S_MAX)
     except NoEstimate:
         return False
 
