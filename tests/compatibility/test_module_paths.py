@@ -6,6 +6,7 @@ tests/unit/test_late_imports.py lists. tests/processes/upgrade/test_late_imports
 
 from importlib import import_module
 from importlib.util import find_spec
+from inspect import signature
 
 import pytest
 
@@ -14,6 +15,8 @@ pytestmark = pytest.mark.quick
 STARTED = ("food", "food.daemon", "food.daemon.storage", "food.gateway")  # as with `python -m`
 # What the releases since 0.4.0 import late, or import in the `python -c` of a child process
 IMPORTED = {
+    "food.daemon.__main__": "main",
+    "food.daemon.fence_gate_command": "main",
     "food.daemon.storage.trial_start": "TrialStart",
     "food.dev": "main",
     "food.foodctl.backups.etcd_import": "",
@@ -27,12 +30,15 @@ IMPORTED = {
     "food.foodctl.doctor.consensus": "too_short",
     "food.foodctl.doctor.diagnosis": "CLI_TIMEOUT_S Diagnosis",
     "food.foodctl.doctor.gather": "read_cluster",
+    "food.foodctl.drill.__main__": "main",
     "food.foodctl.drill.command": "do_drill",
     "food.foodctl.facts.gather": "read_cluster",
+    "food.foodctl.lock.supervisor": "STOPPING SupervisedCommand collecting_signals",
     "food.foodctl.restart.command": "do_restart",
     "food.foodctl.setup.command": "do_setup",
     "food.foodctl.supervisor": "SupervisedCommand",
     "food.foodctl.switchover": "do_switchover",
+    "food.gateway.__main__": "main",
     "food.gateway.listen.local_users": "check_kernel",
     "food.gateway.listen.revocation": "read_crl",
     "food.gateway.listen.tls": "context",
@@ -42,6 +48,7 @@ IMPORTED = {
     "food.install.command": "main",
     "food.install.files": "LOCAL PACKAGE check_complete",
     "food.salvage": "main",
+    "food.salvage.command": "main",
     "food.scrubber": "main",
     "food.witness.command": "main",
 }
@@ -56,3 +63,13 @@ def test_packages_that_a_release_starts_can_be_run(package):
 def test_names_that_a_release_imports_late_exist(path):
     module = import_module(path)
     assert [name for name in IMPORTED[path].split() if not hasattr(module, name)] == []
+
+
+def test_supervised_command_takes_the_arguments_of_each_release():
+    """test_programs.py runs the released `foodctl lock` itself, but only in the long run."""
+    former = import_module("food.foodctl.supervisor").SupervisedCommand
+    signature(former).bind("argv", "variables", "terminate_at_s", "kill_at_s")  # 0.5.0
+    signature(former).bind("argv", "variables", "terminate_at_s", "kill_at_s", "grace_s")  # 0.6.0
+    assert former.signals_to_catch(None) < former.signals_to_catch(5.0)
+    current = import_module("food.foodctl.lock.supervisor").SupervisedCommand
+    signature(current).bind("argv", "variables", "inheritance", "terminate_at_s", "kill_at_s", "grace_s")  # 0.7.0
