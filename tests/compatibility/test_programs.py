@@ -22,9 +22,10 @@ from xml.etree import ElementTree
 import msgpack
 import pytest
 import zmq
-from compatibility.released import FIRST, SECOND, SEVENTH, SIXTH, SampleNode, Wire, has
-from compatibility.writer import stable_names
+from compatibility.released import EIGHTH, FIRST, SECOND, SEVENTH, SIXTH, SampleNode, Wire, has
+from compatibility.writer import PAIR_COROSYNC, stable_names
 from support.marks import only_long
+from support.older_versions import source_tree
 from support.paths import ROOT
 from support.real_node import ADDRESS
 from support.waiting import eventually
@@ -58,7 +59,7 @@ from food.guardian.parameters import usage
 PORT, ETCD_PORT, NOBODY = 21_360, 21_365, "127.0.0.1:21369"
 FOODCTL = (sys.executable, "-m", "food.foodctl")
 INTERFACE = json.loads((SECOND / "interface.json").read_text())
-RELEASES = {"0.5.0": SIXTH, "0.6.0": SEVENTH}  # those with the samples interface.json and names.json
+RELEASES = {"0.5.0": SIXTH, "0.6.0": SEVENTH, "0.7.0": EIGHTH}  # those with the samples interface.json and names.json
 INTERFACES = {name: json.loads((sample / "interface.json").read_text()) for name, sample in RELEASES.items()}
 EACH_INTERFACE = pytest.mark.parametrize("interface", [INTERFACE, *INTERFACES.values()], ids=["earlier", *INTERFACES])
 
@@ -813,3 +814,85 @@ def test_check_of_0_6_0_says_when_only_the_witness_is_unusable(node, ctl, monkey
     warning = health.Health(health.WARNING, "a sample", only_witness=True)
     monkeypatch.setattr(status_commands, "probe", lambda *_, **__: warning)
     has(ctl("check", code=1), level="WARNING", only_witness=True)
+
+
+# --- Programs for 0.7.0 ---
+
+
+def test_status_of_0_7_0(node_0_5_0, ctl):
+    assert "takeover" not in has(ctl("status"), witness=None)
+    assert node_0_5_0("reload-agent", OCF_RESKEY_failover_s="24", OCF_RESKEY_takeover_ms="5000") == 0
+    with Wire(node_0_5_0.socket) as wire:
+        eventually("the daemon has the parameter", lambda: "takeover_ms" in wire.ok("i", None))
+        status = has(wire.ok("i", None), supports_takeover=True, takeover_ms=5_000)
+        assert "caught_up" in has(status["members"][0], is_copy=False)
+    has(ctl("status")["takeover"], ready=None, interim=False)  # a single member has nobody to take over
+
+
+def test_fence_gate_request_of_0_7_0(node):
+    request = {"v": 1, "action": "fence-gate", "timeout_ms": 3_000}
+    with Wire(str(node.run_dir / "control.sock"), kind=zmq.REQ) as wire:
+        for fields, code in (({}, 0), ({"node": "n2", "hold_ms": 30_000}, 0), ({"node": "n2", "hold_ms": -1}, 2)):
+            wire.socket.send(msgpack.packb(request | fields))
+            has(msgpack.unpackb(wire.socket.recv()), rc=code)
+
+
+def test_fence_gate_of_0_7_0_takes_its_settings_from_the_cib_and_from_corosync_conf():
+    """`echo` stands in for food here, and shows what the gate asks it."""
+
+    def ask(*arguments, stdin=""):
+        argv, environment = [ROOT / "deploy/fence_food_gate", *arguments], os.environ | {"FOOD_COMMAND": "echo"}
+        done = subprocess.run(argv, input=stdin, env=environment, capture_output=True, text=True, check=False)
+        return done.returncode, done.stdout
+
+    pairs = ElementTree.parse(EIGHTH / "cib.xml").iterfind(".//*[@type='fence_food_gate']/instance_attributes/nvpair")
+    parameters = "".join(f"{pair.get('name')}={pair.get('value')}\n" for pair in pairs)
+    assert ask(stdin=f"{parameters}action=off\nnodename=n2\n") == (1, "fence-gate 5 food n2 17\n")
+    assert ask("heuristic", "food", "3") == (0, "fence-gate 3 food\n")
+
+
+def test_drill_result_of_0_7_0_tells_the_takeover_from_the_promotion(ctl, monkeypatch, tmp_path):
+    from food.foodctl.drill import journal
+    from food.foodctl.facts import gather
+    from food.foodctl.facts.model import Facts
+    from food.foodctl.pacemaker.cib import Cib
+
+    root = ElementTree.parse(EIGHTH / "cib.xml").getroot()
+    root.attrib |= {"dc-uuid": "1", "have-quorum": "1"}
+    online = {"id": "1", "uname": "n1", "in_ccm": "true", "crmd": "online", "join": "member"}
+    ElementTree.SubElement(root.find("status"), "node_state", online)
+    monkeypatch.setattr(gather, "read_cluster", lambda: Facts(Cib(root), PAIR_COROSYNC, (), 0.0, ""))
+    monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: gather.from_status(resource, None))
+    monkeypatch.setattr(gather, "add_surroundings", lambda facts: facts)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(journal, "JOURNAL_FILE", str(tmp_path / "drill"))
+    monkeypatch.setattr(journal, "LOCK_FILE", str(tmp_path / "lock"))
+    result = has(ctl("drill", "--result", code=1), covered=False)  # the sample has no failover_s
+    has(result, passed=True, outdated=False, pause_s=7.5, promoted_s=14.5)
+
+
+# --- Released processes whose files are replaced ---
+
+UPGRADED_FOODCTL = """
+import os, sys
+from food.foodctl.command_line import main
+os.rename("food", "released")
+os.symlink(sys.argv[1], "food")
+sys.exit(main(sys.argv[2:]))
+"""
+
+
+@only_long
+@pytest.mark.parametrize(
+    ("commit", "options", "script"),
+    [
+        ("745054f3", [], "exit 42"),
+        ("0c92617f", [], "exit 42"),
+        ("0c92617f", ["--grace", "60"], "trap 'exit 42' TERM; sleep 60 & kill $PPID; wait"),
+    ],
+    ids=["0.5.0", "0.6.0", "0.6.0 with --grace"],
+)
+def test_released_foodctl_lock_runs_its_command_with_todays_supervisor(node, ctl, tmp_path, commit, options, script):
+    argv = [sys.executable, "-c", UPGRADED_FOODCTL, ROOT / "food", "lock", "--ttl", "60", *options, "nightly"]
+    assert subprocess.call([*argv, "sh", "-c", script], cwd=source_tree(commit, tmp_path)) == 42
+    ctl("get", "nightly", code=1)

@@ -11,6 +11,7 @@ from xml.etree import ElementTree
 import msgpack
 import pytest
 from compatibility.released import (
+    EIGHTH,
     FIFTH,
     FIRST,
     FOURTH,
@@ -26,6 +27,7 @@ from compatibility.released import (
     private,
     thaw,
 )
+from compatibility.writer import PAIR_COROSYNC
 from support.daemons import Cluster
 from support.marks import only_long
 from support.stores import lost_saves, reopen
@@ -33,6 +35,7 @@ from support.waiting import eventually
 
 from food import Client, Refused, salvage
 from food.client.retry import Requester
+from food.core.raft.local_metadata import LocalMetadata
 from food.core.state.commands import LOG_VERSION
 from food.daemon.scrub.disk_scrubber import PASS
 from food.daemon.scrub.record import MEMORY, ScrubRecord
@@ -42,6 +45,7 @@ from food.foodctl.backups import directory as backup_directory
 from food.foodctl.backups.file import KINDS
 from food.foodctl.command_line import main as foodctl
 from food.foodctl.drill import journal
+from food.foodctl.facts import fence_devices, fence_gate
 from food.foodctl.facts.drill_result import parse_result, unread_drill
 from food.foodctl.facts.drill_times import current_result
 from food.foodctl.facts.fence_delays import remembered_power_off_s
@@ -53,6 +57,7 @@ from food.guardian.startup import last_good, store_location
 from food.guardian.startup.bootstrap_record import BootstrapRecord
 from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status
 from food.shared.files.boot_token import KERNEL_BOOT_ID, ensure_boot_token
+from food.shared.wire.roles import TAKEN_OVER
 
 PORT = 21_350
 EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(SAMPLES.glob("*/expected.json"))}
@@ -423,3 +428,32 @@ def test_released_drill_results_still_count():
 def test_a_remembered_fence_s_is_read():
     cib = Cib(ElementTree.parse(SAMPLES / "7654a585/cib.xml").getroot())
     assert remembered_power_off_s(Facts(cib, DRILL["corosync"], (), 0.0, "")) == 7.5
+
+
+# --- The takeover ---
+
+
+@pytest.mark.quick
+def test_last_good_values_of_0_7_0_replace_invalid_ones(tmp_path):
+    shutil.copy(EIGHTH / "food.parameters", tmp_path)
+    given = {"id": "food", "data_dir": str(tmp_path / "food"), "plaintext": "insecure-no-keys", "takeover_ms": "soon"}
+    has(last_good.LastGoodParameters(given).load_and_resolve(given).parameters, takeover_ms=1_500)
+
+
+@pytest.mark.quick
+def test_local_metadata_and_promotion_history_of_0_7_0_are_read(tmp_path):
+    thaw(EIGHTH / "metadata", tmp_path)
+    found = reopen(tmp_path)
+    metadata = LocalMetadata.from_rows(found.member.store, found.metadata_rows)
+    has(metadata._asdict(), confirmed=(3, "sample"), commit_conflict=(5, "n2"), last_lost_start=1, unknown_rows={})
+    assert [promotion.why for promotion in found.promotions] == [TAKEN_OVER]
+
+
+@pytest.mark.quick
+def test_released_fence_gate_is_read_and_its_levels_are_told_from_the_operators():
+    facts = Facts(Cib(ElementTree.parse(EIGHTH / "cib.xml").getroot()), PAIR_COROSYNC, (), 0.0, "")
+    [gate] = fence_gate.gates(facts)
+    assert (gate.resource, gate.window_s, gate.bound_s, fence_gate.timeout_s(facts, gate)) == ("food", 5, 17, 28)
+    assert [fence_devices.working_gate(facts, node) for node in facts.nodes] == [gate.device] * 2
+    assert [level.ids for level in fence_devices.levels_of_operator(facts, "n1")] == [["ipmi"]]
+    assert fence_devices.levels_of_operator(facts, "n2") == []

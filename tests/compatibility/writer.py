@@ -832,14 +832,81 @@ def remembered_fence_s(sample):
 
 def last_good_witness(sample):
     """Write the last good values of fenced_leases and witness."""
+    persist_last_good(sample, fenced_leases="/service/,cron/", witness="/etc/food/sample.witness")
+
+
+def persist_last_good(sample, **parameters):
     from food.guardian.startup.last_good import LastGoodParameters
     from food.shared.security.encryption_keys import INSECURE
 
-    given = {"id": "food", "data_dir": str(sample / "food"), "plaintext": INSECURE}
-    given |= {"fenced_leases": "/service/,cron/", "witness": "/etc/food/sample.witness"}
+    given = {"id": "food", "data_dir": str(sample / "food"), "plaintext": INSECURE, **parameters}
     last_good = LastGoodParameters(given)
     last_good.persist(last_good.load_and_resolve(given).parameters, 0.0)
     os.wait()
+
+
+# --- From 0.7.0 on ---
+
+PAIR_WITH_TAKEOVER = """<clone id="food-clone"><meta_attributes id="food-meta">
+<nvpair id="promotable" name="promotable" value="true"/>
+</meta_attributes><primitive id="food" class="ocf" provider="food" type="food">
+<instance_attributes id="food-attributes">
+<nvpair id="witness" name="witness" value="/etc/food/sample.witness"/>
+<nvpair id="takeover" name="takeover_ms" value="5000"/>
+</instance_attributes></primitive></clone>
+"""
+PAIR_COROSYNC = {key: value for key, value in DRILLED_COROSYNC.items() if not key.startswith("quorum.device.")}
+
+
+def takeover_metadata(sample):
+    """Write a store with made-up values in each new row of its local metadata, and a takeover in its history."""
+    from food.core.raft.local_metadata import DivergenceRecord, MembershipId
+    from food.core.raft.promotions import Promotion
+    from food.core.raft.ready import Save
+    from food.shared.wire.roles import TAKEN_OVER
+
+    new = {"confirmed": MembershipId(3, "sample"), "commit_conflict": DivergenceRecord(5, "n2"), "last_lost_start": 1}
+    with scrubbed_node() as node:
+        node.local.save_metadata(node.local.metadata._replace(**new))
+        node.save(node.local.take_ready(node.now_ms).save)
+        promotion = Promotion(1, "n1", "n2", TAKEN_OVER, 1000 * NOW_S, 1_500)
+        node.save(Save(commit=node.local.commit, promotions=(promotion,)))
+        compress_store(node.store.path.parent, sample / "metadata")
+
+
+def gated_cib(sample):
+    """Write a CIB with the fence gate of `foodctl setup`, and n1's result of a drill with a takeover.
+
+    Before that, n1 has a fencing level from the operator, and n2 has none.
+    """
+    from food.foodctl.facts.drill_result import RESULT_ATTRIBUTE, Result, Verdict
+    from food.foodctl.facts.drill_times import config_digest
+    from food.foodctl.facts.model import Facts
+    from food.foodctl.pacemaker.cib import Cib
+    from food.foodctl.setup import gate
+    from food.foodctl.setup.request import Request
+
+    def read_facts():
+        return Facts(Cib(ElementTree.parse(path).getroot()), PAIR_COROSYNC, (), 0.0, "", has_pcs=False)
+
+    def run(*argv):
+        subprocess.run(argv, env=os.environ | {"CIB_file": str(path)}, check=True)
+
+    path, root = sample / "cib.xml", ElementTree.fromstring(DRILLED_CIB)
+    root.attrib |= {"admin_epoch": "0", "epoch": "1", "num_updates": "0"}
+    root.find("configuration/resources").append(ElementTree.fromstring(PAIR_WITH_TAKEOVER))
+    ElementTree.SubElement(root.find("configuration"), "constraints")
+    ElementTree.SubElement(root, "status")
+    path.write_bytes(ElementTree.tostring(root))
+    for change in gate.changes(read_facts(), Request("food", {}, {}, None)):
+        run("sh", "-ec", change.command)
+    digest = config_digest(read_facts(), "n1")
+    result = Result(Verdict.PASSED, NOW_S, digest, False, 1000 * (NOW_S + 15), 12.5, 13.5, 14.5, 5.0, 1.5, 7.5)
+    run("crm_attribute", "--node", "n1", "--name", RESULT_ATTRIBUTE, "--update", result.format())
+
+
+def last_good_takeover(sample):
+    persist_last_good(sample, takeover_ms="1500")
 
 
 if __name__ == "__main__":
