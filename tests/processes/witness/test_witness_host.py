@@ -80,7 +80,8 @@ def test_the_listing_shows_the_records_and_a_removed_cluster_is_refused(host):
     with Caller(first) as call:
         call.until_answered(pack_record(CLAIM._replace(claimant_node="n1\x1b")), call.until_answered().revision)
         _, listed, unused = (line.split() for line in host.run("list").stdout.splitlines())
-        assert listed == ["a", first.id, "cluster-a", "4", "17", r"n1\x1b", "(store", "store-1)"]
+        assert listed[:-3] == ["a", first.id, "cluster-a", "4", "17", r"n1\x1b", "(store", "store-1)"]
+        assert listed[-3].isdecimal() and listed[-2:] == ["s", "ago"]
         assert unused[2] == "(unused)"
         assert [host.run("remove", "a").returncode for _ in range(2)] == [0, 1]
         assert call().error  # on the connection that is still open
