@@ -3,6 +3,7 @@
 import dataclasses
 import io
 import itertools
+import os
 import sys
 from argparse import Namespace
 from contextlib import nullcontext
@@ -116,6 +117,20 @@ def test_the_result_offers_the_plan_only_on_a_terminal(
     assert findings(cluster).keys() == (set() if is_raised else {"short-failover-s", "short-fencing-delay"})
     if is_raised:
         assert show_result() == (0, False)
+
+
+@pytest.mark.parametrize("is_foreground", [False, pytest.param(True, marks=only_long)])
+def test_the_result_offers_the_plan_only_in_the_foreground(monkeypatch, is_foreground):
+    offered = []
+    monkeypatch.setattr(command, "locked", lambda _: nullcontext(-1))
+    monkeypatch.setattr(command, "print_drill_result", lambda *_: drill_report.Reported(0, ["food"]))
+    monkeypatch.setattr(command, "offer_plan", offered.append)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(os, "tcgetpgrp", lambda _: os.getpgrp() if is_foreground else os.getpgrp() + 1)
+    terminal = Namespace(isatty=lambda: True, fileno=lambda: 0)
+    monkeypatch.setattr(command, "sys", Namespace(stdin=terminal, stdout=terminal, stderr=terminal))
+    assert command.do_drill(Namespace(endpoints=None, key_file=None, clear=False, result=True, output="text")) == 0
+    assert bool(offered) == is_foreground
 
 
 @only_long

@@ -93,10 +93,23 @@ def do_drill(options: argparse.Namespace) -> int:
             return _drill(options, lock)
         reported = print_drill_result(options, lock)
     # The question may wait for hours, so it must not hold the lock. A script gets neither a plan nor a question.
-    if options.output == "text" and all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)):
+    if options.output == "text" and _is_interactive():
         for resource in reported.resources:
             offer_plan(resource)
     return reported.exit_code
+
+
+def _is_interactive() -> bool:
+    """Return whether this process can ask a question on a terminal.
+
+    Reading the answer would stop it with SIGTTIN in a background job, or under a script's `timeout`.
+    """
+    if not all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)):
+        return False
+    try:
+        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    except OSError:  # it is not the controlling terminal, so job control does not apply
+        return True
 
 
 def _drill(options: argparse.Namespace, lock: int) -> int:
