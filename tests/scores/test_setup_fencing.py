@@ -170,6 +170,18 @@ def test_the_doctor_and_its_commands_allow_for_a_remembered_fence_s(cluster, fin
 
 
 @only_long
+@pytest.mark.parametrize("stored, given", [("30s", 30), ("601", 0)])
+def test_an_unusable_fence_s_is_replaced_only_on_request(cluster, stored, given):
+    cluster.load(new_cib())
+    cluster.skip_simulations()
+    cluster.sh(f"crm_attribute --type nodes --node n2 --name {fence_delays.FENCE_S_ATTRIBUTE} --update {stored}")
+    cluster.setup("--yes", "--shorten-delay", code=REFUSED)
+    cluster.setup("--yes", f"--fence-s={given}")
+    assert fence_delays.remembered_power_off_s(cluster.facts()) == given
+    assert not cluster.setup("--dry-run").json()["changes"]
+
+
+@only_long
 def test_a_remembered_fence_s_does_not_undercut_sbd(cluster):
     cluster.load(new_cib())
     cluster.skip_simulations()

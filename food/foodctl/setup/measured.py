@@ -5,9 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
+from food.client.errors import Refused
 from food.foodctl.facts import drill_times
 from food.foodctl.facts.fence_delays import FENCE_S_ATTRIBUTE, POWER_OFF_S, remembered_power_off_s
 from food.foodctl.facts.model import Facts
+from food.foodctl.interface import FENCE_S_MAX
 from food.foodctl.pacemaker.commands import join_commands
 from food.foodctl.setup.fencing_delay import first_devices
 from food.foodctl.setup.plan import Change
@@ -19,6 +21,8 @@ MARGIN_FACTOR = 1.25  # a drill is a single sample
 def remember(facts: Facts, request: Request) -> Iterator[Change]:
     """Yield the change after which every node, also a new one, stores the latest value of --fence-s."""
     fence_s = remembered_power_off_s(facts) if request.fence_s is None else request.fence_s
+    if request.fence_s is None and not fence_s:
+        _check_nothing_is_stored(facts)
     value = f"{fence_s:g}" if fence_s else ""
     commands = [
         facts.commands.node_attribute(node, FENCE_S_ATTRIBUTE, value)
@@ -28,6 +32,18 @@ def remember(facts: Facts, request: Request) -> Iterator[Change]:
     if commands:
         text = f"Remember --fence-s {value}" if value else "Forget --fence-s"
         yield Change(text, join_commands(*commands))
+
+
+def _check_nothing_is_stored(facts: Facts) -> None:
+    """Raise Refused for an unusable value, such as 30s. A plan without it could make the fencing delay too short."""
+    for node in facts.nodes:
+        stored = facts.cib.permanent.get(node, {}).get(FENCE_S_ATTRIBUTE, "")
+        if stored not in ("", "0"):
+            raise Refused(
+                f"nothing was changed: the node attribute {FENCE_S_ATTRIBUTE} of {node} is {stored!r}, but must be a "
+                f"number of seconds up to {FENCE_S_MAX}, without a unit. Replace it with `foodctl setup --fence-s "
+                "SECONDS`, or give 0 to forget it"
+            )
 
 
 def fence_times(facts: Facts, request: Request) -> FenceTimes | None:
