@@ -66,7 +66,8 @@ def print_drill_result(options: argparse.Namespace, lock: int) -> Reported:
         verdict = journal and local_verdict(journal, has_rebooted=has_rebooted(lock, journal.setting))
         node = journal.setting.node if journal else None
         lines = [f"{node}: the drill failed: {verdict.text}."] if verdict else []
-        lines.append(f"The result cannot be completed: {error}. Once the cluster runs here, repeat this command.")
+        remedy = " Once the cluster runs here, repeat this command." if cli.is_installed("cibadmin") else ""
+        lines.append(f"The result cannot be completed: {error}.{remedy}")
         print_result(options, lines, result_fields(node, None) | {"verdict": verdict, "error": str(error)})
         return Reported(FAILED)
     node = facts.local
@@ -118,7 +119,7 @@ def _wait_and_store(journal: Journal | None, lock: int, wait_s: float) -> Facts:
             store_result(facts, journal, lock, needs_record=not is_late)
             return _read_facts(journal)
         except (FoodError, ElementTree.ParseError) as error:
-            if time.monotonic() - began > wait_s:
+            if time.monotonic() - began > wait_s or not cli.is_installed("cibadmin"):
                 raise Unavailable(str(error)) from None
             if not has_warned:
                 has_warned = True

@@ -96,7 +96,7 @@ def test_a_client_and_a_witness_need_no_pacemaker(deb: Path, tmp_path: Path) -> 
         (! apt install ./food_*.deb)
         apt install ./food-client_*.deb
         /usr/bin/python3 -c 'from food import Client, aio'
-        for command in doctor 'setup --yes' 'restart --yes' 'drill --yes' switchover; do
+        for command in doctor 'setup --yes' 'restart --yes' 'drill --yes' 'drill --result --timeout 3600' switchover; do
             (! foodctl $command >/run/said 2>&1)
             grep "{NO_PACEMAKER}" /run/said
         done
