@@ -95,13 +95,13 @@ def _is_terminal() -> bool:
 def _draw(text: str) -> None:
     with suppress(OSError):  # continue if the terminal has closed
         descriptor = sys.stderr.fileno()
-        if _is_in_background(descriptor):  # do not overwrite the shell's prompt
+        if is_in_background(descriptor):  # do not overwrite the shell's prompt
             return
         columns = os.get_terminal_size(descriptor).columns or 80
         print(ERASE + text[: columns - 1], end="", file=sys.stderr, flush=True)  # a wrapped line cannot be erased
 
 
-def _is_in_background(terminal: int) -> bool:
+def is_in_background(terminal: int) -> bool:
     try:
         return os.tcgetpgrp(terminal) != os.getpgrp()
     except OSError:  # it is not the controlling terminal

@@ -44,6 +44,7 @@ from food.foodctl.pacemaker import cli, instances
 from food.foodctl.pacemaker.cib import Resource, is_false
 from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.pacemaker.temporary_constraints import Purpose, delete_leftovers
+from food.foodctl.progress import is_in_background
 from food.foodctl.promoted_role import choose_target, move, read_clone
 from food.foodctl.restart.command import RollingRestart
 from food.foodctl.setup.command import offer_plan
@@ -106,10 +107,7 @@ def _is_interactive() -> bool:
     """
     if not all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)):
         return False
-    try:
-        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
-    except OSError:  # it is not the controlling terminal, so job control does not apply
-        return True
+    return not is_in_background(sys.stdin.fileno())
 
 
 def _drill(options: argparse.Namespace, lock: int) -> int:
