@@ -43,6 +43,7 @@ case $* in
     "stop food-witness")
         kill "$(cat /run/witness.pid)"
         flock {RECORDS}/run/daemon.lock true ;;
+    "enable --now food-witness") systemctl enable food-witness; systemctl start food-witness ;;
     *) exec /usr/bin/systemctl "$@" ;;
 esac
 END
@@ -128,6 +129,7 @@ def test_a_witness_of_0_6_0_switches_packages(deb: Path, old_deb: Path, tmp_path
         apt install {old_deb}
         {START_WITNESS}
         (! apt install ./food-witness_*.deb)
+        systemctl disable food-witness  # as that refusal advises
         {witness_upgrade_step()}
         [ "$(installed)" = food-witness ]
         [ ! -e {AGENT} ]
@@ -177,6 +179,24 @@ def test_a_host_changes_its_role_and_purges_each_replaced_package(deb: Path, tmp
         dpkg --verify food
         {AGENT} meta-data >/dev/null
         {CHECK_WITNESS}
+        """,
+    )
+
+
+@pytest.mark.parametrize("package", ["food", "food-witness"])
+def test_a_late_purge_spares_an_installation_in_usr_local(deb: Path, tmp_path: Path, package: str) -> None:
+    on_host(
+        tmp_path,
+        deb,
+        f"""
+        apt install ./{package}_*.deb
+        systemctl enable food-witness
+        apt remove {package}
+        {ROOT}/deploy/install
+        mkdir -p /run/food/a
+        flock /run/food/a/guardian.lock dpkg --purge {package}
+        [ -e /run/food/a/guardian.lock ]
+        [ "$(systemctl is-enabled food-witness)" = enabled ]
         """,
     )
 
