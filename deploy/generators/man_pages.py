@@ -1,10 +1,12 @@
-"""Generate the man pages of foodctl, food and the resource agent."""
+"""Generate the man pages of foodctl, food, the resource agent and the fence gate."""
 
 from __future__ import annotations
 
 import argparse
 import runpy
+import subprocess
 from pathlib import Path
+from xml.etree import ElementTree
 
 from food import __version__
 from food.foodctl.command_line import EXIT_CODES, parser
@@ -13,6 +15,7 @@ from generators.parameters import RESOURCE_PARAMETERS, ocf_type, plain_descripti
 from generators.subcommands import arguments, commands, option_names, subcommands, synopsis
 
 AGENT = Path(__file__).resolve().parents[2] / "agent" / "food"
+FENCE_GATE = Path(__file__).resolve().parents[1] / "fence_food_gate"
 
 
 def page(name: str, section: int, short: str, *parts: str) -> str:
@@ -73,3 +76,13 @@ def agent_page() -> str:
         preformatted("\n".join(f"{name:14}{time}{more}" for name, time, more in agent["ACTIONS_OFFERED"])),
     ]
     return page("ocf_food_food", 7, "Pacemaker's resource agent for food", *parts)
+
+
+def fence_gate_page() -> str:
+    metadata = ElementTree.fromstring(subprocess.check_output(["sh", FENCE_GATE, "-o", "metadata"]))
+    parts = [".SH DESCRIPTION", plain(metadata.findtext("longdesc", "")), ".SH PARAMETERS"]
+    for parameter in metadata.iter("parameter"):
+        (content,) = parameter.iter("content")
+        heading = f"{parameter.get('name')} ({content.get('type')}, default {content.get('default')})"
+        parts.append(f".TP\n{plain(heading)}\n{plain(parameter.findtext('shortdesc', ''))}")
+    return page("fence_food_gate", 8, "let food's witness decide a fence race", *parts)

@@ -55,7 +55,7 @@ def installed_paths(layout: Layout) -> Iterator[tuple[str, str]]:
         yield f"deploy/{unit}", f"{units}/{unit}"
     yield "deploy/pacemaker.conf", f"{units}/pacemaker.service.d/food.conf"
     yield "deploy/needrestart.conf", f"/etc/needrestart/conf.d/food{'' if layout.packaged else '-local'}.conf"
-    for page in ("foodctl.1", "ocf_food_food.7", "food.8"):
+    for page in ("foodctl.1", "ocf_food_food.7", "food.8", "fence_food_gate.8"):
         yield f"deploy/man/{page}", f"{shared}/man/man{page[-1]}/{page}"
     yield "deploy/completion/foodctl", f"{shared}/bash-completion/completions/foodctl"
     for service in ("food.xml", "food-client.xml"):
