@@ -46,6 +46,10 @@ class Code(Enum):
     def __str__(self) -> str:
         return self._name_.lower()
 
+    def __reduce_ex__(self, protocol: object) -> tuple[object, ...]:
+        """Pickle a member by its name. Newer Pythons use its value, but the copy of an `Entry` matches no member."""
+        return getattr, (Code, self._name_)
+
     @classmethod
     def parse(cls, code: object) -> Code:
         """Return the member for a code that another process sent, or UNSPECIFIED if this version does not know it."""
