@@ -127,7 +127,8 @@ class Lab:
         on = [node for node in self.nodes if self.on(node)]
         yield self.run(on[0], ["crm_mon", "-A1"], check=False).stdout if on else "all nodes are off"
         for node in self.nodes:
-            for path in sorted(self.path(node, "/var/log/food").glob("*.log")):
+            logs = self.path(node, "/var/log")
+            for path in sorted([*logs.glob("food/*.log"), *logs.glob("corosync/*.log")]):
                 yield f"--- {node}: {path}"
                 yield from path.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
             path = self.path(node, layout.PACEMAKER_LOG)
