@@ -105,6 +105,7 @@ def test_the_result_offers_the_plan_only_on_a_terminal(
 ):
     def show_result():
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(f"{answer}\n".encode())))
+        monkeypatch.setattr(sys.stdin, "fileno", lambda: -1)  # not the controlling terminal
         for name in terminals:
             monkeypatch.setattr(getattr(sys, name), "isatty", lambda: True)
         options = Namespace(endpoints=None, key_file=None, clear=False, result=True, timeout=None, output=output)
