@@ -39,7 +39,15 @@ class Directory:
         return ClientKeys(public_key_of(self.daemon_keys().node), secret)
 
     def _read_secret(self) -> bytes:
-        secret = self.secret.read_bytes() if self.secret.exists() else b""
+        try:
+            secret = self.secret.read_bytes()
+        except FileNotFoundError:
+            secret = b""
+        except PermissionError:
+            raise PermissionError(
+                f"user ID {os.geteuid()} cannot read {self.secret}: the file must belong to the user that runs the"
+                " witness, with mode 600"
+            ) from None
         if len(secret) != SECRET_BYTES:
             raise ValueError(
                 f"{self.secret} is missing or damaged, so no cluster can connect: restore that file, or start a new"

@@ -1,11 +1,15 @@
 """`food witness` as an operator runs it, and as its clusters see it."""
 
+import os
 import shutil
 import socket
+import subprocess
+import sys
 
 import pytest
 import zmq
 from support.marks import only_long
+from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_MS, eventually
 from support.witness import ADDRESS, Caller, WitnessHost
 
@@ -115,6 +119,17 @@ def test_a_witness_that_lost_data_refuses(host):
         damaged.write_bytes(b"x" * 10_000)
         refused = host.run("serve", "--port", str(PORT), "--listen", ADDRESS)
         assert refused.returncode == 1 and named in refused.stderr and "salvage" not in refused.stderr
+
+
+@only_long
+def test_an_unreadable_secret_is_reported_with_a_remedy(host):
+    host.stop()
+    host.directory.secret.chmod(0)
+    argv = [sys.executable, "-m", "food", "witness", "serve", host.directory.path, f"--port={PORT}"]
+    if os.geteuid() == 0:
+        argv = ["setpriv", "--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all", *argv]
+    refused = subprocess.run([*argv, f"--listen={ADDRESS}"], cwd=ROOT, capture_output=True, text=True)
+    assert refused.returncode == 1 and f"{host.directory.secret}: the file must belong to" in refused.stderr
 
 
 @only_long
