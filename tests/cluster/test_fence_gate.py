@@ -41,6 +41,8 @@ def running(tmp_path_factory):
 
 @pytest.fixture
 def pair(running):
+    for node in running.on():  # after a failed test, the isolated node may still be running
+        running.lab.run(node, ["nft", "delete", "table", "inet", "witness"], check=False)
     running.repair()
     running.foodctl(*SETUP, code=0)
     for node in running.hosts:
