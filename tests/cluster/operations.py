@@ -204,6 +204,19 @@ class Cluster(Operator):
         self.lab.start(*nodes)
         self.lab.wait_online()
 
+    def wait_no_fencing(self) -> None:
+        """Wait until no fencing is pending.
+
+        After a fencing by hand, the controller fences the node again if it notices the loss before it gets the report.
+        That would turn off a node that has booted in the meantime.
+        """
+
+        def is_done() -> bool:
+            tree = self.lab.crm_mon()
+            return tree is not None and tree.find("fence_history/fence_event[@status='pending']") is None
+
+        self.wait(is_done, "the end of all fencing")
+
     def start_pacemaker(self, node: str) -> None:
         self.sh(node, "PCMK_logfacility=none setsid pacemakerd </dev/null >/dev/null 2>&1 &")
 

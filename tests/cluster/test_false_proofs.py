@@ -185,6 +185,7 @@ def test_a_node_dies_while_its_food_runs_without_pacemaker(bare):
         wait_says(cluster, primary, f"pcs stonith fence {backup}")
         assert_writes_wait(cluster, load)
         cluster.operator("pcs", "stonith", "fence", backup, node=primary)
+        cluster.wait_no_fencing()
         wait_served(cluster, load)
     assert_clean(load)
 

@@ -68,8 +68,8 @@ def fence_by_hand(cluster, node, target):
     cluster.lab.run(node, ["pcs", "stonith", "fence", target])
     took_s = time.monotonic() - began
     assert cluster.on() == [node]
-    # The controller may fence the node once more, if it notices the loss before it gets the report.
-    result = rf"Operation 'reboot' \[\d+\] targeting {target} using (\S+) returned .* from stonith_admin"
+    cluster.wait_no_fencing()
+    result = rf"Operation 'reboot' (?:\[\d+\] )?targeting {target} using (\S+) .* from stonith_admin"
     return took_s, re.findall(result, log.read_text()[start:])
 
 
