@@ -6,13 +6,14 @@ The lab's client host is the third host. All tests share that one cluster, and t
 import os
 import re
 import shlex
+import shutil
 import time
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 from cluster import doctor, drills, takeovers, witness_host
-from cluster.operations import WAIT_S, Cluster, assert_clean
+from cluster.operations import DATA, WAIT_S, Cluster, assert_clean
 from cluster.page_reader import PROMPT, Reader, assert_shown, code_blocks
 from cluster.pairs import times_logged, wait_served, wrap_fence_agent
 from cluster.upgrading import speed_up_apt
@@ -174,6 +175,39 @@ def test_setup_says_that_it_has_applied_a_change_although_the_witness_is_down(cl
     finally:
         witness_host.run(cluster, layout.CLIENT, "systemctl start food-witness")
         cluster.operator("crm_resource", "--resource=food", "--delete-parameter=log_level")
+
+
+def test_a_node_is_replaced_as_members_md_describes(cluster):
+    lab, lost, (survivor,) = cluster.lab, cluster.primary(), cluster.backups()
+    with cluster.load(writers=2, readers=1) as load:
+        lab.kill(lost)
+        cluster.wait_primary_not(lost)
+        for directory in (DATA, "/etc/food"):
+            shutil.rmtree(lab.path(lost, directory))
+        cluster.boot(lost)
+        cluster.wait_status(lost)
+        copy = cluster.sh(survivor, f"cat {witness.FILE}")
+        cluster.sh(lost, f"install -D -m 0600 /dev/stdin {witness.FILE}", input=copy)
+        assert type_in(cluster, lost, "foodctl setup")[0] == 0
+        lab.kill(survivor)
+        assert cluster.wait_primary_not(survivor) == lost
+        wait_served(cluster, load)
+    assert_clean(load)
+
+
+def test_deleting_the_resource_as_install_md_describes_leaves_no_gate_and_keeps_the_keys(cluster):
+    cluster.foodctl("put", "kept", "value", code=0)
+    ((_, _, delete),) = blocks("deploy/handbook/guides/install.md", "Uninstall food")
+    assert type_in(cluster, "n1", "foodctl setup takeover_ms=")[0] == 0
+    cluster.sh("n1", delete)
+    assert "food-gate" not in cluster.sh("n1", "cibadmin --query --scope configuration")
+    cluster.sh("n1", "pcs stonith fence n2")
+    assert cluster.on() == ["n1"]
+    cluster.wait_no_fencing()
+    cluster.boot("n2")
+    ((_, _, shown),) = blocks(SETUP, "Run foodctl setup")
+    assert type_in(cluster, "n1", shown.splitlines()[0].removeprefix(PROMPT))[0] == 0
+    assert cluster.foodctl("get", "kept", code=0).out.strip() == "value"
 
 
 def test_with_the_guides_quorum_device_a_node_that_starts_alone_serves(cluster):

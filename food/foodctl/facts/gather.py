@@ -205,8 +205,13 @@ def ask_daemons(resource: Resource, timeout_s: float) -> FoodResource:
         certificates=list(read_certificates(resource)),
         unprotected_port=unprotected_port(resource),
         outage_reason="" if health.serves else health.text,
-        had_data=food.had_data or os.path.exists(BOOTSTRAP_RECORD.format(resource.id)),
+        had_data=food.had_data or has_held_data(resource.id),
     )
+
+
+def has_held_data(resource_id: str) -> bool:
+    """Return whether this node has held data of the resource, even if the resource was deleted since."""
+    return os.path.exists(BOOTSTRAP_RECORD.format(resource_id))
 
 
 def from_status(resource: Resource, status: Status | None) -> FoodResource:

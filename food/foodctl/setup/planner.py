@@ -98,7 +98,7 @@ class Planner:
             )
         if not given:
             witness.check_removal(self._running)
-        self._witness = given and witness.check(given, self._running)
+        self._witness = given and witness.check(given, self._running, gather.has_held_data(self._request.name))
         self._read_draft()
 
     def _apply(self, step: Step) -> None:

@@ -25,7 +25,7 @@ ATTEMPTS_MIN = 2  # over a slow link, the first one may end during the handshake
 NEW_FILE = "On the witness's host, run `food witness add` with a new name, and copy its file to both nodes"
 
 
-def check(path: str, food: FoodResource | None) -> str:
+def check(path: str, food: FoodResource | None, has_held_data: bool = False) -> str:
     """Return the ID of the witness in the file `path`, after reading the cluster's record from it.
 
     `food` is None if the resource does not exist yet. Raises ValueError for an unusable file, Unavailable or Refused.
@@ -46,6 +46,9 @@ def check(path: str, food: FoodResource | None) -> str:
         record = None
     if record is None:
         raise Refused(f"nothing was changed: the witness at {file.address} has lost the record of {path}. {NEW_FILE}")
+    if food is None and has_held_data:
+        # A deleted resource is created again, so the record may be its own. Its daemons refuse and report any other.
+        return file.id
     if record.cluster not in ("", food and food.cluster):
         raise Refused(f"nothing was changed: {path} belongs to another cluster, {record.cluster!r:.70}. {NEW_FILE}")
     return file.id

@@ -50,6 +50,15 @@ def test_only_a_reachable_record_that_is_empty_or_ours_is_accepted(food, reply, 
             witness.check(str(path), food)
 
 
+def test_a_used_record_is_accepted_only_for_the_data_of_a_deleted_resource(tmp_path, monkeypatch):
+    (path := tmp_path / "witness").touch(0o600)
+    path.write_text(WitnessFile(ID, "127.0.0.1", 1, ClientKeys(bytes(32), bytes(32))).format())
+    monkeypatch.setattr(witness, "_read_record", lambda _: WitnessReply(0, pack_record(Record("some"))))
+    assert witness.check(str(path), None, has_held_data=True) == ID
+    with pytest.raises(Refused, match="another cluster"):
+        witness.check(str(path), PAIR, has_held_data=True)
+
+
 @pytest.mark.parametrize(
     ("wanted", "committed", "peer_offers", "conditions", "named"),
     [
