@@ -5,7 +5,7 @@ One run takes over a second of processor time, so wait for Pacemaker first inste
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from cluster.operations import Cluster
@@ -62,8 +62,8 @@ def wait_finding(cluster: Cluster, name: str, node: str = "n1") -> Finding:
     return next(one for one in found if one.name == name)
 
 
-def wait_only_finding(cluster: Cluster, expected: str, node: str = "n1") -> Finding:
-    """Wait until `expected`, a level and a name, is the doctor's only finding, and return it.
+def wait_only_finding(cluster: Cluster, expected: str, node: str = "n1", consequences: Sequence[str] = ()) -> Finding:
+    """Wait until `expected`, a level and a name, is the doctor's only finding beside `consequences`, and return it.
 
     Health conditions are ignored, because they may follow from the same fault.
     """
@@ -72,17 +72,18 @@ def wait_only_finding(cluster: Cluster, expected: str, node: str = "n1") -> Find
         return [one for one in findings if one.name != HEALTH_CONDITION]
 
     def is_alone(findings: list[Finding]) -> bool:
-        return [f"{one.level} {one.name}" for one in own(findings)] == [expected]
+        return sorted(f"{one.level} {one.name}" for one in own(findings)) == sorted([expected, *consequences])
 
-    return own(_wait(cluster, is_alone, expected, node).findings)[0]
+    found = _wait(cluster, is_alone, expected, node).findings
+    return next(one for one in found if f"{one.level} {one.name}" == expected)
 
 
 def wait_silent(cluster: Cluster, node: str = "n1") -> Report:
     return _wait(cluster, lambda findings: not findings, "no finding", node)
 
 
-def assert_silent(cluster: Cluster, node: str = "n1") -> Report:
-    """Assert that the doctor finds nothing but an unset failover_s, once old health conditions have cleared."""
+def assert_silent(cluster: Cluster, node: str = "n1", except_for: Sequence[str] = ()) -> Report:
+    """Assert that the doctor finds only an unset failover_s and `except_for`, once health conditions have cleared."""
     found = _wait(cluster, lambda findings: all(one.name != HEALTH_CONDITION for one in findings), "no condition", node)
-    assert found.findings == []
+    assert [one.name for one in found.findings] == [*except_for], found.findings
     return found

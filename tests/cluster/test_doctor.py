@@ -252,7 +252,8 @@ def test_a_failover_is_no_outage(pair: Cluster) -> None:
     victim, survivor = victim_and_survivor(pair, "primary")
     pair.kill(victim)
     found = doctor.report(pair, "--timeout=90", node=survivor).findings
-    assert [one for one in found if one.level == "danger"] == []
+    # Until the victim has rejoined, a second failover would not work.
+    assert {one.name for one in found if one.level == "danger"} <= {"no-failover"}
 
 
 # --- What is installed ---
@@ -283,6 +284,12 @@ def test_cleanup_starts_food_once_it_is_installed(pair: Cluster, has_pcs: bool) 
     assert (pair.primary(), pair.daemon(primary)) == (primary, daemon)
 
 
+def wait_keys_differ(pair: Cluster, node: str):
+    """Wait for the finding `keys-differ`, and return it. The primary also reports that its peer cannot take over."""
+    consequences = ["danger no-failover"] if node == pair.primary() else []
+    return doctor.wait_only_finding(pair, "danger keys-differ", node, consequences)
+
+
 @only_long
 def test_different_keys_end_with_a_restart_of_the_backup_without_pcs(pair: Cluster) -> None:
     right, wrong = victim_and_survivor(pair, "primary")
@@ -291,7 +298,7 @@ def test_different_keys_end_with_a_restart_of_the_backup_without_pcs(pair: Clust
     try:
         pair.operator("crm_resource", "--restart", "--resource", CLONE, "--node", wrong)
         with hidden(pair, PCS, "n1"), hidden(pair, PCS, "n2"):
-            [(remedy, restart)] = {doctor.wait_only_finding(pair, "danger keys-differ", one)[3:] for one in pair.hosts}
+            [(remedy, restart)] = {wait_keys_differ(pair, node)[3:] for node in pair.hosts}
     finally:
         pair.operator("cp", "-p", "/run/saved-key", AUTHKEY, node=wrong)
     assert right in remedy and AUTHKEY in remedy and "pcs" not in restart
@@ -314,7 +321,7 @@ def test_a_secret_that_was_changed_on_all_nodes_is_read_again(pair: Cluster) -> 
     change_secret_on_all_nodes(pair)
     command = doctor.wait_finding(pair, doctor.HEALTH_CONDITION, "n2").command
     pair.operator("crm_resource", "--restart", "--resource", CLONE, "--node", pair.backups()[0])
-    assert doctor.wait_only_finding(pair, "danger keys-differ", "n2").command == command
+    assert wait_keys_differ(pair, "n2").command == command
     pair.operator("sh", "-ec", command, node="n2")
     assert_mended(pair)
 
