@@ -117,13 +117,13 @@ def assert_recipes_add_nothing(cluster, *names):
     assert settings(cluster) == before
 
 
-def assert_upgraded(cluster, old_daemons, version):
+def assert_upgraded(cluster, old_daemons, version, findings=()):
     assert set(versions(cluster).values()) == {version}
     for node, pid in daemons(cluster).items():
         assert pid != old_daemons[node]
         assert cluster.lab.run(node, ["cat", f"/proc/{pid}/cmdline"]).stdout.startswith("/opt/food/bundle-")
     assert not cluster.failures()
-    doctor.assert_silent(cluster)
+    doctor.assert_silent(cluster, except_for=findings)
 
 
 def test_ansible_lint_passes(tmp_path):
@@ -200,7 +200,7 @@ def test_two_nodes_are_upgraded_while_their_witness_is_down(tmp_path, next_bundl
         assert ansible.play("upgrade.yml", food_bundle=next_bundle).succeeded
         witness.start(lab)
         cluster.settle()
-        assert_upgraded(cluster, old_daemons, NEXT)
+        assert_upgraded(cluster, old_daemons, NEXT, findings=["no-fence-gate"])  # it has no takeover
 
         cluster.lab.run("n2", ["rm", "/var/lib/food/food/food.db-wal"])
         cluster.wait_state("n2", Code.DAMAGE_FOUND)
@@ -228,7 +228,7 @@ def test_three_nodes_are_installed(tmp_path, bundle):
         assert before | given | {(RESOURCE, "etcd_hosts", "a.example,b.example")} <= settings(cluster)
 
         if long.RELEASE:  # test_two_nodes_are_installed_and_upgraded does this with the oldest Ansible
-            parameters["quota_mib"] = 64
+            variables["food_parameters"]["quota_mib"] = 64
             assert "quota_mib=64" in assert_changes_nothing(cluster, ansible, "install.yml", **variables).output
             run = ansible.play("install.yml", food_apply=True, **variables)
             assert run.succeeded and run.changed and (RESOURCE, "quota_mib", "64") in settings(cluster)
