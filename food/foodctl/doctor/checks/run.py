@@ -43,7 +43,8 @@ def run_checks(facts: Facts, *, include_host: bool = False) -> list[Finding]:
         findings += [*outage.examine_conditions(facts, food), *failover_s.examine(facts, food)]
         findings += [*drills.examine_losses(facts, food), *fenced_leases.examine(facts, food, findings)]
         findings += takeover.examine(facts, food)
-    return sorted(dict.fromkeys(findings), key=lambda finding: LEVELS.index(finding.level))
+    # Another danger is often the reason why no failover would work, so the operator should read it first.
+    return sorted(dict.fromkeys(findings), key=lambda one: (LEVELS.index(one.level), one.name == "no-failover"))
 
 
 def examine_host(facts: Facts) -> Iterator[Finding]:
