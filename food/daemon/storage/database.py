@@ -190,7 +190,9 @@ class Database:
             if self.uncheckpointed_bytes:
                 # Only a write makes the copied frames invalid. Until then, a start would apply whatever is left of a
                 # truncated log, and so overwrite a complete database with older pages.
-                self.execute("PRAGMA user_version=0")
+                # The value is random because this frame overwrites the previous checkpoint's. SQLite's checksum can
+                # miss small changes of the page's counters, so a crash after the frame's header would revive that page.
+                self.execute(f"PRAGMA user_version={int.from_bytes(os.urandom(4)) >> 1}")
         except sqlite3.Error as error:
             raise self.fatal_error("checkpointing SQLite's write-ahead log", error) from error
         self.uncheckpointed_bytes = 0

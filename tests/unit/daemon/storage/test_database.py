@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import sqlite3
+import struct
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -18,8 +19,9 @@ from support.stores import ONE, applied, corruption_of, entries_of, overwrite_by
 
 from food.core.raft.messages import Entry, Kind
 from food.core.raft.ready import Save
-from food.daemon.storage.database import CHECKPOINT_BYTES
+from food.daemon.storage.database import CHECKPOINT_BYTES, PAGE_BYTES, Database
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
+from food.daemon.storage.sqlite_wal import find_bad_committed_frame
 from food.daemon.storage.store import Store
 
 
@@ -105,6 +107,26 @@ def test_checkpoints_keep_the_write_ahead_log_small(tmp_path: Path) -> None:
             store.checkpoint_if_due()
         assert (tmp_path / "food.db-wal").stat().st_size < 3 * CHECKPOINT_BYTES
         assert (tmp_path / "food.db").stat().st_size > 40 * 1024 * 1024
+
+
+def test_a_kill_before_the_first_page_of_a_restarted_log_revives_no_older_page(tmp_path: Path) -> None:
+    """SQLite writes a frame's header first, so the page behind it is still the one from the previous checkpoint.
+
+    Its checksum does not tell two first pages apart whose three page counters differ by +1, -1 and -1.
+    """
+    page_offset, counters = 32 + 24, struct.Struct(">28x3I")
+    with closing(Database(tmp_path / "food.db")) as database:
+        database.open()
+        logs = []
+        for value in (b"one", b"two"):
+            database.execute("CREATE TABLE IF NOT EXISTS rows (number INTEGER PRIMARY KEY, data, sum)")
+            database.replace_rows("rows", [(1, value)])
+            database.checkpoint()
+            logs.append((tmp_path / "food.db-wal").read_bytes())
+    old_page, new_page = (log[page_offset : page_offset + PAGE_BYTES] for log in logs)
+    assert counters.unpack_from(old_page) == counters.unpack_from(new_page)
+    assert find_bad_committed_frame(logs[1][:page_offset] + new_page) is None
+    assert find_bad_committed_frame(logs[1][:page_offset] + old_page), "only the counters tell the pages apart"
 
 
 def test_a_flipped_byte_in_the_database_is_noticed_or_harmless(tmp_path: Path) -> None:
