@@ -67,6 +67,8 @@ def cib(pair: Cluster) -> str:
     root.find("configuration/resources").extend(ElementTree.fromstring(SAMPLE_RESOURCES))
     for number in (3, 4, 5):
         ElementTree.SubElement(root.find("configuration/nodes"), "node", id=str(number), uname=f"n{number}")
+    attributes = ElementTree.SubElement(root.find(".//node[@uname='n1']"), "instance_attributes", id="sample")
+    ElementTree.SubElement(attributes, "nvpair", id="sample-fence-s", name="food-fence-s", value="5")
     for name, value in SAMPLE_OPTIONS.items():
         ElementTree.SubElement(root.find(".//cluster_property_set"), "nvpair", id=name, name=name, value=value)
     ban = {"id": "ban", "rsc": "ipmi", "node": "n1", "score": "-INFINITY"}
