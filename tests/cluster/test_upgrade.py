@@ -190,7 +190,10 @@ def test_no_request_fails(readable_path, release, old_way, new_way):
                     install(cluster, node, *command)
             clients.without_grpc.clear()
             clients.ask_everywhere()
-            assert all((pid != gateways[node]) == files_move for node, pid in processes(GATEWAY).items())
+            replaced = {node for node, pid in processes(GATEWAY).items() if pid != gateways[node]}
+            # The gateway of 0.2.0 restarts in its own process, which its guardian takes for a stall on a busy machine.
+            stalled = {first_call} if release == "5bac40c" and times_logged(cluster, first_call, "stalled;") else set()
+            assert replaced == (set(lab.nodes) if files_move else stalled)
             with clients.sparing(primary):
                 lab.signal(primary, GATEWAY, "KILL")
             clients.ask_everywhere()
