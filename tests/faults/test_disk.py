@@ -5,6 +5,7 @@ tests/faults/disk-faults runs more seeds, and every kind of fault at every call.
 
 from __future__ import annotations
 
+from collections import Counter
 from pathlib import Path
 from random import Random
 
@@ -51,10 +52,15 @@ NOTICED_BY = {
 
 @pytest.mark.parametrize(("check", "seed", "least"), [*PLAIN, *(pytest.param(*row, marks=only_long) for row in LONG)])
 def test_the_store_survives_every_fault(shim: Path, check: str, seed: int, least: dict[str, int]) -> None:
-    outcome = run(shim, check, seed)
-    assert not outcome.violation, f"tests/faults/disk-faults --check {check} --seeds 1 --from {seed} shows it"
-    for text, count in least.items():
-        assert sum(found for name, found in outcome.counts.items() if text in name) >= count, outcome.counts
+    """Changes to food alter the workloads. If this seed's has become too short, the next one's is checked as well."""
+    counts: Counter[str] = Counter()
+    for one in (seed, seed + 1):
+        outcome = run(shim, check, one)
+        assert not outcome.violation, f"tests/faults/disk-faults --check {check} --seeds 1 --from {one} shows it"
+        counts += outcome.counts
+        if all(sum(counts[name] for name in counts if text in name) >= count for text, count in least.items()):
+            return
+    pytest.fail(f"the check had too little to do: {counts}")
 
 
 @only_long

@@ -67,6 +67,7 @@ class Disk:
 
     def save(self, save: Save) -> None:
         """Apply a save as one transaction, in the order of its fields."""
+        former = self.last
         if save.history:
             self.save_history(save.history)
         self.staged = self.staged_after(save)
@@ -102,6 +103,8 @@ class Disk:
         if save.compact:
             self._compact(*save.compact)
         self.commit = save.commit
+        if former.epoch == self.promise:  # the real store's watermark would take a shorter log for lost saves
+            assert self.last >= former, f"the log's end fell from {former} to {self.last} within the promised epoch"
 
     def save_history(self, unsaved: UnsavedHistory) -> None:
         """Append to the history. This precedes the transaction, so a node may crash between the two."""

@@ -266,6 +266,8 @@ class Workload:
             assert chunk
             local.stage(receiver.add(chunk))
             yield
+        if local.log.last.epoch > at.epoch and not local.log.has(at):
+            return  # a snapshot is committed, so no later primary would have written this log
         if local.commit < at.index:  # else the log has caught up meanwhile
             local.install(receiver.snapshot, receiver.finish())
 
