@@ -77,6 +77,7 @@ CLI_DONE, CHILD = "food.guardian.reconciler:Reconciler.on_job_done", "food.guard
 ADOPTION, LINK = "food.guardian.adoption:Adoption.", "food.guardian.daemon_link:DaemonLink."
 RUN_DIR, PIPE = "food.guardian.run_directory:RunDirectory.", "food.daemon.guardian_pipe:GuardianPipe."
 EXECUTE, REPORTER = DATABASE + "execute", "food.guardian.crash_reporter:CrashReporter."
+SEND_PART = "food.daemon.net.transport:_send_part"
 NOT_SAVED, UNEXPECTED = "saving failed", "unexpected error"
 IO, BUSY, FULL = "sqlite SQLITE_IOERR", "sqlite SQLITE_BUSY", "sqlite SQLITE_FULL"
 
@@ -239,9 +240,9 @@ POINTS = [
         ("bind", TRANSPORT + "_bind_tcp", "start", "", "before", "zmq EMFILE", UNEXPECTED),
         ("lose-publish", TRANSPORT + "publish", "write at primary", "", "before", "skip"),
         ("lose-send", TRANSPORT + "send", "write at backup", "", "before", "skip"),
-        ("first-part", "zmq:Socket.send", "write at primary", ", 3, {", "before", "zmq EAGAIN"),
-        ("last-part", "zmq:Socket.send", "lose half a reply", "", "before", "zmq EAGAIN", UNEXPECTED),
-        ("send", "zmq:Socket.send", "write at primary", "", "before", "zmq ENOBUFS", UNEXPECTED),
+        ("first-part", SEND_PART, "write at primary", ", 3, {", "before", "zmq EAGAIN"),
+        ("last-part", SEND_PART, "lose half a reply", "", "before", "zmq EAGAIN", UNEXPECTED),
+        ("send", SEND_PART, "write at primary", "", "before", "zmq ENOBUFS", UNEXPECTED),
         ("link", "socket:socket.send", "write at primary", "", "before", "os EAGAIN"),
         ("log-line", "food.shared.logger:Logger._write", "start", "", "before", "os ENOSPC"),
     ),
@@ -287,7 +288,7 @@ EXTERNAL = [
 # Not tested on their own: provocations.py needs them to reach other failpoints.
 STEPS = [
     Point("daemon", "lose-append", DAEMON + "publish", "", "Append", "before", "skip"),
-    Point("daemon", "first-part", "zmq:Socket.send", "", ", 3, {", "after", "pass"),
+    Point("daemon", "first-part", SEND_PART, "", ", 3, {", "after", "pass"),
     Point("daemon", "half-snapshot", STORE + "save", "", r"staged=\[StagedChunk.*snapshot=None", "after"),
 ]
 BY_NAME = {point.name: point for point in POINTS + EXTERNAL + STEPS}
