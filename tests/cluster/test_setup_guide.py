@@ -177,6 +177,15 @@ def test_setup_says_that_it_has_applied_a_change_although_the_witness_is_down(cl
         cluster.operator("crm_resource", "--resource=food", "--delete-parameter=log_level")
 
 
+def test_the_witness_recovers_once_its_secret_belongs_to_its_user_again(cluster):
+    secret = "/var/lib/food-witness/secret"
+    witness_host.run(cluster, layout.CLIENT, f"chown root {secret}; ! systemctl restart food-witness")
+    cluster.wait_state(cluster.primary(), Code.WITNESS_UNREACHABLE)
+    cluster.sh(layout.CLIENT, f"chown food {secret}")
+    takeovers.wait_takeover_ready(cluster)
+    cluster.wait(lambda: cluster.foodctl("check").code == 0, "a healthy pair")
+
+
 def test_a_node_is_replaced_as_members_md_describes(cluster):
     lab, lost, (survivor,) = cluster.lab, cluster.primary(), cluster.backups()
     with cluster.load(writers=2, readers=1) as load:

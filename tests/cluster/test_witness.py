@@ -126,6 +126,26 @@ def test_setup_refuses_an_unusable_witness_before_anything_changes(plain):
     plain.foodctl("--id", "second", *SETUP, "port=10002", code=REFUSED)  # the record is another cluster's
 
 
+def test_a_deleted_resource_that_is_created_with_another_clusters_witness_file_does_not_use_it(pair):
+    lab, second = pair.lab, ("--id", "second", "setup", "--yes", "port=10002")
+    pair.foodctl(*second, code=0)
+    pair.sh("n1", "pcs resource delete second")
+    cluster_id = pair.wait_status("n1")["cluster"]
+    try:
+        failed = pair.foodctl(*second, f"witness={witness.FILE}", code=OUTCOME_UNKNOWN)
+        print(failed.out, failed.err)
+        assert "has no record of this cluster" in failed.err
+        assert cluster_id in lab.run_client(["food", "witness", "list", witness.DIRECTORY]).stdout
+        pair.foodctl("--id", "food", "check", code=0)
+
+        text = witness.new_file(lab, next(NAMES))  # as the message advises
+        for node in pair.hosts:
+            pair.sh(node, f"install -m 0600 /dev/stdin {witness.FILE}2", input=text)
+        pair.foodctl(*second, f"witness={witness.FILE}2", code=0)
+    finally:
+        pair.sh("n1", "pcs resource delete second")
+
+
 def test_a_lost_witness_is_replaced_and_removed_under_load(pair):
     lab, epoch = pair.lab, pair.epoch("n1")
     with pair.load() as load:
