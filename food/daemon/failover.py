@@ -35,6 +35,7 @@ def failover_blockers(health: NodeHealth, now_ms: int) -> dict[str, Condition | 
     return {
         assessment.name(member): assessment.loss_blocker(member)
         or stall_cause
+        or assessment.silent_peer_blocker(member)
         or assessment.witness_host_blocker(member)
         or assessment.fence_device_blocker(member)
         for member in members.members
@@ -94,6 +95,14 @@ class FailoverAssessment:
         first, *others = dict.fromkeys(_takeover_blocker(peers[store]) for store in voting_stores)
         return first.followed_by(*others) if first and all(others) else None
 
+    def silent_peer_blocker(self, lost: Member) -> Condition | None:
+        """Return a failover blocker if this member of a pair is silent.
+
+        It cannot report that its fence device has failed or that it hosts the witness, so its loss may stop writes.
+        """
+        is_silent_peer = len(self._members.members) == 2 and lost.store != self._own_store and self._is_silent(lost)
+        return self._silence_blocker(self.name(lost)) if is_silent_peer else None
+
     def fence_device_blocker(self, lost: Member) -> Condition | None:
         """Return a failover blocker if writes would wait for this member's fencing, and that is known not to work."""
         if lost.store == self._own_store:
@@ -126,14 +135,17 @@ class FailoverAssessment:
         if member.store == self._own_store:
             return None
         replica, node = self._replica, self.name(member)
-        peer = replica.peers.known.get(member.store)
-        if peer is None or self._now_ms - peer.polled_ms > replica.environment.isolation_ms:
+        if self._is_silent(member):
             return self._silence_blocker(node)
         if member.store in replica.peers.not_voting:
             return Code.BLOCKED_DIVERGED(node=node)
         if self._primary.is_far_behind(member.store):
             return Code.BLOCKED_CATCHING_UP(node=node)
         return None
+
+    def _is_silent(self, member: Member) -> bool:
+        peer = self._replica.peers.known.get(member.store)
+        return peer is None or self._now_ms - peer.polled_ms > self._replica.environment.isolation_ms
 
     def _silence_blocker(self, node: str) -> Condition:
         replica, can_commit = self._replica, not write_stall_condition(self._health)

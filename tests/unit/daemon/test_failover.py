@@ -74,6 +74,13 @@ def test_a_silent_member_of_three_makes_both_others_indispensable() -> None:
     assert blocked(sim)["n1"] == no_majority(Code.BLOCKED_DEPARTED(node="n3"))
 
 
+def test_the_loss_of_a_silent_member_of_two_is_not_reported_as_harmless() -> None:
+    sim = paired()
+    sim.node("n2").crash()
+    sim.run(2_000)
+    assert blocked(sim) == dict.fromkeys(("n1", "n2"), Code.BLOCKED_SILENT(node="n2").text)
+
+
 def test_five_members_can_spare_one_more() -> None:
     sim = bootstrapped(5)
     sim.node("n5").crash()
