@@ -118,16 +118,17 @@ class Operator(Client):
     """An operator who begins a replacement, which blocks writes, and then gives it up."""
 
     def play(self) -> Script:
-        sim = self.sim
+        sim, may_have_begun = self.sim, False  # a request with an unknown outcome can be committed later
         while True:
-            yield self.rng.randrange(12_000) if sim.chaos and not self.model.replacing else 700
+            yield self.rng.randrange(12_000) if sim.chaos and not (self.model.replacing or may_have_begun) else 700
             status, fields = yield "read", ["replacement"]
             if status:
                 continue
-            seen = ReplacementStatus(*fields)
+            seen, may_have_begun = ReplacementStatus(*fields), False
             if seen.is_running:
                 yield "write", ["replace_give_up", seen.attempt]
             elif sim.chaos:
+                may_have_begun = True
                 yield "write", ["replace_begin", seen.attempt, False, "file", 0, 0, 1]
 
 
