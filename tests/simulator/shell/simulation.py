@@ -126,11 +126,11 @@ class ShellSimulation:
     def _kill(self, name):
         if name in self.instances and self.scripted.node(name).up:
             self.faulted, instance = True, self.instances[name]
+            keeps_score = instance.reconciler.must_restart_first  # no other node could be promoted without this one
             instance.kill()
             instance.act(self.now)
-            assert any(tool.name == "crm_master" and "-D" in tool.argv for tool in instance.cli_runner.processes), (
-                "the score is not being deleted"
-            )
+            is_deleting = any(tool.name == "crm_master" and "-D" in tool.argv for tool in instance.cli_runner.processes)
+            assert is_deleting != keeps_score, f"the score is {'' if is_deleting else 'not '}being deleted"
         yield
 
     def _break_cli(self, name):
