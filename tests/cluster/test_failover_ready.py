@@ -101,6 +101,21 @@ def test_a_process_that_pacemaker_never_showed_is_a_warning_until_it_is_shown(pa
         pair.lab.run(backup, ["umount", "--lazy", tool])
 
 
+@only_long
+def test_the_loss_of_a_silent_peer_is_not_reported_as_harmless(pair: Cluster) -> None:
+    primary, (backup,) = pair.primary(), pair.backups()
+
+    def obstacles() -> dict[str, str]:
+        failover = pair.foodctl("status", "--output=json").json()["failover"]
+        return {one["lost"]: one["code"] for one in failover["obstacles"]}
+
+    with broken_fencing(pair.lab, primary):
+        pair.lab.kill(backup)
+        pair.wait(lambda: obstacles() == dict.fromkeys(pair.hosts, str(Code.BLOCKED_SILENT)), "an obstacle for both")
+        pair.operator("stonith_admin", "--confirm", backup)
+    pair.wait_alone(primary)
+
+
 # --- Afterwards ---
 
 
