@@ -845,7 +845,7 @@ class Replica:
 
     def prepare_exit(self, now_ms: int) -> bool:
         """Prepare for a clean stop, and return whether something must be saved before the goodbye is sent."""
-        if not self.lost_saves.votes:
+        if self.lost_saves.is_incomplete:
             return False  # a renunciation would let the peer continue, although this store may have written alone
         follows_primary = self.backup is not None and now_ms - self.backup.received_ms <= FOLLOWING_MS
         return self.pair.renounce_before_exit(now_ms, follows_primary=follows_primary)

@@ -75,10 +75,10 @@ class LostSaves:
             self._needed_log = self._best_log()
             return self._forgotten_promise()
         if local.log.last >= self._needed_log and not local.members_pending:
+            self.forget()
             # The store may have forgotten a renunciation, on which its peer relies. The primary then renews the list.
             if (members := local.committed_members) and members.witness and len(members.members) == 2:
                 self._pair.witness.renounce(members)
-            self.forget()
             local.outbox.log("notice", "lost saves recovered: this store has caught up, and is a full member again")
         return None
 

@@ -381,6 +381,9 @@ class Pair:
         If so, the membership stays as it is for `hold_ms`. Otherwise the peer could claim the next one, and fence this
         node while its own fencing is under way.
         """
+        latest = self._local.log.members
+        if latest is None or self.witness.may_lack_writes(latest):
+            return False  # the peer may be the only node that can serve
         members, peer = self._local.committed_members, self.witnessed_peer()
         has_renounced = bool(members and peer and peer.node == node and self.witness.has_peer_renounced(members))
         is_alone = bool(members and members.witness) and self.is_alone_without(node)

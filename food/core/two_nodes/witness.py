@@ -55,11 +55,16 @@ class Witness:
         """Return whether this member may commit without its peer after `members`, a committed membership (T14)."""
         if not members.witness:
             return True
-        if self.renounced_number == members.number:
+        if self.renounced_number == members.number or self.may_lack_writes(members):
             return False
-        if self.has_peer_renounced(members):
-            return True
-        return self._claimant(members) == self._local.store and not self._is_outdated(members)
+        return self.has_peer_renounced(members) or self._claimant(members) == self._local.store
+
+    def may_lack_writes(self, members: MemberList) -> bool:
+        """Return whether this store has lost saves, or is behind the record. It then has no right of `members`.
+
+        Not even a renunciation overrides that, because the peer may have forgotten that it wrote alone.
+        """
+        return self._local.metadata.lost_saves is not None or self._is_outdated(members)
 
     def refusal(self, members: MemberList) -> Condition | None:
         """Return why this member would not get permission to go on alone from `members`, or None if it would."""
@@ -146,6 +151,7 @@ class Witness:
 
     def renounce(self, members: MemberList) -> None:
         """Give up the right to go on alone from `members`. The peer may learn of that only after the next save."""
+        assert self._local.metadata.lost_saves is None, "a store that has lost saves may have used this right already"
         self._local.save_metadata(self._local.metadata._replace(renounced=_id_of(members)))
 
     def on_renunciation(self, sender: Member, number: int) -> None:

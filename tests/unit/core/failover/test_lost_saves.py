@@ -167,6 +167,49 @@ def test_a_store_that_may_have_written_alone_renounces_nothing():
     assert not sim.replica("n1").prepare_exit(sim.now)
 
 
+def pair_whose_lost_writes_only_a_learner_has():
+    """Return a pair in which n1 has written alone, has lost those saves, and votes again. The learner is down."""
+    sim = witnessed_pair(3)
+    before = checkpoints(sim)
+    sim.power_off("n2", "n1")
+    assert write(sim, "n1", b"alone")
+    sim.run(CALL_INTERVAL_MS + 500)
+    lose_saves(sim.node("n1"), before["n1"])
+    restart(sim, *sim.names)
+    sim.node("n3").crash()
+    sim.run(CALL_INTERVAL_MS + 500)
+    assert sim.replica("n1").votes and is_incomplete(sim.node("n1"))
+    return sim
+
+
+def test_a_store_that_votes_again_renounces_nothing_before_it_has_caught_up():
+    sim = pair_whose_lost_writes_only_a_learner_has()
+    assert not sim.replica("n1").prepare_exit(sim.now)
+
+
+def test_a_renunciation_does_not_override_a_newer_record():
+    sim = pair_whose_lost_writes_only_a_learner_has()
+    n1, n2 = sim.replica("n1"), sim.replica("n2")
+    goodbye = n1.goodbye()._replace(renounced=n1.local.log.members_number)  # as version 0.7.0 sends it
+    sim.node("n1").crash()
+    n2.step(n1.local.member, goodbye, sim.now)
+    sim.show_terminated("n2", "n1", "stopped")
+    assert not n2.pair.permit_fencing("n1", 5_000, sim.now) and not try_to_promote(sim, "n2")
+
+
+def test_a_store_that_has_forgotten_its_peers_rejoin_may_not_fence_it_at_once():
+    sim = witnessed_pair()
+    sim.power_off("n2", "n1")
+    sim.run(2_000)
+    before = checkpoints(sim)
+    sim.power_on("n2", "n1")
+    lose_saves(sim.node("n1"), before["n1"])
+    sim.cut_from_witness = {"n1"}
+    restart(sim, "n1")
+    pair = sim.replica("n1").pair
+    assert pair.is_alone_without("n2") and not pair.permit_fencing("n2", 5_000, sim.now)
+
+
 @pytest.mark.parametrize("size", [2, 3])
 def test_no_member_is_promoted_if_all_have_lost_saves(size):
     sim = bootstrapped(size)
