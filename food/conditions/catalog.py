@@ -1,4 +1,4 @@
-"""The catalog of conditions: each one's code, kind, severity, message and remedy.
+"""The catalog of conditions: each one's code, kind, severity, message, remedy and traits.
 
 A condition's code is its name in lower case. Codes are stable, because they appear on the wire, in JSON and in metrics.
 Messages may be reworded, except for the phrases that released programs and operators' scripts match;
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from enum import Enum
 
-from food.conditions.entry import Entry, Kind, Severity
+from food.conditions.entry import Entry, Kind, Severity, Trait
 
 OK, WARNING, CRITICAL = Severity
 
@@ -50,6 +50,10 @@ class Code(Enum):
         """Pickle a member by its name. Newer Pythons use its value, but the copy of an `Entry` matches no member."""
         return getattr, (Code, self._name_)
 
+    def has(self, traits: Trait) -> bool:
+        """Return whether this code has at least one of the traits."""
+        return bool(self._value_.traits & traits)
+
     @classmethod
     def parse(cls, code: object) -> Code:
         """Return the member for a code that another process sent, or UNSPECIFIED if this version does not know it."""
@@ -62,9 +66,11 @@ class Code(Enum):
     ROLE = Entry(Kind.ROLE, OK, "{role}, epoch {epoch}",
         doc="The node's role: `primary`, `backup`, or `candidate` during a promotion. Each promotion starts an epoch.")
     PRIMARY = Entry(Kind.ROLE, OK, "primary", doc="The node serves clients.")
-    IN_SYNC = Entry(Kind.ROLE, OK, "in sync", doc="A backup node that can take over at once.")
+    IN_SYNC = Entry(Kind.ROLE, OK, "in sync", doc="A backup node that can take over at once.",
+        traits=Trait.PROMOTABLE)
     CATCHING_UP = Entry(Kind.ROLE, OK, "catching up",
-        doc="A backup node that is fetching the writes it lacks. See [catching up](concepts/memory.md#catching-up).")
+        doc="A backup node that is fetching the writes it lacks. See [catching up](concepts/memory.md#catching-up).",
+        traits=Trait.PROMOTABLE)
     ALL_IN_SYNC = Entry(Kind.MEMBERS, OK, "{in_sync} of {members} in sync", doc="Every member follows the primary.")
 
     # --- The primary acknowledges no writes ---
@@ -105,15 +111,18 @@ class Code(Enum):
             " report success without resetting the peer.")
     PAIRING_LOST = Entry(Kind.ROLE, WARNING,
         "writes wait: {cause}, and {node} may have accepted writes alone", "start {node}",
-        doc=f"This node was paused or reported as fenced, and its peer has not answered since. {_TWO_NODES}")
+        doc=f"This node was paused or reported as fenced, and its peer has not answered since. {_TWO_NODES}",
+        traits=Trait.AWAITS_PEERS)
     PEER_NOT_SEEN = Entry(Kind.ROLE, WARNING, "isolated: no answer from {node}, which may have accepted writes alone",
         "start food on {node}, or check the network and the firewall",
         doc="food started here while its peer was silent. If you cannot start the peer, see"
-            " [two nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).")
+            " [two nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).",
+        traits=Trait.AWAITS_PEERS)
     PEER_MAY_BE_NEWER = Entry(Kind.ROLE, WARNING,
         "{node} may hold newer writes: it does not answer, and is not known to be down", "start {node}",
         doc="This node was ALONE before it restarted. If you cannot start the peer, see"
-            " [two nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).")
+            " [two nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).",
+        traits=Trait.AWAITS_PEERS)
     PEER_IS_NEWER = Entry(Kind.ROLE, WARNING, "{node} has a newer member list, so this node cannot be promoted",
         doc="This node was ALONE, but the other node has continued since. It catches up once that node is promoted.")
     REJOINING = Entry(Kind.ROLE, WARNING, "catching up: this node rejoins as a voter once it has all writes",
@@ -122,7 +131,8 @@ class Code(Enum):
         doc="An operator ran `foodctl member survive`. Pacemaker promotes this node next.")
     SPLIT_BRAIN = Entry(Kind.ROLE, WARNING, "split brain: this node and {node} have both written alone",
         "move one data directory away, which loses the writes that only it holds",
-        doc="See [after a split brain](guides/two-node-recovery.md#after-a-split-brain).")
+        doc="See [after a split brain](guides/two-node-recovery.md#after-a-split-brain).",
+        traits=Trait.INCOMPARABLE_LOG)
     FALSE_FENCING_REPORT = Entry(Kind.FENCING, WARNING,
         "{node} was reported as fenced while food was still running there",
         "{restart}check the fence device, and never suspend a node",
@@ -132,14 +142,18 @@ class Code(Enum):
         "{node} was reported as stopped by Pacemaker while food still ran there",
         "{restart}see the system log there", doc="Pacemaker showed food as stopped on a node where it still answered.")
     DRILL_FAILED = Entry(Kind.FENCING, WARNING, "the fence device did not cut {node}'s power in a drill",
-        "see foodctl doctor", doc="Repair the device, and repeat the [drill](guides/drill.md).")
+        "see foodctl doctor", doc="Repair the device, and repeat the [drill](guides/drill.md).",
+        traits=Trait.HAS_FINDING)
     DRILL_LIED = Entry(Kind.FENCING, WARNING, "in a drill, {node} was reported as fenced while it was still running",
-        "see foodctl doctor", doc="Repair the device, and repeat the [drill](guides/drill.md).")
+        "see foodctl doctor", doc="Repair the device, and repeat the [drill](guides/drill.md).",
+        traits=Trait.HAS_FINDING)
     DRILL_UNREAD = Entry(Kind.FENCING, WARNING, "the result of {node}'s drill is not stored yet",
-        "if no drill is running, run foodctl drill --result there", doc="This is normal for a few seconds.")
+        "if no drill is running, run foodctl drill --result there", doc="This is normal for a few seconds.",
+        traits=Trait.HAS_FINDING)
     GATE_WITHOUT_DEVICE = Entry(Kind.FENCING, WARNING,
         "Pacemaker cannot fence {node}, because no fence device is in a level behind the fence gate",
-        "create a fence device if there is none, and run foodctl setup", doc="This follows the deletion of a device.")
+        "create a fence device if there is none, and run foodctl setup", doc="This follows the deletion of a device.",
+        traits=Trait.HAS_FINDING)
 
     # --- The takeover ---
 
@@ -160,28 +174,35 @@ class Code(Enum):
     # --- The witness. These also block a failover. ---
 
     WITNESS_UNREACHABLE = Entry(Kind.WITNESS, WARNING, "{node} cannot reach its witness ({detail})",
-        "check the witness and the network", doc="A healthy pair and a node that is ALONE keep serving.")
+        "check the witness and the network", doc="A healthy pair and a node that is ALONE keep serving.",
+        traits=Trait.WITNESS_OUTAGE)
     WITNESS_RECORD_LOST = Entry(Kind.WITNESS, WARNING, "the witness of {node} has no record of this cluster",
-        _NEW_WITNESS_FILE, doc="The record is missing or damaged, or another cluster uses the same file.")
+        _NEW_WITNESS_FILE, doc="The record is missing or damaged, or another cluster uses the same file.",
+        traits=Trait.WITNESS_OUTAGE)
     WITNESS_RECORD_AHEAD = Entry(Kind.WITNESS, WARNING,
         "the witness knows of writes that both nodes lack, as after restoring or cloning them", _NEW_WITNESS_FILE,
-        doc="The pair keeps serving, but cannot fail over. A clone of a cluster must not keep its witness file.")
+        doc="The pair keeps serving, but cannot fail over. A clone of a cluster must not keep its witness file.",
+        traits=Trait.WITNESS_OUTAGE)
     WITNESS_DIFFERS = Entry(Kind.WITNESS, WARNING, "the parameter witness on {node} is not in effect",
         "start food on both nodes, with the same witness file",
-        doc="A pair adds, replaces or removes its witness only when both nodes agree.")
+        doc="A pair adds, replaces or removes its witness only when both nodes agree.",
+        traits=Trait.WITNESS_OUTAGE)
     WITNESS_REFUSES = Entry(Kind.WITNESS, WARNING,
         "{here} may not continue alone, because {node} may have newer writes",
         "start food on {node}, or check the network",
         doc="The witness says so, or this node stopped while its peer was running, or before the peer had confirmed "
         f"its rejoin. {_NO_PEER}")
     WITNESS_CHANGE_PENDING = Entry(Kind.WITNESS, WARNING, "a new member list for the witness waits for both nodes",
-        "start food on both", doc=_NO_PEER)
+        "start food on both", doc=_NO_PEER,
+        traits=Trait.BRIEF)
     WITNESS_ON_MEMBER = Entry(Kind.WITNESS, WARNING, "the witness has an address of {node}, and would fail with it",
-        "move the witness to a third host", doc="The other node cannot continue alone without the witness.")
+        "move the witness to a third host", doc="The other node cannot continue alone without the witness.",
+        traits=Trait.WITNESS_OUTAGE)
     WITNESS_COPIED = Entry(Kind.WITNESS, WARNING,
         "{node} does not see its primary's writes to the witness, so two copies of the witness seem to run",
         "stop one copy, and give both nodes the same witness file",
-        doc="With a copy each, both nodes can write after a false fencing report.")
+        doc="With a copy each, both nodes can write after a false fencing report.",
+        traits=Trait.WITNESS_OUTAGE)
     WITNESS_RECORD_OPEN = Entry(Kind.WITNESS, WARNING, "the witness may still let an abandoned node continue alone",
         "keep that node off while it has its old data directory",
         doc="After `foodctl member survive`, this lasts until the witness has answered.")
@@ -192,25 +213,29 @@ class Code(Enum):
     DEMOTED = Entry(Kind.ROLE, WARNING, "just demoted", doc="The node is handing the primary role over. This is brief.")
     ISOLATED = Entry(Kind.ROLE, WARNING, "isolated: no answer from {nodes}",
         "start food there, or check the network and the firewall",
-        doc="The node reaches no majority of the members. food does not run on a node in `standby`.")
+        doc="The node reaches no majority of the members. food does not run on a node in `standby`.",
+        traits=Trait.AWAITS_PEERS)
     PEERS_NOT_VOTING = Entry(Kind.ROLE, WARNING, "isolated: {nodes} answers, but does not vote",
         "see foodctl status", doc="That node's own condition says why.")
     STORE_MISSING = Entry(Kind.ROLE, WARNING,
         "isolated: the old data directory of {nodes} is missing, and may hold newer writes",
         "put the old data directory back there",
         doc="The node answers, but with a new store, which has no vote. See"
-            " [a replaced disk](guides/recovery.md#a-lost-damaged-or-copied-disk).")
+            " [a replaced disk](guides/recovery.md#a-lost-damaged-or-copied-disk).",
+        traits=Trait.AWAITS_STORE)
     LAST_STORE = Entry(Kind.ROLE, WARNING,
         "isolated: the old data directory of {nodes} is missing, and may hold newer writes",
         "put the old data directory back there; only if it is lost for good, run foodctl member survive on {here},"
         " which loses any writes that {here} lacks",
         doc="All other nodes answer with new stores, so this node has all data that is left. See"
-            " [a replaced disk](guides/recovery.md#a-lost-damaged-or-copied-disk).")
+            " [a replaced disk](guides/recovery.md#a-lost-damaged-or-copied-disk).",
+        traits=Trait.AWAITS_STORE)
     LAST_ANSWERING_STORE = Entry(Kind.ROLE, WARNING,
         "isolated: the old data directory of {nodes} is missing, and it or {silent} may hold newer writes",
         "start food on {silent}, or put the old data directory back on {nodes}; only if all of these are lost for good,"
         " run foodctl member survive on {here}, which loses any writes that {here} lacks",
-        doc="The silent nodes are not in this node's member list, but they may have joined while this node was off.")
+        doc="The silent nodes are not in this node's member list, but they may have joined while this node was off.",
+        traits=Trait.AWAITS_STORE)
     REMOVAL_PENDING = Entry(Kind.ROLE, WARNING,
         "isolated: a member's removal (member list version {number}) waits for that member;"
         " start food there with its data, or check the network",
@@ -231,21 +256,25 @@ class Code(Enum):
         doc="With `external=true`: let Pacemaker start the resource on this node.")
     FOREIGN_STORE = Entry(Kind.ROLE, WARNING, "this data directory is from a different cluster than {nodes}",
         doc="Decide which cluster has the right data. On the other cluster's nodes, move the data directory away, which"
-            " loses the writes that only they hold. They then start again as learners.")
+            " loses the writes that only they hold. They then start again as learners.",
+        traits=Trait.INCOMPARABLE_LOG)
     MISPLACED_STORE = Entry(Kind.ROLE, WARNING, "this data directory belongs to {node}",
         "return it there, without overwriting the one there; if {node} has a copy, move this one away, which loses the"
         " writes that only it holds",
         doc="Disks or node names were swapped, or a data directory was copied. Return the store: it may be the only one"
             " with the newest writes. Move it away only if `foodctl member list` does not name it (its id is in"
-            " `food-store`), or if the other node has the same store.")
+            " `food-store`), or if the other node has the same store.",
+        traits=Trait.INCOMPARABLE_LOG)
     DIVERGED = Entry(Kind.ROLE, WARNING, "the data differs from {primary}'s {difference}: not voting",
         "while {primary} is primary, move the data directory away but keep it, which loses writes if its data was"
         " right, then foodctl member replace {node}",
-        doc=_DIVERGED)
+        doc=_DIVERGED,
+        traits=Trait.INCOMPARABLE_LOG)
     DIVERGED_EARLIER = Entry(Kind.ROLE, WARNING, "the data differed from {node}'s, so this node is not promoted",
         "keep its data directory, and get {node} promoted; only if that node's data is lost for good, run"
         " foodctl member survive here",
-        doc=_DIVERGED)
+        doc=_DIVERGED,
+        traits=Trait.INCOMPARABLE_LOG)
     LOST_SAVES_WAITING = Entry(Kind.ROLE, WARNING, f"{_LOST_SAVES}, and does not vote before {{nodes}} has answered",
         "start food there, or else see handbook/guides/recovery.md", doc=_SEE_LOST_SAVES)
     LOST_SAVES_CATCHING_UP = Entry(Kind.ROLE, WARNING, f"{_LOST_SAVES}, and is not promoted before it has caught up",
@@ -258,7 +287,8 @@ class Code(Enum):
     PRIMARY_LACKS_WRITES = Entry(Kind.ROLE, WARNING,
         "this node has acknowledged writes that {primary} lacked as primary: not voting",
         "keep its data directory, and follow handbook/guides/recovery.md",
-        doc="See [writes that the primary lacks](guides/recovery.md#writes-that-the-primary-lacks).")
+        doc="See [writes that the primary lacks](guides/recovery.md#writes-that-the-primary-lacks).",
+        traits=Trait.INCOMPARABLE_LOG)
     MEMORY_DAMAGED = Entry(Kind.ROLE, WARNING, "the data in {node}'s memory is damaged: {detail}",
         "food reloads it by itself, but have that machine's memory tested",
         doc="The node serves no requests until its daemon has verified the disk and restarted.")
@@ -300,12 +330,14 @@ class Code(Enum):
         "to bring the data back from its old directory /OLD: {recovery}."
         " Only if it is lost for good, begin empty:"
         " `foodctl member bootstrap {nodes}`. To restore a backup: begin empty, then `foodctl restore FILE`",
-        doc="See [when all stores are gone](guides/recovery.md#when-all-stores-are-gone).")
+        doc="See [when all stores are gone](guides/recovery.md#when-all-stores-are-gone).",
+        traits=Trait.AWAITS_OPERATOR)
     ORPHANED_STORE = Entry(Kind.ROLE, WARNING,
         "no node has data, but {node} has the store of a renamed or deleted resource: not bootstrapping",
         "{steps}. To begin empty instead, without those writes: `foodctl member bootstrap {nodes}`",
         doc="The default data directory is named after the resource. Neither choice changes the old directory."
-            " New clones wait like this until you remove the old resource's `.place` and `.founded` in /etc/food.")
+            " New clones wait like this until you remove the old resource's `.place` and `.founded` in /etc/food.",
+        traits=Trait.AWAITS_OPERATOR)
 
     # --- Members ---
 
@@ -334,7 +366,8 @@ class Code(Enum):
         doc="See [damaged data](guides/recovery.md#damaged-data).")
     DISK_DAMAGED = Entry(Kind.DAMAGE, CRITICAL, "the store on disk is damaged, and its repair fails ({detail})",
         "correct that; before you stop food here, run foodctl backup FILE, with FILE on another disk",
-        doc="The copy in memory is intact. food tries again every minute.")
+        doc="The copy in memory is intact. food tries again every minute.",
+        traits=Trait.FATAL_AT_START)
 
     # --- Capacity, restores and backups ---
 
@@ -367,7 +400,8 @@ class Code(Enum):
         "if Python was changed, switch back; otherwise reinstall the libraries",
         doc="The node's Python or its libraries changed. The daemon keeps running, but [the role cannot"
             " move](concepts/failover.md#when-python-changes-under-a-running-daemon). After a repair, it ends by"
-            " itself.")
+            " itself.",
+        traits=Trait.FATAL_AT_START)
     LINK_UNUSED = Entry(Kind.LINKS, WARNING, "{detail}, then restart food on this node",
         doc="The daemon cannot listen on a link that was added to Corosync.")
     NETWORK_DOWN = Entry(Kind.LINKS, CRITICAL, "no other machine can reach food here, because {cause}",
@@ -383,23 +417,28 @@ class Code(Enum):
             " node's score or attributes, which blocks a failover. food retries, waiting up to two minutes each time.")
     SETTING_REPLACED = Entry(Kind.GUARDIAN, WARNING, _DETAIL,
         doc="A parameter or its file is invalid, and the text says what food uses instead. Correct it"
-            " ([wrong values](guides/configure.md#correct-an-invalid-value)).")
+            " ([wrong values](guides/configure.md#correct-an-invalid-value)).",
+        traits=Trait.NOT_IN_EFFECT)
     START_WOULD_FAIL = Entry(Kind.GUARDIAN, WARNING, "{detail}; food would fail at its next start",
-        doc="A parameter or a file is invalid, and there is no fallback. Correct it before food restarts.")
+        doc="A parameter or a file is invalid, and there is no fallback. Correct it before food restarts.",
+        traits=Trait.NOT_IN_EFFECT | Trait.FATAL_AT_START)
     CONFIGURATION_CHANGED = Entry(Kind.GUARDIAN, WARNING,
         "the configuration file has changed: the next start uses {settings}",
         doc="If you did not intend that, correct the file before food restarts.")
     SECRET_CHANGED = Entry(Kind.GUARDIAN, WARNING,
         "{file} has changed: a node that starts now could not talk to the others",
-        "see handbook/guides/change-secret.md", doc="See [changing the secret](guides/change-secret.md).")
+        "see handbook/guides/change-secret.md", doc="See [changing the secret](guides/change-secret.md).",
+        traits=Trait.FATAL_AT_START)
     BOOTSTRAP_RECORD_UNWRITABLE = Entry(Kind.GUARDIAN, WARNING, "{file} cannot be written ({error})",
         "make it writable: it records that this node had data, so that food does not start an empty cluster if every"
         " node loses its data directory",
         doc="Make /etc/food writable. Until then, food remembers that this node had a store only until the next boot.")
     GATEWAY_DOWN = Entry(Kind.GUARDIAN, WARNING, "the etcd gateway is down: {cause}",
-        doc="The guardian keeps restarting the gateway. food's own clients are not affected.")
+        doc="The guardian keeps restarting the gateway. food's own clients are not affected.",
+        traits=Trait.GATEWAY_FAULT | Trait.NOT_IN_EFFECT)
     GATEWAY_DEGRADED = Entry(Kind.GUARDIAN, WARNING, "the etcd gateway has a problem: {detail}",
-        doc="The gateway runs, but has a fault, such as a certificate file that it cannot load.")
+        doc="The gateway runs, but has a fault, such as a certificate file that it cannot load.",
+        traits=Trait.GATEWAY_FAULT | Trait.NOT_IN_EFFECT)
     UNSPECIFIED = Entry(Kind.GUARDIAN, WARNING, _DETAIL,
         doc="The condition comes from another version of food, which sent no code or an unknown one. Read its text.")
 
@@ -425,7 +464,8 @@ class Code(Enum):
     BLOCKED_ALONE = Entry(Kind.FAILOVER, WARNING,
         "only {node} has the newest writes, so no node can take over until {peers} has rejoined", doc="")
     BLOCKED_SILENT = Entry(Kind.FAILOVER, WARNING, "{node} does not answer", doc="Start food there, or open its ports.")
-    BLOCKED_CATCHING_UP = Entry(Kind.FAILOVER, WARNING, "{node} is still catching up", doc="")
+    BLOCKED_CATCHING_UP = Entry(Kind.FAILOVER, WARNING, "{node} is still catching up", doc="",
+        traits=Trait.BRIEF)
     BLOCKED_DEPARTED = Entry(Kind.FAILOVER, WARNING, "{node} left Corosync, but is still a voter",
         "foodctl member remove {node}", doc="")
     BLOCKED_NEW_STORE = Entry(Kind.FAILOVER, WARNING,
@@ -433,7 +473,8 @@ class Code(Enum):
     BLOCKED_DIVERGED = Entry(Kind.FAILOVER, WARNING, "{node} does not vote, because its data differs or is incomplete",
         "see its food-state in crm_mon -A1", doc=_DIVERGED)
     BLOCKED_NO_SCORE = Entry(Kind.FAILOVER, WARNING, "{node} has no promotion score",
-        "see its food-state in crm_mon -A1", doc="")
+        "see its food-state in crm_mon -A1", doc="",
+        traits=Trait.BRIEF)
     BLOCKED_NO_SPACE = Entry(Kind.FAILOVER, WARNING,
         "{node} is out of disk space, and as primary would accept only deletes",
         "free some space there", doc="")
@@ -446,29 +487,38 @@ class Code(Enum):
         doc="That is the [small third machine](guides/third-machine.md).")
     BLOCKED_BANNED = Entry(Kind.FAILOVER, WARNING,
         "{constraint} bans {node} from promotion, see pcs constraint; to lift the ban",
-        "{command}", doc="A move often leaves such a constraint behind.")
-    BLOCKED_UNMANAGED = Entry(Kind.FAILOVER, WARNING, "{clone} is unmanaged or in maintenance, see pcs status", doc="")
+        "{command}", doc="A move often leaves such a constraint behind.",
+        traits=Trait.HAS_FINDING)
+    BLOCKED_UNMANAGED = Entry(Kind.FAILOVER, WARNING, "{clone} is unmanaged or in maintenance, see pcs status", doc="",
+        traits=Trait.HAS_FINDING)
     BLOCKED_MAINTENANCE = Entry(Kind.FAILOVER, WARNING,
-        "the cluster is in maintenance mode, so Pacemaker would neither fence nor promote", doc="")
+        "the cluster is in maintenance mode, so Pacemaker would neither fence nor promote", doc="",
+        traits=Trait.HAS_FINDING)
     BLOCKED_FENCING_DISABLED = Entry(Kind.FAILOVER, WARNING, "fencing is disabled",
         "once foodctl doctor finds no other fault in the fencing, {command}",
-        doc="Two nodes need fencing. If you enable it without a fence device, Pacemaker stops managing all resources.")
+        doc="Two nodes need fencing. If you enable it without a fence device, Pacemaker stops managing all resources.",
+        traits=Trait.HAS_FINDING)
     BLOCKED_DRILL_FAILED = Entry(Kind.FAILOVER, WARNING, "the fencing of {node} has failed in a drill",
-        doc="See `drill_failed`.")
+        doc="See `drill_failed`.",
+        traits=Trait.ENDS_BY_DRILL | Trait.ALLOWS_TAKEOVER | Trait.HAS_FINDING)
     BLOCKED_GATE_WITHOUT_DEVICE = Entry(Kind.FAILOVER, WARNING, "the fencing levels of {node} have no fence device",
-        doc="See `gate_without_device`.")
+        doc="See `gate_without_device`.",
+        traits=Trait.ALLOWS_TAKEOVER | Trait.HAS_FINDING)
     BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING,
         "{node} could not take over alone, because {peer} has not confirmed the member list yet{cause}",
-        doc="This is normal for a second after a start. If it persists, upgrade the peer.")
+        doc="This is normal for a second after a start. If it persists, upgrade the peer.",
+        traits=Trait.BRIEF)
     BLOCKED_RESTART_PENDING = Entry(Kind.FAILOVER, WARNING,
         "food has failed on {node}, and Pacemaker is about to restart it",
         doc="Wait. After a restart, one of two nodes must hear from its peer before it can continue alone.")
     BLOCKED_PEER_NOT_SHOWN = Entry(Kind.FAILOVER, WARNING,
         "Pacemaker does not show food on {peer}, so {node} could not prove that it has terminated",
         "see the system log on {peer}",
-        doc="The peer lacks the attribute `food-store`. This is normal for a few seconds after a start.")
+        doc="The peer lacks the attribute `food-store`. This is normal for a few seconds after a start.",
+        traits=Trait.BRIEF)
     BLOCKED_PEER_CHECK_FAILS = Entry(Kind.FAILOVER, WARNING, "{node} cannot query Pacemaker for the state of {peer}",
-        "see the system log on {node}", doc="")
+        "see the system log on {node}", doc="",
+        traits=Trait.BRIEF)
     BLOCKED_PACEMAKER_STOPPED = Entry(Kind.FAILOVER, WARNING,
         "Pacemaker does not run on {peer}, so that node would not be fenced if it failed", "start the cluster there",
         doc="food keeps running there, for example with `external=true`.")

@@ -1,8 +1,8 @@
-"""The shape of a catalog entry: kind, severity, message and remedy."""
+"""The shape of a catalog entry: kind, severity, message, remedy and traits."""
 
 from __future__ import annotations
 
-from enum import IntEnum, StrEnum
+from enum import Flag, IntEnum, StrEnum, auto
 
 
 class Severity(IntEnum):
@@ -40,6 +40,39 @@ class Kind(StrEnum):
     CLUSTER = "cluster"  # why Pacemaker does not run or promote food; foodctl reads it from the CIB
 
 
+class Trait(Flag):
+    """What a condition means for foodctl's commands. They test a trait, and keep no lists of codes.
+
+    Without a trait, a condition makes `check` and the doctor warn, and `setup` and `restart` fail if it is new. A
+    failover blocker also keeps `setup`, `restart` and `drill` from going on.
+    """
+
+    NONE = 0
+
+    # Why a node is not the primary
+    PROMOTABLE = auto()  # nothing in food prevents it, so `check` points to Pacemaker
+    AWAITS_PEERS = auto()  # if they are all offline, `check` explains how to continue without them
+    AWAITS_STORE = auto()  # a member's old data directory is missing, which the `member` commands point out
+    AWAITS_OPERATOR = auto()  # only an operator can decide which data to serve, so `setup` stops waiting
+    INCOMPARABLE_LOG = auto()  # the store is of another history, or suspect, so `status` names no best log
+
+    # Faults of a node that runs
+    FATAL_AT_START = auto()  # food would not start again, so `restart` and `drill` refuse
+    GATEWAY_FAULT = auto()  # `restart` cannot count on this node to serve etcd's clients
+    NOT_IN_EFFECT = auto()  # a parameter is not applied, so `setup` fails even if that is older than its change
+
+    # Failover blockers
+    BRIEF = auto()  # it is normal for a few seconds after a start or a change, so the doctor waits
+    ALLOWS_TAKEOVER = auto()  # it blocks only Pacemaker's failover: a takeover needs no fence device that works
+    ENDS_BY_DRILL = auto()  # `drill` goes on, and so does `restart`, which needs no fencing
+    # `restart` goes on, because a member that stops cleanly lets its peer continue (protocol.md, T18). So does a
+    # `setup` that leaves the witness alone.
+    WITNESS_OUTAGE = auto()
+
+    # The doctor finds the cause in the CIB. It ignores the nodes' report, which outlasts a remedy by some seconds.
+    HAS_FINDING = auto()
+
+
 class Entry:
     """The definition of one condition.
 
@@ -47,10 +80,18 @@ class Entry:
     deploy/handbook. `witnessed` replaces a remedy that warns of lost writes, if a witness prevents that loss.
     """
 
-    __slots__ = ("doc", "kind", "message", "remedy", "severity", "witnessed")
+    __slots__ = ("doc", "kind", "message", "remedy", "severity", "traits", "witnessed")
 
     def __init__(
-        self, kind: Kind, severity: Severity, message: str, remedy: str = "", *, witnessed: str = "", doc: str
+        self,
+        kind: Kind,
+        severity: Severity,
+        message: str,
+        remedy: str = "",
+        *,
+        witnessed: str = "",
+        doc: str,
+        traits: Trait = Trait.NONE,
     ) -> None:
         self.kind = kind
         self.severity = severity
@@ -58,6 +99,7 @@ class Entry:
         self.remedy = remedy
         self.witnessed = witnessed
         self.doc = doc
+        self.traits = traits
 
     @property
     def template(self) -> str:

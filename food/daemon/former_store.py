@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from food.conditions.catalog import Code
+from food.conditions.entry import Trait
 from food.core.raft.local_metadata import LocalMetadata
 from food.core.raft.replica_state import Recovered
 from food.daemon.food_state import NodeHealth
@@ -22,8 +22,6 @@ from food.daemon.storage.errors import StoreBroken, salvage_advice
 from food.daemon.storage.store import latest_quarantined
 from food.shared.unit_options import PATH as OPTIONS_PATH
 from food.shared.unit_options import VARIABLE
-
-AWAITING_OPERATOR = (Code.ALL_STORES_LOST, Code.ORPHANED_STORE)
 
 
 class FormerStore:
@@ -64,7 +62,7 @@ class FormerStore:
         if not self._recorded and (self._had_own_store or health.replica.local.log.members):
             self._recorded = True
             pipe.send(had_store=True)
-        if self.recovery_commands and not self._logged and health.score_reason.code in AWAITING_OPERATOR:
+        if self.recovery_commands and not self._logged and health.score_reason.code.has(Trait.AWAITS_OPERATOR):
             self._logged = True
             log(health.score_reason.text)
 

@@ -17,7 +17,6 @@ from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Cib, Resource
 from food.foodctl.pacemaker.instances import Instance
 
-GATEWAY_FAULTS = (Code.GATEWAY_DOWN, Code.GATEWAY_DEGRADED)
 # These describe the whole cluster, and most of them move with the primary role.
 CLUSTER_WIDE = (Kind.WRITES, Kind.MEMBERS, Kind.DIFFERS, Kind.QUOTA, Kind.IMPORT, Kind.RESTORE)
 

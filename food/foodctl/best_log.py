@@ -4,17 +4,7 @@ from __future__ import annotations
 
 from food.client.status import Status
 from food.client.text import printable
-from food.conditions.catalog import Code
-
-# Such a node's log is of another history, or its store cannot become the only member, or its state is suspect.
-INCOMPARABLE = (
-    Code.SPLIT_BRAIN,
-    Code.FOREIGN_STORE,
-    Code.MISPLACED_STORE,
-    Code.DIVERGED,
-    Code.DIVERGED_EARLIER,
-    Code.PRIMARY_LACKS_WRITES,
-)
+from food.conditions.entry import Trait
 
 
 def describe_best_log(status: Status) -> str:
@@ -46,5 +36,5 @@ def _have_conflict(status: Status) -> bool:
     return (
         any((peer, node) in dropped for node, peer in dropped)
         or len({node.cluster for node in nodes if node.cluster}) > 1
-        or any(one.code in INCOMPARABLE for found in status.conditions.values() for one in found)
+        or any(one.code.has(Trait.INCOMPARABLE_LOG) for found in status.conditions.values() for one in found)
     )

@@ -17,6 +17,7 @@ from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
 from food.conditions import advice
 from food.conditions.catalog import Code
+from food.conditions.entry import Trait
 from food.foodctl.best_log import describe_best_log
 from food.foodctl.interface import after_change
 from food.shared.net.addresses import is_numeric_address
@@ -31,7 +32,6 @@ STATUS_SETTLE_S = 2.0
 LEGACY_IN_SYNC_ENTRIES = 1_000  # the lag that a primary of 0.6.0 or older accepts; newer ones report their verdict
 ANY_STORE = "any"  # wildcard for removing a node that is away, whose store may be unknown
 SURVIVE = "foodctl member survive on the remaining node, which loses any writes that it lacks"
-STORES_MISSING = (Code.STORE_MISSING, Code.LAST_STORE, Code.LAST_ANSWERING_STORE)
 DOCTOR_HINT = "for the cause, such as a lost quorum, run foodctl doctor as root on a node"
 
 Warn = Callable[[str], None]  # shows progress
@@ -178,7 +178,7 @@ def _no_primary(status: Status) -> str:
         return f"no node answers: {', '.join(status.answers)}; {DOCTOR_HINT}"
     text, name = "nobody is primary, and only a primary can change the members", printable(node.node or "?")
     for other, conditions in status.conditions.items():  # a node with a new disk relays what the others say
-        if missing := next((one for one in conditions if one.code in STORES_MISSING), None):
+        if missing := next((one for one in conditions if one.code.has(Trait.AWAITS_STORE)), None):
             return f"{text}; {printable(other)}: {printable(missing.text)}"
     voters = [member for member in node.stores if member.voting]
     lost = [member.node for member in voters if not member.answers]

@@ -15,6 +15,7 @@ from xml.etree import ElementTree
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.client.status import NodeStatus
+from food.conditions.entry import Trait
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.estimate.pause import estimate_pause
 from food.foodctl.doctor.finding import DANGER
@@ -29,7 +30,7 @@ from food.foodctl.drill.worker import STATUS_S, LocalMachine, log_critical, run_
 from food.foodctl.facts import drill_times, fence_devices, fence_gate, gather
 from food.foodctl.facts.drill_result import POWER_BUTTON_REMEDY, Result, Verdict
 from food.foodctl.facts.model import Facts
-from food.foodctl.health.evaluation import DRILL_BLOCKERS, probe
+from food.foodctl.health.evaluation import probe
 from food.foodctl.health.status_text import describe_failover_blockers
 from food.foodctl.interface import (
     OUTCOME_UNKNOWN,
@@ -170,7 +171,7 @@ def _inspect(client: Client, resource: Resource) -> Cluster:
     primary = view.status.primary
     assert primary
     # A restart can do without a usable witness, but a drill cannot.
-    if blockers := describe_failover_blockers(primary, ignored=DRILL_BLOCKERS):
+    if blockers := describe_failover_blockers(primary, ignored=Trait.ENDS_BY_DRILL):
         raise Refused(f"a failover would not work, so fix this first: {blockers[0]}")
     if primary.node != node:
         try:

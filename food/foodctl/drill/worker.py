@@ -14,12 +14,12 @@ from contextlib import suppress
 from food.client.client import Client
 from food.client.errors import FoodError, Unavailable
 from food.client.status import NodeStatus
+from food.conditions.entry import Trait
 from food.foodctl.drill import processes
 from food.foodctl.drill.journal import JournalWriter
 from food.foodctl.drill.procedure import Group, Observation
 from food.foodctl.drill.verdict import Setting
 from food.foodctl.facts.drill_result import Verdict
-from food.foodctl.health.evaluation import DRILL_BLOCKERS
 from food.foodctl.health.status_text import describe_failover_blockers
 from food.foodctl.interface import OUTCOME_UNKNOWN
 from food.foodctl.messages import warn
@@ -126,7 +126,7 @@ class LocalMachine:
             return f"{self._setting.node} is only the interim primary"
         if any(self._setting.node in (daemon.unfenced or ()) for daemon in daemons.values()):
             return "a peer still reports an earlier loss of this node"
-        if primary.failover_ready is None or describe_failover_blockers(primary, ignored=DRILL_BLOCKERS):
+        if primary.failover_ready is None or describe_failover_blockers(primary, ignored=Trait.ENDS_BY_DRILL):
             return "a failover would no longer work"
         return ""
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 
 from food.client.text import printable
 from food.conditions.catalog import Code, Condition
+from food.conditions.entry import Trait
 from food.foodctl.facts.locations import hosts
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.pacemaker import instances
@@ -20,7 +21,6 @@ from food.foodctl.pacemaker.instances import Instance
 REASON_CHARS_MAX = 300
 PLAINTEXT = "PLAINTEXT"
 UNSET = "remove that setting"  # if no command can
-WAITING_FOR_PEERS = (Code.ISOLATED, Code.PEER_NOT_SEEN, Code.PEER_MAY_BE_NEWER, Code.PAIRING_LOST)
 
 
 def is_down(facts: Facts, food: FoodResource) -> bool:
@@ -80,7 +80,7 @@ def _last_running_store(facts: Facts, food: FoodResource, others: list[Condition
         return []
     (here,) = food.with_data
     online = {node for node in facts.nodes if instances.is_online(facts.cib, node)}
-    waits = any(node == here and condition.code in WAITING_FOR_PEERS for node, condition in food.conditions)
+    waits = any(node == here and condition.code.has(Trait.AWAITS_PEERS) for node, condition in food.conditions)
     if not waits or not online <= food.versions.keys():
         return []
     command = shlex.join(["foodctl", "--id", food.resource.id, "member", "survive"])

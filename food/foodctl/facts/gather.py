@@ -16,7 +16,8 @@ from food.client.compat import predates_codes
 from food.client.errors import FoodError, Unavailable
 from food.client.status import Status
 from food.client.users import ROOT, SHARED
-from food.conditions.catalog import Code, Condition
+from food.conditions.catalog import Condition
+from food.conditions.entry import Trait
 from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
 from food.foodctl.facts import causes, fence_devices, sbd_config, scheduler
 from food.foodctl.facts.model import Certificates, Facts, FoodResource, food_resources
@@ -38,15 +39,6 @@ from food.shared.wire.status import NodeStatus
 DAEMONS_S = 3.0
 FAILOVER_S = 20.0  # food that does not serve for longer has an outage
 POLL_S = 0.5
-# These failover blockers are normal for a few seconds after a start or a change.
-BRIEF_BLOCKERS = (
-    Code.BLOCKED_NOT_PAIRED,
-    Code.BLOCKED_PEER_NOT_SHOWN,
-    Code.BLOCKED_PEER_CHECK_FAILS,
-    Code.BLOCKED_NO_SCORE,
-    Code.BLOCKED_CATCHING_UP,
-    Code.WITNESS_CHANGE_PENDING,
-)
 # It exists on a node that has held data: food/guardian/startup/bootstrap_record.py
 BOOTSTRAP_RECORD = "/etc/food/{}.founded"
 # attrd_updater's exit codes for an attribute that no node has (78 in Pacemaker 2.1.5)
@@ -71,7 +63,7 @@ def gather_facts(resource: str | None, timeout_s: float | None = None) -> Facts:
 
 
 def _is_settling(facts: Facts, food: FoodResource) -> bool:
-    is_blocked_briefly = any(blocker.code in BRIEF_BLOCKERS for blocker in food.failover_blockers.values())
+    is_blocked_briefly = any(blocker.code.has(Trait.BRIEF) for blocker in food.failover_blockers.values())
     return is_blocked_briefly or causes.may_be_failing_over(facts, food)
 
 

@@ -12,7 +12,7 @@ from food.client.errors import FoodError, PermissionDenied, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
 from food.conditions.catalog import Code
-from food.conditions.entry import Severity
+from food.conditions.entry import Severity, Trait
 from food.conditions.refusals import Reason
 from food.foodctl.health.status_text import (
     describe_failover_blockers,
@@ -28,17 +28,6 @@ LEVEL_NAMES = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
 READ_KEY = b"foodctl check"  # the key need not exist
 # Performance data in output order. Append new names, because some monitoring systems store them by position.
 PERFDATA_NAMES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size", "quota", "certificate_days")
-READY = (Code.IN_SYNC, Code.CATCHING_UP)
-# These block a failover, but no restart: a member that stops cleanly lets its peer continue (protocol.md, T18).
-WITNESS_OUTAGES = (
-    Code.WITNESS_UNREACHABLE,
-    Code.WITNESS_RECORD_LOST,
-    Code.WITNESS_RECORD_AHEAD,
-    Code.WITNESS_DIFFERS,
-    Code.WITNESS_ON_MEMBER,
-    Code.WITNESS_COPIED,
-)
-DRILL_BLOCKERS = (Code.BLOCKED_DRILL_FAILED,)  # a restart needs no fencing, and only another drill can end this
 NO_PROMOTION_HINT = "Pacemaker has not promoted a node yet: crm_mon -A1 shows what it is doing"
 
 
@@ -132,9 +121,11 @@ def _is_degraded(status: Status, primary: NodeStatus) -> bool:
 
 def _has_warning_besides_witness(status: Status, primary: NodeStatus) -> bool:
     """Return whether `_level` would still warn if the witness were usable."""
-    if _is_degraded(status, primary) or describe_failover_blockers(primary, ignored=WITNESS_OUTAGES):
+    if _is_degraded(status, primary) or describe_failover_blockers(primary, ignored=Trait.WITNESS_OUTAGE):
         return True
-    return any(one.code not in WITNESS_OUTAGES for conditions in status.conditions.values() for one in conditions)
+    return any(
+        not one.code.has(Trait.WITNESS_OUTAGE) for conditions in status.conditions.values() for one in conditions
+    )
 
 
 def _voters(primary: NodeStatus) -> list[MemberStatus]:
@@ -216,7 +207,7 @@ def _without_primary(status: Status) -> Health:
         reported = "; ".join(reasons)
         reasons += [text for text in other_conditions(status) if text.partition(": ")[2] not in reported]
         # Every node could be promoted, and none has found a cause in Pacemaker yet.
-        if all(node.why_code in READY and not _has_broken_agent(node) for node in status.nodes.values()):
+        if all(node.why_code.has(Trait.PROMOTABLE) and not _has_broken_agent(node) for node in status.nodes.values()):
             reasons.append(NO_PROMOTION_HINT)
         return Health(CRITICAL, f"nobody is primary; {'; '.join(reasons)}")
     if status.failed:  # for example a wrong key, which says nothing about the cluster's health

@@ -6,14 +6,14 @@ Names and texts come from the servers, so they are truncated and their control c
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from food import __version__
 from food.client.status import MemberStatus, NodeStatus, Promotion, Status, Usage
 from food.client.text import printable
 from food.conditions.catalog import Code
-from food.conditions.entry import Kind
+from food.conditions.entry import Kind, Trait
 from food.foodctl.best_log import describe_best_log
 from food.foodctl.members import MembershipView, describe_fault_tolerance
 from food.foodctl.progress import MIB
@@ -161,11 +161,11 @@ def other_conditions(status: Status, blockers: str = "") -> list[str]:
     ]
 
 
-def describe_failover_blockers(primary: NodeStatus, ignored: Collection[Code] = ()) -> list[str]:
-    """Return one sentence for each reason why losing a node would stop writes, except for the `ignored` codes."""
+def describe_failover_blockers(primary: NodeStatus, ignored: Trait = Trait.NONE) -> list[str]:
+    """Return one sentence for each reason why losing a node would stop writes, unless it has an `ignored` trait."""
     nodes: dict[str, list[str]] = {}
     for node, why in primary.failover.items():
-        if why and primary.failover_codes.get(node) not in ignored:
+        if why and not primary.failover_codes.get(node, Code.UNSPECIFIED).has(ignored):
             nodes.setdefault(printable(why, BLOCKER_CHARS_MAX), []).append(_name(node))
     return [f"losing {' or '.join(names)} would stop writes: {why}" for why, names in nodes.items()]
 

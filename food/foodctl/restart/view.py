@@ -9,20 +9,17 @@ from functools import cached_property
 from food.client.errors import Refused
 from food.client.status import NodeStatus, Status
 from food.conditions.catalog import Code, Condition
-from food.foodctl.baseline import GATEWAY_FAULTS
+from food.conditions.entry import Trait
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import from_status
 from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.health.evaluation import DRILL_BLOCKERS, WITNESS_OUTAGES
 from food.foodctl.health.status_text import describe_failover_blockers
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Resource
 from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.promoted_role import describe_interim
 
-# With one of these conditions food keeps running on a node, but would not return from a restart.
-FATAL_AT_START = (Code.AGENT_BROKEN, Code.DISK_DAMAGED, Code.SECRET_CHANGED, Code.START_WOULD_FAIL)
 AFTER_REPAIR = "Repair that first, and wait until foodctl check no longer reports it"
 
 
@@ -83,10 +80,14 @@ class View:
 
     def check_would_start(self, nodes: Collection[str]) -> None:
         """Raise Refused if the nodes' conditions show that restarting these nodes would leave clients unserved."""
-        fatal = [(node, one) for node, one in self.food.conditions if node in nodes and one.code in FATAL_AT_START]
+        fatal = [
+            (node, one) for node, one in self.food.conditions if node in nodes and one.code.has(Trait.FATAL_AT_START)
+        ]
         if fatal:
             raise Refused("; ".join(f"food would not come back on {node}: {condition}" for node, condition in fatal))
-        faults = {node: condition for node, condition in self.food.conditions if condition.code in GATEWAY_FAULTS}
+        faults = {
+            node: condition for node, condition in self.food.conditions if condition.code.has(Trait.GATEWAY_FAULT)
+        }
         for node, condition in faults.items():
             # A gateway that has loaded its certificates keeps them if the files become unusable. A new one cannot.
             has_certificates = node in self.daemons and self.daemons[node].expiries
@@ -98,7 +99,7 @@ class View:
     def why_not_back(self, old_processes: Mapping[str, str]) -> str:
         """Return why a restarted node does not serve etcd's clients, even if it did not before the restart, or ""."""
         for node in (node for node, old in old_processes.items() if self.process(node) != old):
-            if faults := [one for one in self.status.conditions.get(node, ()) if one.code in GATEWAY_FAULTS]:
+            if faults := [one for one in self.status.conditions.get(node, ()) if one.code.has(Trait.GATEWAY_FAULT)]:
                 return f"{node}: {joined(faults)}"
             if self.daemons[node].gateway_starting:
                 return f"the etcd gateway on {node} does not listen yet"
@@ -119,7 +120,7 @@ class View:
         for member in primary.stores:
             if member.away or (member.voting and not member.in_sync):
                 yield f"{member.node} is not in sync ({member.state})"
-        yield from describe_failover_blockers(primary, ignored=(*WITNESS_OUTAGES, *DRILL_BLOCKERS))
+        yield from describe_failover_blockers(primary, ignored=Trait.WITNESS_OUTAGE | Trait.ENDS_BY_DRILL)
         # food 0.2.0 does not assess failovers. With three members or more, it is enough that all are in sync.
         if primary.failover_ready is None and len(self.food.members) == 2:
             yield f"{primary.node} does not report that a failover would work"

@@ -10,13 +10,13 @@ from typing import NamedTuple
 from food.client.client import Client
 from food.client.errors import Unavailable
 from food.client.status import Status
-from food.conditions.catalog import Code
-from food.foodctl.baseline import GATEWAY_FAULTS, Baseline
+from food.conditions.entry import Trait
+from food.foodctl.baseline import Baseline
 from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
 from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.facts import causes, gather, locations, scheduler
 from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.health.evaluation import OK, WITNESS_OUTAGES, Health, probe
+from food.foodctl.health.evaluation import OK, Health, probe
 from food.foodctl.health.status_text import describe_failover_blockers
 from food.foodctl.interface import OperatorClient
 from food.foodctl.messages import warn
@@ -30,9 +30,6 @@ SETTLE_S = 15.0  # once all is done, wait this long for an unrelated warning tha
 # A fault that has lasted this long needs an operator. Until then, a peer may connect, the gateway may recover, or the
 # next monitor may make up for a reload that Pacemaker has lost.
 FAULT_S = 30.0
-# With one of these conditions, a parameter is not in effect. So it is a fault even if it is older than the change.
-NOT_IN_EFFECT = (*GATEWAY_FAULTS, Code.SETTING_REPLACED, Code.START_WOULD_FAIL)
-AWAITING_OPERATOR = (Code.ALL_STORES_LOST, Code.ORPHANED_STORE)  # only an operator can decide which data to serve
 
 
 class Reading(NamedTuple):
@@ -101,10 +98,10 @@ class Readiness:
         if self._witness_id is not None and health.serves and not silent:
             faults += witness.faults(food, self._witness_id)
         # A witness that the command leaves alone has no bearing on its outcome. The doctor's findings name its faults.
-        unrelated = WITNESS_OUTAGES if self._witness_id is None and not self._takeover_ms else ()
+        unrelated = Trait.WITNESS_OUTAGE if self._witness_id is None and not self._takeover_ms else Trait.NONE
         if not (health.serves and primary) or describe_failover_blockers(primary, unrelated):
             self._check_failures(facts)
-            faults += [f"{node}: {one}" for node, one in food.conditions if one.code in AWAITING_OPERATOR][:1]
+            faults += [f"{node}: {one}" for node, one in food.conditions if one.code.has(Trait.AWAITS_OPERATOR)][:1]
             return Reading(faults=faults)
         faults += self._not_in_effect(food, health.status)
         if self._takeover_ms is not None:
@@ -126,7 +123,9 @@ class Readiness:
 
     def _not_in_effect(self, food: FoodResource, status: Status) -> Iterator[str]:
         """Yield each sign that a node does not run with the parameters that it should have."""
-        yield from (f"{node}: {condition}" for node, condition in food.conditions if condition.code in NOT_IN_EFFECT)
+        yield from (
+            f"{node}: {condition}" for node, condition in food.conditions if condition.code.has(Trait.NOT_IN_EFFECT)
+        )
         wanted = failover_s_in_effect(self._food)
         for daemon in status.nodes.values():
             if wanted and daemon.failover_s != wanted and daemon.node not in food.outdated:  # those report no value

@@ -15,7 +15,7 @@ from itertools import chain, repeat
 from typing import Any, NamedTuple
 
 from food.conditions.catalog import Code, Condition
-from food.conditions.entry import Kind
+from food.conditions.entry import Kind, Trait
 from food.shared.wire.roles import Role
 from food.shared.wire.schema import (
     IfEmpty,
@@ -34,8 +34,6 @@ from food.shared.wire.schema import (
 )
 
 AT_MS_MAX = 253_402_300_800_000  # the year 10000: no calendar goes beyond
-# These block a failover through Pacemaker, but not a takeover, which needs no fence device that works.
-FENCE_DEVICE_BLOCKERS = (Code.BLOCKED_DRILL_FAILED, Code.BLOCKED_GATE_WITHOUT_DEVICE)
 
 
 class Trouble(NamedTuple):
@@ -328,7 +326,8 @@ class NodeStatus:
         """
         if not self.takeover_ms or not self.failover:
             return None
-        is_blocked = self.failover_codes.get(self.node or "") not in (None, *FENCE_DEVICE_BLOCKERS)
+        code = self.failover_codes.get(self.node or "")
+        is_blocked = code is not None and not code.has(Trait.ALLOWS_TAKEOVER)
         return not is_blocked and not self.takeover_blocker
 
     @property

@@ -76,7 +76,9 @@ def test_setup_fails_if_a_node_gains_a_condition(model, setup, code):
         setup(lambda: setattr(node, "starts", 2))
 
 
-@pytest.mark.parametrize("code", readiness.NOT_IN_EFFECT, ids=str)
+@pytest.mark.parametrize(
+    "code", [Code.GATEWAY_DOWN, Code.GATEWAY_DEGRADED, Code.SETTING_REPLACED, Code.START_WOULD_FAIL], ids=str
+)
 def test_repeating_setup_does_not_excuse_a_parameter_that_is_not_in_effect(model, setup, code):
     model.nodes["n2"].condition = Condition(code, TEXT)
     with pytest.raises(Unavailable, match=TEXT):

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from food.client.defaults import FAILOVER_S_MAX
-from food.conditions.catalog import Code
 from food.foodctl.doctor.checks import false_fencing
 from food.foodctl.doctor.estimate.failover_time import MARGIN_S, failover_s_in_effect, is_in_args
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
@@ -17,7 +16,6 @@ from food.foodctl.facts.drill_result import JOURNAL_FILE, POWER_BUTTON_REMEDY, V
 from food.foodctl.facts.model import Facts, FoodResource
 
 LOST = ("fenced", "no answer")  # what the promotion history says of a former primary whose node was lost
-CONDITIONS = (Code.DRILL_FAILED, Code.DRILL_LIED, Code.DRILL_UNREAD)  # in which the nodes report the same attributes
 
 
 def examine(facts: Facts) -> Iterator[Finding]:

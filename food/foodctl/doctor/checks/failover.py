@@ -8,7 +8,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Sequence
 
-from food.conditions.catalog import Code
+from food.conditions.entry import Trait
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import causes
 from food.foodctl.facts.locations import hosts
@@ -20,15 +20,6 @@ from food.foodctl.pacemaker.commands import crm_resource
 EXPLAINING = frozenset(
     {"ban", "colocation", "disabled", "failed", "left-by-move", "maintenance", "no-fence-device", "not-promotable"}
     | {"preference", "standby"}
-)
-# The doctor reads these failover blockers from the CIB. The daemons' copy can outlast a remedy by 10 s.
-BLOCKERS_IN_CIB = (
-    Code.BLOCKED_BANNED,
-    Code.BLOCKED_UNMANAGED,
-    Code.BLOCKED_MAINTENANCE,
-    Code.BLOCKED_FENCING_DISABLED,
-    Code.BLOCKED_DRILL_FAILED,
-    Code.BLOCKED_GATE_WITHOUT_DEVICE,
 )
 # The clone's options that limit its instances, with the minimum that food needs.
 LIMITS = {"promoted-max": 1, "promoted-node-max": 1, "master-max": 1, "master-node-max": 1, "clone-node-max": 1}
@@ -80,7 +71,7 @@ def examine(facts: Facts, food: FoodResource, others: Sequence[Finding]) -> Iter
 
 def _reported_blockers(food: FoodResource) -> Iterator[Finding]:
     """Yield a finding for the nodes whose loss the primary knows that food would not survive."""
-    blockers = {node: one for node, one in food.failover_blockers.items() if one.code not in BLOCKERS_IN_CIB}
+    blockers = {node: one for node, one in food.failover_blockers.items() if not one.code.has(Trait.HAS_FINDING)}
     for blocker in dict.fromkeys(blockers.values()):
         nodes = " or ".join(node for node in blockers if blockers[node] == blocker)
         text = f"losing {nodes} would stop the writes of {food.resource.id}: {blocker}"

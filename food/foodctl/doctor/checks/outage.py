@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterator
 
 from food.conditions.catalog import Code
-from food.conditions.entry import Severity
-from food.foodctl.doctor.checks import drills, installation
+from food.conditions.entry import Severity, Trait
+from food.foodctl.doctor.checks import installation
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import causes
 from food.foodctl.facts.model import Facts, FoodResource
@@ -32,7 +32,7 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
 def examine_conditions(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     name = food.resource.id
     for node, condition in food.conditions:
-        if condition.code in (*drills.CONDITIONS, Code.GATE_WITHOUT_DEVICE):  # it has its own finding, from the CIB
+        if condition.code.has(Trait.HAS_FINDING):
             continue
         if condition.code is Code.SECRET_CHANGED:
             remedy, command = installation.read_secret_again(facts, food.resource)

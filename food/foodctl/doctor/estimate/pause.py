@@ -10,6 +10,7 @@ from contextlib import nullcontext, suppress
 from typing import Any, NamedTuple
 
 from food.conditions.catalog import Code
+from food.conditions.entry import Trait
 from food.foodctl.doctor.estimate.pause_model import (
     TRANSITION_DELAY,
     UPDATES_PENDING_S,
@@ -29,7 +30,6 @@ from food.foodctl.facts import (
 )
 from food.foodctl.facts.model import Facts, FoodResource, Sbd, Totem
 from food.foodctl.pacemaker.cib import Cib, Resource, is_false, seconds
-from food.shared.wire.status import FENCE_DEVICE_BLOCKERS
 
 KDUMP_TIMEOUT_S = 60.0  # the default of fence_kdump's `timeout`
 
@@ -133,7 +133,7 @@ def _estimate(facts: Facts, food: FoodResource, node: str) -> Estimate:
 def _with_takeover(food: FoodResource, failover: Estimate) -> Estimate:
     """Return the estimate for a resource with takeover_ms, given the one for a failover through Pacemaker."""
     blocker = food.failover_blockers.get(failover.node)
-    if blocker and blocker.code not in FENCE_DEVICE_BLOCKERS:
+    if blocker and not blocker.code.has(Trait.ALLOWS_TAKEOVER):
         return failover._replace(terms={}, plus_fence_device=False, unknown=blocker.text)
     blocker = food.takeover_blocker
     # To continue without its backup node, the primary needs no candidate.

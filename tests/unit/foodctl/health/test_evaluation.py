@@ -14,13 +14,13 @@ from support.paths import ROOT
 from food.client.errors import PermissionDenied, Unavailable
 from food.client.status import Status
 from food.conditions.catalog import Code
+from food.conditions.entry import Trait
 from food.foodctl.health.evaluation import (
     CRITICAL,
     NO_PROMOTION_HINT,
     OK,
     UNKNOWN,
     WARNING,
-    WITNESS_OUTAGES,
     evaluate_status,
     probe,
     summary,
@@ -217,4 +217,4 @@ def test_each_nodes_witness_error_is_shown_once() -> None:
 
 def test_the_upgrade_playbook_tolerates_the_same_blockers_as_a_restart() -> None:
     (listed,) = re.findall(r"food_witness_outages: \[(.*)]", (ROOT / "deploy/ansible/vars/common.yml").read_text())
-    assert listed.split(", ") == [*map(str, WITNESS_OUTAGES)]
+    assert listed.split(", ") == [str(code) for code in Code if code.has(Trait.WITNESS_OUTAGE)]
