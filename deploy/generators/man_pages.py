@@ -83,6 +83,6 @@ def fence_gate_page() -> str:
     parts = [".SH DESCRIPTION", plain(metadata.findtext("longdesc", "")), ".SH PARAMETERS"]
     for parameter in metadata.iter("parameter"):
         (content,) = parameter.iter("content")
-        heading = f"{parameter.get('name')} ({content.get('type')}, default {content.get('default')})"
+        heading = f"{parameter.get('name')} ({content.get('type')}, default {content.get('default') or 'none'})"
         parts.append(f".TP\n{plain(heading)}\n{plain(parameter.findtext('shortdesc', ''))}")
     return page("fence_food_gate", 8, "let food's witness decide a fence race", *parts)

@@ -154,6 +154,11 @@ class Code(Enum):
         "Pacemaker cannot fence {node}, because no fence device is in a level behind the fence gate",
         "create a fence device if there is none, and run foodctl setup", doc="This follows the deletion of a device.",
         traits=Trait.HAS_FINDING)
+    FENCING_DELAYED = Entry(Kind.FENCING, WARNING,
+        "{here} delays the fencing of {node} for up to {seconds} s, because only {node} may serve",
+        "repair the network, or fence {here} from {node}. To fence {node} now, which stops food until it is back, "
+        "run kill {pid} on {here}",
+        doc="The [fence gate](guides/third-machine.md#let-the-witness-decide-a-fence-race) waits.")
 
     # --- The takeover ---
 

@@ -1,6 +1,6 @@
 """Handles the OCF resource agent's requests: monitor, promote, demote, notify, reload, adopt and release.
 
-The fence gate sends its request over the same socket.
+The fence gate sends its requests over the same socket.
 
 Most requests get an immediate reply. The others span several loop iterations and are tracked as a `PendingAction`. For
 a promote, `handle` parses the request, `_promote` starts the promotion in the core, and `Promote.outcome` is polled
@@ -87,6 +87,7 @@ class AgentRequests:
             "reload": self._reload,
             "status": self._status,
             "fence-gate": self._fence_gate,
+            "fence-gate-wait": self._fence_gate_wait,
         }
         replica.environment = replica.environment._replace(adopted=not external)
 
@@ -280,6 +281,13 @@ class AgentRequests:
             send_reply(request.reply, OCF_SUCCESS)
         else:
             send_reply(request.reply, OCF_ERR_GENERIC, peer_silent=fence_gate.is_silent(self.replica, node, now_ms))
+
+    def _fence_gate_wait(self, request: Request, now_ms: int) -> None:
+        """Tell a gate without permission what the witness's record shows. A gate in its long wait also reports that."""
+        match request.fields:
+            case {"pid": int(pid), "limit_s": int(limit_s)}:
+                fence_gate.report_wait(self.guardian.health, pid, limit_s, now_ms)
+        send_reply(request.reply, OCF_SUCCESS, **self.replica.witness.activity(now_ms)._asdict())
 
     def _status(self, request: Request, now_ms: int) -> None:
         """Reply with the node's one-line state summary. Only tests send this request."""

@@ -1,4 +1,4 @@
-"""Answer the fence gate, which asks whether this node may fence another one at once (protocol.md, O9).
+"""Answer the fence gate, which asks whether this node may fence another one at once (protocol.md, O9 and O10).
 
 This module does no I/O. food/daemon/fence_gate_command.py is the other side.
 """
@@ -8,6 +8,9 @@ from __future__ import annotations
 from food.conditions.catalog import Code
 from food.core.replica import Replica
 from food.core.two_nodes.pair import SILENT_MS
+from food.daemon.food_state import NodeHealth
+
+WAIT_REPORT_MS = 2_000  # a gate repeats its report several times within this, and may be killed at any moment
 
 
 def may_fence(replica: Replica, node: str, hold_ms: int, now_ms: int) -> bool:
@@ -17,6 +20,13 @@ def may_fence(replica: Replica, node: str, hold_ms: int, now_ms: int) -> bool:
     if not _is_decided_by_witness(replica, now_ms):
         return True  # the usual delays decide, as they would without a gate
     return replica.pair.permit_fencing(node, hold_ms, now_ms)
+
+
+def report_wait(health: NodeHealth, pid: int, limit_s: int, now_ms: int) -> None:
+    """Show operators that the gate's process `pid` is in its long wait."""
+    here, node = health.replica.local.member.node, peer_node(health.replica)
+    health.gate_wait = Code.FENCING_DELAYED(here=here, node=node, seconds=limit_s, pid=pid)
+    health.gate_wait_expires_ms = now_ms + WAIT_REPORT_MS
 
 
 def peer_node(replica: Replica) -> str:

@@ -52,6 +52,8 @@ class NodeHealth:
         self.witness_host = ""  # the node that has the witness's address, if any
         self.boot_token_fault: Condition | None = None  # why fenced_leases does not apply to this node's clients
         self.fencing_command = ""  # turns fencing on, if it is disabled; "" if the guardian does not say
+        self.gate_wait: Condition | None = None  # the fence gate's last report of its long wait
+        self.gate_wait_expires_ms = 0
         self.problems: tuple[Condition, ...] = ()  # the conditions in food-state that are not OK
         replica.add_health = self._add_to_poll_reply
 
@@ -74,6 +76,7 @@ class NodeHealth:
         node, unreachable = self.replica.local.member.node, ", ".join(self.unreachable_nodes)
         conditions = [
             *core,
+            self.gate_wait if now_ms < self.gate_wait_expires_ms else None,
             Code.NON_MEMBER_UNREACHABLE(nodes=unreachable) if unreachable else None,
             witness_problem,
             Code.WITNESS_ON_MEMBER(node=node) if self.member_with_witness == node else None,

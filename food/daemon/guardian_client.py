@@ -134,7 +134,7 @@ class GuardianClient:
         if packet is None:
             pair.on_peer_check(None, now_ms)
             return
-        fields = dict(packet)
+        fields = {"fencing_pending": None, **packet}
         sent = PeerCheck._make(fields[name] for name in PeerCheck._fields)
         check = sent._replace(  # JSON turned the tuples into lists
             process=ProcessId(*sent.process) if sent.process else None,

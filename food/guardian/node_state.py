@@ -19,13 +19,15 @@ EVENTS_MAX = 1_000  # per node, so that a peer check fits into a packet. Pacemak
 
 
 class FencingRecord:
-    """One node's fencing history: a checksum per successful event, and when the latest attempt failed, if it did."""
+    """One node's fencing history: a checksum per success, when the last attempt failed, and whether one is pending."""
 
     def __init__(self, events: list[dict[str, str]]) -> None:
         """Summarize the node's fence events. Raises ValueError if a timestamp is invalid."""
         from zlib import crc32
 
-        by_time = sorted(((_utc(event["completed"]), event) for event in events), key=lambda pair: pair[0])
+        self.is_pending = any(event.get("status") == "pending" for event in events)
+        completed = (event for event in events if "completed" in event)
+        by_time = sorted(((_utc(event["completed"]), event) for event in completed), key=lambda pair: pair[0])
         successes = [(time, event) for time, event in by_time if event.get("status") == "success"][-EVENTS_MAX:]
         self.success_checksums = [
             crc32(repr([time, *map(event.get, ("action", "origin", "client"))]).encode()) for time, event in successes
@@ -37,13 +39,11 @@ class FencingRecord:
 
 
 class FencingHistory:
-    """The completed fencing attempts of all nodes. Only `off` and `reboot` count, as they terminate processes."""
+    """The fencing attempts of all nodes. Only `off` and `reboot` count, as they terminate processes."""
 
     def __init__(self, elements: list[Element]) -> None:
         self._events = [
-            fields
-            for tag, fields, _ in elements
-            if tag == "fence_event" and fields.get("action") in ("off", "reboot") and "completed" in fields
+            fields for tag, fields, _ in elements if tag == "fence_event" and fields.get("action") in ("off", "reboot")
         ]
 
     def record_of(self, node: str) -> FencingRecord:

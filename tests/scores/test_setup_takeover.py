@@ -93,7 +93,8 @@ def assert_no_race_turns_both_off(cluster, fence_s, takeover_ms):
         first, *_ = levels_of(cluster, target)[1:]
         _, device_s = fence_delays.delay_range_s([*map(cluster.resource, first.split(","))], target)
         assert priority_s + window_s + device_s + fence_s < bound_s
-    assert all(seconds(gate[f"pcmk_{action}_timeout"]) > priority_s + bound_s for action in ("off", "reboot"))
+    longest_s = max(int(gate["long_wait_s"]), 2 * bound_s)
+    assert all(seconds(gate[f"pcmk_{action}_timeout"]) > priority_s + longest_s for action in ("off", "reboot"))
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 25, 300)))
@@ -185,6 +186,7 @@ FAULTS = [
     ("fence-gate-broken", set_parameter(GATE, "resource", "other")),
     ("fence-gate-broken", DELETE_LEVEL("n2")),
     ("short-fence-gate", set_parameter(GATE, "bound_s", 11)),
+    ("short-fence-gate", set_parameter(GATE, "long_wait_s", 600)),
     ("short-fence-gate", set_parameter(GATE, "pcmk_reboot_timeout", 15)),
     ("short-fence-gate", set_parameter("food", "takeover_ms", 8000)),
     ("device-in-no-level", NEW_DEVICE),
@@ -207,6 +209,17 @@ def test_the_doctor_finds_each_fault_and_its_command_repairs_it(gated, name, fau
     left = {one.name for one in doctor(gated)}
     assert left == ({"no-fence-gate"} if name in ("fence-gate-leftover", "unsafe-takeover") else set())
     assert gated.resource(DEVICE).parameters["pcmk_delay_base"] == "n1:1s"
+
+
+@only_long
+def test_a_gate_without_a_long_wait_is_only_a_note_and_setup_completes_it(gated):
+    complete = gated.resource(GATE).parameters
+    for name, value in {"long_wait_s": "", "pcmk_off_timeout": "31s", "pcmk_reboot_timeout": "31s"}.items():
+        gated.sh(set_parameter(GATE, name, value))
+    (note,) = (one for one in run_checks(facts_of(gated)) if one.name == "old-fence-gate")
+    assert not doctor(gated)
+    gated.setup("--yes", *shlex.split(note.command)[2:])
+    assert gated.resource(GATE).parameters == complete
 
 
 def test_the_removal_of_a_started_gate_needs_no_consent_to_a_restart(simulated):

@@ -32,7 +32,7 @@ def update_membership(primary: Primary, local: ReplicaState, peers: Peers, pair:
         text = f"{', '.join(alone.away)} failed to rejoin in time, continuing ALONE"
         local.outbox.log("warning", f"member list version {alone.number}: {text}")
         primary.force_membership(alone)
-    elif (witness := _next_witness(primary, local, pair, now_ms)) is not None:
+    elif (witness := _next_witness(primary, local, pair, now_ms)) is not None and pair.may_renew(now_ms):
         _renew_membership(primary, local, peers, witness)
 
 
@@ -42,7 +42,7 @@ def _next_witness(primary: Primary, local: ReplicaState, pair: Pair, now_ms: int
     It does if both members' parameters name another witness, or if only one of them could go on alone from this one.
     """
     members, peer = local.log.members, pair.paired_peer()
-    if members is None or local.members_pending or not primary.serving or pair.is_fencing_peer(now_ms):
+    if members is None or local.members_pending or not primary.serving:
         return None
     offered = pair.witness.offered_id
     is_change = offered not in (UNKNOWN_WITNESS, members.witness)

@@ -35,6 +35,7 @@ from food.core.raft.messages import Goodbye, Member, MemberList, Poll, PollReply
 from food.core.raft.peers import Peer, Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.two_nodes.fenced_leases import FencedBoot
+from food.core.two_nodes.fencing_hold import FencingHold
 from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId, Termination, TerminationProofs
 from food.core.two_nodes.witness import Witness
 
@@ -104,7 +105,7 @@ class Pair:
         self._silent_at_ms: int | None = None  # when the peer was last silent
         self.is_peer_suspected = False  # it has been silent for so long that a takeover is due (takeover.py)
         self._dropped: Peer | None = None  # the process that this one has continued without, until there is proof
-        self._readmit_after_ms = 0  # until then, this node may be fencing its peer
+        self._hold = FencingHold()
         self.unpaired_reason = ""  # why this process lost its pairing
         self.forced_membership: MemberList | None = None  # an operator's command `survive`: lead with this list
 
@@ -188,7 +189,9 @@ class Pair:
         if waiting_process != _process(peer):  # a new process waits anew
             since_ms = now_ms
         self._awaiting_rejoin[member.store] = _process(peer), since_ms
-        return self._seen_running(peer) or now_ms - since_ms >= REJOIN_WAIT_MS
+        if not self._seen_running(peer) and now_ms - since_ms < REJOIN_WAIT_MS:
+            return False
+        return not self._gated_node() or self._hold.request_change(now_ms)
 
     def _returning_peer(self, now_ms: int) -> Peer | None:
         """Return a peer that was dropped from the membership and replies again, but that Pacemaker does not show yet.
@@ -216,6 +219,7 @@ class Pair:
         self._last_checks[check.node] = check._replace(began=began)
         self._check_duration_ms = now_ms - began.ms
         self._proofs.on_peer_check(check, self._peers.round)
+        self._hold.on_peer_check(check, began.ms)
         absent = check.ended if check.process else check.absent  # no daemon runs on that node
         has_polled_since = self._polled_at_ms.get(check.node, began.ms) > began.ms
         if absent and not has_polled_since:
@@ -378,8 +382,8 @@ class Pair:
     def permit_fencing(self, node: str, hold_ms: int, now_ms: int) -> bool:
         """Return whether this member may fence `node` at once, because only this one can continue (protocol.md, O9).
 
-        If so, the membership stays as it is for `hold_ms`. Otherwise the peer could claim the next one, and fence this
-        node while its own fencing is under way.
+        If so, the membership stays as it is for at least `hold_ms`. Otherwise the peer could claim the next one, and
+        fence this node while its own fencing is under way.
         """
         latest = self._local.log.members
         if latest is None or self.witness.may_lack_writes(latest):
@@ -389,11 +393,27 @@ class Pair:
         is_alone = bool(members and members.witness) and self.is_alone_without(node)
         if not is_alone and (not has_renounced or self._local.members_pending):
             return False
-        self._readmit_after_ms = max(self._readmit_after_ms, now_ms + hold_ms)
+        self._hold.on_permission(now_ms + hold_ms)
         return True
 
     def is_fencing_peer(self, now_ms: int) -> bool:
-        return now_ms < self._readmit_after_ms
+        return bool(self._gated_node()) and self._hold.is_active(now_ms)
+
+    def may_renew(self, now_ms: int) -> bool:
+        """Return whether a new membership of the same two members may replace the committed one now (O9)."""
+        members = self._local.committed_members
+        assert members is not None
+        # If the right to continue is the peer's, only the renewal lets this node survive that peer's fencing.
+        if not self._gated_node() or not self.witness.permits(members):
+            return True
+        return self._hold.request_change(now_ms)
+
+    def _gated_node(self) -> str:
+        """Return the other of two nodes if the witness decides their fence race, else ""."""
+        local, members = self._local, self._local.committed_members
+        if not local.environment.takeover_ms or members is None or not members.witness or len(local.nodes) != 2:
+            return ""
+        return next(node for node in local.nodes if node != local.member.node)
 
     # --- Declared dead ---
 
@@ -568,7 +588,7 @@ class Pair:
     def _evict(self, peer: Peer) -> None:
         node, boot = peer.member.node, peer.reply.boot
         if self.termination_cause(peer) == "fenced" and self._evicted.get(node) != _process(peer):
-            self._readmit_after_ms = 0  # the fencing has ended
+            self._hold.on_fenced()
             if boot:
                 self.fenced_boot = FencedBoot(node, boot)  # protocol.md, K7
         self._evicted[node] = _process(peer)
@@ -719,7 +739,12 @@ class Pair:
             nodes.append(unpaired.node)
         elif self._dropped:
             nodes.append(self._dropped.member.node)
+        elif self._awaits_end_of_fencing(now_ms):
+            nodes.append(self._gated_node())
         return min(nodes, key=lambda node: self._checked_at_ms.get(node, -1), default=None)
+
+    def _awaits_end_of_fencing(self, now_ms: int) -> bool:
+        return self._hold.wants_peer_check(now_ms) and bool(self._gated_node())
 
     def _unanswered_nodes(self) -> list[str]:
         """Return the nodes that have never replied to a poll; empty unless this process started as the only member."""
@@ -740,7 +765,7 @@ class Pair:
         if not self._is_check_urgent(now_ms):
             # A fence agent that has only woken a suspended machine reports after that machine has answered again.
             was_silent = self._silent_at_ms is not None and now_ms - self._silent_at_ms < LONG_SILENT_MS
-            is_degraded = not self.paired_peer() or self.failover_blocker()
+            is_degraded = not self.paired_peer() or self.failover_blocker() or self._awaits_end_of_fencing(now_ms)
             return PEER_CHECK_IDLE_MS if was_silent or is_degraded else PEER_CHECK_HEALTHY_MS
         has_waited_long = self._checks_since_ms is not None and now_ms - self._checks_since_ms >= LONG_SILENT_MS
         if not self._unanswered_nodes():  # the peer is silent, and an operator may confirm its fencing at any time

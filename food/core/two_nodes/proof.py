@@ -63,6 +63,7 @@ class PeerCheck(NamedTuple):
     maintenance: bool = False  # the cluster is in maintenance mode
     former: ProcessId | None = None  # a process whose exit its guardian has recorded; another may run there by now
     began: Moment | None = None  # when the check was requested; None if it took no time
+    fencing_pending: bool | None = None  # a fencing of the node has not ended; None if the guardian is too old to say
 
 
 class Baseline(NamedTuple):

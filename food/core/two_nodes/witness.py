@@ -13,6 +13,7 @@ from food.conditions.catalog import Code, Condition
 from food.core.raft.local_metadata import MembershipId
 from food.core.raft.messages import Member, MemberList, PollReply
 from food.core.raft.replica_state import ReplicaState
+from food.core.two_nodes.gate_wait import RecordActivity
 from food.shared.wire.roles import Role
 from food.shared.wire.witness import (
     NO_WITNESS,
@@ -47,6 +48,11 @@ class Witness:
         self._is_ahead_of_both = False  # the peer's last poll reply showed that it also lacks what the record shows
         self._is_primary_writing = False  # since the last call, a primary has reported that it uses the same witness
         self._unchanged_reads = 0  # in a row, although the primary was writing
+        # When three calls began: the last that returned a record, the last that found its revision changed, and the
+        # first of an unbroken series that returned this revision.
+        self._read_ms = 0
+        self._changed_ms: int | None = None
+        self._unchanged_since_ms = 0
         self._renunciations: dict[str, int] = {}  # by store: the last membership that a peer has renounced
 
     # --- Permission ---
@@ -176,6 +182,40 @@ class Witness:
         has_renounced = self.renounced_number == members.number or self.has_peer_renounced(members)
         return has_renounced or bool(self._claimant(members))
 
+    # --- Evidence for the fence gate (O10) ---
+
+    def activity(self, now_ms: int) -> RecordActivity:
+        """Return what tells the fence gate whether the peer serves without this member."""
+        record = self._record
+        if record is None:
+            return RecordActivity(self._continuable_number(), 0, None, 0)
+        is_claimed_by_peer = record.claimant not in ("", self._local.store)
+        return RecordActivity(
+            own_number=self._continuable_number(),
+            required_number=record.number + is_claimed_by_peer,
+            changed_ago_ms=None if self._changed_ms is None else now_ms - self._changed_ms,
+            unchanged_ms=self._read_ms - self._unchanged_since_ms,
+        )
+
+    def _continuable_number(self) -> int:
+        """Return the number of the committed membership if this member serves in it or could claim it, else 0."""
+        members = self._local.committed_members
+        if members is None or self._local.store not in members.stores or self.may_lack_writes(members):
+            return 0
+        return members.number if self._is_serving or len(members.members) == 1 or self._may_claim(members) else 0
+
+    def _record_read(self, revision: int) -> None:
+        """Record when the revision has changed. Call this before storing the result of the call."""
+        assert self._called_ms is not None
+        is_changed = revision != self._revision
+        if is_changed and self._record:
+            self._changed_ms = self._called_ms
+        # No primary can write while the witness is down, so a time without replies says nothing about the peer.
+        has_gap = self._error != "" or self._called_ms - self._read_ms >= CALL_INTERVAL_MS + CALL_TIMEOUT_MS
+        if is_changed or has_gap:
+            self._unchanged_since_ms = self._called_ms
+        self._read_ms = self._called_ms
+
     # --- Health ---
 
     def problem(self) -> Condition | None:
@@ -261,6 +301,8 @@ class Witness:
         """Record the result of the call in progress, and ignore a reply to any other call."""
         if self._call is None or reply.number != self._call.number:
             return
+        if reply.record is not None:
+            self._record_read(reply.revision)
         self._call, self._error = None, reply.error
         self._has_contact = self._wants_claim and not reply.error
         if reply.error:

@@ -79,6 +79,7 @@ MEANINGS = {
     "no-witness": "A suggestion: two members could have a witness.",
     "node-left-running": "Fencing can report success while the node keeps running, as with fence_scsi alone.",
     "not-promotable": "The resource is not in a promotable clone.",
+    "old-fence-gate": "The fence gate has no long wait for a node that serves alone.",
     "one-member": "food runs on several nodes, but only one is a voting member.",
     "option-by-rule": "A rule changes a cluster property that failovers depend on.",
     "outage": "No primary replies, or it acknowledges no writes.",

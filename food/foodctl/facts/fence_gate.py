@@ -4,7 +4,8 @@ The gate is a fence device on level 1 that never succeeds (deploy/fence_food_gat
 continue, it returns at once, but only within its *window*. Otherwise it returns after its *bound*.
 
 Invariant: a node that passes at the very end of its window, after the longest delays, has turned its peer off before
-the peer's bound ends. If neither passes, both wait equally long, and the usual delays decide.
+the peer's bound ends. If neither passes, both wait equally long, and the usual delays decide. That assumes a
+prompt winner, so a gate that sees its target serve alone waits for up to its *long wait* (protocol.md, O10).
 
 With a quorum device, only one node may fence. The gate's test is then that device's heuristic, and there is no level.
 
@@ -34,6 +35,7 @@ WINDOW_S_MIN = 3  # to start Python on a busy machine, and for a call to the wit
 WINDOW_S_MAX = 12  # a quorum device waits 15 s for its heuristics
 SKEW_S = 1  # one of the two nodes must first elect itself DC
 DEFAULT_BOUND_S, DEFAULT_WINDOW_S = 30, 3  # the agent's
+USUAL_LONG_WAIT_S = 300
 HEURISTICS = "quorum.device.heuristics"
 
 
@@ -54,9 +56,23 @@ class Gate(NamedTuple):
     def window_s(self) -> int:
         return self._seconds("window_s") or DEFAULT_WINDOW_S
 
+    @property
+    def long_wait_s(self) -> int:
+        """The parameter's value, or 0 for a gate without one, such as those that 0.7.0 has set up."""
+        return self._seconds("long_wait_s")
+
+    @property
+    def longest_s(self) -> int:
+        return longest_s(self.bound_s, self.long_wait_s)
+
     def _seconds(self, name: str) -> int:
         text = self.device.parameters.get(name, "")
         return int(text) if text.isascii() and text.isdecimal() and len(text) <= 4 and text[0] != "0" else 0
+
+
+def longest_s(bound_s: int, long_wait_s: int) -> int:
+    """Return the longest time for which the agent waits with these parameters."""
+    return max(long_wait_s, 2 * bound_s) if long_wait_s else bound_s
 
 
 def gates(facts: Facts) -> list[Gate]:
@@ -198,9 +214,9 @@ def _uneven_kdump_s(facts: Facts) -> float:
     return sum(fence_timeouts.limit_s(facts.cib, one, [one]) for one in uneven)
 
 
-def shortest_timeout_s(facts: Facts, bound: int) -> int:
-    """Return the shortest timeout that lets the gate wait for its bound. Before 2.1.6, the delay counts against it."""
-    return bound + fence_delays.priority_delay_s(facts.cib) + 1
+def shortest_timeout_s(facts: Facts, waits_s: int) -> int:
+    """Return the shortest timeout that lets the gate wait this long. Before 2.1.6, the delay counts against it."""
+    return waits_s + fence_delays.priority_delay_s(facts.cib) + 1
 
 
 def timeout_s(facts: Facts, gate: Gate) -> float:

@@ -42,8 +42,10 @@ def _parameters(facts: Facts, request: Request, resource: Resource, gate: Gate |
     bound_s = fence_gate.shortest_bound_s(facts, window_s) + BOUND_MARGIN_S
     if gate and not request.shorten_delay:
         bound_s = max(bound_s, gate.bound_s)
-    timeout = f"{fence_gate.shortest_timeout_s(facts, bound_s) + TIMEOUT_MARGIN_S}s"
-    times = {"bound_s": str(bound_s), "window_s": str(window_s)}
+    long_wait_s = gate.long_wait_s if gate and gate.long_wait_s else fence_gate.USUAL_LONG_WAIT_S
+    longest_s = fence_gate.longest_s(bound_s, long_wait_s)
+    timeout = f"{fence_gate.shortest_timeout_s(facts, longest_s) + TIMEOUT_MARGIN_S}s"
+    times = {"bound_s": str(bound_s), "window_s": str(window_s), "long_wait_s": str(long_wait_s)}
     return (
         times
         | fence_gate.fixed_parameters(facts, resource)
@@ -69,7 +71,7 @@ def notes(facts: Facts, request: Request) -> Iterator[str]:
         for gate in fence_gate.gates(facts):
             yield (
                 f"A node that may not continue alone waits {gate.bound_s} s before it fences its peer. So does any "
-                "fencing of a node on which food still works, also one by hand or for another resource. If the fence "
-                "device fails on the node that may continue, the other one still turns that node off. "
+                "fencing of a node on which food still works, also one by hand or for another resource. The fencing of "
+                f"a node that serves alone waits up to {gate.longest_s} s, and other resources may wait with it. "
                 "After you add or replace a fence device, run this command again."
             )

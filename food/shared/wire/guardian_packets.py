@@ -93,6 +93,7 @@ class PeerCheck(TypedDict):
     absent: bool
     fenced: list[int]
     fencing_failed: str
+    fencing_pending: NotRequired[bool]  # a guardian of 0.7.0 or older does not send it
     fencing_disabled: bool
     fencing_remedy: NotRequired[str]  # a guardian of 0.4.0 or older does not send it
     operation: tuple[int, int] | None

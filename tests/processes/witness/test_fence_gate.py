@@ -9,6 +9,7 @@ from xml.etree import ElementTree
 
 import pytest
 from support.daemons import report, serving, wait_for_failover_readiness
+from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 from support.witness import WitnessHost, guardian_packet
@@ -41,13 +42,26 @@ def gate(tmp_path):
 
 @pytest.mark.parametrize("action", ["reboot", "off", "on", "status", "monitor", "metadata", "validate-all", "list", ""])
 def test_no_action_with_a_target_succeeds_and_permission_ends_the_wait(gate, action):
-    assert gate("exit 0", action=action, nodename="n2", bound_s=LONG_S, window_s=LONG_S).returncode == 1
+    done = gate("exit 0", action=action, nodename="node1", bound_s=LONG_S, window_s=LONG_S)
+    assert done.returncode == 1 and done.stderr
 
 
 @pytest.mark.parametrize("script", ["exec /missing/python", "sleep 1.2"], ids=["broken", "permission after the window"])
 def test_without_a_timely_permission_it_waits_for_its_whole_bound(gate, script):
     done = gate(script, action="reboot", nodename="n2", bound_s=2, window_s=1)
     assert done.returncode == 1 and done.took_s >= 2
+
+
+@only_long
+@pytest.mark.parametrize(
+    "has_evidence, long_wait_s, least_s",
+    [(False, LONG_S, 2), (True, "", 2), (True, "1h", 2), (True, 5, 5), (True, 1, 4)],
+    ids=["no evidence", "old gate", "invalid", "long wait", "twice the bound"],
+)
+def test_the_script_ends_the_wait_of_a_food_that_hangs(gate, has_evidence, long_wait_s, least_s):
+    script = "trap '' HUP; " * has_evidence + f"exec sleep {LONG_S}"
+    done = gate(script, action="reboot", nodename="n2", bound_s=2, window_s=1, long_wait_s=long_wait_s)
+    assert done.returncode == 1 and done.took_s >= least_s
 
 
 def test_monitor_and_metadata_need_no_food_and_offer_no_unfencing(gate):

@@ -76,6 +76,12 @@ def examine_gates(facts: Facts) -> Iterator[Finding]:
         return
     yield from _broken(facts, resource, gates[0])
     yield from _too_short(facts, resource, gates[0])
+    if not gates[0].long_wait_s:  # only a note, because anything more would stop an upgrade from 0.7.0
+        text = (
+            f"the fence gate {gates[0].device.id} has no long_wait_s, so the loser of a fence race turns off the node "
+            f"that serves unless that node has fenced it within {gates[0].bound_s} s"
+        )
+        yield Finding(NOTE, "old-fence-gate", text, "Once both nodes are upgraded, add it", setup_command(resource))
 
 
 def _devices_in_no_level(facts: Facts, node: str) -> Iterator[Finding]:
@@ -127,7 +133,7 @@ def _too_short(facts: Facts, resource: Resource, gate: Gate) -> Iterator[Finding
     name, both_off = f"the fence gate {gate.device.id}", "so a fence race can turn both nodes off"
     window_s = fence_gate.window_s(facts, fence_gate.takeover_ms(resource))
     bound_s = fence_gate.shortest_bound_s(facts, gate.window_s)
-    timeout_s = fence_gate.shortest_timeout_s(facts, gate.bound_s)
+    timeout_s = fence_gate.shortest_timeout_s(facts, gate.longest_s)
     if gate.bound_s < bound_s:
         text = f"bound_s of {name} is {gate.bound_s}, but the delays and the fence device need {bound_s} s, {both_off}"
     elif fence_gate.timeout_s(facts, gate) < timeout_s:

@@ -1,0 +1,122 @@
+"""A pair of real cores with a witness, and a model of each node's fencer and fence gate (protocol.md, O9 and O10)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from food.core.environment import Promotability
+from food.core.two_nodes.gate_wait import GateWait
+from food.core.two_nodes.proof import ProcessId
+from food.daemon.fence_gate import may_fence
+from simulator.witness import witnessed_pair
+
+WINDOW_MS, BOUND_MS, LIMIT_MS = 3_000, 15_000, 90_000
+POWER_OFF_MS = 3_000
+STEP_MS = 100
+PEER = {"n1": "n2", "n2": "n1"}
+
+
+@dataclass
+class Fencing:
+    """One node's request to fence its peer."""
+
+    began_ms: int
+    hangs_ms: int  # in a first device, which then fails
+    works: bool  # whether the second device does
+    asks: bool  # False if the node is too busy to ask within the window
+    wait: GateWait = field(default_factory=lambda: GateWait(BOUND_MS, LIMIT_MS))
+    passed_ms: int | None = None  # when the gate returned
+    off_ms: int | None = None  # a device that has been called turns its target off then, even if the caller is off
+    is_pending: bool = True
+
+    @property
+    def waited_ms(self) -> int | None:
+        return None if self.passed_ms is None else self.passed_ms - self.began_ms
+
+
+class FenceRace:
+    """The pair. A test sets `is_cut`, requests fencings, and lets time pass."""
+
+    def __init__(self) -> None:
+        self.sim = witnessed_pair()
+        self.sim.cluster.runs_peer_checks = False  # `_check_peer` does
+        for name in PEER:
+            self.sim.replica(name).pair.expedite_peer_check(self.sim.now)
+        self.fencings: dict[str, Fencing] = {}  # by the node that has requested it
+        self.off: set[str] = set()
+        self.is_cut = False
+        for name in PEER:
+            self._enable(name)
+        self.run(1_500)
+
+    def _enable(self, name: str) -> None:
+        self.sim.node(name).change_environment(takeover_ms=1_000, promotability=Promotability.ALLOWED)
+
+    def split(self, winner: str) -> None:
+        """Cut the link, and let `winner` reach the witness first."""
+        self.is_cut, self.sim.cut_from_witness = True, {PEER[winner]}
+        self.run(2_500)
+        self.sim.cut_from_witness = set()
+        assert self.serves_alone(winner)
+
+    def request_fencing(self, name: str, *, hangs_ms: int = 0, works: bool = True, asks: bool = True) -> Fencing:
+        self.fencings[name] = Fencing(self.sim.now, hangs_ms, works, asks)
+        return self.fencings[name]
+
+    def power_off(self, name: str) -> None:
+        self.off.add(name)
+        if self.sim.node(name).up:
+            self.sim.node(name).crash()
+
+    def restart_daemon(self, name: str) -> None:
+        if name not in self.off:
+            self.sim.node(name).crash()
+            self.sim.node(name).start()
+            self._enable(name)
+
+    def serves_alone(self, name: str) -> bool:
+        sim = self.sim
+        return sim.node(name).up and sim.role(name) == "primary" and len(sim.replica(name).local.voters) == 1
+
+    def run(self, ms: int) -> None:
+        for _ in range(ms // STEP_MS):
+            self.sim.tick(ms=STEP_MS)
+            if self.is_cut:
+                self.sim.drop()
+            self.sim.flow()
+            for name, fencing in self.fencings.items():
+                self._advance(name, fencing)
+            for name in PEER:
+                self._check_peer(name)
+
+    def _check_peer(self, name: str) -> None:
+        sim = self.sim
+        if sim.node(name).up and (peer := sim.replica(name).pair.start_due_peer_check(sim.now)):
+            disk, is_pending = sim.node(peer).disk, name in self.fencings and self.fencings[name].is_pending
+            check = sim.peer_check(peer)._replace(process=ProcessId(disk.member.store, disk.starts))
+            sim.replica(name).pair.on_peer_check(check._replace(fencing_pending=is_pending), sim.now)
+
+    def _advance(self, name: str, fencing: Fencing) -> None:
+        now_ms = self.sim.now
+        if fencing.off_ms is not None:
+            if now_ms >= fencing.off_ms:
+                self.power_off(PEER[name])
+                fencing.is_pending = False
+        elif name in self.off:
+            fencing.is_pending = False
+        elif fencing.passed_ms is None:
+            if self._gate_returns(name, fencing):
+                fencing.passed_ms = now_ms
+        elif now_ms >= fencing.passed_ms + fencing.hangs_ms:
+            if fencing.works:
+                fencing.off_ms = now_ms + POWER_OFF_MS
+            else:
+                fencing.is_pending = False
+
+    def _gate_returns(self, name: str, fencing: Fencing) -> bool:
+        sim, elapsed_ms = self.sim, self.sim.now - fencing.began_ms
+        if sim.node(name).up:
+            if elapsed_ms < WINDOW_MS:
+                return fencing.asks and may_fence(sim.replica(name), PEER[name], BOUND_MS, sim.now)
+            fencing.wait.observe(sim.replica(name).witness.activity(sim.now), elapsed_ms)
+        return fencing.wait.is_over(elapsed_ms)

@@ -1,0 +1,101 @@
+"""The long wait of the fence gate (protocol.md, O10), in generated and scripted fence races."""
+
+import random
+
+import pytest
+from simulator.fence_race import BOUND_MS, LIMIT_MS, PEER, POWER_OFF_MS, STEP_MS, FenceRace
+from support.long import SEED, size
+
+from food.core.two_nodes.witness import CALL_INTERVAL_MS
+
+pytestmark = pytest.mark.quick
+
+EVIDENCE_MS = 2 * CALL_INTERVAL_MS + STEP_MS  # by then the loser has read the record twice
+NOTICE_MS = BOUND_MS + 3 * CALL_INTERVAL_MS  # to find the record unchanged
+
+
+def schedule(rng, race, winner):
+    """Return random events, each with the time since the loser's gate began."""
+
+    def winner_fences():
+        hangs_ms = rng.choice([0, rng.randrange(60_000)])
+        race.request_fencing(winner, hangs_ms=hangs_ms, works=rng.random() < 0.6, asks=rng.random() < 0.6)
+
+    faults = [
+        lambda: setattr(race, "is_cut", False),
+        lambda: race.power_off(winner),
+        lambda: race.restart_daemon(PEER[winner]),
+        lambda: race.sim.cut_from_witness.update(PEER),
+        lambda: race.sim.cut_from_witness.add(PEER[winner]),
+        *[lambda: race.sim.cut_from_witness.clear()] * 3,
+    ]
+    events = [(rng.randrange(EVIDENCE_MS, 70_000, STEP_MS), fault) for fault in faults if rng.random() < 0.5]
+    return [*events, (rng.randrange(0, rng.choice([5_000, LIMIT_MS]), STEP_MS), winner_fences)]
+
+
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 100, 2_000)))
+def test_no_schedule_turns_off_the_node_that_serves_or_spares_a_dead_one(seed):
+    rng, race = random.Random(seed), FenceRace()
+    winner, loser = rng.sample(sorted(PEER), 2)
+    race.split(winner)
+    race.run(rng.randrange(4_000))
+    fencing, events, quiet_ms = race.request_fencing(loser), schedule(rng, race, winner), 0
+    while fencing.passed_ms is None and loser not in race.off:
+        elapsed_ms = race.sim.now - fencing.began_ms
+        assert elapsed_ms < LIMIT_MS
+        for event in (event for at_ms, event in events if at_ms == elapsed_ms):
+            event()
+            quiet_ms = 0
+        is_visibly_dead = winner in race.off and not race.sim.cut_from_witness
+        is_fencing = winner in race.fencings and race.fencings[winner].is_pending
+        can_rejoin = not race.is_cut and not race.off and not is_fencing
+        quiet_ms = quiet_ms + STEP_MS if is_visibly_dead or can_rejoin else 0
+        assert quiet_ms <= NOTICE_MS, "the gate waits without a reason"
+        race.run(STEP_MS)
+    if fencing.waited_ms in (None, LIMIT_MS):
+        return
+    assert fencing.waited_ms >= BOUND_MS and not race.serves_alone(winner)
+    has_died = winner in race.off
+    race.run(3 * POWER_OFF_MS)
+    assert winner in race.off and (has_died or loser not in race.off)
+
+
+@pytest.mark.parametrize("situation", ["healthy", "no witness", "dead winner"])
+def test_without_evidence_the_wait_ends_exactly_at_the_bound(situation):
+    race = FenceRace()
+    if situation != "healthy":
+        race.split("n1")
+        race.run(EVIDENCE_MS)
+    if situation == "no witness":
+        race.sim.cut_from_witness = {"n2"}
+    if situation == "dead winner":
+        race.power_off("n1")
+    race.run(CALL_INTERVAL_MS + STEP_MS)
+    fencings = [race.request_fencing(name, asks=False) for name in PEER if name not in race.off]
+    race.run(BOUND_MS)
+    assert {fencing.waited_ms for fencing in fencings} == {BOUND_MS}
+
+
+def test_only_the_limit_ends_the_wait_after_an_outage_of_the_witness_and_a_restart():
+    race = FenceRace()
+    race.split("n1")
+    fencing = race.request_fencing("n2")
+    race.run(EVIDENCE_MS)
+    for unreachable, ms in (({"n1"}, 4_000), ({"n1", "n2"}, 2 * BOUND_MS), ({"n1"}, 4_000), ({"n2"}, 0)):
+        race.sim.cut_from_witness = unreachable
+        race.run(ms)
+    race.restart_daemon("n2")
+    race.run(fencing.began_ms + LIMIT_MS - race.sim.now)
+    assert fencing.waited_ms == LIMIT_MS
+
+
+def test_evidence_from_a_daemon_that_then_fails_does_not_cancel_the_head_start_of_the_usual_delays():
+    race = FenceRace()
+    race.split("n1")
+    race.request_fencing("n2")
+    race.run(CALL_INTERVAL_MS + STEP_MS)
+    race.sim.node("n1").crash()
+    race.run(1_000)
+    race.request_fencing("n1")
+    race.run(3 * BOUND_MS)
+    assert race.off == {"n2"}
