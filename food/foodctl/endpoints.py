@@ -91,7 +91,7 @@ def find(resource: str | None) -> tuple[list[str], str | None]:
         addresses = read_addresses(COROSYNC_CONF)
         endpoints = [f"[{address}]:{port}" if ":" in address else f"{address}:{port}" for address in addresses]
         # If both are set, food encrypts.
-        if parameters.get("plaintext", "").strip().lower() == INSECURE and "key_file" not in parameters:
+        if parameters.get("plaintext") == INSECURE and "key_file" not in parameters:
             return endpoints, None
         secret, source = read_secret(parameters.get("key_file"))
     except ValueError as error:

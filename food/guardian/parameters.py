@@ -31,6 +31,7 @@ UNSPECIFIED = ("0.0.0.0", "::")
 LOG_LEVELS = ("debug", "info", "notice", "warning", "error")
 YES = ("true", "yes", "on", "1")
 NO = ("false", "no", "off", "0")
+OFF = ("off", "none")  # `if_unset` of the parameters that turn a feature on
 FACTORS: dict[str, dict[str, float]] = {  # conversion factors, by the parameter's unit and the input's suffix
     "MiB": {f"{unit}{end}": 1024**power for power, unit in enumerate("mgt") for end in ("", "b", "i", "ib")},
     "ms": {"ms": 1, "s": 1_000, "sec": 1_000, "m": 60_000, "min": 60_000},
@@ -40,6 +41,13 @@ FACTORS: dict[str, dict[str, float]] = {  # conversion factors, by the parameter
 
 class InvalidParameter(ValueError):
     """A parameter's value is invalid. The message is meant for the operator."""
+
+
+def format_value(value: Value) -> str:
+    """Return a value as an operator would write it, or "" if it is unset."""
+    if isinstance(value, bool):
+        return str(value).lower()
+    return "" if value is None else str(value)
 
 
 class Parameter:
@@ -69,14 +77,22 @@ class Parameter:
         self.sources, self.gateway_option = sources, gateway_option
         self.limits = check.limits if isinstance(check, (Integer, OneOf)) else ""  # the allowed values, as text
 
+    def parse(self, raw: object) -> Value:
+        """Return the checked value, or raise InvalidParameter."""
+        try:
+            return self.check(self.name, raw)
+        except InvalidParameter as error:
+            if self.if_unset not in OFF or str(raw).strip().lower() not in (*NO, *OFF):
+                raise
+            remedy = f"to turn it off, unset it, as with `foodctl setup {self.name}=`"
+            raise InvalidParameter(f"{error}; {remedy}") from None
+
     def option(self) -> str:
         return "--" + self.name.replace("_", "-")
 
     def default_text(self) -> str:
         """Return the default as an operator would write it, or "" if there is no fixed one."""
-        if isinstance(self.default, bool):
-            return str(self.default).lower()
-        return "" if self.default is None else str(self.default)
+        return format_value(self.default)
 
     def help(self) -> str:
         default = self.default_text() or self.if_unset
@@ -425,7 +441,7 @@ def resolve_parameters(
         for source in (config, arguments):  # the later one wins
             if source.get(parameter.name) not in (None, ""):
                 try:
-                    value = parameter.check(parameter.name, source[parameter.name])
+                    value = parameter.parse(source[parameter.name])
                 except InvalidParameter as error:
                     value = on_invalid(parameter, error)
         resolved[parameter.name] = value

@@ -52,7 +52,16 @@ MAY_IMPORT = {
         "guardian.standalone",
     },
     "salvage": {"salvage", "client", "core", "daemon", "shared", "foodctl.backups.save"},
-    "foodctl": {"foodctl", "etcd_snapshot", "client", "conditions", "shared"},
+    "foodctl": {
+        "foodctl",
+        "etcd_snapshot",
+        "client",
+        "conditions",
+        "shared",
+        "guardian.parameters",
+        "guardian.startup.last_good",
+        "guardian.startup.preflight",
+    },
     "install": {
         "install",
         "shared.files.durable",

@@ -17,6 +17,7 @@ from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Resource, is_true
 from food.foodctl.pacemaker.instances import Instance
+from food.foodctl.parameters import resolve
 
 REASON_CHARS_MAX = 300
 PLAINTEXT = "PLAINTEXT"
@@ -194,7 +195,9 @@ def _is_witnessed(facts: Facts) -> bool:
     """Return whether each food resource is a pair with a witness, by its daemons' word or else by its parameter."""
     reported = {food.resource.id: len(food.members) == 2 and food.witness for food in facts.foods if food.members}
     found = [
-        reported.get(resource.id, len(facts.nodes) == 2 and resource.parameters.get("witness"))
+        reported.get(
+            resource.id, len(facts.nodes) == 2 and "witness" in resolve(resource.id, resource.parameters).values
+        )
         for resource in food_resources(facts.cib)
     ]
     return bool(found) and all(found)

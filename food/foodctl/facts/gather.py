@@ -28,7 +28,7 @@ from food.foodctl.members import nodes_with_data
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Cib, Resource, score
 from food.foodctl.pacemaker.cli import is_installed, run
-from food.foodctl.parameters import in_effect, on_command_line
+from food.foodctl.parameters import resolve
 from food.shared.cluster.cmap import parse_cmap
 from food.shared.cluster.pause_threshold import CMAP_PREFIXES
 from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
@@ -262,15 +262,12 @@ def _has_old_pause_threshold(status: NodeStatus) -> bool:
 
 def parameters_of(resource: Resource) -> dict[str, str]:
     """Return the resource's effective parameters, including `args`, the unit's options and the configuration file."""
-    for read_parameters in (in_effect, on_command_line):
-        with suppress(ValueError):  # the food-state node attribute reports these errors
-            return read_parameters(resource.id, resource.parameters)
-    return dict(resource.parameters)
+    return resolve(resource.id, resource.parameters).values  # the node attribute food-state reports the errors
 
 
 def unprotected_port(resource: Resource) -> str:
     parameters = parameters_of(resource)
-    return parameters.get("etcd_port", "") if parameters.get("etcd_local", "open").strip().lower() == "open" else ""
+    return parameters.get("etcd_port", "") if parameters.get("etcd_local", "open") == "open" else ""
 
 
 def read_certificates(resource: Resource) -> Iterator[Certificates]:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from food.client.errors import Refused
 from food.foodctl.facts import fence_devices, fence_gate, gather, scheduler
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
-from food.foodctl.pacemaker.cib import Resource, score
+from food.foodctl.pacemaker.cib import Resource
 from food.foodctl.setup import fencing_delay, gate, measured, plan, refusals, takeover, witness
 from food.foodctl.setup.draft import Draft
 from food.foodctl.setup.plan import Change, Plan
@@ -120,7 +120,7 @@ class Planner:
     def _read_draft(self) -> None:
         foods = []
         if resource := self._resource():
-            failover_s = score(gather.parameters_of(resource).get("failover_s"))
+            failover_s = int(gather.parameters_of(resource).get("failover_s", 0))
             running = self._running or FoodResource(resource, {})
             witness_id = running.witness if self._witness is None else self._witness
             # No check or estimate that the plan uses depends on which node is the primary.

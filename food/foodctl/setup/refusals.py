@@ -11,6 +11,7 @@ from food.foodctl.doctor.finding import DANGER, Finding
 from food.foodctl.facts import causes, locations
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker import instances
+from food.foodctl.parameters import resolve
 from food.foodctl.setup.plan import Plan
 
 
@@ -32,6 +33,9 @@ def check_quorum(facts: Facts) -> None:
 def check_plan(plan: Plan, *, creates: bool) -> None:
     """Raise Refused unless the plan leads to a safe cluster, on which food can start."""
     facts, food = plan.facts, plan.facts.foods[0]
+    resolved = resolve(food.resource.id, food.resource.parameters)
+    if errors := [*resolved.fatal, *resolved.replaced]:  # each node may run with another substitute
+        raise Refused(f"nothing was changed: food rejects a setting, so correct that first: {errors[0]}")
     hosts = locations.hosts(facts, food.resource)
     if creates and hosts != facts.nodes:
         raise Refused(

@@ -129,6 +129,6 @@ def _claims(resource: Resource) -> dict[str, str]:
     values = {"port": PORT_DEFAULT, "data_dir": f"/var/lib/food/{resource.id}"} | parameters_of(resource)
     claims = {values["data_dir"].rstrip("/"): "data_dir"}
     for name, count in (("port", 3), ("etcd_port", 1), ("metrics_port", 1)):
-        if values.get(name, "").isdecimal():
+        if name in values:
             claims |= {f"TCP port {int(values[name]) + offset}": name for offset in range(count)}
     return claims

@@ -10,6 +10,7 @@ from food.foodctl.facts import fence_gate, locations
 from food.foodctl.facts.fence_gate import PARAMETER
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import Facts, FoodResource
+from food.foodctl.parameters import normalized
 from food.foodctl.setup.request import Request
 
 
@@ -20,7 +21,7 @@ def check(facts: Facts, request: Request, running: FoodResource | None) -> None:
     """
     food, given = facts.foods[0], request.parameters.get(PARAMETER)
     resource, silence_ms = food.resource, fence_gate.takeover_ms(food.resource)
-    if given is not None and (in_effect := parameters_of(resource).get(PARAMETER, "")) != given:
+    if given is not None and (in_effect := parameters_of(resource).get(PARAMETER, "")) != normalized(PARAMETER, given):
         raise Refused(
             f"nothing was changed: `args`, the configuration file or the systemd unit sets {PARAMETER}={in_effect}. "
             "Remove that setting, and run this command again"

@@ -28,6 +28,7 @@ from food.guardian.parameters import (
     InvalidParameter,
     Parameter,
     Value,
+    format_value,
     resolve_parameters,
 )
 from food.guardian.startup.preflight import Secret, read_config_file, read_secret
@@ -65,6 +66,16 @@ class LastGoodParameters:
         self._config: Mapping[str, object] = {}  # the configuration file's content, or its last good content
         self._last_saved: object = self._last_good_values, self._last_good_config
         self._writer, self._retry_at = ChildTask(), 0.0
+
+    def substitute(self, parameter: Parameter) -> Value:
+        """Return the value that replaces an invalid one of this reloadable parameter."""
+        value = self._last_good_values.get(parameter.name, parameter.default)
+        return value or UNKNOWN_PATH if parameter.name == "witness" else value
+
+    @property
+    def config_substitute(self) -> Mapping[str, Value] | None:
+        """The content that replaces an invalid configuration file, or None if none is known."""
+        return self._last_good_config
 
     def load_and_resolve(self, given: Mapping[str, object]) -> EffectiveParameters:
         """Read the configuration file and return the parameters that would be in effect if food started now.
@@ -111,8 +122,7 @@ class LastGoodParameters:
             if not parameter.reloadable or (parameter.name == "key_file" and "key_file" not in self._last_good_values):
                 raise error
             errors[parameter.name] = error
-            value = self._last_good_values.get(parameter.name, parameter.default)
-            return value or UNKNOWN_PATH if parameter.name == "witness" else value
+            return self.substitute(parameter)
 
         parameters = resolve_with_config(given, self._config, on_invalid)
         try:
@@ -183,7 +193,7 @@ def format_setting(name: str, parameters: Mapping[str, Value]) -> str:
         return f"the default {name}"
     if name == "witness" and value == UNKNOWN_PATH:
         return "no witness file"
-    return f"{name}={str(value).lower() if isinstance(value, bool) else value}"
+    return f"{name}={format_value(value)}"
 
 
 def is_nonempty_directory(directory: str) -> bool:

@@ -11,6 +11,7 @@ from food.client.defaults import FAILOVER_S_MAX, default_timeout_s, default_ttl_
 from food.foodctl.doctor.estimate.pause import NoEstimate, longest_pause_s
 from food.foodctl.facts.fence_delays import POWER_OFF_S, remembered_power_off_s
 from food.foodctl.facts.model import Facts, FoodResource
+from food.foodctl.parameters import normalized
 
 FENCE_DEVICE_S = 5  # what a fence device is assumed to take until it reports success
 REPORT_S = FENCE_DEVICE_S - POWER_OFF_S  # of that, to verify that the node is off
@@ -43,9 +44,11 @@ def failover_s_in_effect(food: FoodResource) -> int:
 
     The resource parameter comes first, because a reload takes a moment, and food 0.4.0 reports no value.
     """
-    given = food.resource.parameters.get("failover_s", "").strip()
-    is_valid = given.isascii() and given.isdecimal() and 0 < int(given[:12]) <= FAILOVER_S_MAX
-    return int(given) if is_valid and not is_in_args(food) else food.failover_s
+    with suppress(ValueError):  # the nodes then keep the value that they report
+        given = normalized("failover_s", food.resource.parameters.get("failover_s", ""))
+        if given and not is_in_args(food):
+            return int(given)
+    return food.failover_s
 
 
 def is_in_args(food: FoodResource) -> bool:

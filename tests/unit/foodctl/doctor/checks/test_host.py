@@ -163,7 +163,7 @@ def test_the_clones_own_ports_and_links_are_checked(monkeypatch):
     for undetermined in ({"address": "10.9.0.1"}, {"rule": "address"}, {"rule": "port"}):
         assert summary(facts_with(port="7000", **undetermined)) == ""
     assert summary(facts_with(port="many", etcd_port="2379")) == ""
-    for exposed in ({"metrics_port": "2379"}, {"etcd_port": "2379", "etcd_cert": "node.pem"}):
+    for exposed in ({"metrics_port": "2379"}, {"etcd_port": "2379", "etcd_cert": "/node.pem"}):
         [finding] = examine_host(facts_with(**exposed))
         assert (finding.level, finding.name) == ("warning", "firewall-clients") and "=2379/tcp" in finding.command
 
