@@ -3,13 +3,7 @@
 Pacemaker chooses the leader by calling `promote` and `demote`. A backup starts an election by itself only with the
 parameter takeover_ms (takeover.py). messages.py maps food's terms to Raft's, and pair.py has the two-node rules.
 
-  role       object           until
-  backup     Backup           Pacemaker promotes this node
-  candidate  Candidate        a majority has voted for its epoch, and it holds the most up-to-date log
-  candidate  Primary          the barrier (the epoch's no-op entry) is committed
-  primary    the same object  it is demoted, or learns of a newer epoch
-
-After a failed promotion or a lost leadership, the node is a backup again.
+roles/transitions.py has the states of the role, and their transitions.
 
 A promotion:
     promote                     creates a Candidate, which polls, requests votes and fetches the best log
@@ -79,13 +73,14 @@ from food.core.roles import two_members
 from food.core.roles.backup import Backup
 from food.core.roles.candidate import Candidate
 from food.core.roles.primary import HEARTBEAT_MS, Primary
+from food.core.roles.transitions import Event, Mandate, Phase, RoleMachine, RoleState
 from food.core.state.callers import ROOT
 from food.core.state.commands import NeedsVersion
 from food.core.state.machine import Result
 from food.core.two_nodes.pair import Pair
 from food.shared.wire.roles import Role
 
-REELECTION_TIMEOUT_MS = 2_000  # for an election that a node starts by itself
+REELECTION_TIMEOUT_MS = 2_000  # without progress, for an election that a node starts by itself
 GIVE_WAY_DRAIN_MS = 500  # for the writes in flight when an interim primary steps down
 FOLLOWING_MS = HEARTBEAT_MS + 20  # after this long without a heartbeat, the primary may just have been demoted
 
@@ -99,6 +94,7 @@ class Replica:
 
     def __init__(self, local: ReplicaState, now_ms: int):
         self.local = local
+        self.role_machine = RoleMachine()
         self.peers = Peers(local)  # polls the other nodes
         self.pair = Pair(local, self.peers)  # decides when one of two members may continue alone
         self.witness = self.pair.witness
@@ -108,16 +104,15 @@ class Replica:
         self.quota = Quota(local)
         self.donor = Donor(local, self.peers)  # sends entries and snapshots to lagging nodes
         self.commit_stall = CommitStall(local, self.peers, self.donor)
-        self.takeover = Takeover(local, self.peers, self.pair, now_ms)  # goes on without waiting for Pacemaker
+        self.takeover = Takeover(local, self.peers, self.pair, self.role_machine, now_ms)
         self.score = ScoreKeeper(local, self.peers, self.pair, self.divergence, self.commit_stall, now_ms)
         self.watches = Watches(local)
         self.primary_tracker = PrimaryTracker(local.member, self.peers, self.pair)  # for the promotion history
-        # At most one is set, except that a candidate remains a Backup while it polls. None is set before the first
-        # message from a primary.
+        # The state says whether `candidate` or `primary` is set. `backup` is set while this node follows a primary,
+        # which a candidate still does while it polls.
         self.backup: Backup | None = None
         self.candidate: Candidate | None = None
         self.primary: Primary | None = None
-        self.promoted = False  # Pacemaker's view: it requested a promote, and no demote since
         self.failure: str | None = None  # why the last promote failed, or why the leadership was lost
         self.fenced_lease_count = 0  # leases that this process has ended because their holder's node was fenced
         # Set by the daemon, to fill in a poll reply's conditions and failover blocker.
@@ -126,7 +121,7 @@ class Replica:
         self._logged_role = Role.BACKUP  # as it was logged last
         self._was_interim = False  # when the score was last computed
         self._promote_deadline_ms = 0
-        self._drain_until_ms: int | None = None
+        self._drain_until_ms = 0
         self._caught_up_ms = now_ms - LONG_MS  # when this backup last held all that the primary had
         self._refused_stores: set[str] = set()  # stores refused in this iteration: one refusal each is enough
         self._deferred_final_chunk: tuple[Member, Chunk] | None = None  # of a snapshot; installed last in `ready`
@@ -144,15 +139,31 @@ class Replica:
         self.local.environment = environment
 
     @property
+    def role_state(self) -> RoleState:
+        return self.role_machine.state
+
+    def _assert_objects_match_state(self) -> None:
+        state = self.role_state
+        expected = state.has_candidate, state.has_primary, state.phase is Phase.DRAINING
+        actual = bool(self.candidate), bool(self.primary), bool(self.primary and self.primary.draining)
+        assert actual == expected, f"in state {state.name}, (candidate, primary, draining) is {actual}"
+
+    @property
+    def promoted(self) -> bool:
+        """Whether Pacemaker has requested a promote, and no demote since."""
+        return self.role_state.is_promoted
+
+    @property
     def role(self) -> Role:
+        """The role that peers and clients see. A primary counts as a candidate until its barrier is committed."""
         if self.primary and self.primary.serving:
             return Role.PRIMARY
-        return Role.CANDIDATE if self.primary or self.candidate else Role.BACKUP
+        return Role.BACKUP if self.role_state.phase is Phase.FOLLOWING else Role.CANDIDATE
 
     @property
     def deposed(self) -> bool:
         """Whether Pacemaker considers this node promoted although it has lost that role for good."""
-        return self.promoted and not self.primary and not self.candidate and not self.takeover.has_lent_role
+        return self.role_state is RoleState.DEPOSED
 
     @property
     def pacemaker_role(self) -> Role:
@@ -196,13 +207,13 @@ class Replica:
 
     def promote(self, now_ms: int, deadline_ms: int) -> None:
         """Try to become primary by `deadline_ms`; the outcome appears in `role` or `failure`."""
-        if self.primary and self.primary.draining:
+        if self.role_state.phase is Phase.DRAINING:
             self._step_down(None)  # a demote ends a leadership for good: this promote needs a new epoch
-        self.failure, self.promoted = None, True
+        self.failure = None
         self._promote_deadline_ms = deadline_ms
         if self.takeover.is_interim:
             self.primary_tracker.on_interim_confirmed(now_ms)
-        self.takeover.end()
+        self.role_machine.apply(Event.PROMOTE)
         if self.candidate:
             self.candidate.deadline_ms = deadline_ms
         elif not self.primary:
@@ -210,11 +221,12 @@ class Replica:
 
     def _start_election(self, now_ms: int) -> None:
         blocker = self.score.store_conflict(now_ms) or self.local.damage or self.divergence.reason or self._log_fault
-        if blocker:
-            self.failure = blocker.text
-            self.takeover.end()
-        else:
+        if not blocker:
             self._become_candidate(now_ms)
+            return
+        self._step_down(blocker.text)
+        if self.role_state is RoleState.LENT_BACKUP:  # another attempt would fail too
+            self.role_machine.apply(Event.END_LOAN)
 
     def _become_candidate(self, now_ms: int) -> None:
         poll_round = self.peers.poll(now_ms)
@@ -226,7 +238,8 @@ class Replica:
         """Become primary if the candidate has won, or step down if it has failed."""
         if candidate.epoch:
             self.backup = None  # this member promised its own epoch: the former primary's entries do not count any more
-            self.takeover.is_polling = False
+            if self.role_state.phase is Phase.PRE_VOTING:
+                self.role_machine.apply(Event.OPEN_EPOCH)
         if candidate.failure:
             self._step_down(candidate.failure)
         elif fault := self._log_fault:  # a reply has canceled `foodctl member survive`
@@ -240,6 +253,7 @@ class Replica:
         If the candidate won without its only peer, those entries also drop that peer from the membership.
         """
         assert candidate.epoch is not None and candidate.epoch == self.local.promise
+        self.role_machine.apply(Event.WIN)
         self.candidate = None
         promotion = self.primary_tracker.promotion(
             candidate.epoch.number, candidate.started_ms, now_ms, is_interim=self.takeover.is_interim
@@ -264,70 +278,105 @@ class Replica:
 
         Writes in flight get `drain_ms` to commit, unless this primary has lost contact with a majority.
         """
-        self.promoted, self.failure = False, None
-        self.takeover.end()
-        self._give_up_role(now_ms, drain_ms)
+        self.failure = None
+        self._give_up_role(Event.DEMOTE, now_ms, drain_ms)
 
-    def _give_up_role(self, now_ms: int, drain_ms: int) -> None:
-        if self.candidate:
-            self._step_down(None)
-        elif self.primary:
+    def _give_up_role(self, event: Event, now_ms: int, drain_ms: int) -> None:
+        """Cancel an election, or let the primary drain, because Pacemaker does not want this node to lead."""
+        self.role_machine.apply(event)
+        self.candidate = None
+        if self.primary:
             self.commit_stall.on_demote(now_ms)
             self.primary.draining = True
             self.score.demoted_ms = now_ms
             self._drain_until_ms = now_ms if self.primary.is_isolated(now_ms) else now_ms + drain_ms
 
     def _step_down(self, why: str | None) -> None:
-        """End the candidacy or leadership; `why` is the failure reason, or None if Pacemaker requested it."""
+        """End the candidacy or leadership, if any; `why` is the reason, or None if that is no failure."""
+        if self.role_state.phase is Phase.FOLLOWING:
+            return
         if self.primary:
             self.primary.step_down()
-        if self.primary or self.candidate:
-            self.failure = why
-            self.takeover.on_step_down()
-            if why:
-                self.local.outbox.log("warning", f"no longer {self.role}: {why}")
-        self.primary, self.candidate, self._drain_until_ms = None, None, None
+        if why:
+            self.local.outbox.log("warning", f"no longer {self.role}: {why}")
+        self.role_machine.apply(Event.STEP_DOWN)
+        self.takeover.on_step_down()
+        self.primary, self.candidate, self.failure = None, None, why
 
     def _step_down_for(self, why: str) -> None:
         """Step down because another node has a newer epoch."""
-        if self.promoted and (self.primary or self.candidate):
-            self.takeover.lend_role()
+        if self.role_state.phase is Phase.LEADING:
+            self.takeover.on_superseded()
+        self._lend_role()
         self._step_down(why)
 
     # --- The takeover ---
 
+    def _lend_role(self) -> None:
+        """Keep a promoted node from failing if a takeover may have superseded it (protocol.md, O6)."""
+        if self.role_state in (RoleState.CANDIDATE, RoleState.PRIMARY) and self.takeover.is_enabled_anywhere:
+            self.role_machine.apply(Event.LEND)
+            self.takeover.on_role_lent()
+
+    def _disarm_takeover(self, now_ms: int) -> None:
+        """Leave the next election to Pacemaker, unless this node has already opened an epoch (protocol.md, O2)."""
+        if self.role_state in (RoleState.ARMED_BACKUP, RoleState.INTERIM_PRE_CANDIDATE):
+            self._give_up_role(Event.DISARM, now_ms, 0)
+
     def _tick_takeover(self, now_ms: int) -> None:
         """Begin or end an interim leadership, or take a lent role back, if that is due."""
         takeover = self.takeover
-        takeover.tick(self.primary, self.backup, now_ms)
-        if takeover.has_lent_role:
+        has_heard_primary = takeover.tick(self.primary, self.backup, now_ms)
+        if self.role_state is RoleState.BACKUP and has_heard_primary:
+            self.role_machine.apply(Event.ARM)
+        elif self.role_state is RoleState.ARMED_BACKUP and takeover.is_due(self.desired_score.score, now_ms):
+            text = f"takeover: {takeover.describe_silence(now_ms)}, so this node tries to become the interim primary"
+            self.local.outbox.log("warning", text)
+            self._campaign(now_ms, now_ms + REELECTION_TIMEOUT_MS)
+        elif self.role_state.mandate is Mandate.LENT:
             self._tick_lent_role(now_ms)
-        elif takeover.is_refuted(now_ms):
+        elif self.role_state.mandate is Mandate.INTERIM and self.role_state.phase is not Phase.DRAINING:
+            self._tick_interim_role(now_ms)
+
+    def _campaign(self, now_ms: int, deadline_ms: int) -> None:
+        self.role_machine.apply(Event.CAMPAIGN)
+        self._promote_deadline_ms = deadline_ms
+        self._start_election(now_ms)
+
+    def _tick_interim_role(self, now_ms: int) -> None:
+        if self.takeover.is_refuted(now_ms):
             self._step_down(None)
-        elif takeover.must_give_way() and self._drain_until_ms is None:
+        elif self.takeover.must_give_way():
             self.local.outbox.log("notice", "takeover ended: Pacemaker would not promote this node")
-            self._give_up_role(now_ms, GIVE_WAY_DRAIN_MS)
-        elif self.role == Role.BACKUP and not self.promoted and takeover.is_due(self._has_score, now_ms):
-            takeover.begin(now_ms)
-            self._promote_deadline_ms = now_ms + REELECTION_TIMEOUT_MS
-            self._start_election(now_ms)
+            self._give_up_role(Event.DISARM, now_ms, GIVE_WAY_DRAIN_MS)
+        elif self.role != Role.PRIMARY:
+            self._extend_election()
+        elif (reason := self.score.yield_reason(now_ms)) and self.score.has_successor(now_ms):
+            # A lower score would not help while Pacemaker waits for a fencing.
+            self.commit_stall.on_demote(now_ms)
+            self._step_down(f"{reason.text}; another node takes over")
 
     def _tick_lent_role(self, now_ms: int) -> None:
         if self.role == Role.PRIMARY:
             self.failure = None
-            self.takeover.end()
+            self.role_machine.apply(Event.END_LOAN)
         elif self.role == Role.CANDIDATE:
-            return
+            self._extend_election()
         elif self.takeover.is_role_lost(now_ms):
-            self.takeover.end()
+            self.role_machine.apply(Event.END_LOAN)
         elif self.takeover.may_take_role_back(self.backup, self._caught_up_ms, now_ms):
             self.local.outbox.log("notice", "takeover: this node is still promoted, and takes its role back")
-            self._promote_deadline_ms = max(self._promote_deadline_ms, now_ms + REELECTION_TIMEOUT_MS)
-            self._start_election(now_ms)
+            self._campaign(now_ms, max(self._promote_deadline_ms, now_ms + REELECTION_TIMEOUT_MS))
 
-    @property
-    def _has_score(self) -> bool:
-        return self.desired_score.score is not None
+    def _extend_election(self) -> None:
+        """Postpone the election's deadline while this node or a voter catches up.
+
+        A new epoch would restart the transfer of a snapshot, so a large one would never arrive.
+        """
+        progress_ms = self.candidate.progress_ms if self.candidate else self.commit_stall.progress_ms
+        self._promote_deadline_ms = max(self._promote_deadline_ms, progress_ms + REELECTION_TIMEOUT_MS)
+        if self.candidate:
+            self.candidate.deadline_ms = self._promote_deadline_ms
 
     # --- Clients and operators ---
 
@@ -426,7 +475,7 @@ class Replica:
         assert local.log.members is not None
         abandoned = pair.prepare_forced_membership(local.log.members)
         self.divergence.on_survive()
-        if self.primary:  # it leads, and waits for a member that never comes back
+        if self.primary and not self.primary.draining:  # it leads, and waits for a member that never comes back
             self._start_reelection(self.primary, now_ms)
         return local.outbox.reply(request, Result(0, list(abandoned)))
 
@@ -458,7 +507,8 @@ class Replica:
                 self.peers.log_versions[sender.store] = message.log_version
             case Goodbye():
                 self.pair.on_goodbye(sender, message, now_ms)
-                self.takeover.on_goodbye(sender)
+                if self.takeover.on_goodbye(sender):
+                    self._disarm_takeover(now_ms)
             case Seal():
                 self._on_seal(sender, message.epoch)
             case Sealed():
@@ -531,7 +581,7 @@ class Replica:
             witness=self.witness.offered_id,
             renounced=self.witness.renounced_number,
             in_sync_index=self.primary.in_sync_bound.index if self.primary else 0,
-            takeover=int(self.takeover.flags(self.role, self._has_score, now_ms)),
+            takeover=int(self.takeover.flags(self.desired_score.score, now_ms)),
         )
         local.outbox.send(sender.node, self.add_health(reply))
         accepts_new_fields = poll.incarnation.endswith(ACCEPTS_NEW_FIELDS)
@@ -546,7 +596,8 @@ class Replica:
             raise StoreUnusable(unusable)
         self.pair.on_poll_reply(sender, reply, now_ms)
         self.quota.on_poll_reply(sender, reply, now_ms)
-        self.takeover.on_poll_reply(sender, reply)
+        if self.takeover.on_poll_reply(sender):
+            self._disarm_takeover(now_ms)
         if self.backup and self.backup.primary == sender:
             self.quota.on_primary_reply(reply)
         if reply.alone and (split_brain := self.pair.split_brain()):
@@ -641,8 +692,7 @@ class Replica:
                 f"{sender.node} voted for a failed candidate, so the primary must replace epoch {primary.epoch.number}"
             )
             self.local.outbox.log("notice", f"new election: {cause}")
-            if self.promoted:  # if a takeover wins this race, the role is not lost for good (protocol.md, O6)
-                self.takeover.lend_role()
+            self._lend_role()  # if a takeover wins this race, the role is not lost for good
             self._start_reelection(primary, now_ms)
 
     def _has_no_rival(self, now_ms: int) -> bool:
@@ -656,6 +706,7 @@ class Replica:
 
         Pending client requests fail.
         """
+        self.role_machine.apply(Event.CAMPAIGN)
         primary.step_down()
         self.primary = None
         self._promote_deadline_ms = now_ms + REELECTION_TIMEOUT_MS
@@ -769,10 +820,11 @@ class Replica:
         self._tick_witness(now_ms)
         self._record_serving_primary(now_ms)
         self._update_score(now_ms, role_changed=self._log_role_change(now_ms))
+        self._assert_objects_match_state()
 
     def _tick_witness(self, now_ms: int) -> None:
-        leads = self.primary is not None and not self.primary.draining
-        wants_claim = (leads or self.candidate is not None) and self.pair.is_peer_gone(now_ms)
+        wants_to_lead = self.role_state.phase is Phase.LEADING or self.role_state.has_candidate
+        wants_claim = wants_to_lead and self.pair.is_peer_gone(now_ms)
         is_serving, is_takeover = self.role == Role.PRIMARY, self.pair.is_peer_only_suspected(now_ms)
         self.witness.tick(now_ms, wants_claim=wants_claim, is_serving=is_serving, is_takeover=is_takeover)
 
@@ -786,7 +838,8 @@ class Replica:
         """Step down after a timed-out promotion or a finished demote; otherwise do the primary's periodic work."""
         if not primary.serving and now_ms >= self._promote_deadline_ms:
             self._step_down("promotion timed out: no majority acknowledged the epoch's first entry")
-        elif self._drain_until_ms is not None and (not primary.pending or now_ms >= self._drain_until_ms):
+            self.takeover.let_peers_try_first()
+        elif primary.draining and (not primary.pending or now_ms >= self._drain_until_ms):
             self._step_down(None)
         elif not primary.draining and not self.divergence.reason:
             two_members.update_membership(primary, self.local, self.peers, self.pair, now_ms)

@@ -14,7 +14,7 @@ from food.core.replica import Replica
 FIRST_REPLY_MS = 1_500
 # A member polls as often as it is polled, and one reply pairs it. Counted in polls, not time, because it may be slow.
 PAIRING_ROUNDS = 4
-INTERIM_STOP_MS_MAX = 3_000
+INTERIM_STOP_MS_MAX = 3_000  # the guardian allows for this: food/guardian/controllers/watchdog.py
 
 
 class Handover:

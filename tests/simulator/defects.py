@@ -51,6 +51,7 @@ from food.core.roles import two_members
 from food.core.roles.backup import Backup
 from food.core.roles.candidate import Candidate
 from food.core.roles.primary import PendingRead, Primary
+from food.core.roles.transitions import RoleState
 from food.core.state import machine as state_machine
 from food.core.state import transaction
 from food.core.state.commands import decode
@@ -133,16 +134,17 @@ def promise_not_saved(original: Any, self: ReplicaState, epoch: Epoch) -> None:
 def restart_keeps_leading(original: Any, self: Replica, own: ReplicaState, now_ms: int) -> None:
     original(self, own, now_ms)
     if own.promise.candidate == own.store and own.log.members:
-        self.primary = Primary(own, own.promise, now_ms)
+        self.primary, self.role_machine.state = Primary(own, own.promise, now_ms), RoleState.PRIMARY
         self.primary.begin(None)
 
 
 @defect(Replica, "_on_seal")
 def sealed_without_stepping_down(original: Any, self: Replica, sender: Member, epoch: Epoch) -> None:
-    kept = self.primary
+    kept, state = self.primary, self.role_state
     self.primary = None
     original(self, sender, epoch)
-    self.primary = kept
+    if kept:
+        self.primary, self.role_machine.state = kept, state
 
 
 @defect(Replica, "step")
@@ -1127,6 +1129,7 @@ def alone_in_the_former_primarys_epoch(original: Any, self: Replica, now_ms: int
         original(self, now_ms)
         return
     self.backup, self.primary = None, Primary(self.local, self.local.promise, now_ms)
+    self.role_machine.state = RoleState.PRIMARY
     self.primary.begin(alone)
 
 

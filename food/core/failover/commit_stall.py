@@ -29,7 +29,7 @@ class CommitStall:
         self._waiting_at: object = None  # the epoch and commit index at which an entry waits
         self._waiting_since_ms = 0
         self._progress: object = None  # how far the lagging members have come with the log and a snapshot
-        self._progress_ms = 0  # when that last changed
+        self.progress_ms = 0  # when that last changed
         self._offer_after_ms = STALL_MS
         self._yielded_ms: int | None = None
 
@@ -53,13 +53,13 @@ class CommitStall:
         lagging = [store for store in sorted(other_stores) if primary.matched(store) <= local.commit]
         progress = [(primary.matched(store), donor.snapshot_progress(store)) for store in lagging]
         if progress != self._progress or now_ms == self._waiting_since_ms:  # or the wait has just begun
-            self._progress, self._progress_ms = progress, now_ms
+            self._progress, self.progress_ms = progress, now_ms
         if now_ms - self._waiting_since_ms < STALL_MS or not lagging:
             return
         heard_since_ms = max(self._waiting_since_ms + HEARD_AFTER_MS, now_ms - STALL_MS)
         responsive = [store for store in lagging if self._heard_ms(primary, store) >= heard_since_ms]
         names = ", ".join(map(self._node_name, responsive or lagging))
-        no_progress_ms = now_ms - self._progress_ms
+        no_progress_ms = now_ms - self.progress_ms
         self.has_specific_cause = bool(responsive)
         if not responsive:
             self.why = Code.COMMITS_UNANSWERED(nodes=names)

@@ -13,11 +13,11 @@ from typing import NamedTuple
 from food.conditions.catalog import Code, Condition
 from food.core.catch_up.in_sync import IN_SYNC_MS
 from food.core.environment import Environment
-from food.core.failover.commit_stall import CommitStall
+from food.core.failover.commit_stall import YIELD_MS, CommitStall
 from food.core.raft import quorum
 from food.core.raft.divergence import Divergence
-from food.core.raft.membership import is_learners_copy
-from food.core.raft.messages import START, Member, MemberList
+from food.core.raft.membership import RESPONSIVE_MS, is_learners_copy
+from food.core.raft.messages import START, Member, MemberList, TakeoverFlag
 from food.core.raft.peers import Peer, Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.roles.backup import Backup
@@ -97,7 +97,7 @@ class ScoreInputs(NamedTuple):
     unpaired_reason: str = ""  # why this member lost its pairing
     refuses_bootstrap: bool = False  # this node had a store, and no operator has requested a bootstrap
     yield_reason: Condition | None = None  # why this primary offers its role although not isolated
-    has_yielded: bool = False  # it gave up the role after a commit stall, and no other node has taken it yet
+    has_yielded: bool = False  # it gave up the role because it could not write, and no other node has taken it yet
     witness_refusal: Condition | None = None  # why the witness would not let this member continue alone
     copies: frozenset[str] = frozenset()  # the stores in `peers` that are learners with a part of this member's log
     not_voting: frozenset[str] = frozenset()  # the nodes that reply, but are not in `peers` because they do not vote
@@ -208,7 +208,7 @@ class ScoreKeeper:
     ):
         self._local, self._peers, self._pair, self._divergence, self._stall = local, peers, pair, divergence, stall
         self.hysteresis = Hysteresis()
-        self.demoted_ms = now_ms - HANDOVER_MS
+        self.demoted_ms = now_ms - YIELD_MS
         self._was_adopted = True  # `Environment.adopted` when a backup's score was last computed
 
     def update(self, inputs: ScoreInputs, now_ms: int, role_changed: bool) -> None:
@@ -265,20 +265,42 @@ class ScoreKeeper:
             peers=peers,
             environment=local.environment,
             unpaired_reason=pair.unpaired_reason,
-            yield_reason=self._yield_reason(now_ms),
-            has_yielded=backup is None and self._stall.has_yielded(now_ms),
+            yield_reason=self.yield_reason(now_ms),
+            has_yielded=backup is None and self._has_yielded(now_ms),
             witness_refusal=pair.witness_refusal(),
             not_voting=self._peers.nodes_not_voting(now_ms, local.environment.isolation_ms),
             copies=frozenset(store for store, peer in peers.items() if is_learners_copy(local, store, peer.reply)),
         )
 
-    def _yield_reason(self, now_ms: int) -> Condition | None:
-        """Return why this node, if it is primary, should offer its role: damaged memory or a commit stall."""
+    def yield_reason(self, now_ms: int) -> Condition | None:
+        """Return why this node, if it is primary, should offer its role: damaged memory, a full disk or a stall."""
         damage = self._local.damage
         # A silent peer may still have a score in the CIB. After a demote, neither node could continue alone.
         if damage and not self._pair.silent_peer(now_ms):
             return damage.stopping_writes()
+        if self._local.environment.no_space and self.has_successor(now_ms):
+            return Code.NO_SPACE()
         return self._stall.why if self._stall.offers_primary_role else None
+
+    def has_successor(self, now_ms: int) -> bool:
+        """Return whether a member with takeover_ms is in sync, has disk space, and would be promoted."""
+        local = self._local
+        if local.members_pending:
+            return False
+        responsive = self._peers.recent(now_ms, RESPONSIVE_MS)
+        replies = (responsive[store].reply for store in local.voters if store in responsive)
+        return any(
+            reply.score == SCORE_IN_SYNC
+            and reply.takeover & TakeoverFlag.WILLING
+            and not reply.takeover & TakeoverFlag.NO_SPACE
+            for reply in replies
+        )
+
+    def _has_yielded(self, now_ms: int) -> bool:
+        """Return whether this node was just demoted for not writing. With any score, it could be promoted again."""
+        if self._local.environment.no_space and now_ms - self.demoted_ms < YIELD_MS:
+            return self.has_successor(now_ms)
+        return self._stall.has_yielded(now_ms)
 
     def store_conflict(self, now_ms: int) -> Condition | None:
         """Return the condition that forbids this node to lead with its data directory, or None.

@@ -50,6 +50,7 @@ class Candidate:
         self.started_ms = now_ms
         self._poll_round = poll_round  # replies to earlier polls do not count
         self.deadline_ms = deadline_ms
+        self.progress_ms = now_ms  # when a part of a better log last arrived
         self._isolation_ms = local.environment.isolation_ms
         self._majority_ms = now_ms  # when a majority last replied, or no reply was expected
         self._sent_ms = now_ms
@@ -254,13 +255,14 @@ class Candidate:
             return  # such a log must not replace ours: the fetch times out, and another voter is tried
         self._fetcher.on_fetch_reply(now_ms)
         matched = self._local.merge(message.prev, message.entries, self._matched)
-        if matched is not None:
-            self._matched = max(self._matched, matched)
+        if matched is not None and matched > self._matched:
+            self._matched, self.progress_ms = matched, now_ms
         self._count_votes(now_ms)
 
     def on_chunk(self, sender: Member, chunk: Chunk, now_ms: int) -> None:
         if self._fetcher and self._fetcher.source == sender:
             installed: Position | None = self._fetcher.on_chunk(chunk, now_ms)
+            self.progress_ms = self._fetcher.progress_ms
             if installed:
                 self._matched = installed.index
                 self._count_votes(now_ms)

@@ -301,6 +301,8 @@ class Pair:
         """
         if self.witness_refusal():
             return False
+        if self._suspected_peer() and not self._local.members_pending:
+            return True  # a takeover needs neither the pairing nor a proof
         peer = self.paired_peer()
         if peer is None:
             return self.missing_peer() is not None and not self._local.members_pending

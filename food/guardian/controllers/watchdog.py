@@ -8,7 +8,8 @@ This module does no I/O: the time is passed in.
 # agent can still report why the daemon was killed.
 START_LIMIT_S = 50.0
 START_MARGIN_S = 10.0
-STOP_LIMIT_S = 3.0
+STOP_LIMIT_S = 3.0  # for the goodbye and for closing the store, once the daemon's loop has ended
+STOP_DELAY_S_MAX = 3.0  # the loop of an interim primary may go on for this long (food/daemon/handover.py)
 # If the other nodes cannot continue without the daemon, it may stall for about as long as its recovery would take. That
 # is less than a monitor's timeout.
 EXTENDED_TIMEOUT_S = 10.0
@@ -70,7 +71,7 @@ class Watchdog:
         if now < self.deadline():
             return ""
         if self._stopped_at is not None:
-            return f"the daemon did not exit within {STOP_LIMIT_S:.0f} s of the stop request"
+            return f"the daemon did not exit within {self.deadline() - self._stopped_at:.0f} s of the stop request"
         if self._last_beat is None:
             advice = waits_for or "if it has much data to load, raise the start timeout"
             return f"the daemon did not come up within {self.start_limit_s:.0f} s: {advice}"
@@ -82,7 +83,8 @@ class Watchdog:
 
     def deadline(self) -> float:
         if self._stopped_at is not None:
-            return self._stopped_at + STOP_LIMIT_S
+            loop_ended_at = max(self._stopped_at, self._last_beat or 0.0)
+            return min(loop_ended_at, self._stopped_at + STOP_DELAY_S_MAX) + STOP_LIMIT_S
         if self._last_beat is None:
             return self._started_at + self.start_limit_s
         return max(self.limit_at(), self._last_beat + EXTENDED_TIMEOUT_S) if self.timeout_extended else self.limit_at()

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from food.daemon.handover import INTERIM_STOP_MS_MAX
 from food.guardian.adaptive_timeout import BASE_TIMEOUT_S
 from food.guardian.controllers.base import Job
 from food.guardian.controllers.failure_report import HISTORY_RETRY_S, REPEAT_FIRST_S, ROLE_MOVE_LIMIT_S
@@ -547,6 +548,15 @@ def test_stop_kills_a_daemon_that_does_not_exit() -> None:
     reconciler.stop(6.0)
     assert not reconciler.decide_kill(6.1)
     assert reconciler.decide_kill(6.0 + STOP_LIMIT_S)
+
+
+def test_an_interim_primary_that_delays_its_stop_has_time_for_its_goodbye() -> None:
+    reconciler, loop_ended_at = up(), 6.0 + INTERIM_STOP_MS_MAX / 1000
+    reconciler.stop(6.0)
+    for now in (loop_ended_at, loop_ended_at + STOP_LIMIT_S - 0.1):
+        reconciler.watchdog.on_heartbeat(now)
+        assert not reconciler.decide_kill(now)
+    assert reconciler.decide_kill(loop_ended_at + STOP_LIMIT_S)
 
 
 def test_a_living_daemons_report_is_carried_out_and_answered() -> None:

@@ -7,10 +7,17 @@ from simulator.scripted import bootstrapped, paired
 from simulator.witness import witnessed_pair
 
 from food.conditions.catalog import Code
-from food.core.environment import Promotability
-from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_INTERIM, SCORE_PRIMARY, TAKEOVER_QUIET_MS
-from food.core.failover.takeover import CALM_MS, FALSE_ALARMS_MAX, LENT_MS_MAX
-from food.core.raft.messages import PollReply, Seal, Sealed
+from food.core.environment import Promotability, SizeBounds
+from food.core.failover.promotion_score import (
+    SCORE_ELIGIBLE,
+    SCORE_IN_SYNC,
+    SCORE_INTERIM,
+    SCORE_PRIMARY,
+    TAKEOVER_QUIET_MS,
+)
+from food.core.failover.takeover import CALM_MS, FALSE_ALARMS_MAX, LENT_MS_MAX, TAKE_BACK_DELAY_MS
+from food.core.raft.messages import Append, FetchReply, PollReply, Seal, Sealed
+from food.core.replica import REELECTION_TIMEOUT_MS
 from food.core.roles.primary import HEARTBEAT_MS
 from food.core.two_nodes.witness import CALL_INTERVAL_MS
 from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, AgentRequests
@@ -338,16 +345,127 @@ def test_only_the_node_that_may_continue_may_fence_at_once_and_it_then_keeps_the
     assert not sim.invariants.members.away
 
 
-def test_a_flapping_link_causes_only_a_few_takeovers():
-    sim = three()
-    for _ in range(FALSE_ALARMS_MAX + 3):
-        run_apart(sim, 1_400, ("n2", "n3"))
+@pytest.mark.parametrize("make", [three, two])
+def test_a_promoted_node_that_keeps_stalling_backs_off_and_its_peers_do_not(make):
+    sim = make()
+    for _ in range(FALSE_ALARMS_MAX + 1):
+        sim.run(DONE_MS, *backups(sim))
+        assert writes(sim, *backups(sim))
         sim.run(1_500)
-    assert primaries(sim) == ["n1"] and sim.replica("n1").local.promise.number == 1 + 2 * FALSE_ALARMS_MAX
-    takeover = sim.replica("n2").takeover
-    assert takeover.required_silence_ms == 2 * TAKEOVER_MS
-    takeover.tick(sim.replica("n1").primary, None, sim.now + CALM_MS)
-    assert takeover.required_silence_ms == TAKEOVER_MS
+    n1, n2 = sim.replica("n1"), sim.replica("n2")
+    assert primaries(sim) == ["n2"] and n2.local.promise.number == 2 * FALSE_ALARMS_MAX
+    assert n1.desired_score.if_replaceable and not n1.deposed and n2.desired_score.score == SCORE_INTERIM
+    assert n1.takeover.required_silence_ms == 2 * n2.takeover.required_silence_ms
+    sim.run(TAKE_BACK_DELAY_MS - 3_000)  # Pacemaker does not move the role
+    assert primaries(sim) == ["n1"]
+    n1.takeover.tick(n1.primary, None, sim.now + CALM_MS)
+    assert n1.takeover.required_silence_ms == n2.takeover.required_silence_ms
+
+
+def step_until(sim, is_done):
+    """Deliver one message at a time, and advance the time whenever none is in flight."""
+    deadline_ms = sim.now + 5 * TAKEOVER_MS
+    while not is_done():
+        assert sim.now < deadline_ms
+        sim.deliver(sim.wire[0]) if sim.wire else sim.tick()
+
+
+def test_a_takeover_whose_barrier_times_out_is_tried_again_by_another_node():
+    sim = three()
+    sim.node("n1").crash()
+    step_until(sim, lambda: sim.replica("n2").primary)
+    while sim.replica("n2").primary:
+        sim.flow_except("n2", "n3", Append | FetchReply)
+        sim.tick()
+    sim.run(DONE_MS)
+    assert writes(sim, "n3", "n2")
+
+
+@pytest.mark.parametrize("winner", ["n2", "n3"])
+def test_a_takeover_lasts_as_long_as_a_survivor_catches_up(winner):
+    sim = three()
+    sim.node("n2").change_environment(bounds=SizeBounds(message_bytes=1))
+    sim.node({"n2": "n3", "n3": "n2"}[winner]).change_environment(promotability=Promotability.BANNED)
+    for number in range(30):
+        sim.propose("n1", b"%d" % number)
+        sim.flow("n1", "n2")
+    sim.node("n1").crash()
+    began_ms = sim.now
+    while not primaries(sim) and sim.now < began_ms + 10_000:
+        for sent in [*sim.wire]:  # each message takes a tick
+            sim.deliver(sent)
+        sim.tick()
+    assert sim.now - began_ms > TAKEOVER_MS + REELECTION_TIMEOUT_MS
+    assert primaries(sim) == [winner] and sim.replica(winner).local.promise.number == 2
+
+
+@pytest.mark.parametrize("make", [three, two])
+@pytest.mark.parametrize("fate", ["dies", "is demoted", "stops"])
+def test_only_a_fault_of_the_node_that_takes_its_role_back_leads_to_another_takeover(make, fate):
+    sim = after_a_takeover(make)
+    step_until(sim, lambda: not sim.replica("n2").primary)
+    if fate == "dies":
+        sim.node("n1").crash()
+    else:
+        sim.demote("n1")
+    if fate == "stops":
+        sim.node("n1").stop()
+    sim.run(2 * DONE_MS)
+    assert len(primaries(sim)) == (fate == "dies")
+
+
+def set_disk_full(sim, name, is_full=True):
+    sim.node(name).low_space_until_ms = 10**9 if is_full else 0
+
+
+def test_a_node_without_disk_space_lets_a_peer_with_a_shorter_log_take_over():
+    sim = three()
+    set_disk_full(sim, "n2")
+    assert writes(sim, "n1", "n2")
+    sim.node("n1").crash()
+    sim.run(DONE_MS)
+    assert writes(sim, "n3", "n2") and sim.replica("n3").local.promise.number == 2
+
+
+def test_an_interim_primary_without_disk_space_gives_way_once_a_peer_has_some():
+    sim = after_a_takeover(three)
+    sim.node("n1").crash()
+    set_disk_full(sim, "n3")
+    sim.run(500)
+    set_disk_full(sim, "n2")
+    sim.run(DONE_MS)
+    assert primaries(sim) == ["n2"] and sim.replica("n2").local.promise.number == 2
+    set_disk_full(sim, "n3", is_full=False)
+    sim.run(2 * DONE_MS)
+    assert writes(sim, "n3", "n2")
+
+
+def test_a_promoted_node_without_disk_space_offers_its_role_and_is_not_promoted_again():
+    sim = two()
+    set_disk_full(sim, "n1")
+    sim.run(100)
+    assert sim.replica("n1").desired_score == (None, Code.NO_SPACE(), True)
+    sim.demote("n1")
+    sim.run(DONE_MS)
+    assert sim.replica("n1").desired_score.score is None
+    sim.promote("n2")
+    sim.run(2 * DONE_MS)
+    assert writes(sim, "n2", "n1") and sim.replica("n1").desired_score.score == SCORE_ELIGIBLE
+
+
+def test_a_promoted_node_without_disk_space_does_not_take_its_role_back():
+    sim = after_a_takeover(two)
+    set_disk_full(sim, "n1")
+    sim.run(2 * DONE_MS)
+    assert writes(sim, "n2", "n1") and sim.replica("n1").takeover.has_lent_role
+
+
+def test_a_promoted_node_that_must_not_lead_loses_its_lent_role():
+    sim = after_a_takeover(three)
+    step_until(sim, lambda: sim.replica("n1").takeover.has_lent_role)
+    sim.replica("n1").score.store_conflict = lambda _: Code.FOREIGN_STORE(nodes="n3")
+    sim.run(DONE_MS)
+    assert sim.replica("n1").deposed
 
 
 def test_a_goodbye_cancels_the_takeover_even_if_it_arrives_with_the_last_heartbeat():
