@@ -27,8 +27,7 @@ class CompactedReplies:
         means that the request's deadline has passed, which shortens that wait. This may also add the other members to
         the endpoints of `finder`.
         """
-        if len(finder.others) >= len(finder.endpoints):  # the client was not given all members
-            finder.learn_others(now)
+        finder.learn_missing_members(now)
         knows_members = len(finder.configured) > 1 or bool(finder.infos)
         finder.needs_primary = finder.needs_primary or not knows_members
         all_refuse = knows_members and all(endpoint in self.by_endpoint for endpoint in finder.endpoints)

@@ -46,6 +46,10 @@ def zmq_address(endpoint: str) -> str:
     return f"tcp://{host}:{port}"
 
 
+def _is_unix_socket(endpoint: str) -> bool:
+    return endpoint.startswith(("/", "ipc://"))
+
+
 def _is_host(host: str) -> bool:
     """Return whether ZeroMQ accepts `host` as a host name or IP address.
 
@@ -135,6 +139,11 @@ class PrimaryFinder:
         for endpoint in self.others:
             self._learn(endpoint, now)
 
+    def learn_missing_members(self, now: float) -> None:
+        """Add the other members' endpoints, unless the client was given as many endpoints as there are members."""
+        if len(self.others) >= len(self.configured):
+            self.learn_others(now)
+
     def probe_frame(self) -> bytes:
         self._probes += 1
         return pack([PROBE_BIT | self._probes, "i", 1])  # 1: reply again on becoming primary
@@ -178,6 +187,12 @@ class PrimaryFinder:
         self._hint(hint, None, now)
         self._choose(now)
         self.needs_primary = self.needs_primary or self.target is None
+
+    def on_silent(self, endpoint: str) -> None:
+        """Let the next stale read or watch begin at another node than `endpoint`, which has not replied in time."""
+        endpoints = self.endpoints
+        if endpoints[self.last_responder] == endpoint:
+            self.last_responder = (self.last_responder + 1) % len(endpoints)
 
     def on_failed(self, endpoint: str, text: str, now: float) -> None:
         """Record that connecting to `endpoint` failed with the error `text`. The node may still be the primary."""
@@ -240,6 +255,7 @@ class PrimaryFinder:
 
         Add the endpoint to those that are probed, and send requests there if no primary is known.
         """
+        node = node or self._node_at(endpoint)
         if node is not None:  # prefer the configured endpoint of the same node: that one can be reached from here
             own = [known for known in self.configured if self.infos.get(known, {}).get("node") == node]
             endpoint = own[0] if own else endpoint
@@ -248,6 +264,11 @@ class PrimaryFinder:
         # Two nodes that name each other must not send the client back and forth without a pause.
         if self.target is None and now - self._refused.get(endpoint, now - 1) > self.probe_every_s:
             self._set_target(endpoint, -1)
+
+    def _node_at(self, endpoint: Any) -> str | None:
+        """Return the name of the member that has this endpoint, if any status has shown it."""
+        members = (member for _, status in self._statuses.values() for member in status.members)
+        return next((member.node for member in members if endpoint and member.endpoint == endpoint), None)
 
     def _learn(self, endpoint: str, now: float) -> bool:
         """Add an endpoint that a node reported to those that the client probes, and return whether it is valid.
@@ -283,12 +304,15 @@ class PrimaryFinder:
         if not fresh:
             return
         epoch = max(announcement.epoch for announcement in fresh.values())
-        current = fresh.get(self.target or "")
-        if current and current.epoch == epoch:
+        # Endpoints that claim the same epoch belong to the same node, and its Unix socket is the fastest of them.
+        claimants = [e for e, announcement in fresh.items() if announcement.epoch == epoch]
+        unix_socket = next(filter(_is_unix_socket, claimants), None)
+        if self.target in claimants:
             self._lower_since = None
+            self.target = unix_socket or self.target  # no new version: that node has the pending requests already
             if epoch != self.epoch:
                 self._set_target(self.target, epoch)
-            return  # if another endpoint claims the same epoch, it belongs to the same node
+            return
         if epoch < self.epoch:
             # Usually this is a deposed primary that replied before the new one. But a cluster that was bootstrapped
             # again restarts at epoch 1. A newer primary would reply within ANNOUNCEMENT_TTL_S, so wait that long.
@@ -297,7 +321,7 @@ class PrimaryFinder:
             if now - self._lower_since < ANNOUNCEMENT_TTL_S:
                 return
         self._lower_since = None
-        self._set_target(next(e for e, announcement in fresh.items() if announcement.epoch == epoch), epoch)
+        self._set_target(unix_socket or claimants[0], epoch)
 
     def _set_target(self, endpoint: str | None, epoch: int) -> None:
         # If the target was only a hint and now claims the role, requests need not be sent to it again.

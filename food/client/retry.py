@@ -66,6 +66,7 @@ RESTORE_BACKOFF_S, RESTORE_BACKOFF_S_MAX = 0.05, 0.5  # each refused write is a 
 RESTORE_REPLY_S = 0.5
 RESTORE_STEPS = ("import_", "replace_")  # prefixes of a restore's own operations, which must not wait for another one
 WATCH_S = 1.0  # a node replies to a watch within this time, even if nothing has changed
+WATCH_SEARCH_S = 0.1  # a watch that has lost its node adds another one this often, and retries one that has refused
 REQUESTER_SHIFT = 40  # an attempt's id has the requester's number above this bit, and its count of attempts below
 ABANDONED_MAX = 10_000  # sessions that are still to be closed; the servers keep no more
 
@@ -215,6 +216,7 @@ class Call:
     """
 
     __slots__ = (
+        "ask_again_at",
         "attempts",
         "body",
         "boot",
@@ -248,6 +250,7 @@ class Call:
         self.last_with_boot = 0  # the last attempt that had the boot token, once a node has refused that
         self.open_attempts: dict[int, str] = {}
         self.attempts = 0
+        self.ask_again_at: dict[str, float] | None = None  # by endpoint, once a watch has lost its node
         self.compacted: CompactedReplies | None = None  # for a watch: the nodes that replied "compacted"
         self.denied = False  # a node denied permission, so only the primary is tried from now on
         self.first = 0  # index of the first endpoint tried, if any node can serve the call
@@ -302,13 +305,28 @@ class Call:
             return None
         if not self.attempts:  # fix the starting point: other requests change `last_responder`, which could skip a node
             self.first = finder.last_responder
+        if self.kind == "e" and self.sent_to and not self.compacted and self.ask_again_at is None:
+            finder.on_silent(self.sent_to)
+            self._search_beyond(self.sent_to, now, finder)
         endpoints = finder.endpoints
         next_index = (self.first + self.attempts) % len(endpoints)
-        if not self.compacted:
-            return endpoints[next_index]
-        # After a "compacted" reply, query all other nodes concurrently: each may take a second, and some may be down.
-        queried = {*self.compacted.by_endpoint, *self.open_attempts.values()}
-        return next((one for one in endpoints[next_index:] + endpoints[:next_index] if one not in queried), None)
+        in_turn = endpoints[next_index:] + endpoints[:next_index]
+        if self.compacted:
+            # Query all other nodes concurrently: each may take a second, and some may be down.
+            queried = {*self.compacted.by_endpoint, *self.open_attempts.values()}
+            return next((one for one in in_turn if one not in queried), None)
+        if self.ask_again_at:
+            return next((one for one in in_turn if now >= self.ask_again_at.get(one, now)), None)
+        return in_turn[0]
+
+    def _search_beyond(self, endpoint: str, now: float, finder: PrimaryFinder) -> None:
+        """Let a watch wait at all members concurrently, because `endpoint` is silent or follows no primary.
+
+        For WATCH_S, a dead node looks like one that has no changes. A watch that waited there alone would miss the
+        moment at which another node takes over.
+        """
+        finder.learn_missing_members(now)
+        self.ask_again_at = (self.ask_again_at or {}) | {endpoint: now + WATCH_SEARCH_S}
 
     def on_sent(self, attempt: int, endpoint: str, now: float, finder: PrimaryFinder) -> None:
         if self.requests_memory:
@@ -321,6 +339,8 @@ class Call:
         self.late_at = now + min(LATE_AFTER_S, max(LATE_AFTER_S_MIN, LATE_LATENCY_FACTOR * finder.smoothed_latency_s))
         if self.kind == "e":
             self.late_at = now + WATCH_S + LATE_AFTER_S
+            if self.ask_again_at:
+                self.ask_again_at[endpoint], self.late_at = self.late_at, now + WATCH_SEARCH_S
 
     def on_unsendable(self, now: float, finder: PrimaryFinder) -> None:
         """Record that an attempt could not be sent for lack of a connection, and have `finder` probe for the primary.
@@ -363,6 +383,8 @@ class Call:
             if error:
                 return Outcome(None, error)
         del self.open_attempts[attempt]
+        if self.kind == "e" and (code == "no_quorum" or self.ask_again_at):
+            self._search_beyond(endpoint, now, finder)
         if code == "busy" and self.compacted:  # the node is alive and may have the changes, so keep waiting
             self.compacted.since = now
         if code == "no_space" and not self.uncertain:

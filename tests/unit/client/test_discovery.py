@@ -35,6 +35,22 @@ def test_target_is_stable_if_one_node_has_two_endpoints() -> None:
     assert (finder.target, finder.version) == ("/a", version)
 
 
+def test_unix_socket_replaces_tcp_to_the_same_primary_without_resending() -> None:
+    finder = PrimaryFinder(["/a", "a:1"])
+    finder.on_info("a:1", info("primary", 5), 1.0)
+    version = finder.version
+    finder.on_info("/a", info("primary", 5), 1.01)
+    assert (finder.target, finder.version) == ("/a", version)
+
+
+def test_redirect_to_the_own_node_leads_to_its_unix_socket() -> None:
+    finder = PrimaryFinder(["/a", "b:1"])
+    finder.on_info("/a", info("backup", 1, node="n1", members=[{"node": "n1", "endpoint": "a:1"}]), 1.0)
+    finder.on_info("b:1", info("primary", 1, node="n2"), 1.0)
+    finder.on_refused("b:1", "a:1", "not I", 9.0)
+    assert (finder.target, finder.learned) == ("/a", {})
+
+
 def test_hint_resolves_to_endpoint_known_to_work() -> None:
     finder = PrimaryFinder(["a:1", "b:1"])
     finder.on_info("b:1", info("backup", 1, node="n2"), 1.0)
