@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from urllib.parse import parse_qs
 
 from food.client.status import NodeStatus
+from food.conditions.catalog import Code
 from food.gateway.backend.identity import Identity, is_ready, lacks_space
 from food.gateway.proto.errors import NOT_FOUND, refuse_if
 from food.gateway.proto.messages import Message
@@ -18,9 +19,14 @@ SERVING, NOT_SERVING, SERVICE_UNKNOWN = 1, 2, 3
 NO_SERVICE = NOT_FOUND, "unknown service"  # as in etcd, only the server as a whole has a state; its name is ""
 NO_DAEMON, NO_PRIMARY = "this node's daemon does not answer", "this node reaches no primary"
 IMPORTING = "an import from an etcd snapshot, or foodctl restore --replace, is unfinished"
-LOCAL, CLUSTER = "serializable_read", "linearizable_read"  # etcd's names
-CHECKS = {"/livez": (LOCAL,), "/readyz": (LOCAL, CLUSTER)}
+LEARNER = "this node is a learner"
+CORRUPTION_CODES = Code.DIVERGED, Code.DIVERGED_EARLIER, Code.MEMORY_DAMAGED
+# etcd's names
+LOCAL, CLUSTER, CORRUPTION, NON_LEARNER = "serializable_read", "linearizable_read", "data_corruption", "non_learner"
+CHECKS = {"/livez": (LOCAL,), "/readyz": (CORRUPTION, LOCAL, CLUSTER)}
 CHECKS |= {f"{path}/{name}": (name,) for path, names in CHECKS.items() for name in names}
+# Unlike etcd's learners, food's serve every call, so /readyz must not take them out of a load balancer.
+CHECKS[f"/readyz/{NON_LEARNER}"] = (NON_LEARNER,)
 PATHS = ("/health", *CHECKS)
 
 
@@ -36,9 +42,15 @@ def _failure(identity: Identity, check: str) -> str:
     """
     if not is_alive(identity):
         return NO_DAEMON
-    if check == LOCAL or is_ready(identity.status):
+    status = identity.status
+    if check == CORRUPTION:
+        return f"alarm activated: CORRUPT: {status.why}" if status.why_code in CORRUPTION_CODES else ""
+    if check == NON_LEARNER:
+        is_member = any(member.voting or member.away for member in status.members if member.store == status.store)
+        return "" if is_member else LEARNER
+    if check == LOCAL or is_ready(status):
         return ""
-    return IMPORTING if identity.status.importing else NO_PRIMARY
+    return IMPORTING if status.importing else NO_PRIMARY
 
 
 def http_response(identity: Identity, path: str, query: str) -> Response:

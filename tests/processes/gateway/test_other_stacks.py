@@ -43,6 +43,7 @@ AS_3_5 = {
     **dict.fromkeys(("put with gzip", "put 1 MB with gzip", "watch with gzip", "gRPC with gzip"), ("grpc", 0)),
     **dict.fromkeys(("/livez?verbose", "/readyz", "put in URL-safe base64", "put with an exponent"), 200),
     **dict.fromkeys(("lease twice by JSON", "txn with two operations in one"), 400),
+    "/readyz/data_corruption": 200,
     "put 5 MB with gzip": ("grpc", 8),
     "gRPC with broken gzip": ("grpc", 13),
 }
@@ -343,7 +344,6 @@ HTTP_DIFFERENCES = {
     "range with an unknown order": (400, "an unknown enum value name"),
     "WebSocket": (405, "WebSocket"),
     "HEAD /health": (200, "`HEAD`"),
-    "/readyz/data_corruption": (404, "`/readyz/data_corruption`"),
     "gRPC": (415, "a gRPC path over HTTP/1"),
     "gRPC with another content type": (415, "or with another content type"),
     "gRPC with a broken deadline": (("grpc", 13), "a malformed `grpc-timeout`"),

@@ -312,7 +312,8 @@ async def test_health_endpoints_follow_daemon_status(ask):
         assert "".join({200: "+", 503: "-", 0: " "}[one] for one in found) == passing
     assert "daemon" in json.loads((await ask(api, "GET", "/health"))[1])["reason"]
     await report(api, state, good)
-    assert (await ask(api, "GET", "/readyz?verbose"))[1] == b"[+]serializable_read ok\n[+]linearizable_read ok\nok\n"
+    checks = b"[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\nok\n"
+    assert (await ask(api, "GET", "/readyz?verbose"))[1] == checks
     status, body, fields = await ask(api, "HEAD", "/livez")
     assert (status, body, fields["content-length"]) == (200, b"", "3")
 
