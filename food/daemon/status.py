@@ -98,6 +98,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         supports_takeover=True,
         takeover_ms=environment.takeover_ms or None,
         interim=replica.takeover.is_interim or None,
+        loses_takeover=_loses_takeover(replica) or None,
         confirmed_at_ms=replica.primary_tracker.confirmed_at_ms,
         takeover_blocker=no_takeover.text if no_takeover else None,
         takeover_blocker_code=str(no_takeover.code) if no_takeover else None,
@@ -117,6 +118,14 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         plaintext=transport.keys is None,
         refused=dict(transport.authenticator.recent_refusals),
     )
+
+
+def _loses_takeover(replica: Replica) -> bool:
+    """Return whether another member could go on alone without fencing, while the witness would not let this node."""
+    local, members = replica.local, replica.local.committed_members
+    if not replica.environment.takeover_ms or members is None or len(members.members) > 2:
+        return False
+    return members.stores != (local.store,) and replica.witness.refusal(members) is not None
 
 
 def _import_progress(state: State) -> Importing | None:

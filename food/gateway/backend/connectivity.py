@@ -22,7 +22,8 @@ from food.gateway.proto.errors import NO_LEADER, EtcdError, refuse_if
 # another node in that time.
 ISOLATION_GRACE_S = 1.5
 # In a two-member cluster, the survivor has no majority during fencing, and its clients have no better node. On "no
-# leader" they drop their watches, and Kubernetes relists everything.
+# leader" they drop their watches, and Kubernetes relists everything. A takeover needs no fencing, so a node that
+# cannot win it gets no such time: its peer may be taking writes.
 FENCING_S = 30.0
 OUTAGE_S_MAX = 300.0  # longer than any failover
 RETRY_S = 0.2
@@ -53,7 +54,7 @@ class Connectivity:
         self.reaches = Reachable.PRIMARY
         self._daemons = daemons
         self._since = self._seen = 0.0  # first and last poll that saw this state; time without polls proves nothing
-        self._members = 0  # number of voters, as last reported
+        self._awaits_fencing = True  # without a majority, this node may still be or reach the survivor of a pair
         self._refreshing = asyncio.Lock()
         self._leader_calls: dict[asyncio.Timeout, bool] = {}  # open calls that require a leader, and if each one waits
 
@@ -66,7 +67,9 @@ class Connectivity:
         """
         statuses = [own] if own.node else await self._daemons.statuses()
         reachable = min(map(_reachable_from, statuses), key=lambda reaches: reaches.value, default=Reachable.MINORITY)
-        self._members = sum(member.voting is True for member in own.members) or self._members
+        if voters := [member for member in own.members if member.voting]:
+            reaches_half_of_pair = len(voters) <= 2 and any(voter.answers for voter in voters)
+            self._awaits_fencing = reaches_half_of_pair and not own.loses_takeover
         self._seen = asyncio.get_running_loop().time()
         if reachable is not self.reaches:
             self.reaches, self._since = reachable, self._seen
@@ -82,7 +85,7 @@ class Connectivity:
         which gets extra time in a two-node cluster, so that it survives fencing.
         """
         if self.reaches is Reachable.MINORITY:
-            return self._seen - self._since >= (FENCING_S if waits and self._members <= 2 else ISOLATION_GRACE_S)
+            return self._seen - self._since >= (FENCING_S if waits and self._awaits_fencing else ISOLATION_GRACE_S)
         return self.reaches is Reachable.MAJORITY and self._seen - self._since >= OUTAGE_S_MAX
 
     @asynccontextmanager

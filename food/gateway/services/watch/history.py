@@ -22,7 +22,7 @@ from food.shared.wire import queries
 from food.shared.wire.queries import ROW_KEY
 
 # If no daemon replies to a poll within this time, all streams end, unless a failover is the cause (connectivity.py). A
-# daemon replies within 1 s, and after 1.2 s another one is tried. An isolated node keeps replying for another
+# daemon replies within 1 s, and after 1.2 s the others are tried. An isolated node keeps replying for another
 # isolation_ms (1.5 s) before it refuses. Clients are promised that both together take about 5 s.
 FOLLOW_S = 3.3
 RETRY_S = 1.0  # delay for a client that would otherwise get "compacted" again at once
