@@ -130,7 +130,7 @@ class MemoryScrubber:
         return self._finish_pass(row_hashes)
 
     def verify_removed(self) -> None:
-        """Verify a bounded number of the rows that commands have removed, and report a record that they found damaged.
+        """Verify a bounded number of the rows that commands have removed, and report what they found damaged.
 
         If only the value of such a row was damaged, the state is right again. If its hash was, the state hash is wrong
         now. A new pass tells the two apart.
@@ -138,6 +138,8 @@ class MemoryScrubber:
         state, work = self._local.state, 0
         if state.damaged_record:
             self._report_damaged_record()
+        if state.damaged_keys:
+            self.report(*state.damaged_keys)
         while state.removed_rows and work < REMOVED_WORK_MAX:
             key, row = state.removed_rows.pop()
             work += 1 + (len(row) >> 10)

@@ -57,12 +57,14 @@ from food.core.state.rows import (
     HASH_OF_ROW,
     HEADER_OF_ROW,
     ROW_HEADER_BYTES,
+    AnyKeyWithHashOf,
     Records,
     Row,
     StateBuilder,
     StateMetadata,
     View,
     first_rows,
+    is_key_damaged,
     is_same_hash,
     rows_to_wire,
 )
@@ -144,7 +146,8 @@ class State:
     order of writes.
 
     Whatever is subtracted from `hash` is verified before the next flush (protocol.md, D3). Otherwise a flipped bit
-    would outlive its row or lease in the saved hash, and the next start would refuse an intact store.
+    would outlive its row or lease in the saved hash, and the next start would refuse an intact store. So would a
+    flipped key that is created again: the hash would count both rows, while the disk keeps only the new one.
     """
 
     def __init__(self) -> None:
@@ -171,6 +174,7 @@ class State:
         self.scrubbed_below, self.scrubbed_hash = b"", 0
         self.removed_rows: list[tuple[bytes, Row]] = []  # overwritten or deleted, and left to the scrubber to verify
         self.damaged_record = ""  # names a lease, the users or the import record, once one has failed its verification
+        self.damaged_keys: list[bytes] = []  # created again, because a flipped bit hid the existing key
         self._added_import_hash = 0  # like `Lease.added_hash`
         self._has_written = False  # whether the current command has changed a key
         self._changed_rows: dict[bytes, Row | None] = {}  # since the last flush to disk; None for a deletion
@@ -431,6 +435,8 @@ class State:
         else:
             version = (version or 1) + 1 if old else 1  # a row from before log version 2 has 0, which counts as 1
             row = Row.of(key, value, revision, created, version, lease)
+        if not old:
+            self._verify_absent(key)
         self._record_change(key, old, row)
         self.rows[key] = row
         hash_change = old_hash ^ HASH_OF_ROW(row)[0]
@@ -454,6 +460,9 @@ class State:
         """Create keys that do not exist yet, and return their revision. This is twice as fast as `put` for each."""
         revision = self.revision + 1
         rows, hashes = first_rows(values, revision)
+        if any(map(self.rows.get, map(AnyKeyWithHashOf, rows))):  # the usual case needs no loop in Python
+            for key in rows:
+                self._verify_absent(key)
         self._record_created(rows)
         add = self.keys.add
         for key in rows:
@@ -467,6 +476,11 @@ class State:
         self.work += len(rows) + sum([len(row) >> 10 for row in rows.values()])
         self._has_written = True
         return revision
+
+    def _verify_absent(self, key: bytes) -> None:
+        """Add a key that is about to be created to `damaged_keys` if it exists already, with a flipped bit."""
+        if is_key_damaged(key, self.rows):
+            self.damaged_keys.append(key)
 
     def delete(self, key: bytes) -> None:
         old = self.rows[key]
@@ -546,6 +560,7 @@ class State:
             self.keys.remove(key)
             growth_bytes = -len(key) - row.size
         else:
+            self._verify_absent(key)
             self.rows[key] = row
             self.keys.add(key)
             growth_bytes = len(key) + row.size

@@ -119,6 +119,22 @@ def is_intact(key: bytes, row: Row) -> bool:
     return row.startswith(blake2b(hashed, digest_size=HASH_BYTES).digest())
 
 
+class AnyKeyWithHashOf(bytes):
+    """A key that finds a dictionary's entry even if the entry's own key has changed since it was inserted."""
+
+    __slots__ = ()
+    __hash__ = bytes.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        return True
+
+
+def is_key_damaged(missing_key: bytes, rows: Mapping[bytes, Row]) -> bool:
+    """Return whether a key only seems to be missing from `rows`, because a bit of it has flipped there."""
+    row = rows.get(AnyKeyWithHashOf(missing_key))
+    return row is not None and is_intact(missing_key, row)
+
+
 def is_same_hash(actual: int, recorded: int) -> bool:
     """Return whether data whose hash is `actual` is the data that the state hash `recorded` describes.
 

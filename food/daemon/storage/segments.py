@@ -14,7 +14,7 @@ from typing import Any
 import msgpack
 
 from food.core.state.machine import Changes
-from food.core.state.rows import Row, StateBuilder, is_intact, stored_rows
+from food.core.state.rows import Row, StateBuilder, is_intact, is_key_damaged, stored_rows
 from food.daemon.storage.damaged_segments import decode_rows
 from food.daemon.storage.database import Database, checksum, verify
 from food.daemon.storage.errors import describe_keys
@@ -177,22 +177,11 @@ class Segments:
         return kept
 
 
-class _AnyKeyWithHashOf(bytes):
-    """A key that finds a dictionary's entry even if the entry's own key has changed since it was inserted."""
-
-    __slots__ = ()
-    __hash__ = bytes.__hash__
-
-    def __eq__(self, other: object) -> bool:
-        return True
-
-
 def _is_damaged(key: bytes, rows: Mapping[bytes, Row]) -> bool:
     """Return whether the row of `key` in memory is damaged, or only seems deleted because its key is damaged."""
     if row := rows.get(key):
         return not is_intact(key, row)
-    row = rows.get(_AnyKeyWithHashOf(key))
-    return row is not None and is_intact(key, row)
+    return is_key_damaged(key, rows)
 
 
 def _pack(rows: Iterable[StateRow]) -> Iterator[bytes]:

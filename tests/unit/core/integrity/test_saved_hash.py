@@ -50,6 +50,10 @@ def row_hash(state):
         flip_bit(state.rows[state.keys[0]], bit)
 
 
+def key(state):
+    flip_bit(state.keys[0])
+
+
 def ttl(state):
     state.leases[7].ttl_ms ^= 1 << 12
 
@@ -80,6 +84,8 @@ REMOVALS = {
     "deleted row": (filled, row_hash, write("del", b"key")),
     "row of a revoked lease": (filled, row_hash, write("revoke", 7)),
     "key of a revoked lease": (filled, lambda state: flip_bit(min(state.leases[7].keys)), write("revoke", 7)),
+    "overwritten key": (filled, key, write("put", b"key", b"new")),
+    "key overwritten in bulk": (filled, key, write("txn", [], [["put", b"key" * n, b"", 0] for n in range(1, 99)], [])),
     "row of an aborted import": (importing, row_hash, write("import_give_up")),
     "revoked lease": (filled, ttl, write("revoke", 7)),
     "lease with a new owner": (filled, ttl, lambda node: node.state.set_lease_owner(7, Owner(b"boot"))),
