@@ -28,7 +28,7 @@ class Store:
         self, disk: Disk, local: ReplicaState, on_checked: Callable[[], None], on_repaired: Callable[[], None]
     ) -> None:
         self.disk, self.budget, self.on_checked, self.on_repaired = disk, local.budget, on_checked, on_repaired
-        self.database = SimpleNamespace(empty_cache=lambda: None, feed_watchdog=lambda: None)
+        self.database = SimpleNamespace(feed_watchdog=lambda: None)
         self.segments = SimpleNamespace(keys_damaged_in_memory=(), disk_damage="")
         self.history = SimpleNamespace(save=lambda unsaved, _bytes_max: disk.save_history(unsaved))
 

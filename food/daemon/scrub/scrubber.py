@@ -37,7 +37,6 @@ from food.daemon.storage.store import Store
 from food.shared.logger import Logger
 
 MEMORY_BURST_S, DISK_BURST_S = 0.003, 0.1  # of processor time. The former delays the loop, by at most one more step
-CACHE_MS = 500  # SQLite's cache is emptied at most this often, so that a busy node still benefits from it
 PROGRESS_SAVE_MS = 60_000
 HISTORY_STEP_BYTES = 4 * MIB
 # Pacemaker never repeats a failed start, so the process must not exit before its start has been recorded as successful.
@@ -86,8 +85,6 @@ class Scrubber:
         self._memory, self._disk = replica.local.scrubber, parts.disk_scrubber(store, replica.local)
         self._memory_pace, self._disk_pace = parts.pace(MEMORY_BURST_S, now_ms), parts.pace(DISK_BURST_S, now_ms)
         self._now_ms = self._started_ms = self._progress_saved_ms = now_ms
-        self._cache_emptied_ms = now_ms - CACHE_MS
-        store.database.empty_cache()  # see `on_flush`
         self._memory_checked_s = time.monotonic()  # loading the state has hashed every row
         self._disk_checked_s: float | None = None
         self._is_memory_intact = False  # verified since the disk was found damaged
@@ -266,14 +263,7 @@ class Scrubber:
             self._on_disk_outcome(outcome)
 
     def on_flush(self, changes: Changes) -> None:
-        """Pass a saved flush to the running rewrite, or begin one that has waited for it.
-
-        The next flush will write the last segment's page again, and on a quiet node that may be days from now. So that
-        page is not left in SQLite's cache, where nothing verifies it.
-        """
-        if self._now_ms - self._cache_emptied_ms >= CACHE_MS:
-            self._cache_emptied_ms = self._now_ms
-            self._store.database.empty_cache()
+        """Pass a saved flush to the running rewrite, or begin one that has waited for it."""
         if self._rewrite:
             self._rewrite.on_flush(changes)
         elif self._awaits_flush:

@@ -137,6 +137,14 @@ class Database:
         assert self._connection is not None
         return self._connection.execute(statement, values)
 
+    def begin(self) -> None:
+        """Begin a write transaction with an empty cache.
+
+        SQLite writes whole pages. So appending a row also writes the synced rows beside it again, from its cache.
+        """
+        self.empty_cache()
+        self.execute("BEGIN IMMEDIATE")
+
     def run_script(self, statements: str) -> None:
         """Run SQL statements outside a transaction. Unlike `execute`, this steps each one to completion."""
         assert self._connection is not None and not self._connection.in_transaction
@@ -185,6 +193,7 @@ class Database:
     def checkpoint(self) -> None:
         """Copy the whole write-ahead log into the database file. Raises StoreBroken."""
         self.checkpoints += 1
+        self.empty_cache()
         try:
             self.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
             if self.uncheckpointed_bytes:

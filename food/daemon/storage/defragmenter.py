@@ -32,6 +32,7 @@ def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
     A file from an older version cannot shrink in steps, and may be rewritten in one blocking VACUUM if
     `disk_free_bytes` suffices. Call this between saves. Raises CannotDefragment or StoreBroken.
     """
+    db.empty_cache()
     try:
         page_bytes, pages, unused_pages, auto_vacuum = (
             db.execute(f"PRAGMA {name}").fetchone()[0]

@@ -114,7 +114,7 @@ class Rewrite(Store):
     def _write_next_rows(self) -> bool:
         """Write the next rows in one transaction, and return whether the new database is complete."""
         with self._failures_abort(self.path.parent):
-            self._db.execute("BEGIN IMMEDIATE")
+            self._db.begin()
             if not self._view.exhausted:
                 self._copy_from_view()
             elif not self._is_view_verified:

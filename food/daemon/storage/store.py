@@ -419,7 +419,7 @@ class Store:
         try:
             if self.history.unlogged_warning:  # a moved directory's state must not pass its history's last mark
                 self._db.check_files()
-            self._db.execute("BEGIN IMMEDIATE")
+            self._db.begin()
             self._write(save)
             self._db.execute("COMMIT")
         except (sqlite3.Error, OSError, OverflowError) as error:
