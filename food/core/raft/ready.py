@@ -37,6 +37,7 @@ class Save:
     promotions: tuple[Promotion, ...] = ()  # the promotion history, if it changed; never forces a transaction
     compact: tuple[Position, MemberList] | None = None  # remove entries through this position; the membership there
     commit: int = 0  # saved with every transaction; only a committed membership change forces one
+    commit_epoch: int = 0  # the epoch number of that entry, for the watermark
     members_committed: bool = False
 
     @property

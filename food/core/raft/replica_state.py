@@ -497,7 +497,7 @@ class ReplicaState:
         ready = self.outbox.take()
         if self._save.needed:
             ready.save, self._save = self._save, Save()
-            ready.save.commit = self.commit
+            ready.save.commit, ready.save.commit_epoch = self.commit, self.log.position(self.commit).epoch.number
         else:
             self.iteration.end(self.budget.read_bytes_per_iteration)
         return ready

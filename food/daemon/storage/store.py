@@ -145,7 +145,8 @@ class Store:
         self.recovered = self._open(node)
         self.flushed_index = self.recovered.state.applied  # the state's tables reflect the log up to here
         store_id = self.recovered.member.store
-        saved = Watermark.of(self.recovered).after(Save(commit=self.recovered.commit), store_id)
+        epoch, commit = self.recovered.log.position(self.recovered.commit)
+        saved = Watermark.of(self.recovered).after(Save(commit=commit, commit_epoch=epoch.number), store_id)
         self._watermark = WatermarkFile(self.path, store_id, saved)
         self._discard_repair_files()  # only now that this process holds the lock
         self.history = HistoryFiles(directory, store_id)

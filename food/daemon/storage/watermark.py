@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from food.core.raft.local_metadata import LocalMetadata, LogEnd
+from food.core.raft.messages import KIND_OF_ENTRY, MEMBERS
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import Recovered
 from food.shared.files.durable import sync_path
@@ -55,7 +56,7 @@ class Watermark(NamedTuple):
         if last_epoch != promised_epoch:
             # Until the log has an entry of the promised epoch, a shorter one may replace it, except for what is
             # committed. Its end would then look like a loss.
-            last_epoch, last_index = 0, save.commit
+            last_epoch, last_index = save.commit_epoch, save.commit
         return new(Watermark, (starts, promised_epoch, renounced, last_epoch, last_index))
 
     @property
@@ -82,7 +83,8 @@ class WatermarkFile:
         # After the first save since a checkpoint, the loss of the whole write-ahead log is evident at any moment.
         is_urgent = not self._path or checkpoints != self._checkpoints or self.saved[:3] != former[:3]
         self._checkpoints = checkpoints
-        if is_urgent:
+        # A member that goes on alone must not forget that, or it would vote for its outdated peer.
+        if is_urgent or MEMBERS in map(KIND_OF_ENTRY, save.entries):
             self._try_to_rename()
         else:
             self.rename_if_due()

@@ -9,7 +9,7 @@ import pytest
 from support.scrubbed_node import ScrubbedNode
 from support.stores import ONE, TWO, bootstrap_entry, lost_saves, put_entries, reopen
 
-from food.core.raft.messages import Epoch
+from food.core.raft.messages import Epoch, Position
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import FLUSH_MS
 from food.daemon.former_store import FormerStore
@@ -67,6 +67,26 @@ def test_later_saves_are_missed_after_the_interval_and_cost_no_sync(store, monke
     monkeypatch.undo()
     ((copy := crashed(store)) / wal.name).write_bytes(wal_bytes)
     assert len(watermark.files(copy)) == 1 and lost_saves(reopen(copy)) == (1, 5)
+
+
+def test_a_new_membership_is_missed_at_once(store):
+    store.save(Save(entries=put_entries(4, 1), commit=1))
+    store.save(Save(entries=[bootstrap_entry()._replace(index=5)], commit=1))
+    assert lost_saves(reopen(crashed(store, "food.db-wal"))) == (1, 5)
+
+
+def test_a_longer_log_of_an_older_epoch_does_not_make_up_for_lost_commits(tmp_path):
+    (tmp_path / "live").mkdir()
+    with ScrubbedNode(tmp_path / "live"):
+        pass
+    with ScrubbedNode(tmp_path / "live") as node:
+        node.write("put", b"key", b"in epoch 2")
+        node.replica.demote(node.now_ms, 0)
+        node.iterate()
+        node.local.promise_epoch(Epoch(3, "a candidate"))
+        node.iterate()
+        lost = lost_saves(reopen(crashed(node.store, "food.db-wal")))
+        assert lost.is_reached_by(node.local.log.last) and not lost.is_reached_by(Position(ONE, 100))
 
 
 def test_the_mark_outlasts_restarts_and_another_loss(store):
