@@ -28,6 +28,7 @@ from food.core.catch_up.donor import DELAYED_COMMAND_BYTES_MIN, Donor
 from food.core.environment import Environment
 from food.core.failover.commit_stall import CommitStall
 from food.core.failover.former_primary import LONG_MS, PrimaryTracker
+from food.core.failover.lost_revisions import survivors_revision
 from food.core.failover.lost_saves import LostSaves
 from food.core.failover.promotion_score import DesiredScore, ScoreKeeper
 from food.core.failover.takeover import Takeover
@@ -263,6 +264,8 @@ class Replica:
             self.pair.on_continue_alone(candidate.first_membership)
         self.primary.begin(candidate.first_membership, pack_promotion(promotion))
         self.primary.negotiate_log_version(self.peers.log_versions)
+        if forced := self.pair.forced_membership:
+            self.primary.raise_revision(survivors_revision(self.local.state.revision, forced, promotion.at_ms))
         self.pair.on_lead()
         self.divergence.on_lead()
         self.lost_saves.forget()  # with either record, only `foodctl member survive` gets here

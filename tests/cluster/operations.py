@@ -67,8 +67,8 @@ class Verdict(NamedTuple):
         )
 
 
-def check_loads(*loads: Load, skipped_revisions: int = 0) -> Verdict:
-    """Check the histories of stopped loads. `skipped_revisions` is by how much food raised its revision."""
+def check_loads(*loads: Load, revision_jumps: int = 0) -> Verdict:
+    """Check the histories of stopped loads. `revision_jumps` is how often food raised its revision."""
     final, histories = history.Final(), []
     for one in loads:
         recorded, rest = history.read_history(one.path)
@@ -77,9 +77,10 @@ def check_loads(*loads: Load, skipped_revisions: int = 0) -> Verdict:
         histories.append(recorded)
         final.rows |= rest.rows
         final.span = rest.span if len(loads) == 1 else None
-    if final.span:
-        final.span = final.span[0] + skipped_revisions, final.span[1]
-    found = history.check(history.merge(histories), final)
+    merged = history.merge(histories)
+    if final.span and revision_jumps:
+        final.span = final.span[0] + history.skipped_revisions(merged, final, revision_jumps), final.span[1]
+    found = history.check(merged, final)
     wrong = found["lost"], found["duplicated"] + found["phantom"] + found["out_of_order"], found["stale_reads"]
     return Verdict(found["acknowledged"], found["unknown"], *wrong, found["reads"], found["problems"])
 

@@ -149,6 +149,9 @@ class Model:
         if op == "close":
             self.sessions.pop(args[0], None)
             return 0, None
+        if op == "raise":
+            self.revision = max(self.revision, args[0])
+            return 0, self.revision
         if op == "txn":
             return self._transact(*args)
         if op in ("grant", "revoke", "compact"):

@@ -11,6 +11,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -375,6 +376,14 @@ def _check_numbers(report: Report, touches: list[Touch]) -> None:
             report.problem("lost", f"{key} is {found}: {least} additions were acknowledged")
         elif found > most:
             report.problem("duplicated", f"{key} is {found}: only {most} additions were sent")
+
+
+def skipped_revisions(history: History, final: Final, jumps: int) -> int:
+    """Return how many revisions lie in the `jumps` largest gaps between those that the load has seen."""
+    seen = {request.revision for request in (*history.writes, *history.reads, *history.touches)}
+    seen |= {revision for _, revision in final.rows.values()} | {*(final.span or ())}
+    gaps = [later - earlier - 1 for earlier, later in pairwise(sorted(seen - {0}))]
+    return sum(sorted(gaps, reverse=True)[:jumps])
 
 
 def _check_span(report: Report, applied: int, touched: list[Touch], span: tuple[int, int]) -> None:

@@ -56,7 +56,7 @@ HASHES_KEPT_MAX = 64
 # A large transaction takes up to 0.12 s, and many may commit at once.
 FEED_WATCHDOG_EVERY_ENTRIES = 4
 FREED_ROWS_MAX = 100_000  # between two heartbeats
-LOST_REVISIONS = 10**9  # skipped after `survive`; more than an abandoned store can have issued, so none repeats
+LOST_REVISIONS = 10**9  # skipped after `survive`; more than an abandoned store can have written (lost_revisions.py)
 
 
 class LogTooNew(Exception):

@@ -43,6 +43,7 @@ from food.core.state.callers import ROOT, with_boot
 from food.core.state.commands import (
     IMPORT_OPS,
     LEASE_OWNERS_VERSION,
+    MIN_LOG_VERSION,
     ON_DEMAND_RELEASES,
     ON_DEMAND_VERSION,
     REPLACE_OPS,
@@ -327,6 +328,11 @@ class Primary:
         assert version > self.log_version
         self._append(Kind.VERSION, pack_version(version))
         self.log_version = version
+
+    def raise_revision(self, revision: int) -> None:
+        """Append a command that raises the store's revision to at least `revision`, if the log's version has one."""
+        if self.log_version >= MIN_LOG_VERSION["raise"]:
+            self._append(COMMAND, msgpack.packb([0, 0, 0, "raise", revision]))
 
     def revoke_due_leases(self, now_ms: int, fenced: FencedBoot | None = None) -> int:
         """Append a revoke for each lease that has expired or ends with `fenced`, and return how many end early."""

@@ -14,8 +14,6 @@ from cluster.impatience.timeline import Timeline
 from cluster.operations import RESOURCE, WAIT_S, Cluster, Load, check_loads
 from lab import LabError
 
-from food.core.raft.replica_state import LOST_REVISIONS
-
 DIAGNOSIS_TIMEOUT_S = 30.0
 CRITICAL = 2
 NO_CAUSE = re.compile(r"nobody is primary(; \S+: \??)*$")
@@ -133,7 +131,7 @@ class Oracle:
 
 def check_no_write_lost(load: Load, survivals: int) -> int:
     """Return how many writes were acknowledged. `survivals` counts the confirmed `foodctl member survive` commands."""
-    verdict = check_loads(load, skipped_revisions=survivals * LOST_REVISIONS)
+    verdict = check_loads(load, revision_jumps=survivals)
     if verdict.lost or verdict.duplicated or verdict.stale or verdict.problems:
         raise Violated("lost", f"{verdict}: {verdict.problems}")
     return verdict.acknowledged
