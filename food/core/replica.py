@@ -202,7 +202,8 @@ class Replica:
         if local.members_pending or not local.voters or self.commit_conflict.exists:
             return False
         paired = self.pair.paired_peer()
-        return local.is_quorum(responsive) or (paired is not None and paired.member.store in responsive)
+        complete = [store for store, peer in responsive.items() if peer.reply.commit]  # 0 after lost saves (M11)
+        return local.is_quorum(complete) or (paired is not None and paired.member.store in complete)
 
     # --- Pacemaker's promote action ---
 
@@ -582,6 +583,7 @@ class Replica:
             independent=local.is_quorum(reached_stores - {sender.store}),  # could we replace a stalled primary?
             boot=self.environment.boot,
             witness=self.witness.offered_id,
+            memberships=local.effective_memberships,
             renounced=self.witness.renounced_number,
             in_sync_index=self.primary.in_sync_bound.index if self.primary else 0,
             takeover=int(self.takeover.flags(self.desired_score.score, now_ms)),

@@ -9,15 +9,15 @@ as acknowledged entries, and its own evidence may miss the last of both. So it l
    the best log that they reported. It must vote this early, because one of two members cannot be elected without it.
 3. Once it holds such a log, it is an ordinary member again.
 
-If a majority has lost saves, or no log reaches as far as this store's did, it stays at step 1 until an operator runs
-`foodctl member survive`.
+If a majority has lost saves, if no log reaches as far as this store's did, or if the witness shows that it may have
+written alone, it stays at step 1 until an operator runs `foodctl member survive`.
 """
 
 from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
 from food.core.raft import quorum
-from food.core.raft.messages import Epoch, Member, Position
+from food.core.raft.messages import Epoch, Member, Memberships, Position
 from food.core.raft.peers import Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.two_nodes.pair import Pair
@@ -29,6 +29,7 @@ class LostSaves:
         self._local, self._peers, self._pair = local, peers, pair
         self._needed_log: Position | None = None  # from step 2 on: such a log has all that this store acknowledged
         if lost := local.metadata.lost_saves:
+            assert local.log.members is not None, "an empty store gets a new ID instead"
             local.outbox.log(
                 "error",
                 "lost saves: this store lacks what it had saved, as happens if food.db-wal is deleted or cut short;"
@@ -89,30 +90,77 @@ class LostSaves:
 
     def _obstacle(self) -> Condition | None:
         """Return why the peers' replies do not yet cover everything that this store may have lost, or None."""
-        local, known = self._local, self._peers.known
-        members, lost = local.log.members, local.metadata.lost_saves
-        assert members is not None and lost is not None, "an empty store gets a new ID instead"
-        # Until a change is committed, the former membership may be the one that counts.
-        memberships = (members, local.committed_members or members)
-        others = {member for listed in memberships for member in listed.members if member.store != local.store}
-        silent = {member.node for member in others if member.store not in known}
-        # A store that has lost saves reports the commit index 0.
-        incomplete = {local.store, *(store for store, peer in known.items() if not peer.reply.commit)}
-        has_lost_majority = any(quorum.has_majority(listed.stores, incomplete) for listed in memberships)
-        if any(peer.reply.membership_number > members.number for peer in known.values()):
-            # This store does not know the current members, so every node counts, and no other one may be incomplete.
-            silent = {*local.nodes} - {local.member.node, *(peer.member.node for peer in known.values())}
-            has_lost_majority = any(peer.reply.membership_number and not peer.reply.commit for peer in known.values())
-        if silent:
+        local = self._local
+        if silent := self._silent_members():  # one of them may hold a vote or an entry that this store has forgotten
             return Code.LOST_SAVES_WAITING(nodes=", ".join(sorted(silent)))
-        # One of two members may have written alone, and have lost the entry that says so.
-        if not has_lost_majority and lost.is_reached_by(self._best_log()):
+        if unanswered := self._pair.witness.awaited_first_reply():
+            return unanswered
+        if self._do_peers_cover_loss():
             return None
-        if local.is_quorum(known.keys() - incomplete):  # they elect a primary, whose epoch ends the doubt
+        if self._has_lost_membership() and (silent := self._silent_nodes()):
+            return Code.LOST_SAVES_WAITING(nodes=", ".join(sorted(silent)))  # ask them before giving up any write
+        if local.is_quorum(self._complete_stores()):  # they elect a primary, whose epoch ends the doubt
             return Code.LOST_SAVES_CATCHING_UP()
-        if any(peer.reply.membership_number for peer in known.values()):
+        if any(peer.reply.membership_number for peer in self._peers.known.values()):
             return Code.LOST_SAVES_ON_ALL_COPIES()
         return Code.LOST_SAVES_ON_ONLY_COPY(node=local.member.node)
+
+    def _newest_membership_number(self) -> int:
+        reported = (peer.reply.membership_number for peer in self._peers.known.values())
+        return max([self._local.log.members_number, *reported])
+
+    def _has_lost_membership(self) -> bool:
+        """Return whether a peer has a newer membership than this store."""
+        return self._newest_membership_number() > self._local.log.members_number
+
+    def _newest_memberships(self) -> Memberships | None:
+        """Return the memberships that may be in effect, or None if an older release does not report them."""
+        if not self._has_lost_membership():
+            return self._local.effective_memberships
+        number = self._newest_membership_number()
+        replies = [peer.reply for peer in self._peers.known.values() if peer.reply.membership_number == number]
+        if not all(reply.memberships for reply in replies):
+            return None
+        return tuple(voters for reply in replies for voters in reply.memberships)
+
+    def _silent_members(self) -> set[str]:
+        """Return the nodes that may be members, and have not replied to this process.
+
+        Only a member appends the next membership. So once all have replied, no other node has made a newer one.
+        """
+        memberships = self._newest_memberships()
+        if memberships is None:
+            return self._silent_nodes()
+        replied = {self._local.store, *self._peers.known}
+        return {member.node for voters in memberships for member in voters if member.store not in replied}
+
+    def _silent_nodes(self) -> set[str]:
+        """Return the nodes in Corosync's list that have not replied to this process."""
+        replied = {peer.member.node for peer in self._peers.known.values()}
+        return {*self._local.nodes} - {self._local.member.node, *replied}
+
+    def _complete_stores(self) -> set[str]:
+        """Return the peers that have data and have lost no saves. All others report the commit index 0."""
+        return {store for store, peer in self._peers.known.items() if peer.reply.commit}
+
+    def _do_peers_cover_loss(self) -> bool:
+        """Return whether the best log has every write that this store acknowledged, once all members have replied."""
+        lost = self._local.metadata.lost_saves
+        assert lost is not None
+        if self._may_majority_be_incomplete():  # it may have committed a write that no other store has
+            return False
+        # One of two members may have written alone, and have lost the entry that says so. Its claim at the witness
+        # shows that, and so does a watermark beyond all logs.
+        if self._pair.witness.may_have_gone_on_alone(self._newest_membership_number()):
+            return False
+        return lost.is_reached_by(self._best_log())
+
+    def _may_majority_be_incomplete(self) -> bool:
+        known, memberships = self._peers.known, self._newest_memberships()
+        incomplete = {self._local.store, *known} - self._complete_stores()
+        if memberships is None:  # any other store that has lost saves could make a majority with this one
+            return any(peer.reply.membership_number for store, peer in known.items() if store in incomplete)
+        return any(quorum.has_majority([member.store for member in voters], incomplete) for voters in memberships)
 
     def _best_log(self) -> Position:
         return max([self._local.log.last, *(peer.reply.last for peer in self._peers.known.values())])

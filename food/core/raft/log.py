@@ -118,6 +118,10 @@ class Log:
                 return members
         return None
 
+    def members_after(self, index: int) -> list[MemberList]:
+        """Return the memberships of the entries after `index`."""
+        return [members for entry_index, members in self._lists if entry_index > index]
+
     def index_of(self, members: MemberList) -> int:
         """Return the index of the entry that set `members`, or the base index if it was compacted.
 

@@ -47,6 +47,9 @@ class Member(NamedTuple):
     store: str
 
 
+Memberships = tuple[tuple[Member, ...], ...]  # the voters of each of several memberships
+
+
 class MemberList(NamedTuple):
     """The voting membership (Raft's configuration).
 
@@ -189,6 +192,7 @@ class PollReply(NamedTuple):
     renounced: int = 0  # the number of the last membership that the sender's store has renounced
     in_sync_index: int = 0  # from a primary: the index at which a backup is in sync (food/core/catch_up/in_sync.py)
     takeover: int = 0  # a set of TakeoverFlag
+    memberships: Memberships = ()  # for a poller that has lost them: `ReplicaState.effective_memberships`
 
 
 class Digest(NamedTuple):

@@ -31,6 +31,7 @@ from food.core.raft.messages import (
     Epoch,
     Member,
     MemberList,
+    Memberships,
     Position,
     incarnation,
 )
@@ -188,6 +189,12 @@ class ReplicaState:
     def committed_members(self) -> MemberList | None:
         """The latest committed membership."""
         return self.log.members_at(self.commit)
+
+    @property
+    def effective_memberships(self) -> Memberships:
+        """The voters of the committed membership and of all later ones, any of which may be the one that counts."""
+        memberships = self.committed_members, *self.log.members_after(self.commit)
+        return tuple(listed.members for listed in memberships if listed)
 
     @property
     def extra_quorum_stores(self) -> tuple[str, ...]:

@@ -233,7 +233,7 @@ class Pair:
         A fenced node cannot send anything. So if the peer's process had already been reported as fenced, the report was
         false: that is recorded, and logged as FALSE PROOF.
         """
-        self.witness.on_renunciation(sender, goodbye.renounced)
+        self.witness.on_goodbye(sender, goodbye)
         process = _process_id(sender, goodbye.incarnation)
         if self._proofs.termination_cause(sender.node, process) == "fenced":
             self._record_false_proof(sender.node, process, "fenced", now_ms)

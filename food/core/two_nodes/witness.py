@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
 from food.core.raft.local_metadata import MembershipId
-from food.core.raft.messages import Member, MemberList, PollReply
+from food.core.raft.messages import Goodbye, Member, MemberList, PollReply
 from food.core.raft.replica_state import ReplicaState
 from food.core.two_nodes.gate_wait import RecordActivity
 from food.shared.wire.roles import Role
@@ -54,6 +54,7 @@ class Witness:
         self._changed_ms: int | None = None
         self._unchanged_since_ms = 0
         self._renunciations: dict[str, int] = {}  # by store: the last membership that a peer has renounced
+        self._complete_processes: dict[str, str] = {}  # by store: the last incarnation known to lack no saves
 
     # --- Permission ---
 
@@ -114,7 +115,9 @@ class Witness:
 
     def on_poll_reply(self, sender: Member, reply: PollReply) -> None:
         """Record what a peer has renounced, and whether the record is ahead of both members."""
-        self.on_renunciation(sender, reply.renounced)
+        if reply.commit:  # 0 from a store that has lost saves, whose renunciation is void (M11)
+            self._complete_processes[sender.store] = reply.own_incarnation
+            self.on_renunciation(sender, reply.renounced)
         if (members := self._local.committed_members) and sender.store in members.stores:
             self._is_primary_writing = reply.role == Role.PRIMARY and reply.witness == members.witness == self._id
             is_peer_outdated = _is_ahead(self._own_record(members), reply.membership_number, reply.last.index)
@@ -132,6 +135,22 @@ class Witness:
         if self._record is None or _is_foreign(self._record, members):
             return Code.WITNESS_RECORD_LOST(node=node)
         return self._record_ahead(members)
+
+    # --- A store that has lost saves (M11) ---
+
+    def awaited_first_reply(self) -> Condition | None:
+        """Return a condition until this process's first call to its membership's witness has succeeded or failed."""
+        members = self._consulting_members()
+        if members is None or not members.witness or members.witness != self._local.environment.witness:
+            return None
+        return self._fault(members) if self._error is None else None
+
+    def may_have_gone_on_alone(self, number: int) -> bool:
+        """Return whether the record shows this store's claim of the membership `number`, or a later membership."""
+        members = self._local.committed_members
+        if members is None or (record := self._own_record(members)) is None:
+            return False
+        return record.number > number or (record.number == number and record.claimant == self._local.store)
 
     # --- The right to claim (T21) ---
 
@@ -159,6 +178,14 @@ class Witness:
         """Give up the right to go on alone from `members`. The peer may learn of that only after the next save."""
         assert self._local.metadata.lost_saves is None, "a store that has lost saves may have used this right already"
         self._local.save_metadata(self._local.metadata._replace(renounced=_id_of(members)))
+
+    def on_goodbye(self, sender: Member, goodbye: Goodbye) -> None:
+        """Accept a goodbye's renunciation if a poll reply of that process has shown that it lacks no saves.
+
+        Version 0.7.0 also renounces after it has forgotten that it wrote alone.
+        """
+        if self._complete_processes.get(sender.store) == goodbye.incarnation:
+            self.on_renunciation(sender, goodbye.renounced)
 
     def on_renunciation(self, sender: Member, number: int) -> None:
         if number > self._renunciations.get(sender.store, 0):

@@ -34,6 +34,7 @@ from food.core.raft.messages import (
     Heartbeat,
     Kind,
     Member,
+    Memberships,
     Message,
     Poll,
     PollReply,
@@ -149,6 +150,10 @@ def _conditions(value: Any) -> tuple[tuple[str, str], ...]:
     return tuple((_text(kind), _text(text)) for kind, text in value)
 
 
+def _memberships(value: Any) -> Memberships:
+    return tuple(tuple(Member(_text(node), _text(store)) for node, store in voters) for voters in value)
+
+
 def _epoch(value: Any) -> Epoch:
     number, candidate = value
     if type(number) is int and 0 <= number <= NUMBER_MAX and type(candidate) is str:  # an Append has three epochs
@@ -248,7 +253,7 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
             _incarnation,
             later=(
                 *(_int, _bool, _text, _int, _optional_int, _int, _bool, _conditions, _text, _texts, _bytes),
-                *(_text, _int, _int, _int),
+                *(_text, _int, _int, _int, _memberships),
             ),
         ),
     ),

@@ -9,7 +9,7 @@ from food.conditions.catalog import Code
 from food.core.raft.commit_conflict import contradicts_commit
 from food.core.raft.local_metadata import LogEnd
 from food.core.raft.messages import Ack, Append, Chunk, Entry, Epoch, Heartbeat, Position, Seal, Sealed
-from food.core.two_nodes.witness import CALL_INTERVAL_MS
+from food.core.two_nodes.witness import CALL_INTERVAL_MS, CALL_TIMEOUT_MS
 
 
 def write(sim, name, value, *among):
@@ -47,6 +47,10 @@ def survive(sim, name):
     sim.replica(name).survive(request := f"survive at {sim.now}", sim.now)
     sim.run(100)
     return sim.status(request)
+
+
+def reply_as_older_release(sim, name):
+    sim.replica(name).add_health = lambda reply: reply._replace(memberships=())
 
 
 def three_without_n3():
@@ -175,7 +179,10 @@ def pair_whose_lost_writes_only_a_learner_has():
     assert write(sim, "n1", b"alone")
     sim.run(CALL_INTERVAL_MS + 500)
     lose_saves(sim.node("n1"), before["n1"])
-    restart(sim, *sim.names)
+    restart(sim, "n2", "n3")
+    reply_as_older_release(sim, "n3")
+    sim.start("n1")
+    sim.run(2_000)
     sim.node("n3").crash()
     sim.run(CALL_INTERVAL_MS + 500)
     assert sim.replica("n1").votes and is_incomplete(sim.node("n1"))
@@ -190,11 +197,32 @@ def test_a_store_that_votes_again_renounces_nothing_before_it_has_caught_up():
 def test_a_renunciation_does_not_override_a_newer_record():
     sim = pair_whose_lost_writes_only_a_learner_has()
     n1, n2 = sim.replica("n1"), sim.replica("n2")
-    goodbye = n1.goodbye()._replace(renounced=n1.local.log.members_number)  # as version 0.7.0 sends it
     sim.node("n1").crash()
-    n2.step(n1.local.member, goodbye, sim.now)
+    n2.witness.on_renunciation(n1.local.member, n1.local.log.members_number)
     sim.show_terminated("n2", "n1", "stopped")
     assert not n2.pair.permit_fencing("n1", 5_000, sim.now) and not try_to_promote(sim, "n2")
+
+
+@pytest.mark.parametrize("message", ["goodbye", "poll reply"])
+def test_the_renunciation_of_a_store_that_has_lost_saves_is_ignored(message):
+    """Version 0.7.0 sends one, and the witness may not be there to contradict it."""
+    sim = witnessed_pair()
+    before, number = checkpoints(sim), sim.invariants.members.number
+    sim.power_off("n2", "n1")
+    assert write(sim, "n1", b"alone")
+    lose_saves(sim.node("n1"), before["n1"])
+    sim.cut_from_witness = {"n2"}
+    restart(sim, "n1", "n2")
+    n1 = sim.replica("n1")
+    if message == "goodbye":
+        sim.replica("n2").step(n1.local.member, n1.goodbye()._replace(renounced=number), sim.now)
+    else:
+        n1.add_health = lambda reply: reply._replace(renounced=number)
+        sim.run(500)
+    sim.node("n1").crash()
+    sim.run(1_000)
+    sim.show_terminated("n2", "n1", "stopped")
+    assert not try_to_promote(sim, "n2")
 
 
 def test_a_store_that_has_forgotten_its_peers_rejoin_may_not_fence_it_at_once():
@@ -255,16 +283,91 @@ def test_a_log_reaches_a_watermark_by_epoch_first_or_by_index_alone(end, reached
     assert LogEnd(*end).is_reached_by(Position(Epoch(2, "n1.1"), 5)) == reached
 
 
-def test_a_store_that_has_lost_a_membership_waits_for_every_node():
+@pytest.mark.parametrize("older_releases", [(), ("n3",), ("n1", "n3")])
+def test_a_store_that_has_lost_a_membership_waits_for_other_nodes_only_beside_older_releases(older_releases):
     sim = bootstrapped(4)
     before = checkpoints(sim)
     assert sim.change("n1", "n1.1", "n2.1", "n3.1") is None and write(sim, "n1", b"new")
     lose_saves(sim.node("n2"), before["n2"])
-    restart(sim, "n1", "n2", "n3")
-    assert sim.score_reason("n2") == Code.LOST_SAVES_WAITING(nodes="n4")
-    sim.start("n4")
-    sim.run(1_000)
+    restart(sim, "n1", "n3")
+    for name in older_releases:
+        reply_as_older_release(sim, name)
+    sim.start("n2")
+    sim.run(2_000)
+    if older_releases:
+        assert sim.score_reason("n2") == Code.LOST_SAVES_WAITING(nodes="n4")
+        sim.start("n4")
+        sim.run(1_000)
     assert try_to_promote(sim, "n1") and not is_incomplete(sim.node("n2"))
+
+
+def test_a_store_that_has_lost_its_rejoin_does_not_wait_for_a_node_without_food():
+    sim = witnessed_pair(3)
+    sim.node("n3").crash()
+    before = checkpoints(sim)
+    sim.power_off("n2", "n1")
+    assert write(sim, "n1", b"alone")
+    sim.power_on("n2", "n1")
+    assert write(sim, "n1", b"new") and sim.replica("n2").local.is_voter
+    lose_saves(sim.node("n2"), before["n2"])
+    restart(sim, "n1", "n2")
+    assert try_to_promote(sim, "n1") and sim.replica("n2").local.state.rows[b"k"].value == b"new"
+
+
+def test_a_store_waits_for_a_member_whose_addition_it_has_lost():
+    sim = witnessed_pair(3)
+    before = checkpoints(sim)
+    sim.command("n1", "add", "n3.1")
+    assert write(sim, "n1", b"on all")
+    sim.node("n2").crash()
+    assert write(sim, "n1", b"new")
+    lose_saves(sim.node("n1"), before["n1"], before["n1"])
+    restart(sim, "n1", "n2")
+    assert sim.score_reason("n1") == Code.LOST_SAVES_WAITING(nodes="n3") and not try_to_promote(sim, "n2")
+
+
+def test_a_store_asks_for_an_operator_if_only_a_learner_has_what_it_wrote_alone():
+    sim = witnessed_pair(3)
+    before = checkpoints(sim)
+    sim.power_off("n2", "n1")
+    assert write(sim, "n1", b"alone")
+    lose_saves(sim.node("n1"), before["n1"])
+    restart(sim, "n1", "n3")
+    assert sim.score_reason("n1") == Code.LOST_SAVES_WAITING(nodes="n2")
+    restart(sim, *sim.names)
+    assert sim.score_code("n1") is Code.LOST_SAVES_ON_ALL_COPIES
+    restart(sim, "n3")
+    assert survive(sim, "n3") == 0 and try_to_promote(sim, "n3")
+    assert sim.replica("n3").local.state.rows[b"k"].value == b"alone"
+
+
+@pytest.mark.parametrize("alone_ms", [0, 2 * CALL_INTERVAL_MS], ids=["its claim", "its next membership"])
+def test_the_witness_shows_that_a_store_wrote_alone_although_the_watermark_does_not(alone_ms):
+    sim = witnessed_pair()
+    before = checkpoints(sim)
+    sim.power_off("n2", "n1")
+    assert write(sim, "n1", b"alone")
+    sim.run(alone_ms)
+    lose_saves(sim.node("n1"), before["n1"], before["n1"])
+    restart(sim, "n1", "n2")
+    assert not try_to_promote(sim, "n2") and sim.score_code("n1") is Code.LOST_SAVES_ON_ALL_COPIES
+
+
+def test_an_unreachable_witness_only_delays_the_recovery():
+    sim = witnessed_pair()
+    lose_saves(sim.node("n2"), checkpoints(sim)["n2"])
+    sim.cut_from_witness = {"n2"}
+    restart(sim, "n1", "n2")
+    assert not sim.replica("n2").votes
+    sim.run(CALL_TIMEOUT_MS)
+    assert try_to_promote(sim, "n1")
+
+
+def test_a_store_that_has_lost_saves_is_no_copy_for_a_damaged_peer():
+    sim, before = three_without_n3()
+    lose_saves(sim.node("n2"), before["n2"])
+    restart(sim, *sim.names)
+    assert sim.replica("n2").votes and not sim.replica("n1").peer_has_copy(sim.now)
 
 
 def test_entries_that_only_the_store_had_are_no_obstacle_once_the_others_have_a_primary():
