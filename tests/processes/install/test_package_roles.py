@@ -160,6 +160,29 @@ def test_a_node_of_0_6_0_with_a_witness_is_upgraded_while_both_run(deb: Path, ol
     )
 
 
+def test_a_node_in_standby_keeps_its_package_which_provides_the_others(deb: Path, tmp_path: Path) -> None:
+    on_host(
+        tmp_path,
+        deb,
+        f"""
+        apt install ./food_*.deb
+        apt-get satisfy 'food-client (>= 0.7), food-witness (>= 0.7)'
+        mkdir -p /var/lib/pacemaker/cib
+        mount -n -t tmpfs cib /var/lib/pacemaker/cib
+        echo '<primitive id="a" class="ocf" provider="food" type="food"/>' >/var/lib/pacemaker/cib/cib.xml
+        for package in food-client food-witness; do
+            (! dpkg --install ./${{package}}_*.deb)
+            (! apt install ./${{package}}_*.deb >/run/said 2>&1)
+            [ "$(installed)" = food ]
+        done
+        apt reinstall ./food_*.deb
+        [ -x {AGENT} ]
+        eval "$(sed -n 's/.*or run: //p' /run/said | tr -d '\\r')"
+        [ ! -e {AGENT} ]
+        """,
+    )
+
+
 def test_a_host_changes_its_role_and_purges_each_replaced_package(deb: Path, tmp_path: Path) -> None:
     on_host(
         tmp_path,
