@@ -34,30 +34,17 @@ class Fencing:
         return None if self.passed_ms is None else self.passed_ms - self.began_ms
 
 
-class FenceRace:
-    """The pair. A test sets `is_cut`, requests fencings, and lets time pass."""
+class Fencers:
+    """The fencers and gates of the two nodes of a simulation."""
 
-    def __init__(self) -> None:
-        self.sim = witnessed_pair()
-        self.sim.cluster.runs_peer_checks = False  # `_check_peer` does
-        for name in PEER:
-            self.sim.replica(name).pair.expedite_peer_check(self.sim.now)
+    def __init__(self, sim) -> None:
+        self.sim = sim
         self.fencings: dict[str, Fencing] = {}  # by the node that has requested it
         self.off: set[str] = set()
-        self.is_cut = False
-        for name in PEER:
-            self._enable(name)
-        self.run(1_500)
 
-    def _enable(self, name: str) -> None:
-        self.sim.node(name).change_environment(takeover_ms=1_000, promotability=Promotability.ALLOWED)
-
-    def split(self, winner: str) -> None:
-        """Cut the link, and let `winner` reach the witness first."""
-        self.is_cut, self.sim.cut_from_witness = True, {PEER[winner]}
-        self.run(2_500)
-        self.sim.cut_from_witness = set()
-        assert self.serves_alone(winner)
+    def advance(self) -> None:
+        for name, fencing in self.fencings.items():
+            self._advance(name, fencing)
 
     def request_fencing(self, name: str, *, hangs_ms: int = 0, works: bool = True, asks: bool = True) -> Fencing:
         self.fencings[name] = Fencing(self.sim.now, hangs_ms, works, asks)
@@ -67,34 +54,6 @@ class FenceRace:
         self.off.add(name)
         if self.sim.node(name).up:
             self.sim.node(name).crash()
-
-    def restart_daemon(self, name: str) -> None:
-        if name not in self.off:
-            self.sim.node(name).crash()
-            self.sim.node(name).start()
-            self._enable(name)
-
-    def serves_alone(self, name: str) -> bool:
-        sim = self.sim
-        return sim.node(name).up and sim.role(name) == "primary" and len(sim.replica(name).local.voters) == 1
-
-    def run(self, ms: int) -> None:
-        for _ in range(ms // STEP_MS):
-            self.sim.tick(ms=STEP_MS)
-            if self.is_cut:
-                self.sim.drop()
-            self.sim.flow()
-            for name, fencing in self.fencings.items():
-                self._advance(name, fencing)
-            for name in PEER:
-                self._check_peer(name)
-
-    def _check_peer(self, name: str) -> None:
-        sim = self.sim
-        if sim.node(name).up and (peer := sim.replica(name).pair.start_due_peer_check(sim.now)):
-            disk, is_pending = sim.node(peer).disk, name in self.fencings and self.fencings[name].is_pending
-            check = sim.peer_check(peer)._replace(process=ProcessId(disk.member.store, disk.starts))
-            sim.replica(name).pair.on_peer_check(check._replace(fencing_pending=is_pending), sim.now)
 
     def _advance(self, name: str, fencing: Fencing) -> None:
         now_ms = self.sim.now
@@ -114,9 +73,60 @@ class FenceRace:
                 fencing.is_pending = False
 
     def _gate_returns(self, name: str, fencing: Fencing) -> bool:
-        sim, elapsed_ms = self.sim, self.sim.now - fencing.began_ms
-        if sim.node(name).up:
+        node, elapsed_ms = self.sim.node(name), self.sim.now - fencing.began_ms
+        if node.up:
             if elapsed_ms < WINDOW_MS:
-                return fencing.asks and may_fence(sim.replica(name), PEER[name], BOUND_MS, sim.now)
-            fencing.wait.observe(sim.replica(name).witness.activity(sim.now), elapsed_ms)
+                return fencing.asks and may_fence(node.running, PEER[name], BOUND_MS, node.now)
+            fencing.wait.observe(node.running.witness.activity(node.now), elapsed_ms)
         return fencing.wait.is_over(elapsed_ms)
+
+
+class FenceRace(Fencers):
+    """The pair. A test sets `is_cut`, requests fencings, and lets time pass."""
+
+    def __init__(self) -> None:
+        super().__init__(witnessed_pair())
+        self.sim.cluster.runs_peer_checks = False  # `_check_peer` does
+        for name in PEER:
+            self.sim.replica(name).pair.expedite_peer_check(self.sim.now)
+        self.is_cut = False
+        for name in PEER:
+            self._enable(name)
+        self.run(1_500)
+
+    def _enable(self, name: str) -> None:
+        self.sim.node(name).change_environment(takeover_ms=1_000, promotability=Promotability.ALLOWED)
+
+    def split(self, winner: str) -> None:
+        """Cut the link, and let `winner` reach the witness first."""
+        self.is_cut, self.sim.cut_from_witness = True, {PEER[winner]}
+        self.run(2_500)
+        self.sim.cut_from_witness = set()
+        assert self.serves_alone(winner)
+
+    def restart_daemon(self, name: str) -> None:
+        if name not in self.off:
+            self.sim.node(name).crash()
+            self.sim.node(name).start()
+            self._enable(name)
+
+    def serves_alone(self, name: str) -> bool:
+        sim = self.sim
+        return sim.node(name).up and sim.role(name) == "primary" and len(sim.replica(name).local.voters) == 1
+
+    def run(self, ms: int) -> None:
+        for _ in range(ms // STEP_MS):
+            self.sim.tick(ms=STEP_MS)
+            if self.is_cut:
+                self.sim.drop()
+            self.sim.flow()
+            self.advance()
+            for name in PEER:
+                self._check_peer(name)
+
+    def _check_peer(self, name: str) -> None:
+        sim = self.sim
+        if sim.node(name).up and (peer := sim.replica(name).pair.start_due_peer_check(sim.now)):
+            disk, is_pending = sim.node(peer).disk, name in self.fencings and self.fencings[name].is_pending
+            check = sim.peer_check(peer)._replace(process=ProcessId(disk.member.store, disk.starts))
+            sim.replica(name).pair.on_peer_check(check._replace(fencing_pending=is_pending), sim.now)
