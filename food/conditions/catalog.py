@@ -150,6 +150,18 @@ class Code(Enum):
     DRILL_UNREAD = Entry(Kind.FENCING, WARNING, "the result of {node}'s drill is not stored yet",
         "if no drill is running, run foodctl drill --result there", doc="This is normal for a few seconds.",
         traits=Trait.HAS_FINDING)
+    FENCING_WOULD_FAIL = Entry(Kind.FENCING, WARNING, _DETAIL, "see foodctl doctor",
+        doc="The fence devices and levels would not turn this node off.",
+        traits=Trait.FENCING_FAULT | Trait.HAS_FINDING)
+    PEER_UNKNOWN_TO_DEVICES = Entry(Kind.FENCING, WARNING, "no usable fence device lists {node} as a target",
+        "give its device a pcmk_host_list or pcmk_host_map", doc="This node could not fence that one.",
+        traits=Trait.FENCING_FAULT)
+    FENCE_RACE_UNSAFE = Entry(Kind.FENCING, WARNING, _DETAIL, "see foodctl doctor",
+        doc="The fence gate or the quorum device's heuristic is missing or misconfigured.",
+        traits=Trait.FENCING_FAULT | Trait.HAS_FINDING)
+    FENCING_UNCHECKED = Entry(Kind.FENCING, WARNING, "food cannot check the fence devices", "run foodctl doctor here",
+        doc="Python or one of Pacemaker's tools keeps failing.",
+        traits=Trait.FENCING_FAULT)
     GATE_WITHOUT_DEVICE = Entry(Kind.FENCING, WARNING,
         "Pacemaker cannot fence {node}, because no fence device is in a level behind the fence gate",
         "create a fence device if there is none, and run foodctl setup", doc="This follows the deletion of a device.",
@@ -509,6 +521,11 @@ class Code(Enum):
     BLOCKED_GATE_WITHOUT_DEVICE = Entry(Kind.FAILOVER, WARNING, "the fencing levels of {node} have no fence device",
         doc="See `gate_without_device`.",
         traits=Trait.ALLOWS_TAKEOVER | Trait.HAS_FINDING)
+    BLOCKED_FENCING_WOULD_FAIL = Entry(Kind.FAILOVER, WARNING, "the fencing of {node} would fail", doc="",
+        traits=Trait.ALLOWS_TAKEOVER | Trait.FENCING_FAULT | Trait.HAS_FINDING)
+    BLOCKED_FENCE_RACE = Entry(Kind.FAILOVER, WARNING, "a node that is only cut off could fence the one that serves",
+        doc="See `fence_race_unsafe`.",
+        traits=Trait.ALLOWS_TAKEOVER | Trait.FENCING_FAULT | Trait.HAS_FINDING)
     BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING,
         "{node} could not take over alone, because {peer} has not confirmed the member list yet{cause}",
         doc="This is normal for a second after a start. If it persists, upgrade the peer.",

@@ -69,6 +69,10 @@ class Trait(Flag):
     # `setup` that leaves the witness alone.
     WITNESS_OUTAGE = auto()
 
+    # It neither stops `restart`, which needs no fencing, nor counts as new after a change: an upgraded node may only
+    # have begun to report it. As a blocker, it still stops `setup` and `drill`.
+    FENCING_FAULT = auto()
+
     # The doctor finds the cause in the CIB. It ignores the nodes' report, which outlasts a remedy by some seconds.
     HAS_FINDING = auto()
 

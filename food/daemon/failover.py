@@ -105,20 +105,28 @@ class FailoverAssessment:
 
     def fence_device_blocker(self, lost: Member) -> Condition | None:
         """Return a failover blocker if writes would wait for this member's fencing, and that is known not to work."""
-        if lost.store == self._own_store:
-            codes = {str(condition.code) for condition in self._health.problems}
-        elif len(self._members.members) == 2 and (peer := self._replica.peers.known.get(lost.store)):
-            codes = set(peer.reply.condition_codes)
-        else:
+        if lost.store != self._own_store and len(self._members.members) > 2:
             return None  # a majority continues without a backup, whether or not that is fenced
-        if str(Code.GATE_WITHOUT_DEVICE) in codes:
-            return Code.BLOCKED_GATE_WITHOUT_DEVICE(node=self.name(lost))
-        return Code.BLOCKED_DRILL_FAILED(node=self.name(lost)) if str(Code.DRILL_FAILED) in codes else None
+        node, codes = self.name(lost), self._reported_codes(lost)
+        of_others = [self._reported_codes(member) for member in self._members.members if member != lost]
+        if Code.GATE_WITHOUT_DEVICE in codes:
+            return Code.BLOCKED_GATE_WITHOUT_DEVICE(node=node)
+        if Code.FENCING_WOULD_FAIL in codes or all(Code.PEER_UNKNOWN_TO_DEVICES in other for other in of_others):
+            return Code.BLOCKED_FENCING_WOULD_FAIL(node=node)
+        if Code.FENCE_RACE_UNSAFE in codes.union(*of_others):
+            return Code.BLOCKED_FENCE_RACE()
+        return Code.BLOCKED_DRILL_FAILED(node=node) if Code.DRILL_FAILED in codes else None
+
+    def _reported_codes(self, member: Member) -> set[Code]:
+        if member.store == self._own_store:
+            return {condition.code for condition in self._health.problems}
+        peer = self._replica.peers.known.get(member.store)
+        return {*map(Code.parse, peer.reply.condition_codes)} if peer else set()
 
     def witness_host_blocker(self, lost: Member) -> Condition | None:
         """Return a failover blocker if this node, or the member itself, has found that the witness runs on its node."""
-        peer, node = self._replica.peers.known.get(lost.store), self.name(lost)
-        is_reported = peer is not None and str(Code.WITNESS_ON_MEMBER) in peer.reply.condition_codes
+        node = self.name(lost)
+        is_reported = lost.store != self._own_store and Code.WITNESS_ON_MEMBER in self._reported_codes(lost)
         return Code.WITNESS_ON_MEMBER(node=node) if is_reported or self._health.member_with_witness == node else None
 
     def _rename_blocker(self, member: Member) -> Condition | None:

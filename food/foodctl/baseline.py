@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from food.conditions.catalog import Code, Condition
-from food.conditions.entry import Kind
+from food.conditions.entry import Kind, Trait
 from food.foodctl.facts import causes
 from food.foodctl.facts.model import FoodResource
 from food.foodctl.pacemaker import instances
@@ -35,7 +35,8 @@ class Baseline:
     def regressions(self, cib: Cib, food: FoodResource) -> list[str]:
         """Describe each condition that a node has gained, and each other resource that has lost an instance."""
         known = ((node, condition) for node, condition in food.conditions if node in self._answered)
-        gained = (f"{node}: {one}" for node, one in known if _identity(node, one) not in self._conditions)
+        relevant = ((node, one) for node, one in known if not one.code.has(Trait.FENCING_FAULT))
+        gained = (f"{node}: {one}" for node, one in relevant if _identity(node, one) not in self._conditions)
         return [*gained, *self._lost_instances(cib, food.resource)]
 
     def _lost_instances(self, cib: Cib, food: Resource) -> Iterator[str]:

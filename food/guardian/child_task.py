@@ -1,13 +1,15 @@
-"""Run file I/O in a forked child process, so that a hanging disk cannot block the guardian's loop."""
+"""Run file I/O or a command in a forked child process, so that a hanging disk cannot block the guardian's loop."""
 
 import contextlib
 import os
 import signal
 from collections.abc import Callable
 
-from food.guardian.processes import close_descriptors
+from food.guardian.processes import child_environment, close_descriptors, set_oom_score
 
 RESULT_BYTES_MAX = 64 * 1024  # a pipe's capacity, so the child never waits for a reader
+COMMAND_S_MAX = 60
+OOM_FIRST = 1000  # a command is tried again later, so it must not cost the daemon its life
 
 
 class ChildTask:
@@ -47,11 +49,15 @@ class ChildTask:
         self._pid, self._result_pipe = pid, read_end
         return True
 
+    def start_command(self, argv: list[str]) -> bool:
+        """Start a command as the task. Its standard output is the result."""
+        return self.start(lambda: _execute(argv))
+
     def on_child_exit(self, pid: int) -> str | None:
         """Return the task's result if `pid` is its process, else None. It is "" if the task was killed or raised."""
         if pid != self._pid:
             return None
-        result = os.read(self._result_pipe, RESULT_BYTES_MAX).decode()
+        result = os.read(self._result_pipe, RESULT_BYTES_MAX).decode(errors="replace")
         self._forget()
         return result
 
@@ -72,3 +78,19 @@ class ChildTask:
     def _forget(self) -> None:
         os.close(self._result_pipe)
         self._pid, self._result_pipe = 0, -1
+
+
+def _execute(argv: list[str]) -> str:
+    """Replace a `ChildTask`'s process with a command, whose standard output becomes the task's result.
+
+    The alarm outlasts the exec, and ends a command that hangs, even if the guardian has been killed.
+    """
+    set_oom_score(OOM_FIRST)
+    os.dup2(0, 1)
+    null = os.open(os.devnull, os.O_RDWR)
+    os.set_inheritable(null, True)  # it may be descriptor 2 itself, which dup2 would leave as it is
+    for descriptor in (0, 2):
+        os.dup2(null, descriptor)
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.alarm(COMMAND_S_MAX)
+    os.execvpe(argv[0], argv, child_environment(os.environ))

@@ -2,27 +2,23 @@
 
 Invariant: the conditions follow the same node attributes as the doctor's findings, so `foodctl check` agrees with it.
 They never affect the promotion score. A node that cannot be fenced can still serve, and must be promoted for its next
-drill. The same query reads the node's fencing levels for fence_levels.py, which saves a process.
+drill.
 """
 
 from __future__ import annotations
 
-import os
-import signal
 from collections.abc import Callable
 
 from food.conditions.catalog import Code, Condition
-from food.guardian import fence_levels
 from food.guardian.child_task import ChildTask
 from food.guardian.pacemaker import EXIT_OK, Argv, Instance, parse_xml, xpath_literal
-from food.guardian.processes import child_environment, package_command
+from food.guardian.processes import package_command
 from food.shared.cluster.drill_attributes import FAILED_VERDICTS, RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
 
 EVERY_S = 15.0
 # The interval while a result is expected. A node that has just joined learns the fencing history after about 5 s.
 RETRY_S = 2.0
 RETRIES_MAX = 15  # after that, the condition `drill_unread` asks the operator to store the result
-COMMAND_S_MAX = 60
 
 
 class DrillWatch:
@@ -43,7 +39,7 @@ class DrillWatch:
         if now >= self._due_at and not self._task.is_running:
             self._due_at = now + EVERY_S
             argv = package_command("food.foodctl.drill") if self._must_store else _query(self._instance.node)
-            self._task.start(lambda: _execute(argv))
+            self._task.start_command(argv)
 
     def cancel(self) -> None:
         self._task.cancel()
@@ -60,7 +56,6 @@ class DrillWatch:
         elif elements := parse_xml(EXIT_OK, output)[1]:  # after a failed query, the last conditions stay
             pairs = (fields for tag, fields, _ in elements if tag == "nvpair")
             self._on_attributes({pair.get("name", ""): pair.get("value", "") for pair in pairs}, now)
-            self.conditions += fence_levels.conditions(self._instance.node, elements)
         return True
 
     def _on_attributes(self, attributes: dict[str, str], now: float) -> None:
@@ -90,20 +85,4 @@ def drill_conditions(node: str, attributes: dict[str, str]) -> list[Condition]:
 
 def _query(node: str) -> Argv:
     entry = f"/cib/configuration/nodes/node[@uname={xpath_literal(node)}]"
-    paths = entry, f"{entry}//nvpair", *fence_levels.paths(node)  # no children, because a device's include its password
-    return ["cibadmin", "--query", "--no-children", "--xpath", " | ".join(paths)]
-
-
-def _execute(argv: Argv) -> str:
-    """Replace a `ChildTask`'s process with a command, whose standard output becomes the task's result.
-
-    The alarm outlasts the exec, and ends a command that hangs, even if the guardian has been killed.
-    """
-    os.dup2(0, 1)
-    null = os.open(os.devnull, os.O_RDWR)
-    os.set_inheritable(null, True)  # it may be descriptor 2 itself, which dup2 would leave as it is
-    for descriptor in (0, 2):
-        os.dup2(null, descriptor)
-    signal.signal(signal.SIGALRM, signal.SIG_DFL)
-    signal.alarm(COMMAND_S_MAX)
-    os.execvpe(argv[0], argv, child_environment(os.environ))
+    return ["cibadmin", "--query", "--no-children", "--xpath", f"{entry} | {entry}//nvpair"]

@@ -27,6 +27,7 @@ from food.guardian.crash_reporter import CrashReporter, wait_for_guardian_exit
 from food.guardian.daemon_link import DaemonLink
 from food.guardian.daemon_process import DaemonProcess
 from food.guardian.drill_watch import DrillWatch
+from food.guardian.fencing_watch import FencingWatch
 from food.guardian.gateway_process import GatewayProcess
 from food.guardian.log_writer import QueuedLogger
 from food.guardian.pacemaker import Instance
@@ -127,6 +128,7 @@ class Guardian:
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
         self.reloader = Reload(self.last_good, self.instance_id)
         self.drill_watch = DrillWatch(self.instance, self.log)
+        self.fencing_watch = FencingWatch(self.instance, time.monotonic())
         self.witness_watch = WitnessWatch()
         self.witness_watch.configure(self.parameters["witness"], may_be_incomplete=not self.has_resource_parameters)
         self.daemon_link = self.new_daemon_link()
@@ -223,6 +225,7 @@ class Guardian:
             self.reloader.cancel()
             self.witness_watch.cancel()
             self.drill_watch.cancel()
+            self.fencing_watch.cancel()
             self.cli_runner.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
         for name in ("moving", *SOCKETS):  # "moving" marks a failover in progress
             self.files.remove(name)
@@ -362,6 +365,7 @@ class Guardian:
         elif (
             self.witness_watch.on_child_exit(pid)
             or self.drill_watch.on_child_exit(pid, now)
+            or self.fencing_watch.on_child_exit(pid, now)
             or self.bootstrap_record.on_child_exit(pid, now)
             or (self.logger and self.logger.on_child_exit(pid))
         ):
@@ -381,6 +385,7 @@ class Guardian:
         self.daemon_link.send_witness(self.witness_watch.witness)
         if self.reconciler.phase == "up" and self.reconciler.adopted:
             self.drill_watch.begin_if_due(now)
+            self.fencing_watch.begin_if_due(self.reconciler.other_members, self.parameters, now)
         self.gateway.reconcile(self.gateway_command(), now)
         self.bootstrap_record.persist_if_due(now)
         if self.reconciler.attributes.must_retry_persist(now):
@@ -568,12 +573,12 @@ class Guardian:
         """Return the health problems that the guardian has found, for the daemon to show to operators.
 
         They concern the parameters, the witness file, scheduled backups, the etcd gateway, Corosync's node list, the
-        last drill, and the file which records that this node has had data.
+        last drill, the fencing, and the file which records that this node has had data.
         """
         nodes = self.reconciler.nodes
         node_list_error = Code.START_WOULD_FAIL(detail=nodes.address_error) if nodes.address_error else None
         others = self.reloader.condition, self.gateway.condition, node_list_error, self.bootstrap_record.condition
-        watched = self.witness_watch.condition, *self.drill_watch.conditions
+        watched = self.witness_watch.condition, *self.drill_watch.conditions, *self.fencing_watch.conditions
         return [*self.parameter_conditions, *filter(None, (*others, *watched))]
 
     def reloadable_arguments(self, agent_parameters: dict[str, object]) -> dict[str, str]:

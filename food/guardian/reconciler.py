@@ -127,7 +127,7 @@ class Reconciler:
             self.default_score,
             self.stalls,
         )
-        self._other_members: list[str] = []  # node names, including members that were dropped while they are down
+        self.other_members: list[str] = []  # node names, including members that were dropped while they are down
         self._job_kinds = self._build_job_kinds()
 
     def _build_job_kinds(self) -> dict[str, JobKind]:
@@ -172,7 +172,7 @@ class Reconciler:
         if role != "starting" and self.phase == "starting":
             self.phase = "up"
         self.stalls.is_primary = role == "primary"
-        self.default_score.set_peers(self._other_members if role == "primary" else [])
+        self.default_score.set_peers(self.other_members if role == "primary" else [])
 
     def members_changed(self, voters: list[str], needed: int, away: list[str]) -> None:
         """Record the other members' node names, and how many `voters` are needed to continue without this node.
@@ -180,8 +180,8 @@ class Reconciler:
         `away` names the remaining members, which do not count toward that number.
         """
         self.stalls.members_changed(voters, needed)
-        self._other_members = [*voters, *away]
-        self.default_score.set_peers(self._other_members if self.role == "primary" else [])
+        self.other_members = [*voters, *away]
+        self.default_score.set_peers(self.other_members if self.role == "primary" else [])
 
     def set_exit_reason(self, why: str) -> None:
         self._exit_reason = why

@@ -25,6 +25,7 @@ IMPORTED = {
     "food.foodctl.backups.replace": "",
     "food.foodctl.backups.rotation": "do_rotating_backup",
     "food.foodctl.command_line": "main",
+    "food.foodctl.doctor.__main__": "main",
     "food.foodctl.doctor.checks.consensus": "too_short",
     "food.foodctl.doctor.command": "do_doctor report",
     "food.foodctl.doctor.consensus": "too_short",

@@ -3,6 +3,7 @@
 import dataclasses
 import itertools
 import random
+import re
 import shlex
 from xml.etree import ElementTree
 from xml.etree.ElementTree import SubElement
@@ -15,6 +16,8 @@ from support.marks import only_long
 
 from food import __version__
 from food.client.status import Status
+from food.conditions.catalog import Code
+from food.foodctl.doctor import fencing_health
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.checks.suggestions import suggestions
 from food.foodctl.doctor.estimate.pause import longest_pause_s
@@ -295,6 +298,56 @@ def test_a_third_node_makes_the_gate_a_leftover(gated):
     gated.sh("crm_attribute --name stonith-watchdog-timeout --update 10s")
     assert [one.level for one in doctor(gated)] == [DANGER]
     gated.setup("--yes")
+    assert GATE not in gated.path.read_text()
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"heuristics.exec_ping": "/bin/true"},
+        {"heuristics.sync_timeout": "2999"},
+        {"sync_timeout": "5000"},
+        {"heuristics.mode": "on", "heuristics.timeout": "1000"},
+    ],
+)
+def test_whatever_defeats_the_heuristic_is_reported_until_the_remedy_is_followed(cluster, settings):
+    root = new_cib()
+    food = SubElement(root.find(".//resources"), "primitive", id="food", provider="food", type="food")
+    SubElement(SubElement(food, "instance_attributes"), "nvpair", name="args", value=f"--{WITNESS} --{TAKEOVER}")
+    cluster.load(root)
+    good = {"model": "net", "heuristics.mode": "sync", "heuristics.exec_food": f"{fence_gate.PROGRAM} heuristic food 3"}
+    cluster.quorum = {f"device.{key}": value for key, value in (good | settings).items()}
+    assert [one.code for one in fencing_health.conditions(facts_of(cluster))] == [Code.FENCE_RACE_UNSAFE]
+    (remedy,) = (one.remedy for one in doctor(cluster) if one.name == "no-fence-gate")
+    cluster.quorum |= {f"device.heuristics.{key}": value for key, value in re.findall(r"`(\w+): (\d+)`", remedy)}
+    for key in re.findall(r"remove (\w+)", remedy):
+        del cluster.quorum[f"device.heuristics.{key}"]
+    assert not [*fencing_health.conditions(facts_of(cluster))]
+
+
+def test_only_a_peer_can_report_that_no_device_lists_a_node(cluster):
+    root = new_cib()
+    root.find(".//primitive/instance_attributes").clear()
+    cluster.load(root)
+    for listed, codes in (({DEVICE}, []), (set(), [Code.PEER_UNKNOWN_TO_DEVICES])):
+        facts = dataclasses.replace(cluster.facts(), fencer={"n2": listed})
+        assert [one.code for one in fencing_health.conditions(facts)] == codes
+
+
+@only_long
+def test_a_gate_without_the_long_wait_is_no_condition(gated):
+    for name, value in (("long_wait_s", ""), ("pcmk_off_timeout", "31s"), ("pcmk_reboot_timeout", "31s")):
+        gated.sh(set_parameter(GATE, name, value))
+    assert not [*fencing_health.conditions(facts_of(gated))]
+
+
+@only_long
+@pytest.mark.parametrize("name, value", [("takeover_ms", "0"), ("takeover_ms", "off")])
+def test_setup_keeps_the_gate_while_the_nodes_reject_a_value(gated, name, value):
+    gated.sh(set_parameter("food", name, value))
+    advice = re.search("`foodctl setup (.*)`", gated.setup("--yes", code=REFUSED).json()["error"])[1]
+    assert GATE in gated.path.read_text()
+    gated.setup("--yes", advice)
     assert GATE not in gated.path.read_text()
 
 

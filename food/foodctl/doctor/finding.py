@@ -107,4 +107,5 @@ MEANINGS = {
     "virtual-machines": "The nodes are virtual machines. Never revert one to a snapshot, nor suspend one of two.",
     "watchdog-only": "Two nodes use sbd with neither a shared disk nor a quorum device.",
     "watchdog-trusted": "Two members use sbd with a disk, but `stonith-watchdog-timeout` is set.",
+    "wrong-fence-target": "A fence device would turn off another node than its target.",
 }

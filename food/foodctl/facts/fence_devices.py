@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import NamedTuple
 from xml.etree.ElementTree import Element
 
@@ -112,9 +113,18 @@ def working_gate(facts: Facts, node: str) -> Resource | None:
 def named_levels(facts: Facts, node: str) -> list[FencingMethod]:
     """Return the levels that name the node, in order."""
     named = (level for level in facts.cib.levels if level.get("target", "").lower() == node.lower())
-    return sorted(
-        FencingMethod(one.get("index", ""), one.get("devices", "").split(","), one.get("id", "")) for one in named
-    )
+    return _in_order(named)
+
+
+def _in_order(levels: Iterable[Element]) -> list[FencingMethod]:
+    """Sort levels by index. The fencer joins those with the same index into one, which needs all their devices."""
+    by_index: dict[str, FencingMethod] = {}
+    for level in levels:
+        index = level.get("index", "")
+        earlier = by_index[index].ids if index in by_index else []
+        ids = dict.fromkeys([*earlier, *level.get("devices", "").split(",")])
+        by_index[index] = FencingMethod(index, [*ids], level.get("id", ""))
+    return sorted(by_index.values())
 
 
 def levels_without_gate(facts: Facts, node: str) -> list[FencingMethod]:
@@ -151,13 +161,23 @@ def is_fenced_by_watchdog(facts: Facts, node: str) -> bool:
 def can_target(facts: Facts, device: Resource, node: str) -> bool:
     """Return whether the device can target the node. If that is unknown, assume that it can."""
     if has_host_list(device):
-        mapped = (
-            re.split("[:=]", entry)[0] for entry in re.split(r"[;\s]+", device.parameters.get("pcmk_host_map", ""))
-        )
-        names = [*re.split(r"[,;\s]+", device.parameters.get("pcmk_host_list", "")), *mapped]
+        names = [*re.split(r"[,;\s]+", device.parameters.get("pcmk_host_list", "")), *_host_map(device)]
         return node.lower() in map(str.lower, names)
     known_here = node in facts.fencer and is_enabled(device) and may_run(facts, device, facts.local)
     return not known_here or device.id in facts.fencer[node]
+
+
+def _host_map(device: Resource) -> dict[str, str]:
+    entries = (
+        re.split("[:=]", one, maxsplit=1) for one in re.split(r"[;\s]+", device.parameters.get("pcmk_host_map", ""))
+    )
+    return {entry[0].lower(): entry[-1] for entry in entries}
+
+
+def plug(device: Resource, node: str) -> str:
+    """Return what the device's agent is told to turn off for this node. The fencer never overrides a fixed plug."""
+    fixed = device.parameters.get("plug") or device.parameters.get("port", "dynamic")
+    return _host_map(device).get(node.lower(), node) if fixed == "dynamic" else fixed
 
 
 def is_enabled(device: Resource) -> bool:
@@ -184,7 +204,7 @@ def fencing_methods(facts: Facts, node: str) -> list[FencingMethod]:
     if named := named_levels(facts, node):
         return named
     if levels := [level for level in facts.cib.levels if _selects(facts, level, node)]:
-        return sorted(FencingMethod(one.get("index", ""), one.get("devices", "").split(","), "") for one in levels)
+        return [level._replace(own_id="") for level in _in_order(levels)]
     single = sorted(usable_devices(facts, node).values(), key=lambda device: device.agent != fence_agents.KDUMP)
     return [FencingMethod(str(index), [device.id], "") for index, device in enumerate(single, 1)]
 

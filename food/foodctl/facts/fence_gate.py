@@ -24,6 +24,7 @@ from typing import NamedTuple
 from food.foodctl.facts import drill_times, fence_agents, fence_delays, fence_devices, fence_timeouts, locations
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
+from food.foodctl.facts.sbd_config import sync_timeout_s
 from food.foodctl.pacemaker.cib import Resource, score, seconds
 
 PARAMETER = "takeover_ms"
@@ -32,7 +33,7 @@ USUAL_TAKEOVER_MS = 1_000
 LEVELS_MAX = 9  # Pacemaker's limit for one node
 BACKUP_FACTOR = 1.5  # a backup node claims after this multiple of takeover_ms (protocol.md, O3)
 WINDOW_S_MIN = 3  # to start Python on a busy machine, and for a call to the witness
-WINDOW_S_MAX = 12  # a quorum device waits 15 s for its heuristics
+WINDOW_S_MAX = 12  # a quorum device waits 15 s for its heuristics by default
 SKEW_S = 1  # one of the two nodes must first elect itself DC
 DEFAULT_BOUND_S, DEFAULT_WINDOW_S = 30, 3  # the agent's
 USUAL_LONG_WAIT_S = 300
@@ -81,7 +82,7 @@ def gates(facts: Facts) -> list[Gate]:
 
 def takeover_ms(resource: Resource) -> int:
     """Return the value of the parameter, or 0 if it is unset."""
-    return max(score(parameters_of(resource).get(PARAMETER, "").strip()), 0)
+    return int(parameters_of(resource).get(PARAMETER, 0))
 
 
 def has_witness(resource: Resource) -> bool:
@@ -172,7 +173,7 @@ def fixed_parameters(facts: Facts, resource: Resource) -> dict[str, str]:
         "pcmk_action_limit": "-1",  # or the gate's own start would wait behind a fencing, and time out
         "pcmk_off_retries": "1",  # Pacemaker repeats an action that fails, which this one always does
         "pcmk_reboot_retries": "1",
-        **dict.fromkeys(("pcmk_off_action", "pcmk_reboot_action", "pcmk_delay_base", "pcmk_delay_max"), ""),
+        **dict.fromkeys(("action", "pcmk_off_action", "pcmk_reboot_action", "pcmk_delay_base", "pcmk_delay_max"), ""),
     }
 
 
@@ -248,19 +249,36 @@ def longest_wait_s(facts: Facts, node: str) -> float:
 # --- With a quorum device ---
 
 
-def has_heuristic(facts: Facts, resource: Resource, silence_ms: int) -> bool:
-    """Return whether the quorum device on this node runs the gate's test, with a window that is long enough."""
-    if facts.corosync.get(f"{HEURISTICS}.mode") not in ("sync", "on"):
-        return False
-    windows = {str(one) for one in range(window_s(facts, silence_ms), WINDOW_S_MAX + 1)}
-    commands = (value.split() for key, value in facts.corosync.items() if key.startswith(f"{HEURISTICS}.exec_"))
-    return any(words[:-1] == [PROGRAM, "heuristic", resource.id] and words[-1] in windows for words in commands)
-
-
 def heuristic_remedy(facts: Facts, resource: Resource, silence_ms: int) -> str:
-    """Return the change to corosync.conf, as a sentence without its period."""
-    command = shlex.join([PROGRAM, "heuristic", resource.id, str(window_s(facts, silence_ms))])
-    return (
-        "In corosync.conf on both nodes, give the section `device` a section `heuristics` with the lines `mode: sync` "
-        f"and `exec_food: {command}`, and run `corosync-cfgtool -R` on one node"
-    )
+    """Return how to make the gate's test decide the quorum device's vote, as a sentence without its period, or ""."""
+    change = _heuristic_change(facts, resource, window_s(facts, silence_ms))
+    return change and f"In corosync.conf on both nodes, {change}, and run `corosync-cfgtool -R` on one node"
+
+
+def _heuristic_change(facts: Facts, resource: Resource, window: int) -> str:
+    """Return the change that this node's heuristics need, or "".
+
+    They pass only if all their commands do, and in time. Otherwise both nodes fail, and the tie breaker decides.
+    """
+    prefix = f"{HEURISTICS}."
+    settings = {key.removeprefix(prefix): value for key, value in facts.corosync.items() if key.startswith(prefix)}
+    valid = [[PROGRAM, "heuristic", resource.id, str(one)] for one in range(window, WINDOW_S_MAX + 1)]
+    commands = [name for name in settings if name.startswith("exec_")]
+    others = [name for name in commands if settings[name].split() not in valid]
+    if settings.get("mode") not in ("sync", "on") or others == commands:
+        command = shlex.join([PROGRAM, "heuristic", resource.id, str(window)])
+        return (
+            f"give the section `device` a section `heuristics` with the lines `mode: sync` and `exec_food: {command}`"
+        )
+    if others:
+        return (
+            f"remove {', '.join(others)} from the section `heuristics`, because any failure there overrides food's test"
+        )
+    # Each timeout defaults to half of the device's. `timeout` applies to the periodic runs, which wait for no claim.
+    limits = [("sync_timeout", int(sync_timeout_s(facts.corosync) * 1000) // 2, window * 1000)]
+    if settings["mode"] == "on":
+        limits.append(("timeout", int(facts.quorum_device_timeout_s * 1000) // 2, WINDOW_S_MIN * 1000))
+    for name, default_ms, needed_ms in limits:
+        if (limit_ms := score(settings.get(name)) or default_ms) < needed_ms:
+            return f"set `{name}: {needed_ms}` in the section `heuristics`, because food's test gets only {limit_ms} ms"
+    return ""

@@ -19,7 +19,7 @@ from food.client.users import ROOT, SHARED
 from food.conditions.catalog import Condition
 from food.conditions.entry import Trait
 from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
-from food.foodctl.facts import causes, fence_devices, sbd_config, scheduler
+from food.foodctl.facts import causes, fence_agents, fence_devices, sbd_config, scheduler
 from food.foodctl.facts.model import Certificates, Facts, FoodResource, food_resources
 from food.foodctl.facts.sbd_config import read_sbd
 from food.foodctl.health.evaluation import probe
@@ -73,7 +73,24 @@ def add_surroundings(facts: Facts) -> Facts:
     votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
     with suppress(UnreadableFile):
         facts = dataclasses.replace(facts, corosync_conf=read_text(COROSYNC_CONF, CONFIG_BYTES_MAX, strict=False))
-    return dataclasses.replace(facts, device_votes=votes, sbd=read_sbd(facts.cib), fencer=dict(ask_fencer(facts)))
+    return add_device_facts(dataclasses.replace(facts, device_votes=votes))
+
+
+def add_device_facts(facts: Facts) -> Facts:
+    """Add what the fencer, the fence agents and sbd say about the fence devices."""
+    lacking = [device.id for device in fence_devices.devices(facts.cib) if _lacks_action(facts.cib, device)]
+    return dataclasses.replace(facts, sbd=read_sbd(facts.cib), fencer=dict(ask_fencer(facts)), lacking_action=lacking)
+
+
+def _lacks_action(cib: Cib, device: Resource) -> bool:
+    action = fence_agents.action_of(device, fence_devices.requested_action(cib))
+    if action in ("off", "reboot"):
+        return False
+    try:
+        metadata = ElementTree.fromstring(run("stonith_admin", "--metadata", f"--agent={device.agent}"))
+    except (Unavailable, ElementTree.ParseError):
+        return False
+    return all(one.get("name", "").lower() != action for one in metadata.iter("action"))
 
 
 def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:

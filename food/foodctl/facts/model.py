@@ -158,6 +158,7 @@ class Facts:
     locations: Sequence[Location] | None = None
     forecast: Forecast | None = None
     sbd: Sbd = field(default_factory=lambda: Sbd({}))
+    lacking_action: Sequence[str] = ()  # the fence devices whose agent does not list the action that it would get
 
     @property
     def commands(self) -> Commands:

@@ -90,6 +90,14 @@ def add_forecast(facts: Facts) -> Facts:
     return facts
 
 
+def add_locations(facts: Facts) -> Facts:
+    """Return the facts with the evaluated location constraints added. Raises one of FAILED."""
+    if all(constraint.tag != "rsc_location" for constraint in facts.cib.constraints):
+        return dataclasses.replace(facts, locations=[])
+    with tempfile.TemporaryDirectory(prefix="foodctl-doctor-") as directory:
+        return dataclasses.replace(facts, locations=Scheduler(facts, directory).locations())
+
+
 def stops_of_change(before: Facts, after: Facts) -> dict[str, list[str]] | None:
     """Return the nodes on which a change of the configuration stops, restarts or moves each resource, by its ID.
 

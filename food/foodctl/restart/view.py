@@ -120,7 +120,9 @@ class View:
         for member in primary.stores:
             if member.away or (member.voting and not member.in_sync):
                 yield f"{member.node} is not in sync ({member.state})"
-        yield from describe_failover_blockers(primary, ignored=Trait.WITNESS_OUTAGE | Trait.ENDS_BY_DRILL)
+        yield from describe_failover_blockers(
+            primary, ignored=Trait.WITNESS_OUTAGE | Trait.ENDS_BY_DRILL | Trait.FENCING_FAULT
+        )
         # food 0.2.0 does not assess failovers. With three members or more, it is enough that all are in sync.
         if primary.failover_ready is None and len(self.food.members) == 2:
             yield f"{primary.node} does not report that a failover would work"

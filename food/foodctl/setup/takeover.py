@@ -53,10 +53,10 @@ def _check_fence_race(facts: Facts, silence_ms: int) -> None:
     resource = facts.foods[0].resource
     if obstacle := fence_gate.obstacle(facts, resource, silence_ms):
         raise Refused(f"nothing was changed: {PARAMETER} is unsafe here, because {obstacle}")
-    if facts.has_quorum_device and not fence_gate.has_heuristic(facts, resource, silence_ms):
+    if facts.has_quorum_device and (remedy := fence_gate.heuristic_remedy(facts, resource, silence_ms)):
         raise Refused(
             "nothing was changed: the quorum device could give its vote to the node that may not continue. "
-            f"{fence_gate.heuristic_remedy(facts, resource, silence_ms)}. Then run this command again"
+            f"{remedy}. Then run this command again"
         )
 
 

@@ -48,16 +48,30 @@ def test_a_healthy_cluster_survives_the_loss_of_any_node(size: int) -> None:
 )
 @pytest.mark.parametrize(
     ("problem", "blocker"),
-    [(Code.DRILL_FAILED, Code.BLOCKED_DRILL_FAILED), (Code.GATE_WITHOUT_DEVICE, Code.BLOCKED_GATE_WITHOUT_DEVICE)],
+    [
+        (Code.DRILL_FAILED, Code.BLOCKED_DRILL_FAILED),
+        (Code.GATE_WITHOUT_DEVICE, Code.BLOCKED_GATE_WITHOUT_DEVICE),
+        (Code.FENCING_WOULD_FAIL, Code.BLOCKED_FENCING_WOULD_FAIL),
+    ],
 )
 def test_a_useless_fence_device_blocks_each_failover_that_needs_it(size, node, blocks, problem, blocker) -> None:
     sim = paired() if size == 2 else bootstrapped(size)
     sim.run(2_000)
     scores = [sim.node(name).health.replica.desired_score for name in sim.names]
-    change(sim, node, problems=(problem(node=node),))
+    change(sim, node, problems=(problem(node=node, detail="why"),))
     sim.run(2_000)
     assert blocked(sim) == ({node: blocker(node=node).text} if blocks else {})
     assert [sim.node(name).health.replica.desired_score for name in sim.names] == scores
+
+
+@pytest.mark.parametrize(
+    ("problem", "nodes"), [(Code.PEER_UNKNOWN_TO_DEVICES, {"n1"}), (Code.FENCE_RACE_UNSAFE, {"n1", "n2"})]
+)
+def test_a_fault_of_the_fencing_that_only_the_backup_reports_blocks_the_primarys_failover(problem, nodes) -> None:
+    sim = paired()
+    change(sim, "n2", problems=(problem(node="n1", detail="why"),))
+    sim.run(4_000)
+    assert blocked(sim).keys() == nodes
 
 
 def test_only_a_primary_with_peers_reports_readiness() -> None:

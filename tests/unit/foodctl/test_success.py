@@ -12,7 +12,7 @@ from unit.foodctl.restart.model import Model
 
 from food.client.errors import Unavailable
 from food.conditions.catalog import Code, Condition
-from food.conditions.entry import Kind, Severity
+from food.conditions.entry import Kind, Severity, Trait
 from food.foodctl.baseline import Baseline
 from food.foodctl.facts import gather
 from food.foodctl.facts.model import food_resources
@@ -24,7 +24,9 @@ TEXT = "the sign of this fault"
 REPORTED = [  # what a node can report about itself
     code
     for code in Code
-    if code.value.severity is not Severity.OK and code.value.kind not in (Kind.PEER, Kind.FAILOVER, Kind.CLUSTER)
+    if code.value.severity is not Severity.OK
+    and code.value.kind not in (Kind.PEER, Kind.FAILOVER, Kind.CLUSTER)
+    and not code.has(Trait.FENCING_FAULT)
 ]
 SAMPLE = random.Random(SEED).sample(REPORTED, size(4, len(REPORTED), len(REPORTED)))
 every_condition = pytest.mark.parametrize("code", dict.fromkeys([Code.GATEWAY_DEGRADED, *SAMPLE]), ids=str)
@@ -83,6 +85,13 @@ def test_repeating_setup_does_not_excuse_a_parameter_that_is_not_in_effect(model
     model.nodes["n2"].condition = Condition(code, TEXT)
     with pytest.raises(Unavailable, match=TEXT):
         setup(lambda: None)
+
+
+def test_a_fault_of_the_fencing_that_only_the_new_version_reports_does_not_stop_an_upgrade(model):
+    for node in model.nodes.values():
+        node.after_restart = Code.FENCING_WOULD_FAIL(detail=TEXT)
+    restart(code=0)
+    assert model.stops == ["n2", "n1"]
 
 
 def test_an_older_warning_is_no_obstacle_even_if_it_moves_with_the_primary(model, setup):

@@ -5,7 +5,6 @@ import os
 import pytest
 
 from food.conditions.catalog import Code
-from food.foodctl.facts.fence_agents import GATE
 from food.guardian import drill_watch
 from food.guardian.drill_watch import EVERY_S, RETRIES_MAX, DrillWatch
 from food.guardian.pacemaker import Instance
@@ -71,26 +70,3 @@ def test_a_drill_that_begins_while_food_runs_is_left_to_its_worker(node):
     node.cib.write_text(LIED)
     assert node.run(2.5) == [Code.DRILL_LIED]
     assert not node.attempts.read_text()
-
-
-@pytest.mark.parametrize(
-    ("levels", "is_reported"),
-    [
-        ((), False),
-        (("gate", "ipmi"), False),
-        (("gate", "templated"), False),
-        (("gate", "deleted", "ipmi,pdu"), False),
-        (("deleted",), False),  # without the gate, the levels are the operator's own
-        (("gate",), True),
-        (("gate", "deleted"), True),
-        (("gate", "ipmi,deleted"), True),
-        (("gate,ipmi",), True),
-    ],
-)
-def test_levels_in_which_only_the_gate_works_are_reported(node, levels, is_reported):
-    agents = {"gate": GATE, "ipmi": "fence_ipmilan", "pdu": "fence_apc"}
-    elements = [f'<primitive id="{name}" type="{agent}"/>' for name, agent in agents.items()]
-    elements.append('<primitive id="templated" template="boards"/>')
-    elements += [f'<fencing-level devices="{devices}"/>' for devices in levels]
-    node.cib.write_text(f"<xpath-query>{''.join(elements)}</xpath-query>")
-    assert node.run(1) == [Code.GATE_WITHOUT_DEVICE] * is_reported

@@ -43,14 +43,19 @@ def _device_findings(facts: Facts, pair: bool) -> Iterator[Finding]:
     for node in facts.nodes if len(facts.nodes) > 1 else ():
         methods = fence_devices.usable(facts, node)
         in_use |= {device.id: device for method in methods for device in method}
-        has_device = any(not fence_devices.requires_kernel_crash(method) for method in methods)
-        if not has_device and not fence_devices.is_fenced_by_watchdog(facts, node):
-            yield _no_device_finding(facts, node, pair)
+        yield from missing_device(facts, node, pair)
         yield from _left_running(facts, node, pair)
     for device in in_use.values():
         yield from _unchecked(facts, device, pair)
     if virtual := [device for device in in_use.values() if device.agent in fence_agents.VIRTUAL]:
         yield _virtual_machines_finding(facts, virtual, pair)
+
+
+def missing_device(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
+    """Yield a finding if Pacemaker has no way to fence the node."""
+    has_device = any(not fence_devices.requires_kernel_crash(method) for method in fence_devices.usable(facts, node))
+    if not has_device and not fence_devices.is_fenced_by_watchdog(facts, node):
+        yield _no_device_finding(facts, node, pair)
 
 
 def _virtual_machines_finding(facts: Facts, devices: list[Resource], pair: bool) -> Finding:

@@ -1,4 +1,4 @@
-"""Findings about fence devices that are configured, but with which a fencing would fail."""
+"""Findings about fence devices that are configured, but with which a fencing would fail or hit another node."""
 
 from __future__ import annotations
 
@@ -17,9 +17,39 @@ from food.foodctl.pacemaker.commands import crm_resource
 
 def examine(facts: Facts) -> Iterator[Finding]:
     if len(facts.nodes) > 1:
-        for node in facts.nodes:
-            yield from _failed_devices(facts, node)
-        yield from _timeouts(facts)
+        yield from examine_nodes(facts, facts.nodes)
+
+
+def examine_nodes(facts: Facts, nodes: list[str]) -> Iterator[Finding]:
+    for node in nodes:
+        yield from _failed_devices(facts, node)
+        yield from _wrong_targets(facts, node)
+        yield from _unknown_actions(facts, node)
+    yield from _timeouts(facts, nodes)
+
+
+def _wrong_targets(facts: Facts, node: str) -> Iterator[Finding]:
+    """Yield a finding for each device whose agent would get the name of another node when it should fence this one."""
+    others = {other.lower(): other for other in facts.nodes if other != node}
+    for device in (device for level in fence_devices.usable(facts, node) for device in level):
+        # Otherwise its agent decides whether Pacemaker uses the device.
+        is_used = fence_devices.has_host_list(device) or device.parameters.get("pcmk_host_check") == "none"
+        if is_used and (victim := others.get(fence_devices.plug(device, node).lower())):
+            text = f"the fence device {device.id} would turn off {victim} instead of {node}"
+            remedy = "Correct its pcmk_host_map. If it has `plug` or `port`, list only that node in pcmk_host_list"
+            yield Finding(DANGER, "wrong-fence-target", text, remedy)
+
+
+def _unknown_actions(facts: Facts, node: str) -> Iterator[Finding]:
+    """Yield a finding for each device whose agent lacks its fencing action, if no level works without such a device."""
+    levels = [level for level in fence_devices.usable(facts, node) if not fence_devices.requires_kernel_crash(level)]
+    failing = [[device for device in level if device.id in facts.lacking_action] for level in levels]
+    if not all(failing) or fence_devices.is_fenced_by_watchdog(facts, node):
+        return
+    name = f"pcmk_{fence_devices.requested_action(facts.cib)}_action"
+    for device in (device for level in failing for device in level):
+        text = f"{name} of {device.id} is no action of {device.agent}, so there is no failover if {node} dies"
+        yield Finding(DANGER, "no-fence-device", text, "Unset it", facts.commands.parameters(device, **{name: ""}))
 
 
 def _failed_devices(facts: Facts, node: str) -> Iterator[Finding]:
@@ -53,10 +83,11 @@ def _failed_devices(facts: Facts, node: str) -> Iterator[Finding]:
         yield Finding(severity, "fence-device-failed", text, remedy, crm_resource(device.id, "--cleanup"))
 
 
-def _timeouts(facts: Facts) -> Iterator[Finding]:
+def _timeouts(facts: Facts, nodes: list[str]) -> Iterator[Finding]:
     """Yield a finding for each timeout that expires within the delays plus sbd's msgwait or the time of --fence-s."""
     given_s = fence_delays.remembered_power_off_s(facts)
-    timeouts = sorted(fence_timeouts.first_timeouts(facts), key=lambda one: one.delay_s)
+    of_nodes = (one for one in fence_timeouts.first_timeouts(facts) if one.node in nodes)
+    timeouts = sorted(of_nodes, key=lambda one: one.delay_s)
     findings = {}
     for timeout in timeouts:  # of those that share a setting, the one with the longest delay remains
         device_s, name = facts.sbd.msgwait_s.get(timeout.device.id, given_s), timeout.name(facts.cib)

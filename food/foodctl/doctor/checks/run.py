@@ -34,7 +34,7 @@ def run_checks(facts: Facts, *, include_host: bool = False) -> list[Finding]:
     pair = any(is_pair(facts, food) for food in facts.foods) if facts.foods else len(facts.nodes) == 2
     general = [*management.examine_cluster(facts), *fencing.examine(facts, pair), *quorum.examine(facts)]
     findings = [*general, *fencing_failures.examine(facts), *drills.examine(facts), *consensus.examine(facts)]
-    findings += takeover.examine_gates(facts)
+    findings += [*takeover.examine_unused_devices(facts), *takeover.examine_gates(facts)]
     findings += examine_host(facts) if include_host else ()
     for food in facts.foods:
         own = [*management.examine(facts, food), *placement.examine(facts, food)]

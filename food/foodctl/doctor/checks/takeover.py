@@ -34,10 +34,10 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
             DANGER, "unsafe-takeover", text, "Or turn the takeover off", setup_command(resource, f"{PARAMETER}=")
         )
     elif facts.has_quorum_device:
-        if not fence_gate.has_heuristic(facts, resource, silence_ms):
-            yield Finding(WARNING, "no-fence-gate", text, fence_gate.heuristic_remedy(facts, resource, silence_ms))
+        if remedy := fence_gate.heuristic_remedy(facts, resource, silence_ms):
+            yield Finding(DANGER, "no-fence-gate", text, remedy)
     elif not fence_gate.gates(facts):
-        yield Finding(WARNING, "no-fence-gate", text, "Add the fence gate", setup_command(resource))
+        yield Finding(DANGER, "no-fence-gate", text, "Add the fence gate", setup_command(resource))
 
 
 def setup_command(resource: Resource, *parameters: str) -> str:
@@ -62,8 +62,6 @@ def examine_gates(facts: Facts) -> Iterator[Finding]:
     """Yield the findings about the cluster's fence gates."""
     if not (gates := fence_gate.gates(facts)):
         return
-    for node in facts.nodes:
-        yield from _devices_in_no_level(facts, node)
     if (resource := fence_gate.gated_resource(facts)) is None:
         text = (
             f"the fence gate {gates[0].device.id} is left over: only a pair with a witness and {PARAMETER}, and "
@@ -82,6 +80,11 @@ def examine_gates(facts: Facts) -> Iterator[Finding]:
             f"that serves unless that node has fenced it within {gates[0].bound_s} s"
         )
         yield Finding(NOTE, "old-fence-gate", text, "Once both nodes are upgraded, add it", setup_command(resource))
+
+
+def examine_unused_devices(facts: Facts) -> Iterator[Finding]:
+    for node in facts.nodes if fence_gate.gates(facts) else ():
+        yield from _devices_in_no_level(facts, node)
 
 
 def _devices_in_no_level(facts: Facts, node: str) -> Iterator[Finding]:
@@ -117,7 +120,7 @@ def _broken(facts: Facts, resource: Resource, gate: Gate) -> Iterator[Finding]:
     elif wrong := [name for name, value in wanted.items() if device.parameters.get(name, "") != value]:
         fault = f"has a wrong value for {', '.join(wrong)}"
     elif nodes := [node for node in facts.nodes if not _is_only_first(facts, device, node)]:
-        fault = f"must be alone on fencing level 1 of {nodes[0]}, and on no other level"
+        fault = f"must be alone on fencing level 1 of {nodes[0]}, and no other level may have a gate"
     else:
         return
     text = f"the fence gate {device.id} {fault}, so a fence race can turn off the only node that may serve, or both"
@@ -126,7 +129,8 @@ def _broken(facts: Facts, resource: Resource, gate: Gate) -> Iterator[Finding]:
 
 def _is_only_first(facts: Facts, gate: Resource, node: str) -> bool:
     levels = fence_devices.named_levels(facts, node)
-    return [(level.number, level.ids) for level in levels if gate.id in level.ids] == [("1", [gate.id])]
+    gates = {one.id for one in fence_devices.gates(facts.cib)}  # a second gate would hold up the winner, too
+    return [(level.number, level.ids) for level in levels if gates & {*level.ids}] == [("1", [gate.id])]
 
 
 def _too_short(facts: Facts, resource: Resource, gate: Gate) -> Iterator[Finding]:

@@ -1,0 +1,95 @@
+"""Report faults of the cluster's fence devices and fencing levels as health conditions.
+
+Invariant: the guardian does not interpret that configuration. A child process runs the doctor's own checks
+(food/foodctl/doctor/fencing_health.py), so `foodctl check` agrees with the doctor. That process is expensive, so two
+cheap queries first show whether anything has changed. The conditions never affect the promotion score.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+
+from food.conditions.catalog import Code, Condition
+from food.guardian.child_task import ChildTask
+from food.guardian.pacemaker import EXIT_OK, Argv, Instance, parse_xml
+from food.guardian.parameters import Value
+from food.guardian.processes import package_command
+
+EVERY_S = 10.0  # also before the first query, which must not slow down a start or a failover
+# The queries miss some changes, such as a rule's date, or the nodes that a device lists. So a result expires.
+RESULT_AGE_S_MAX = 600.0
+FAULT_AGE_S_MAX = 25.0
+FAILURES_MAX = 3  # of the checks in a row, until that is a condition itself
+
+CIB_PATHS = (
+    "/cib",
+    "/cib/status//lrm_resource[@class='stonith']/lrm_rsc_op[@rc-code != 0][@rc-code != 7][@op-status != -1]",
+    "/cib/status//nvpair[starts-with(@name, 'fail-count-')]",
+)
+CIB_FIELDS = ("admin_epoch", "epoch", "id", "rc-code", "value")  # each change of the configuration raises the epoch
+QUERY_CIB = ["cibadmin", "--query", "--no-children", "--xpath", " | ".join(CIB_PATHS)]
+QUERY_COROSYNC = ["corosync-cmapctl", "quorum.", "nodelist.", "totem."]
+
+
+class FencingWatch:
+    """Keeps `conditions` up to date. Its commands run one at a time, and no other work waits for them."""
+
+    def __init__(self, instance: Instance, now: float) -> None:
+        self._instance = instance
+        self._task = ChildTask()
+        self._on_output: Callable[[str, float], None] = self._on_cib
+        self._due_at, self._expires_at = now + EVERY_S, 0.0
+        self._members: list[str] = []
+        self._inputs: list[object] = []  # what the current round has read so far
+        self._checked_inputs: list[object] = []
+        self._faults: list[Condition] = []  # they stay if a command fails
+        self._failures = 0
+
+    @property
+    def conditions(self) -> list[Condition]:
+        return [*self._faults, Code.FENCING_UNCHECKED()] if self._failures >= FAILURES_MAX else self._faults
+
+    def begin_if_due(self, other_members: list[str], parameters: Mapping[str, Value], now: float) -> None:
+        if now >= self._due_at and not self._task.is_running:
+            self._due_at = now + EVERY_S
+            self._members = sorted({self._instance.node, *other_members})
+            self._inputs = [self._members, dict(parameters)]
+            self._run(QUERY_CIB, self._on_cib)
+
+    def cancel(self) -> None:
+        self._task.cancel()
+
+    def on_child_exit(self, pid: int, now: float) -> bool:
+        """Take the output of a command. Return False if `pid` is another process."""
+        output = self._task.on_child_exit(pid)
+        if output is not None:
+            self._on_output(output, now)
+        return output is not None
+
+    def _run(self, argv: Argv, on_output: Callable[[str, float], None]) -> None:
+        self._on_output = on_output
+        self._task.start_command(argv)
+
+    def _on_cib(self, output: str, now: float) -> None:
+        elements = parse_xml(EXIT_OK, output)[1] or []
+        if any("epoch" in fields for _, fields, _ in elements):  # other conditions report a Pacemaker that is down
+            self._inputs += [[fields.get(name) for name in CIB_FIELDS] for _, fields, _ in elements]
+            self._run(QUERY_COROSYNC, self._on_corosync)
+
+    def _on_corosync(self, output: str, now: float) -> None:
+        self._inputs.append(output)
+        if self._inputs != self._checked_inputs or now >= self._expires_at:
+            argv = [*package_command("food.foodctl.doctor"), self._instance.resource, *self._members]
+            self._run(argv, self._on_result)
+
+    def _on_result(self, output: str, now: float) -> None:
+        try:
+            self._faults = [Condition.parse(code, text) for code, text in json.loads(output)]
+            self._failures = 0
+        except (ValueError, TypeError):
+            self._failures += 1
+        if 0 < self._failures < FAILURES_MAX:
+            return  # the next round tries again
+        self._checked_inputs = self._inputs
+        self._expires_at = now + (FAULT_AGE_S_MAX if self.conditions else RESULT_AGE_S_MAX)

@@ -1,0 +1,62 @@
+"""Tests when the guardian runs the doctor's checks of the fencing, with shell commands in place of the real ones."""
+
+import os
+
+import pytest
+
+from food.conditions.catalog import Code
+from food.guardian import fencing_watch
+from food.guardian.fencing_watch import EVERY_S, FAILURES_MAX, RESULT_AGE_S_MAX, FencingWatch
+from food.guardian.pacemaker import Instance
+
+FAULT = '[["fence_race_unsafe", "why"]]'
+
+
+class Node:
+    def __init__(self, directory):
+        self.directory, self.now, self.peers = directory, 0.0, ["n2"]
+        self.watch = FencingWatch(Instance("food", "n1"), self.now)
+
+    def poll(self, after_s=EVERY_S, **outputs):
+        """Change the commands' outputs, play one round, and return the codes of the conditions."""
+        for name, text in outputs.items():
+            (self.directory / name).write_text(text)
+        self.now += after_s
+        self.watch.begin_if_due(self.peers, {}, self.now)
+        while pid := self.watch._task._pid:
+            os.waitpid(pid, 0)
+            assert self.watch.on_child_exit(pid, self.now)
+        return [condition.code for condition in self.watch.conditions]
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(fencing_watch, "QUERY_CIB", ["cat", f"{tmp_path}/cib"])
+    monkeypatch.setattr(fencing_watch, "QUERY_COROSYNC", ["cat", f"{tmp_path}/corosync"])
+    monkeypatch.setattr(fencing_watch, "package_command", lambda _: ["sh", "-c", f"cat {tmp_path}/result"])
+    node = Node(tmp_path)
+    assert node.poll(cib='<cib epoch="1" num_updates="1"/>', corosync="", result="[]") == []
+    return node
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"cib": '<cib epoch="2"/>'},
+        {"cib": '<xpath-query><cib epoch="1"/><lrm_rsc_op id="ipmi_last_0" rc-code="1"/></xpath-query>'},
+        {"corosync": "quorum.device.heuristics.mode (str) = off"},
+        {"after_s": RESULT_AGE_S_MAX},
+    ],
+)
+def test_the_checks_run_only_after_a_change_or_once_their_result_has_expired(node, change):
+    assert node.poll(cib='<cib epoch="1" num_updates="2"/>', result=FAULT) == []
+    assert node.poll(**change) == [Code.FENCE_RACE_UNSAFE]
+
+
+def test_a_failed_command_ends_no_warning_and_lasting_failures_are_reported(node):
+    node.peers = ["n2", "n3"]
+    assert node.poll(result=FAULT) == node.poll(cib="") == [Code.FENCE_RACE_UNSAFE]
+    for _ in range(FAILURES_MAX - 1):
+        assert node.poll(cib='<cib epoch="2"/>', result="") == [Code.FENCE_RACE_UNSAFE]
+    assert node.poll() == [Code.FENCE_RACE_UNSAFE, Code.FENCING_UNCHECKED]
+    assert node.poll(3 * EVERY_S, result="[]") == []
