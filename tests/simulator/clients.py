@@ -57,6 +57,7 @@ class History:
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
         self._moment = 0
+        self.last_put_ms = -1  # when the newest put began that has succeeded
         self._seen: list[list[Any]] = []
 
     def _now(self) -> int:
@@ -73,6 +74,8 @@ class History:
         seen = self._seen[number]
         if seen[-1] is None:
             seen[4], seen[6] = result, self._now()
+            if seen[1] == "put":
+                self.last_put_ms = max(self.last_put_ms, seen[5] // 1000)
 
     def rows(self) -> list[Seen]:
         return [tuple(seen) for seen in self._seen if seen[1] != "get" or seen[6] is not None]

@@ -23,6 +23,7 @@ NONE = DesiredScore(None, Code.STARTING())
 class Manager:
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
+        self.is_busy = False  # it waits for a fencing or for another resource
         self._seen: dict[str, DesiredScore] = {}  # by node: the newest score it has seen
 
     # --- Actions ---
@@ -45,13 +46,15 @@ class Manager:
 
     def step(self) -> None:
         rng = self.sim.rng
-        if rng.random() < self.sim.profile.hostile:
+        if not self.is_busy and rng.random() < self.sim.profile.hostile:
             self._misbehave()
         else:
             self.act_correctly(budget_ms=2_000)
 
     def act_correctly(self, budget_ms: int) -> None:
         """Promote the node with the best score, after demoting nodes that failed or lost their score."""
+        if self.is_busy:
+            return
         up = [node for node in self.sim.nodes if node.replica and not node.frozen]
         seen = {node.name: self._score_of(node) for node in up}
         scored = [node for node in up if seen[node.name].score is not None]
@@ -68,7 +71,7 @@ class Manager:
         promoted = [node for node in up if node.promoted]
         for node in promoted[1:]:
             self.demote(node)
-        if not promoted and scored and all(node.running.role == "backup" for node in up):
+        if not promoted and scored and all(node.running.pacemaker_role == "backup" for node in up):
             best = max(scored, key=lambda node: (seen[node.name].score or 0, node.name))
             self.promote(best, budget_ms)
 

@@ -15,7 +15,8 @@ def run_checked(seed: int, steer: Profile | None) -> Outcome:
 
     Tests share the outcome, so do not call this while a seeded defect is active.
     """
-    command = f"tests/simulator/simulate --trace --seeds 1 --from {seed}" + (f" --steer {steer.name}" if steer else "")
+    option = f"--steer {steer.name}" if steer else "--setup none"
+    command = f"tests/simulator/simulate --trace --seeds 1 --from {seed} {option}"
     try:
         outcome = run_without_history(seed, steer)
     except Exception as error:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import cached_property
+
 from food.core.raft.log import unpack_members
 from food.core.raft.messages import Entry, Member, MemberList, Position
 from food.core.state.commands import LOG_VERSION
@@ -27,6 +29,10 @@ class Witnesses:
         self.records[f"w{self._count}"] = b"", 1
         return f"w{self._count}"
 
+    def claimant(self, members: MemberList) -> str:
+        record = unpack_record(self.records[members.witness][0])
+        return record.claimant if record.number == members.number else ""
+
     def execute(self, call: WitnessCall) -> WitnessReply:
         if call.witness not in self.records:
             return WitnessReply(call.number)
@@ -38,7 +44,10 @@ class Witnesses:
 class WitnessedInvariants(Invariants):
     """The usual invariants, except that a node may drop a running peer if the membership has a witness."""
 
-    _went_on: dict[MemberList, str]  # the store that went on without its peer
+    @cached_property
+    def _went_on(self) -> dict[MemberList, str]:
+        """By membership: the store that went on without its peer."""
+        return {}
 
     def _check_new_membership(self, node: Node, before: Position, entry: Entry) -> None:
         new, (at, old) = unpack_members(entry.data), self._membership_at(before)
@@ -74,7 +83,7 @@ class ScriptedWitness(ScriptedSimulation):
 
     def __init__(self, size: int = 2) -> None:
         super().__init__(size, LOG_VERSION)
-        self.invariants.__class__, self.invariants._went_on = WitnessedInvariants, {}
+        self.invariants.__class__ = WitnessedInvariants
         self.witnesses = Witnesses()
         self.parameters = dict.fromkeys(self.names, NO_WITNESS)
         self.cut_from_witness: set[str] = set()
