@@ -17,6 +17,7 @@ from food.guardian.parameters import Value
 from food.guardian.processes import package_command
 
 EVERY_S = 10.0  # also before the first query, which must not slow down a start or a failover
+FAULT_EVERY_S = 3.0  # while a fault is reported, because `foodctl setup` waits for its end
 # The queries miss some changes, such as a rule's date, or the nodes that a device lists. So a result expires.
 RESULT_AGE_S_MAX = 600.0
 FAULT_AGE_S_MAX = 25.0
@@ -39,7 +40,7 @@ class FencingWatch:
         self._instance = instance
         self._task = ChildTask()
         self._on_output: Callable[[str, float], None] = self._on_cib
-        self._due_at, self._expires_at = now + EVERY_S, 0.0
+        self._polled_at, self._expires_at = now, 0.0
         self._members: list[str] = []
         self._inputs: list[object] = []  # what the current round has read so far
         self._checked_inputs: list[object] = []
@@ -51,8 +52,9 @@ class FencingWatch:
         return [*self._faults, Code.FENCING_UNCHECKED()] if self._failures >= FAILURES_MAX else self._faults
 
     def begin_if_due(self, other_members: list[str], parameters: Mapping[str, Value], now: float) -> None:
-        if now >= self._due_at and not self._task.is_running:
-            self._due_at = now + EVERY_S
+        interval_s = FAULT_EVERY_S if self._faults else EVERY_S
+        if now >= self._polled_at + interval_s and not self._task.is_running:
+            self._polled_at = now
             self._members = sorted({self._instance.node, *other_members})
             self._inputs = [self._members, dict(parameters)]
             self._run(QUERY_CIB, self._on_cib)

@@ -53,6 +53,11 @@ def test_the_checks_run_only_after_a_change_or_once_their_result_has_expired(nod
     assert node.poll(**change) == [Code.FENCE_RACE_UNSAFE]
 
 
+def test_a_repair_is_noticed_sooner_than_a_fault(node):
+    assert node.poll(cib='<cib epoch="2"/>', result=FAULT) == [Code.FENCE_RACE_UNSAFE]
+    assert node.poll(fencing_watch.FAULT_EVERY_S, cib='<cib epoch="3"/>', result="[]") == []
+
+
 def test_a_failed_command_ends_no_warning_and_lasting_failures_are_reported(node):
     node.peers = ["n2", "n3"]
     assert node.poll(result=FAULT) == node.poll(cib="") == [Code.FENCE_RACE_UNSAFE]
