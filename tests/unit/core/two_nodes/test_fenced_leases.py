@@ -129,8 +129,11 @@ def test_only_the_first_renewal_enters_the_log():
 
 def test_a_demoted_primary_does_not_confirm_a_renewal_that_it_cannot_record():
     sim = pair_with_lease()
-    sim.replica("n1").primary.draining = True
-    assert call(sim, REMOTE, "renew", 7).status == "busy"
+    sim.replica("n1").demote(sim.now, 1_000)
+    request = submit(sim, REMOTE, "renew", 7)
+    sim.run_iteration("n1")
+    sim.flow()  # before the next tick, at which it steps down
+    assert sim.status(request) == "busy"
 
 
 def test_a_renewal_that_follows_a_revoke_in_the_log_changes_nothing():
