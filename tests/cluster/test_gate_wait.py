@@ -1,0 +1,172 @@
+"""What happens while the loser of a fence race waits in its gate (protocol.md, O9 and O10).
+
+No case may turn both nodes off, and a dead node is always fenced.
+"""
+
+import re
+import time
+
+import pytest
+from cluster.operations import assert_clean, pattern_of
+from cluster.pairs import FENCE_CALLS, other, victim_and_survivor, wait_served, wrap_fence_agent
+from cluster.takeovers import TAKEOVER, cluster_for
+from lab import witness
+from support.marks import only_long, only_release
+from support.waiting import HOUR_S, eventually
+
+from food.conditions.catalog import Code
+from food.foodctl.facts.fence_gate import USUAL_LONG_WAIT_S
+
+pytestmark = [pytest.mark.cluster, only_long]
+
+GATE = "food-gate"
+SHORT_WAIT_S = 40
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
+    with cluster_for("pair", tmp_path_factory.mktemp("wait"), TAKEOVER) as cluster:
+        cluster.set_property("stonith-max-attempts", "2")
+        yield cluster
+
+
+@pytest.fixture
+def pair(running):
+    """Provide the healthy pair, with a long wait that no test outlasts."""
+    witness.start(running.lab)
+    for node in running.on():
+        repair_device(running, node)
+    running.repair()
+    set_long_wait(running, int(HOUR_S))
+    for node in running.hosts:
+        running.lab.run(node, ["truncate", "--size=0", FENCE_CALLS])
+        if "fence_wrapper" not in running.sh(node, "ls /run"):
+            wrap_fence_agent(running, node)
+    return running
+
+
+def set_long_wait(cluster, seconds):
+    cluster.sh("n1", f"crm_resource --resource {GATE} --set-parameter long_wait_s --parameter-value {seconds}")
+    cluster.foodctl("setup", "--yes", code=0)
+
+
+def bound_s(cluster):
+    return int(cluster.sh("n1", f"crm_resource --resource {GATE} --get-parameter bound_s"))
+
+
+def repair_device(cluster, node):
+    cluster.sh(node, "rm -f /run/fence-answer /run/fence-hold")
+
+
+def has_called_device(cluster, node):
+    return bool(cluster.lab.path(node, FENCE_CALLS).read_text())
+
+
+def wait_until_gate_waits(cluster, loser):
+    """Wait until `status` shows the long wait, and return the command with which it says to end that."""
+    pattern = pattern_of(Code.FENCING_DELAYED, here=loser) + rf".*? run (kill \d+) on {loser}"
+
+    def shown():
+        return re.search(pattern, " ".join(cluster.foodctl("status", node=loser).out.split()))
+
+    return eventually("the gate's long wait", shown)[1]
+
+
+def begin_race(cluster, *, device_hangs=False):
+    """Cut the link while the primary's fence device fails. Return the winner and the loser, whose gate now waits."""
+    winner, loser = victim_and_survivor(cluster, "primary")
+    cluster.sh(winner, "echo 1 >/run/fence-answer" + "; touch /run/fence-hold" * device_hangs)
+    cluster.lab.cut(loser)
+    wait_until_gate_waits(cluster, loser)
+    return winner, loser
+
+
+def assert_keeps_waiting(cluster, loser, seconds):
+    time.sleep(seconds)
+    assert cluster.on() == cluster.hosts and not has_called_device(cluster, loser)
+
+
+def assert_only_survivor(cluster, node):
+    cluster.wait(lambda: cluster.on() != cluster.hosts, "the fencing")
+    cluster.lab.wait_fenced(other(cluster, node))
+    cluster.wait_no_fencing()
+    assert cluster.on() == [node] and has_called_device(cluster, node)
+
+
+def fence_in_background(cluster, node):
+    cluster.sh(node, f"setsid pcs stonith fence {other(cluster, node)} >/dev/null 2>&1 </dev/null &")
+
+
+def test_after_the_link_returns_the_loser_rejoins_once_its_own_fencing_has_ended_and_only_then_fences(pair):
+    with pair.load() as load:
+        winner, loser = begin_race(pair, device_hangs=True)
+        pair.lab.heal()
+        assert_keeps_waiting(pair, loser, bound_s(pair) + 10)
+        assert pair.shows(winner, Code.ALONE, winner)
+        pair.sh(winner, "rm /run/fence-hold")
+        assert_only_survivor(pair, loser)
+        wait_served(pair, load)
+    assert_clean(load)
+
+
+def test_a_winner_that_dies_is_fenced(pair):
+    winner, loser = begin_race(pair)
+    pair.lab.kill(winner)
+    assert_only_survivor(pair, loser)
+
+
+@pytest.mark.parametrize("long_wait_s", [SHORT_WAIT_S, pytest.param(USUAL_LONG_WAIT_S, marks=only_release)])
+def test_a_winner_whose_devices_never_work_serves_until_the_long_wait_ends(pair, long_wait_s):
+    set_long_wait(pair, long_wait_s)
+    with pair.load() as load:
+        began = time.monotonic()
+        _, loser = begin_race(pair)
+        pair.wait(lambda: has_called_device(pair, loser), "the end of the wait", 2 * long_wait_s + 60)
+        assert time.monotonic() - began >= long_wait_s and load.acknowledged(began + long_wait_s - 5)
+        assert_only_survivor(pair, loser)
+        pair.repair()
+        wait_served(pair, load)
+    assert_clean(load)
+
+
+def test_a_restart_of_the_witness_does_not_end_the_wait_and_the_winner_can_fence_by_hand(pair):
+    with pair.load() as load:
+        winner, loser = begin_race(pair)
+        witness.stop(pair.lab)
+        assert_keeps_waiting(pair, loser, 2 * bound_s(pair))
+        witness.start(pair.lab)
+        assert_keeps_waiting(pair, loser, bound_s(pair) + 5)
+        repair_device(pair, winner)
+        fence_in_background(pair, winner)
+        assert_only_survivor(pair, winner)
+        wait_served(pair, load)
+    assert_clean(load)
+
+
+def test_a_fencing_by_hand_joins_the_wait_which_the_advice_of_status_ends(pair):
+    _, loser = begin_race(pair)
+    fence_in_background(pair, loser)
+    assert_keeps_waiting(pair, loser, bound_s(pair) + 5)
+    pair.sh(loser, wait_until_gate_waits(pair, loser))
+    assert_only_survivor(pair, loser)
+    pair.wait(lambda: not pair.shows(loser, Code.FENCING_DELAYED), "the end of the warning")
+
+
+def test_a_failed_stop_on_a_lone_primary_is_fenced_once_its_peer_has_rejoined(pair):
+    winner, loser = victim_and_survivor(pair, "primary")
+    pair.sh(winner, "pcs resource create stuck ocf:pacemaker:Dummy --disabled")
+    pair.sh(winner, f"pcs constraint location stuck avoids {loser}; pcs resource enable stuck --wait")
+    broken_agent = "printf '#!/bin/sh\\n[ $1 != stop ]\\n' >/run/stuck; chmod 755 /run/stuck"
+    pair.sh(winner, f"{broken_agent}; mount --bind /run/stuck /usr/lib/ocf/resource.d/pacemaker/Dummy")
+    with pair.load() as load:
+        pair.lab.cut(loser, "food")
+        pair.wait_alone(winner)
+        pair.sh(loser, "pcs resource disable stuck")
+        wait_until_gate_waits(pair, loser)
+        assert_keeps_waiting(pair, loser, bound_s(pair))
+        wait_served(pair, load)
+        pair.lab.heal()
+        assert_only_survivor(pair, loser)
+        wait_served(pair, load)
+    assert_clean(load)
+    pair.sh(loser, "pcs resource delete stuck")
