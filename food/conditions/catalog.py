@@ -166,6 +166,8 @@ class Code(Enum):
         "Pacemaker cannot fence {node}, because no fence device is in a level behind the fence gate",
         "create a fence device if there is none, and run foodctl setup", doc="This follows the deletion of a device.",
         traits=Trait.HAS_FINDING)
+    REJOIN_HELD = Entry(Kind.FENCING, WARNING, "{node} cannot rejoin until its pending fencing has ended",
+        "if this lasts, see why with crm_mon -1", doc="A fencing cannot be canceled.")
     FENCING_DELAYED = Entry(Kind.FENCING, WARNING,
         "{here} delays the fencing of {node} for up to {seconds} s, because only {node} may serve",
         "repair the network, or fence {here} from {node}. To fence {node} now, which stops food until it is back, "

@@ -287,7 +287,8 @@ class AgentRequests:
         match request.fields:
             case {"pid": int(pid), "limit_s": int(limit_s)}:
                 fence_gate.report_wait(self.guardian.health, pid, limit_s, now_ms)
-        send_reply(request.reply, OCF_SUCCESS, **self.replica.witness.activity(now_ms)._asdict())
+        activity = self.replica.pair.on_gate_waiting(now_ms, is_long="pid" in request.fields)
+        send_reply(request.reply, OCF_SUCCESS, **activity._asdict())
 
     def _status(self, request: Request, now_ms: int) -> None:
         """Reply with the node's one-line state summary. Only tests send this request."""

@@ -13,6 +13,7 @@ from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Kind, Severity
 from food.core.raft.messages import Member, PollReply
 from food.core.replica import Replica
+from food.core.two_nodes.pair import SILENT_MS
 from food.daemon.score_reason import explain
 from food.daemon.scrub.record import ScrubRecord
 from food.shared.wire.restore_leases import RESTORE_LEASES
@@ -194,6 +195,9 @@ def _role_conditions(health: NodeHealth, now_ms: int) -> Iterator[Condition]:
             in_sync=in_sync, members=voter_count
         )
         yield from away
+    if away and replica.pair.is_fencing_peer(now_ms):
+        returned = replica.peers.recent(now_ms, SILENT_MS).values()
+        yield from (Code.REJOIN_HELD(node=peer.member.node) for peer in returned)
     yield from (Code.MEMBER_DEPARTED(node=node) for node in departed_members(replica))
     yield from (renamed_condition(replica, former, node, now_ms) for former, node in renamed_members(replica).items())
 

@@ -25,7 +25,7 @@ class FencingRecord:
         """Summarize the node's fence events. Raises ValueError if a timestamp is invalid."""
         from zlib import crc32
 
-        self.is_pending = any(event.get("status") == "pending" for event in events)
+        self.is_pending = any(map(_is_pending, events))
         completed = (event for event in events if "completed" in event)
         by_time = sorted(((_utc(event["completed"]), event) for event in completed), key=lambda pair: pair[0])
         successes = [(time, event) for time, event in by_time if event.get("status") == "success"][-EVENTS_MAX:]
@@ -67,6 +67,14 @@ def get_fencing(instance: Instance, node: str) -> Argv:
 def parse_fencing(status: int, output: str) -> tuple[bool, FencingHistory | None]:
     succeeded, elements = parse_xml(status, output)
     return succeeded, None if elements is None else FencingHistory(elements)
+
+
+def _is_pending(event: dict[str, str]) -> bool:
+    """Return whether a fencing is pending at the fencer of a node other than its target, which ends it at its timeout.
+
+    A node forwards a request for its own fencing, and the entry that it keeps may stay pending for good.
+    """
+    return event.get("status") == "pending" and event.get("origin", "").lower() != event["target"].lower()
 
 
 def _utc(text: str) -> str:

@@ -102,7 +102,7 @@ def test_after_the_link_returns_the_loser_rejoins_once_its_own_fencing_has_ended
         winner, loser = begin_race(pair, device_hangs=True)
         pair.lab.heal()
         assert_keeps_waiting(pair, loser, bound_s(pair) + 10)
-        assert pair.shows(winner, Code.ALONE, winner)
+        assert Code.REJOIN_HELD(node=loser).text in pair.foodctl("status", node=winner).out
         pair.sh(winner, "rm /run/fence-hold")
         assert_only_survivor(pair, loser)
         wait_served(pair, load)

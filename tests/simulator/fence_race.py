@@ -77,7 +77,8 @@ class Fencers:
         if node.up:
             if elapsed_ms < WINDOW_MS:
                 return fencing.asks and may_fence(node.running, PEER[name], BOUND_MS, node.now)
-            fencing.wait.observe(node.running.witness.activity(node.now), elapsed_ms)
+            is_long = fencing.wait.is_extended(elapsed_ms)
+            fencing.wait.observe(node.running.pair.on_gate_waiting(node.now, is_long=is_long), elapsed_ms)
         return fencing.wait.is_over(elapsed_ms)
 
 

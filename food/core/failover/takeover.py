@@ -136,6 +136,8 @@ class Takeover:
         peer = self._peers.known.get(member.store) if member else None
         if peer is None:
             return False
+        if self._pair.has_peer_announced(TakeoverFlag.FENCING_DUE, now_ms):
+            return False  # this node is about to be turned off, and its claim would lock the survivor out (O10)
         if primary is None:
             return now_ms - max(self._heard_ms, peer.polled_ms) >= self.required_silence_ms
         # A primary that has stalled has asked its peer nothing, and its claim would lock that healthy peer out.
@@ -177,7 +179,7 @@ class Takeover:
         flags = TakeoverFlag.INTERIM if self.is_interim else TakeoverFlag(0)
         if not self._limit_ms:
             return flags
-        flags |= TakeoverFlag.ENABLED
+        flags |= TakeoverFlag.ENABLED | self._pair.fencing_flags(now_ms)
         if score is not None and environment.promotability is Promotability.ALLOWED:
             flags |= TakeoverFlag.WILLING
         if state.phase is Phase.FOLLOWING and self._is_leaderless(now_ms):

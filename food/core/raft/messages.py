@@ -156,6 +156,8 @@ class TakeoverFlag(IntFlag):
     INTERIM = 8  # it leads, or tries to, without a promote
     ARMED = 16  # if it has stopped leading or campaigning, a fault was the cause, and not Pacemaker
     NO_SPACE = 32  # as the primary, it would refuse writes
+    FENCING = 64  # its fencing of the other of two nodes is pending
+    FENCING_DUE = 128  # that fencing has been in the gate's long wait, which may end at any moment after a rejoin
 
 
 class PollReply(NamedTuple):

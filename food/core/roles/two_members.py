@@ -32,7 +32,7 @@ def update_membership(primary: Primary, local: ReplicaState, peers: Peers, pair:
         text = f"{', '.join(alone.away)} failed to rejoin in time, continuing ALONE"
         local.outbox.log("warning", f"member list version {alone.number}: {text}")
         primary.force_membership(alone)
-    elif (witness := _next_witness(primary, local, pair, now_ms)) is not None and pair.may_renew(now_ms):
+    elif (witness := _next_witness(primary, local, pair, now_ms)) is not None and pair.request_renewal(now_ms):
         _renew_membership(primary, local, peers, witness)
 
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from food.core.two_nodes.proof import PeerCheck
 
-FRESH_CHECK_MS = 2_000  # a fencing that began since such a check still has nearly its gate's whole bound ahead
+FRESH_CHECK_MS = 2_000  # the age up to which a peer check shows that no fencing is close to the end of its gate
 CHECK_WAIT_MS_MAX = 10_000  # then the membership changes without a fresh peer check
-# The fencer ends a fencing at its timeout. This limit is for an entry that it has orphaned, or a fencer that is gone.
+# This node's fencer ends a fencing at its timeout. This limit is for a fencer that hangs or cannot be queried.
 PENDING_MS_MAX = 900_000
 
 
@@ -20,11 +20,20 @@ class FencingHold:
     """What this node knows about a fencing of its peer that has not ended."""
 
     def __init__(self) -> None:
-        self._permitted_until_ms = 0  # covers the time until a peer check shows the fencing
+        self._permitted_until_ms = 0  # a permission holds at least until then
+        self._gate_asked_ms = 0
+        self._is_guardian_old = False  # it reports no pending fencings, so nothing would show the end of one
+        self.has_waited_long = False  # the pending fencing has been in the gate's long wait
         self._pending_until_ms = 0
-        self._checked_ms: int | None = None  # when the last peer check began that tells of pending fencings
+        self._checked_ms: int | None = None  # when the last peer check began
         self._history: tuple[tuple[int, ...], str] = ((), "")  # the completed fencings that it showed
         self._check_wanted_since_ms = self._check_wanted_until_ms = 0
+
+    def on_gate_request(self, now_ms: int, *, is_long_wait: bool = False) -> None:
+        """Record that the gate runs, so that a fencing counts as pending until a later peer check shows none."""
+        if not self._is_guardian_old:
+            self._gate_asked_ms, self._pending_until_ms = now_ms, now_ms + PENDING_MS_MAX
+            self.has_waited_long |= is_long_wait
 
     def on_permission(self, until_ms: int) -> None:
         self._permitted_until_ms = max(self._permitted_until_ms, until_ms)
@@ -33,17 +42,21 @@ class FencingHold:
         self._permitted_until_ms = 0
 
     def on_peer_check(self, check: PeerCheck, began_ms: int) -> None:
-        if check.fencing_pending is None:
+        self._is_guardian_old = check.fencing_pending is None
+        if began_ms < self._gate_asked_ms:
             return
         history = check.fenced, check.fencing_failed
         if not check.fencing_pending:
-            self._pending_until_ms = 0
+            self._pending_until_ms, self.has_waited_long = 0, False
         elif not self._pending_until_ms or history != self._history:  # a retry is another fencing
             self._pending_until_ms = began_ms + PENDING_MS_MAX
         self._checked_ms, self._history = began_ms, history
 
+    def is_pending(self, now_ms: int) -> bool:
+        return now_ms < self._pending_until_ms
+
     def is_active(self, now_ms: int) -> bool:
-        return now_ms < max(self._permitted_until_ms, self._pending_until_ms)
+        return self.is_pending(now_ms) or now_ms < self._permitted_until_ms
 
     def wants_peer_check(self, now_ms: int) -> bool:
         return self.is_active(now_ms) or now_ms < self._check_wanted_until_ms
@@ -52,7 +65,7 @@ class FencingHold:
         """Return whether the membership may change now. If the last peer check is too old to tell, ask for one."""
         if self.is_active(now_ms):
             return False
-        if self._checked_ms is None or now_ms - self._checked_ms <= FRESH_CHECK_MS:
+        if self._is_guardian_old or self._checked_ms is None or now_ms - self._checked_ms <= FRESH_CHECK_MS:
             return True
         if now_ms >= self._check_wanted_until_ms:
             self._check_wanted_since_ms = now_ms

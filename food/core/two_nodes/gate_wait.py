@@ -1,7 +1,8 @@
 """Decide whether the fence gate waits beyond its bound, because its target serves alone (protocol.md, O10).
 
 Only a primary rewrites the witness's record. So a change of a record whose membership this node cannot continue from
-is *evidence* that the peer is alive, and that turning it off would leave no node that may serve.
+is *evidence* that the peer is alive, and that turning it off would leave no node that may serve. So is a poll reply
+in which the peer says that it serves alone.
 
 Invariant: without evidence, the wait ends exactly at the bound, so that the usual delays decide between two such gates.
 
@@ -23,6 +24,15 @@ class RecordActivity(NamedTuple):
     required_number: int  # the record rules out any membership with a lower number
     changed_ago_ms: int | None  # since it last saw the revision change; None if it never has
     unchanged_ms: int  # for how long the witness has answered every call with the same revision
+    can_survive_peer: bool  # the witness would let this node continue now, and the peer is not fencing it
+
+    def with_lone_primary(self, number: int, ago_ms: int) -> RecordActivity:
+        """Count a poll reply from the sole member of the membership `number` as a change of the record."""
+        return self._replace(
+            required_number=max(self.required_number, number),
+            changed_ago_ms=ago_ms if self.changed_ago_ms is None else min(self.changed_ago_ms, ago_ms),
+            unchanged_ms=min(self.unchanged_ms, ago_ms),
+        )
 
 
 class GateWait:
@@ -35,10 +45,11 @@ class GateWait:
 
     def observe(self, activity: RecordActivity, elapsed_ms: int) -> None:
         """Record a reply of the daemon. A daemon or a witness that does not answer changes nothing."""
-        if activity.changed_ago_ms is not None and activity.changed_ago_ms <= elapsed_ms:
+        has_changed = activity.changed_ago_ms is not None and activity.changed_ago_ms <= elapsed_ms
+        if has_changed and activity.required_number > activity.own_number:
             self._awaited_number = max(self._awaited_number, activity.required_number)
         # Compare with the remembered number: a restarted daemon trusts its old membership until the witness answers.
-        if activity.own_number >= self._awaited_number:
+        if activity.own_number >= self._awaited_number and activity.can_survive_peer:
             self._awaited_number = 0
         self._has_peer_stopped = activity.unchanged_ms >= self._bound_ms
 

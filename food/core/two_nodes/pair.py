@@ -31,13 +31,15 @@ from typing import NamedTuple
 from food.conditions import advice
 from food.conditions.catalog import Code, Condition
 from food.core.raft.membership import blocks_survive
-from food.core.raft.messages import Goodbye, Member, MemberList, Poll, PollReply, Verdict, start_number
+from food.core.raft.messages import Goodbye, Member, MemberList, Poll, PollReply, TakeoverFlag, Verdict, start_number
 from food.core.raft.peers import Peer, Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.two_nodes.fenced_leases import FencedBoot
 from food.core.two_nodes.fencing_hold import FencingHold
+from food.core.two_nodes.gate_wait import RecordActivity
 from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId, Termination, TerminationProofs
 from food.core.two_nodes.witness import Witness
+from food.shared.wire.roles import Role
 
 SILENT_MS = 600  # the peer counts as silent after this long, which is two polls without a reply
 # Intervals between peer checks:
@@ -48,6 +50,7 @@ LONG_SILENT_MS = 60_000
 PEER_CHECK_TIMEOUT_MS = 5_000  # then the request is repeated in case it was lost; a running check continues
 ABSENT_MS = 12_000  # how long the promotion score relies on a fast check that found no daemon on a node
 REJOIN_WAIT_MS = 10_000  # a returning process rejoins after this long even if Pacemaker does not show it
+ANNOUNCED_FENCING_MS = 30_000  # how long a peer that has fallen silent may still need for a fencing that it announced
 
 
 class FencingOutlook(StrEnum):
@@ -106,6 +109,7 @@ class Pair:
         self.is_peer_suspected = False  # it has been silent for so long that a takeover is due (takeover.py)
         self._dropped: Peer | None = None  # the process that this one has continued without, until there is proof
         self._hold = FencingHold()
+        self._lone_primary: tuple[int, int] | None = None  # (membership number, time) when the peer last served alone
         self.unpaired_reason = ""  # why this process lost its pairing
         self.forced_membership: MemberList | None = None  # an operator's command `survive`: lead with this list
 
@@ -395,14 +399,36 @@ class Pair:
         is_alone = bool(members and members.witness) and self.is_alone_without(node)
         if not is_alone and (not has_renounced or self._local.members_pending):
             return False
-        self._hold.on_permission(now_ms + hold_ms)
+        if hold_ms:  # a quorum device's heuristic also asks, without any fencing
+            self._hold.on_gate_request(now_ms)
+            self._hold.on_permission(now_ms + hold_ms)
         return True
+
+    def on_gate_waiting(self, now_ms: int, *, is_long: bool) -> RecordActivity:
+        """Record that this node's gate waits without permission, and return the facts that decide its wait (O10)."""
+        self._hold.on_gate_request(now_ms, is_long_wait=is_long)
+        activity = self.witness.activity(now_ms)
+        if self._lone_primary:
+            number, replied_ms = self._lone_primary
+            activity = activity.with_lone_primary(number, now_ms - replied_ms)
+        if self.has_peer_announced(TakeoverFlag.FENCING, now_ms):  # both devices could act at the same moment
+            return activity._replace(can_survive_peer=False)
+        return activity
+
+    def fencing_flags(self, now_ms: int) -> TakeoverFlag:
+        """Return what this node's poll replies announce about its fencing of the peer."""
+        if not self._hold.is_pending(now_ms) or not self._gated_node():
+            return TakeoverFlag(0)
+        return TakeoverFlag.FENCING | TakeoverFlag.FENCING_DUE if self._hold.has_waited_long else TakeoverFlag.FENCING
+
+    def has_peer_announced(self, flag: TakeoverFlag, now_ms: int) -> bool:
+        return any(peer.reply.takeover & flag for peer in self._peers.recent(now_ms, ANNOUNCED_FENCING_MS).values())
 
     def is_fencing_peer(self, now_ms: int) -> bool:
         return bool(self._gated_node()) and self._hold.is_active(now_ms)
 
-    def may_renew(self, now_ms: int) -> bool:
-        """Return whether a new membership of the same two members may replace the committed one now (O9)."""
+    def request_renewal(self, now_ms: int) -> bool:
+        """Return whether the pair may renew its membership now, and ask for a peer check if that needs one (O9)."""
         members = self._local.committed_members
         assert members is not None
         # If the right to continue is the peer's, only the renewal lets this node survive that peer's fencing.
@@ -640,6 +666,8 @@ class Pair:
         """
         self.on_boot_seen(reply.boot)
         self.witness.on_poll_reply(sender, reply)
+        if reply.alone and reply.role == Role.PRIMARY:
+            self._lone_primary = reply.membership_number, now_ms
         if reply.incarnation == self._local.incarnation:
             self._refute(sender, reply, now_ms)
             self._on_verdict(sender, reply)

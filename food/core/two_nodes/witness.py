@@ -48,11 +48,9 @@ class Witness:
         self._is_ahead_of_both = False  # the peer's last poll reply showed that it also lacks what the record shows
         self._is_primary_writing = False  # since the last call, a primary has reported that it uses the same witness
         self._unchanged_reads = 0  # in a row, although the primary was writing
-        # When three calls began: the last that returned a record, the last that found its revision changed, and the
-        # first of an unbroken series that returned this revision.
-        self._read_ms = 0
-        self._changed_ms: int | None = None
-        self._unchanged_since_ms = 0
+        self._read_ms = 0  # when the record was last read
+        self._changed_ms: int | None = None  # when its revision was last found changed
+        self._unchanged_since_ms = 0  # since then, every call has returned this revision
         self._renunciations: dict[str, int] = {}  # by store: the last membership that a peer has renounced
         self._complete_processes: dict[str, str] = {}  # by store: the last incarnation known to lack no saves
 
@@ -213,15 +211,18 @@ class Witness:
 
     def activity(self, now_ms: int) -> RecordActivity:
         """Return what tells the fence gate whether the peer serves without this member."""
-        record = self._record
-        if record is None:
-            return RecordActivity(self._continuable_number(), 0, None, 0)
-        is_claimed_by_peer = record.claimant not in ("", self._local.store)
+        record, members = self._record, self._local.committed_members
+        if record is None or members is None:
+            return RecordActivity(self._continuable_number(), 0, None, 0, can_survive_peer=False)
+        required_number = record.number
+        if record.claimant not in ("", self._local.store):  # this member can only use a later membership
+            required_number += 1
         return RecordActivity(
             own_number=self._continuable_number(),
-            required_number=record.number + is_claimed_by_peer,
+            required_number=required_number,
             changed_ago_ms=None if self._changed_ms is None else now_ms - self._changed_ms,
             unchanged_ms=self._read_ms - self._unchanged_since_ms,
+            can_survive_peer=len(members.members) == 1 or self.refusal(members) is None,
         )
 
     def _continuable_number(self) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from food import __version__
 from food.foodctl.facts import fence_devices, fence_gate, gate_commands
 from food.foodctl.facts.fence_gate import Gate
 from food.foodctl.facts.model import Facts
@@ -42,10 +43,10 @@ def _parameters(facts: Facts, request: Request, resource: Resource, gate: Gate |
     bound_s = fence_gate.shortest_bound_s(facts, window_s) + BOUND_MARGIN_S
     if gate and not request.shorten_delay:
         bound_s = max(bound_s, gate.bound_s)
-    long_wait_s = gate.long_wait_s if gate and gate.long_wait_s else fence_gate.USUAL_LONG_WAIT_S
+    long_wait_s = _long_wait_s(facts, resource, gate)
     longest_s = fence_gate.longest_s(bound_s, long_wait_s)
     timeout = f"{fence_gate.shortest_timeout_s(facts, longest_s) + TIMEOUT_MARGIN_S}s"
-    times = {"bound_s": str(bound_s), "window_s": str(window_s), "long_wait_s": str(long_wait_s)}
+    times = {"bound_s": str(bound_s), "window_s": str(window_s), "long_wait_s": str(long_wait_s or "")}
     return (
         times
         | fence_gate.fixed_parameters(facts, resource)
@@ -54,6 +55,19 @@ def _parameters(facts: Facts, request: Request, resource: Resource, gate: Gate |
             "pcmk_reboot_timeout": timeout,
         }
     )
+
+
+def _long_wait_s(facts: Facts, resource: Resource, gate: Gate | None) -> int:
+    """Return the long wait that the gate should have, or 0 if it must not get one during an upgrade."""
+    if gate and gate.long_wait_s:
+        return gate.long_wait_s
+    # A daemon of 0.7.0 readmits a peer that it is still fencing. That ends the peer's wait, and both could go down.
+    versions = (
+        version for food in facts.foods if food.resource.id == resource.id for version in food.versions.values()
+    )
+    if any(version.partition("+")[0] != __version__ for version in versions):
+        return 0
+    return fence_gate.USUAL_LONG_WAIT_S
 
 
 def _corrections(facts: Facts, gate: Gate, parameters: dict[str, str]) -> Iterator[Change]:

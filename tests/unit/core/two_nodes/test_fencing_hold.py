@@ -41,6 +41,22 @@ def test_a_fencing_holds_up_only_a_renewal_that_would_end_this_nodes_right(renou
     assert (race.sim.invariants.members != members) == is_renewed
 
 
+def test_a_fencing_that_the_gate_has_shown_holds_until_a_later_peer_check_shows_none():
+    hold = FencingHold()
+    hold.on_gate_request(1_000)
+    hold.on_peer_check(IDLE, 999)
+    assert hold.is_active(PENDING_MS_MAX)
+    hold.on_peer_check(IDLE, 1_001)
+    assert not hold.is_active(1_002)
+
+
+def test_a_quorum_devices_heuristic_holds_nothing():
+    race = FenceRace()
+    race.split("n1")
+    pair = race.sim.replica("n1").pair
+    assert pair.permit_fencing("n2", 0, race.sim.now) and not pair.is_fencing_peer(race.sim.now)
+
+
 def test_an_orphaned_entry_holds_for_a_limited_time_and_a_retry_holds_again():
     hold = FencingHold()
     for now_ms, check, is_active in (

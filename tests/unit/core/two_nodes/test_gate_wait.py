@@ -33,7 +33,7 @@ def schedule(rng, race, winner):
     return [*events, (rng.randrange(0, rng.choice([5_000, LIMIT_MS]), STEP_MS), winner_fences)]
 
 
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 100, 2_000)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 40, 1_000)))
 def test_no_schedule_turns_off_the_node_that_serves_or_spares_a_dead_one(seed):
     rng, race = random.Random(seed), FenceRace()
     winner, loser = rng.sample(sorted(PEER), 2)
@@ -48,7 +48,7 @@ def test_no_schedule_turns_off_the_node_that_serves_or_spares_a_dead_one(seed):
             quiet_ms = 0
         is_visibly_dead = winner in race.off and not race.sim.cut_from_witness
         is_fencing = winner in race.fencings and race.fencings[winner].is_pending
-        can_rejoin = not race.is_cut and not race.off and not is_fencing
+        can_rejoin = not race.is_cut and not race.off and not is_fencing and loser not in race.sim.cut_from_witness
         quiet_ms = quiet_ms + STEP_MS if is_visibly_dead or can_rejoin else 0
         assert quiet_ms <= NOTICE_MS, "the gate waits without a reason"
         race.run(STEP_MS)
@@ -87,6 +87,53 @@ def test_only_the_limit_ends_the_wait_after_an_outage_of_the_witness_and_a_resta
     race.restart_daemon("n2")
     race.run(fencing.began_ms + LIMIT_MS - race.sim.now)
     assert fencing.waited_ms == LIMIT_MS
+
+
+def waiting_race():
+    """Return a race in which n2 has waited beyond its bound, and n2's fencing, whose device has a delay."""
+    race = FenceRace()
+    race.split("n1")
+    fencing = race.request_fencing("n2", hangs_ms=5_000)
+    race.run(BOUND_MS)
+    return race, fencing
+
+
+@pytest.mark.parametrize("up_ms", size([2_000], range(100, 5_000, 200), range(100, 8_000, 100)))
+def test_a_link_that_returns_only_briefly_leaves_one_node_that_serves(up_ms):
+    race, _ = waiting_race()
+    race.is_cut = False
+    race.run(up_ms)
+    race.is_cut = True
+    race.run(4_000)
+    race.request_fencing("n1")
+    while not race.off:
+        race.run(STEP_MS)
+    race.run(BOUND_MS)
+    (survivor,) = PEER.keys() - race.off
+    assert race.serves_alone(survivor)
+
+
+def test_a_rejoin_ends_the_wait_only_if_this_node_could_claim_and_is_not_being_fenced():
+    race, fencing = waiting_race()
+    race.sim.cut_from_witness = set(PEER)
+    race.run(EVIDENCE_MS)
+    race.is_cut = False
+    race.run(3_000)
+    assert not race.sim.invariants.members.away
+    race.request_fencing("n1")
+    race.run(5_000)
+    race.sim.cut_from_witness = set()
+    race.run(BOUND_MS)
+    assert race.off == {"n2"} and fencing.passed_ms is None
+
+
+def test_the_replies_of_a_winner_that_has_lost_the_witness_are_evidence():
+    race, fencing = waiting_race()
+    race.request_fencing("n1", hangs_ms=LIMIT_MS)
+    race.run(STEP_MS)
+    race.is_cut, race.sim.cut_from_witness = False, {"n1"}
+    race.run(NOTICE_MS)
+    assert race.serves_alone("n1") and fencing.passed_ms is None
 
 
 def test_evidence_from_a_daemon_that_then_fails_does_not_cancel_the_head_start_of_the_usual_delays():

@@ -190,13 +190,13 @@ def test_a_peer_check_says_why_fencing_may_never_succeed() -> None:
 
 
 def test_only_a_pending_fencing_of_the_peer_is_reported() -> None:
-    def is_pending(action: str, target: str) -> bool:
-        event = f'<fence_event action="{action}" target="{target}" origin="n1" status="pending" extended-status="1"/>'
+    def is_pending(action: str, target: str, origin: str = "n1") -> bool:
+        event = f'<fence_event action="{action}" target="{target}" origin="{origin}" status="pending"/>'
         history = printed("history").replace("<fence_event ", f"{event}<fence_event ", 1)
         return look(new(), printed("unclean"), history)["fencing_pending"]
 
     assert is_pending("reboot", "n2") and is_pending("off", "N2")
-    assert not is_pending("reboot", "n1") and not is_pending("on", "n2")
+    assert not is_pending("reboot", "n1") and not is_pending("on", "n2") and not is_pending("off", "n2", origin="n2")
 
 
 def test_guardians_termination_report_is_parsed() -> None:
