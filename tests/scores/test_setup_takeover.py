@@ -215,12 +215,16 @@ def test_the_doctor_finds_each_fault_and_its_command_repairs_it(gated, name, fau
 
 
 @only_long
-def test_a_gate_without_a_long_wait_is_only_a_note_and_setup_completes_it(gated):
+def test_a_gate_without_a_long_wait_is_only_a_note_and_setup_completes_it_after_the_upgrade(gated, monkeypatch):
     complete = gated.resource(GATE).parameters
     for name, value in {"long_wait_s": "", "pcmk_off_timeout": "31s", "pcmk_reboot_timeout": "31s"}.items():
         gated.sh(set_parameter(GATE, name, value))
     (note,) = (one for one in run_checks(facts_of(gated)) if one.name == "old-fence-gate")
     assert not doctor(gated)
+    with monkeypatch.context() as patch:
+        versions = {"n1": __version__, "n2": "older"}
+        patch.setattr(gather, "ask_daemons", lambda resource, _: running(gated, resource, versions=versions))
+        assert not gated.setup("--yes").json()["changed"]
     gated.setup("--yes", *shlex.split(note.command)[2:])
     assert gated.resource(GATE).parameters == complete
 

@@ -43,7 +43,7 @@ def _parameters(facts: Facts, request: Request, resource: Resource, gate: Gate |
     bound_s = fence_gate.shortest_bound_s(facts, window_s) + BOUND_MARGIN_S
     if gate and not request.shorten_delay:
         bound_s = max(bound_s, gate.bound_s)
-    long_wait_s = _long_wait_s(facts, resource, gate)
+    long_wait_s = _long_wait_s(request, gate)
     longest_s = fence_gate.longest_s(bound_s, long_wait_s)
     timeout = f"{fence_gate.shortest_timeout_s(facts, longest_s) + TIMEOUT_MARGIN_S}s"
     times = {"bound_s": str(bound_s), "window_s": str(window_s), "long_wait_s": str(long_wait_s or "")}
@@ -57,15 +57,12 @@ def _parameters(facts: Facts, request: Request, resource: Resource, gate: Gate |
     )
 
 
-def _long_wait_s(facts: Facts, resource: Resource, gate: Gate | None) -> int:
+def _long_wait_s(request: Request, gate: Gate | None) -> int:
     """Return the long wait that the gate should have, or 0 if it must not get one during an upgrade."""
     if gate and gate.long_wait_s:
         return gate.long_wait_s
     # A daemon of 0.7.0 readmits a peer that it is still fencing. That ends the peer's wait, and both could go down.
-    versions = (
-        version for food in facts.foods if food.resource.id == resource.id for version in food.versions.values()
-    )
-    if any(version.partition("+")[0] != __version__ for version in versions):
+    if any(version.partition("+")[0] != __version__ for version in request.running_versions):
         return 0
     return fence_gate.USUAL_LONG_WAIT_S
 

@@ -48,6 +48,7 @@ class Request(NamedTuple):
     fence_s: float | None = None  # the value of --fence-s, of which 0 forgets an earlier one
     shorten_delay: bool = False
     fence_times: FenceTimes | None = None  # those to plan with, which measured.py chooses; None if they are unknown
+    running_versions: tuple[str, ...] = ()  # of the daemons that reply
 
 
 def read_declarations() -> dict[str, Declaration]:
