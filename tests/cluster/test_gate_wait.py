@@ -9,8 +9,8 @@ import time
 import pytest
 from cluster.operations import assert_clean, pattern_of
 from cluster.pairs import FENCE_CALLS, other, victim_and_survivor, wait_served, wrap_fence_agent
-from cluster.takeovers import TAKEOVER, cluster_for
-from lab import witness
+from cluster.takeovers import TAKEOVER, cluster_for, wait_interim, wait_takeover_ready
+from lab import layout, witness
 from support.marks import only_long, only_release
 from support.waiting import HOUR_S, eventually
 
@@ -104,6 +104,24 @@ def test_after_the_link_returns_the_loser_rejoins_once_its_own_fencing_has_ended
         assert_keeps_waiting(pair, loser, bound_s(pair) + 10)
         assert Code.REJOIN_HELD(node=loser).text in pair.foodctl("status", node=winner).out
         pair.sh(winner, "rm /run/fence-hold")
+        assert_only_survivor(pair, loser)
+        wait_served(pair, load)
+    assert_clean(load)
+
+
+def test_a_promoted_loser_waits_for_an_interim_primary_and_serves_after_the_link_returns(pair):
+    loser, winner = victim_and_survivor(pair, "primary")
+    pair.sh(winner, "echo 1 >/run/fence-answer")
+    wait_takeover_ready(pair)
+    with pair.load() as load:
+        pair.sh(loser, f"ip route add blackhole {layout.CLIENT_ADDRESS}")
+        pair.lab.cut(loser)
+        wait_interim(pair, winner)
+        pair.sh(loser, f"ip route delete blackhole {layout.CLIENT_ADDRESS}")
+        wait_until_gate_waits(pair, loser)
+        assert_keeps_waiting(pair, loser, bound_s(pair) + 5)
+        wait_served(pair, load)
+        pair.lab.heal()
         assert_only_survivor(pair, loser)
         wait_served(pair, load)
     assert_clean(load)

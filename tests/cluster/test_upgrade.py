@@ -33,6 +33,7 @@ PAUSE_S = 1.0
 BEFORE_RESTART = "6d3fd85a"  # 0.4.0, the last release without `foodctl restart`
 BEFORE_FENCED_LEASES = "745054f3"  # 0.5.0
 FIRST_WITH_WITNESS = "0c92617f"  # 0.6.0
+FIRST_WITH_GATE = "60c5c856"  # 0.7.0
 LATEST = "adb15033"
 EARLIEST = "6071b96"  # it has no `food install`, writes no snapshots, and keeps no history over a restart
 
@@ -320,6 +321,48 @@ def test_the_takeover_takes_effect_only_once_all_nodes_are_upgraded(readable_pat
             wait_served(cluster, load)
             assert any(times_logged(cluster, node, BEGINS) for node in survivors)
             assert not cluster.failures()
+        assert_clean(load)
+
+
+def test_a_recommended_pair_is_upgraded_under_load_and_is_healthy_with_its_old_gate(readable_path):
+    with released_cluster(2, readable_path, FIRST_WITH_GATE, "0.7.0") as cluster:
+        lab = cluster.lab
+
+        def doctor():
+            done = cluster.foodctl("--output=json", "doctor")
+            return done.code, {one["name"]: one for one in done.json()["findings"] if "gate" in one["name"]}
+
+        def wait_ok():
+            wait_takeover_ready(cluster)
+            cluster.wait(lambda: not any(cluster.foodctl("check", node=node).code for node in cluster.hosts), "FOOD OK")
+
+        install(cluster, layout.CLIENT, *by_script(readable_path / "old", readable_path))
+        witness.start(lab)
+        witness.add_cluster(lab, "upgraded")
+        set_up(cluster, f"witness={witness.FILE}", TAKEOVER)
+        old_code, _ = doctor()
+        with cluster.load(writers=2, readers=1) as load:
+            for node in (*cluster.backups(), cluster.primary()):
+                install(cluster, node, *by_script(ROOT, readable_path))
+                wait_ok()
+                restart(cluster, node)
+                wait_ok()
+            assert runs_everywhere(cluster, __version__) and not cluster.failures()
+            code, findings = doctor()
+            assert code == old_code
+            assert {name: one["level"] for name, one in findings.items()} == {"old-fence-gate": "note"}
+
+            primary, (backup,) = cluster.primary(), cluster.backups()
+            lab.cut(backup)
+            cluster.wait(lambda: cluster.on() == [primary], "a fencing through the old gate")
+            wait_served(cluster, load)
+            cluster.repair()
+            wait_ok()
+
+            before = daemons(cluster)
+            cluster.sh(primary, findings["old-fence-gate"]["command"] + " --yes")
+            wait_ok()
+            assert doctor() == (old_code, {}) and daemons(cluster) == before
         assert_clean(load)
 
 
