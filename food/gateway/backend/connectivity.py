@@ -55,6 +55,7 @@ class Connectivity:
         self._daemons = daemons
         self._since = self._seen = 0.0  # first and last poll that saw this state; time without polls proves nothing
         self._awaits_fencing = True  # without a majority, this node may still be or reach the survivor of a pair
+        self._epoch = 0  # the latest in which a primary was reachable
         self._refreshing = asyncio.Lock()
         self._leader_calls: dict[asyncio.Timeout, bool] = {}  # open calls that require a leader, and if each one waits
 
@@ -71,7 +72,10 @@ class Connectivity:
             reaches_half_of_pair = len(voters) <= 2 and any(voter.answers for voter in voters)
             self._awaits_fencing = reaches_half_of_pair and not own.loses_takeover
         self._seen = asyncio.get_running_loop().time()
-        if reachable is not self.reaches:
+        # A takeover can begin and end between two polls. Then only the epoch shows that there was a failover.
+        epoch = max((status.epoch or 0 for status in statuses if status.reaches_primary), default=0)
+        is_new_primary, self._epoch = epoch > self._epoch, max(epoch, self._epoch)
+        if reachable is not self.reaches or is_new_primary:
             self.reaches, self._since = reachable, self._seen
         for timeout, waits in [*self._leader_calls.items()]:
             if self.is_isolated(waits):
