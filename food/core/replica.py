@@ -68,6 +68,7 @@ from food.core.raft.peers import Peers
 from food.core.raft.promotions import pack_promotion
 from food.core.raft.ready import Ready
 from food.core.raft.replica_state import ReplicaState
+from food.core.requests.following import backup_contact_ms, silence_ms_max
 from food.core.requests.quota import Quota
 from food.core.requests.watches import NOT_FOLLOWING, Watches
 from food.core.roles import two_members
@@ -429,17 +430,19 @@ class Replica:
         """
         if self.divergence.reason:
             return self.local.outbox.reply(request, Result("no_quorum", {"text": self.divergence.reason.text}))
-        if now_ms - self._followed_ms > self.environment.isolation_ms:
+        if now_ms - self._followed_ms(now_ms) > self.environment.isolation_ms:
             return self.local.outbox.reply(request, NOT_FOLLOWING)
         return self.watches.add(request, args, now_ms, caller)
 
-    @property
-    def _followed_ms(self) -> int:
-        """When this node was last caught up with the primary that it follows.
+    def _followed_ms(self, now_ms: int) -> int:
+        """Return when this node was last caught up with its primary, or the distant past if that may be superseded.
 
         If it follows none at present, this is when it last heard from a serving primary.
         """
-        return self._caught_up_ms if self.backup else self.primary_tracker.last_served_ms
+        followed_ms = contact_ms = self.primary_tracker.last_served_ms
+        if backup := self.backup:
+            followed_ms, contact_ms = self._caught_up_ms, backup_contact_ms(self.local, self.peers, backup, now_ms)
+        return followed_ms if now_ms - contact_ms <= silence_ms_max(self.environment) else -LONG_MS
 
     def change_members(self, request: object, change: MembershipChange, now_ms: int) -> None:
         """Handle an operator's membership change; reply with the new membership once committed, or with a refusal."""
@@ -888,7 +891,7 @@ class Replica:
             advance(self.local.commit_target)
         if self._log_role_change(now_ms):  # a Save has changed it since the tick
             self._update_score(now_ms, role_changed=True)
-        self.watches.send_due_replies(now_ms, self._followed_ms)
+        self.watches.send_due_replies(now_ms, self._followed_ms(now_ms))
         if self.primary:
             self.primary.publish(now_ms)
             self.donor.send_throttle.record_iteration(now_ms)
