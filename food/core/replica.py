@@ -321,20 +321,17 @@ class Replica:
         """Keep a promoted node from failing if a takeover may have superseded it (protocol.md, O6)."""
         if self.role_state in (RoleState.CANDIDATE, RoleState.PRIMARY) and self.takeover.is_enabled_anywhere:
             self.role_machine.apply(Event.LEND)
-            self.takeover.on_role_lent()
-
-    def _disarm_takeover(self, now_ms: int) -> None:
-        """Leave the next election to Pacemaker, unless this node has already opened an epoch (protocol.md, O2)."""
-        if self.role_state in (RoleState.ARMED_BACKUP, RoleState.INTERIM_PRE_CANDIDATE):
-            self._give_up_role(Event.DISARM, now_ms, 0)
+            self.takeover.on_role_lent(has_served=self.role == Role.PRIMARY)
 
     def _tick_takeover(self, now_ms: int) -> None:
         """Begin or end an interim leadership, or take a lent role back, if that is due."""
         takeover = self.takeover
-        has_heard_primary = takeover.tick(self.primary, self.backup, now_ms)
-        if self.role_state is RoleState.BACKUP and has_heard_primary:
+        takeover.tick(self.primary, self.backup, now_ms)
+        if self.role_state is RoleState.BACKUP and takeover.has_just_heard_primary:
             self.role_machine.apply(Event.ARM)
-        elif self.role_state is RoleState.ARMED_BACKUP and takeover.is_due(self.desired_score.score, now_ms):
+        if self.role_state in (RoleState.ARMED_BACKUP, RoleState.INTERIM_PRE_CANDIDATE) and takeover.must_disarm():
+            self._give_up_role(Event.DISARM, now_ms, 0)
+        elif self.role_state is RoleState.ARMED_BACKUP and takeover.advance_turn(self.desired_score.score, now_ms):
             text = f"takeover: {takeover.describe_silence(now_ms)}, so this node tries to become the interim primary"
             self.local.outbox.log("warning", text)
             self._campaign(now_ms, now_ms + REELECTION_TIMEOUT_MS)
@@ -356,8 +353,13 @@ class Replica:
             self._give_up_role(Event.DISARM, now_ms, GIVE_WAY_DRAIN_MS)
         elif self.role != Role.PRIMARY:
             self._extend_election()
-        elif (reason := self.score.yield_reason(now_ms)) and self.score.has_successor(now_ms):
+        elif (
+            (reason := self.score.yield_reason(now_ms))
+            and self.score.has_successor(now_ms)
+            and self.takeover.may_yield(now_ms)
+        ):
             # A lower score would not help while Pacemaker waits for a fencing.
+            self.takeover.on_yield()
             self.commit_stall.on_demote(now_ms)
             self._step_down(f"{reason.text}; another node takes over")
 
@@ -514,8 +516,7 @@ class Replica:
                 self.peers.log_versions[sender.store] = message.log_version
             case Goodbye():
                 self.pair.on_goodbye(sender, message, now_ms)
-                if self.takeover.on_goodbye(sender):
-                    self._disarm_takeover(now_ms)
+                self.takeover.on_goodbye(sender)
             case Seal():
                 self._on_seal(sender, message.epoch)
             case Sealed():
@@ -604,8 +605,7 @@ class Replica:
             raise StoreUnusable(unusable)
         self.pair.on_poll_reply(sender, reply, now_ms)
         self.quota.on_poll_reply(sender, reply, now_ms)
-        if self.takeover.on_poll_reply(sender):
-            self._disarm_takeover(now_ms)
+        self.takeover.on_poll_reply(sender)
         if self.backup and self.backup.primary == sender:
             self.quota.on_primary_reply(reply)
         if reply.alone and (split_brain := self.pair.split_brain()):

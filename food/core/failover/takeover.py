@@ -28,11 +28,12 @@ STALL_MS = 2 * POLL_INTERVAL_MS  # even an idle node ticks more often than this
 STAGGER_MS = 300  # between the attempts of two backup nodes, and between two attempts of one
 CAUGHT_UP_MS = 2 * HEARTBEAT_MS  # a node takes its role back only if it had the whole log this recently
 LENT_MS_MAX = 30_000  # then a node that could not take its role back counts as failed
+YIELD_INTERVAL_MS = 30_000  # if no peer takes the role, a primary that cannot write must at least serve reads
 # Each election gives every lease its full TTL again (K2). So a node that this many takeovers have superseded backs off:
-# each further one doubles the time for which it leaves the role to others.
+# each further one doubles the time for which it leaves its lent role to the interim primary.
 FALSE_ALARMS_MAX = 3
 DOUBLINGS_MAX = 6
-TAKE_BACK_DELAY_MS = 10_000  # the unit of that time for a lent role; enough for Pacemaker to move the role instead
+TAKE_BACK_DELAY_MS = 10_000  # the first such time, which is enough for Pacemaker to move the role instead
 CALM_MS = 600_000  # without a false alarm, after which they are forgotten
 
 
@@ -42,13 +43,15 @@ class Takeover:
     def __init__(self, local: ReplicaState, peers: Peers, pair: Pair, role: RoleMachine, now_ms: int):
         self._local, self._peers, self._pair, self._role = local, peers, pair, role
         self._last_primary = local.member  # the last primary that this node has heard, or else itself
-        self._ended_epoch: Epoch | None = None  # its primary has said goodbye
+        self._ended_epoch = Epoch(-1, "")  # the newest one whose primary or candidate has resigned
         self._now_ms = self._heard_ms = now_ms  # the second: when this node last heard a primary, or was one
         self._promise, self._promised_ms = local.promise, now_ms
-        self._next_attempt_ms = now_ms
+        self.has_just_heard_primary = False  # between the last two ticks
+        self._next_attempt_ms = self._next_yield_ms = now_ms
         self._possible_since_ms: int | None = None  # since when only the turn of better peers delays an attempt
         self._running_since_ms = now_ms  # since this node last stalled
         self._lent_at_ms = self._take_back_at_ms = now_ms  # these apply only while the role is lent
+        self._has_served = False  # before it lent the role
         self._was_superseded = False  # as a primary, and this node does not know yet by whom
         self._false_alarms, self._false_alarm_ms = 0, now_ms
 
@@ -67,50 +70,61 @@ class Takeover:
 
     # --- Observations ---
 
-    def tick(self, primary: Primary | None, backup: Backup | None, now_ms: int) -> bool:
-        """Record whom this node hears, and return whether it has heard a running primary since the last tick.
-
-        Also tell `Pair` whether the other of two members is silent for too long.
-        """
+    def tick(self, primary: Primary | None, backup: Backup | None, now_ms: int) -> None:
+        """Record whom this node hears, and tell `Pair` whether the other of two members is silent for too long."""
         if now_ms - self._now_ms >= STALL_MS:
             self._running_since_ms = now_ms
         self._now_ms = now_ms
-        has_heard_primary = False
+        self.has_just_heard_primary = False
         if primary:
             self._last_primary, self._heard_ms = self._local.member, now_ms
         elif backup and backup.received_ms > self._heard_ms:
             self._last_primary, self._heard_ms = backup.primary, backup.received_ms
-            has_heard_primary = backup.epoch != self._ended_epoch  # the last heartbeat may arrive after the goodbye
+            self.has_just_heard_primary = True
         if self._local.promise != self._promise:
             self._promise, self._promised_ms = self._local.promise, now_ms
         if now_ms - self._false_alarm_ms >= CALM_MS:
             self._false_alarms = 0
         self._pair.is_peer_suspected = self._is_peer_suspected(primary, now_ms)
-        return has_heard_primary
 
-    def on_poll_reply(self, sender: Member) -> bool:
-        """Learn from a recorded poll reply, and return whether Pacemaker has ended the last primary's role (O2)."""
+    def on_poll_reply(self, sender: Member) -> None:
+        """Learn from a recorded poll reply who has superseded this node, or that Pacemaker has ended an epoch."""
         peer = self._peers.known.get(sender.store)
-        if peer is None:
-            return False
+        if peer is None or peer.reply.promise.number < self._local.promise.number:
+            return
         reply = peer.reply
-        owns_epoch = reply.promise.candidate == sender.store and reply.promise.number >= self._local.promise.number
-        if reply.role != Role.BACKUP:
-            if owns_epoch:
-                self._count_false_alarm(reply)
-            if self._local.environment.no_space and not reply.takeover & TakeoverFlag.NO_SPACE:
-                self._take_back_at_ms = max(self._take_back_at_ms, self._now_ms + TAKE_BACK_DELAY_MS)
-            return False
-        if reply.takeover & TakeoverFlag.ARMED:
-            return False
-        return peer.polled_ms > self._heard_ms and (owns_epoch or sender == self._last_primary)  # demoted or restarted
+        owns_epoch = reply.promise.candidate == sender.store
+        if reply.takeover & TakeoverFlag.EPOCH_ENDED or (owns_epoch and _has_resigned(reply)):
+            self._ended_epoch = reply.promise
+        elif owns_epoch and reply.role != Role.BACKUP:
+            self._count_false_alarm(reply)
+            if self._has_more_space(reply):
+                self._postpone_take_back(TAKE_BACK_DELAY_MS)
 
-    def on_goodbye(self, sender: Member) -> bool:
-        """Record a clean stop, and return whether it is that of the last primary or candidate (O2)."""
+    def on_goodbye(self, sender: Member) -> None:
         if sender.store == self._local.promise.candidate:
             self._ended_epoch = self._local.promise
-            return True
-        return sender == self._last_primary
+
+    @property
+    def has_epoch_ended(self) -> bool:
+        """Whether the primary or candidate of the newest known epoch was demoted, stopped or restarted (O2)."""
+        return self._ended_epoch == self._local.promise or self._ended_epoch.number > self._local.promise.number
+
+    def must_disarm(self) -> bool:
+        """Return whether Pacemaker is at work, so that this node must leave the next election to it (O2)."""
+        former = self._peers.known.get(self._last_primary.store)
+        has_resigned = former is not None and former.polled_ms > self._heard_ms and _has_resigned(former.reply)
+        return has_resigned or self.has_epoch_ended
+
+    def _has_more_space(self, reply: PollReply) -> bool:
+        """Return whether the sender has disk space, and this node has none."""
+        return self._local.environment.no_space is not None and not reply.takeover & TakeoverFlag.NO_SPACE
+
+    @property
+    def required_silence_ms(self) -> int:
+        """How long the primary must be silent before this backup node takes over."""
+        # Of two members that lose each other, the primary gets a head start at the witness, so that no role moves.
+        return self._limit_ms * 3 // 2 if len(self._local.voters) == 2 else self._limit_ms
 
     def _silent_ms(self, now_ms: int) -> int:
         """Return for how long this node has neither heard a primary nor voted. A candidate needs time, too."""
@@ -142,7 +156,8 @@ class Takeover:
             return now_ms - max(self._heard_ms, peer.polled_ms) >= self.required_silence_ms
         # A primary that has stalled has asked its peer nothing, and its claim would lock that healthy peer out.
         heard_ms = max(primary.last_ack_ms(peer.member.store), peer.polled_ms, self._running_since_ms)
-        return now_ms - heard_ms >= self._limit_ms
+        # Without disk space, it gives the head start to its peer instead.
+        return now_ms - heard_ms >= self._limit_ms * (2 if self._has_more_space(peer.reply) else 1)
 
     # --- The back-off of a node that keeps falling silent (O8) ---
 
@@ -154,22 +169,17 @@ class Takeover:
         """Count a false alarm if a takeover has superseded this node, which is running after all."""
         if self._was_superseded and successor.takeover & TakeoverFlag.INTERIM:
             self._false_alarms, self._false_alarm_ms = self._false_alarms + 1, self._now_ms
-            if self._doublings:
-                self._take_back_at_ms = self._now_ms + (TAKE_BACK_DELAY_MS << (self._doublings - 1))
+            if self._false_alarms >= FALSE_ALARMS_MAX:
+                self._postpone_take_back(
+                    TAKE_BACK_DELAY_MS << min(self._false_alarms - FALSE_ALARMS_MAX, DOUBLINGS_MAX)
+                )
                 text = f"this node has fallen silent {self._false_alarms} times as the primary"
                 self._local.outbox.log("warning", f"takeover: {text}, and leaves the role to other nodes for now")
         self._was_superseded = False
 
-    @property
-    def _doublings(self) -> int:
-        return min(max(0, self._false_alarms - FALSE_ALARMS_MAX + 1), DOUBLINGS_MAX)
-
-    @property
-    def required_silence_ms(self) -> int:
-        """How long the primary must be silent before this backup node takes over."""
-        # Of two members that lose each other, the primary gets a head start at the witness, so that no role moves.
-        limit_ms = self._limit_ms * 3 // 2 if len(self._local.voters) == 2 else self._limit_ms
-        return limit_ms << self._doublings
+    def _postpone_take_back(self, delay_ms: int) -> None:
+        if self._has_served:  # otherwise the promote action is still waiting, and would fail
+            self._take_back_at_ms = max(self._take_back_at_ms, self._now_ms + delay_ms)
 
     # --- What the peers learn ---
 
@@ -188,6 +198,8 @@ class Takeover:
             flags |= TakeoverFlag.ARMED
         if environment.no_space:
             flags |= TakeoverFlag.NO_SPACE
+        if self.has_epoch_ended:
+            flags |= TakeoverFlag.EPOCH_ENDED
         return flags
 
     def _is_leaderless(self, now_ms: int) -> bool:
@@ -235,8 +247,8 @@ class Takeover:
 
     # --- The interim primary ---
 
-    def is_due(self, score: int | None, now_ms: int) -> bool:
-        """Return whether this armed backup node should start an election now (O2, O3). Call this at every tick."""
+    def advance_turn(self, score: int | None, now_ms: int) -> bool:
+        """Track this armed backup node's wait for its turn, and return whether to start an election now (O2, O3)."""
         if score is None or not self._is_possible(now_ms):
             self._possible_since_ms = None
             return False
@@ -278,7 +290,12 @@ class Takeover:
 
         A takeover that counted a node which still hears the primary would depose a primary that works.
         """
-        return self._role.state.phase is not Phase.PRE_VOTING or bool(reply.takeover & TakeoverFlag.LEADERLESS)
+        is_leaderless = bool(reply.takeover & TakeoverFlag.LEADERLESS)
+        if self._role.state.phase is Phase.PRE_VOTING:
+            return is_leaderless and not self.must_disarm()
+        if self.has_lent_role and self._now_ms < self._take_back_at_ms:
+            return is_leaderless
+        return True
 
     def must_give_way(self) -> bool:
         """Return whether this interim primary must step down, because Pacemaker would never promote it (O5)."""
@@ -288,6 +305,16 @@ class Takeover:
         # Only a primary lets its peer rejoin. If a banned member stepped down before that, no node could ever lead.
         is_needed = len(local.voters) == 1 or local.members_pending
         return promotability is Promotability.DISABLED or not is_needed
+
+    def may_yield(self, now_ms: int) -> bool:
+        """Return whether a peer would take over if this interim primary stepped down."""
+        if now_ms < self._next_yield_ms or self._cluster_blocker():
+            return False
+        # Version 0.7.0 lacks this flag, and would mistake the step-down for a demote.
+        return all(peer.reply.takeover & TakeoverFlag.ARMED for peer in self._recent_voters(now_ms).values())
+
+    def on_yield(self) -> None:
+        self._next_yield_ms = self._now_ms + YIELD_INTERVAL_MS
 
     def on_step_down(self) -> None:
         self._next_attempt_ms, self._possible_since_ms = self._now_ms + STAGGER_MS, None
@@ -303,7 +330,8 @@ class Takeover:
         """Whether any node may take over. While an operator removes the parameter, a peer may still have it."""
         return bool(self._limit_ms) or any(peer.reply.takeover for peer in self._peers.known.values())
 
-    def on_role_lent(self) -> None:
+    def on_role_lent(self, *, has_served: bool) -> None:
+        self._has_served = has_served
         self._lent_at_ms = self._take_back_at_ms = self._now_ms
 
     def lent_ms(self, now_ms: int) -> int | None:
@@ -335,3 +363,8 @@ class Takeover:
         if now_ms < self._take_back_at_ms:  # it would refuse writes, or probably fall silent again (O8)
             return False
         return not local.members_pending and now_ms - caught_up_ms <= CAUGHT_UP_MS
+
+
+def _has_resigned(reply: PollReply) -> bool:
+    """Return whether a former primary or candidate was demoted or restarted, as opposed to losing to a fault."""
+    return reply.role == Role.BACKUP and not reply.takeover & TakeoverFlag.ARMED

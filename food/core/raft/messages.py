@@ -158,6 +158,7 @@ class TakeoverFlag(IntFlag):
     NO_SPACE = 32  # as the primary, it would refuse writes
     FENCING = 64  # its fencing of the other of two nodes is pending
     FENCING_DUE = 128  # that fencing has been in the gate's long wait, which may end at any moment after a rejoin
+    EPOCH_ENDED = 256  # it knows that Pacemaker has ended the epoch that it has promised
 
 
 class PollReply(NamedTuple):

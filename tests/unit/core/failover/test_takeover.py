@@ -355,11 +355,16 @@ def test_a_promoted_node_that_keeps_stalling_backs_off_and_its_peers_do_not(make
     n1, n2 = sim.replica("n1"), sim.replica("n2")
     assert primaries(sim) == ["n2"] and n2.local.promise.number == 2 * FALSE_ALARMS_MAX
     assert n1.desired_score.if_replaceable and not n1.deposed and n2.desired_score.score == SCORE_INTERIM
-    assert n1.takeover.required_silence_ms == 2 * n2.takeover.required_silence_ms
     sim.run(TAKE_BACK_DELAY_MS - 3_000)  # Pacemaker does not move the role
     assert primaries(sim) == ["n1"]
+    sim.run(DONE_MS, *backups(sim))
+    sim.run(1_500)
+    assert primaries(sim) == ["n2"]
+    sim.node("n2").crash()
+    sim.run(DONE_MS)
+    assert primaries(sim) == ["n1"]  # the back-off delays no failover
     n1.takeover.tick(n1.primary, None, sim.now + CALM_MS)
-    assert n1.takeover.required_silence_ms == n2.takeover.required_silence_ms
+    assert not n1.takeover._false_alarms
 
 
 def step_until(sim, is_done):
@@ -458,6 +463,41 @@ def test_a_promoted_node_without_disk_space_does_not_take_its_role_back():
     set_disk_full(sim, "n1")
     sim.run(2 * DONE_MS)
     assert writes(sim, "n2", "n1") and sim.replica("n1").takeover.has_lent_role
+
+
+def test_a_primary_without_disk_space_leaves_the_claim_to_its_peer():
+    sim = two()
+    set_disk_full(sim, "n1")
+    run_apart(sim, 2 * DONE_MS)
+    assert writes(sim, "n2")
+
+
+def test_a_primary_whose_role_nobody_takes_does_not_keep_stepping_down():
+    sim = after_a_takeover(three)
+    sim.node("n1").crash()
+    sim.replica("n3").takeover.advance_turn = lambda *_: False
+    set_disk_full(sim, "n2")
+    sim.run(4 * DONE_MS)
+    assert primaries(sim) == ["n2"] and sim.replica("n2").local.promise.number == 3
+
+
+def test_a_promote_of_a_node_without_disk_space_succeeds_although_a_takeover_is_faster():
+    sim = three()
+    set_disk_full(sim, "n3")
+    sim.node("n1").crash()
+    step_until(sim, lambda: sim.is_in_flight("n2", "n3", Seal))
+    sim.begin_promotion("n3")
+    sim.run(DONE_MS)
+    assert primaries(sim) == ["n3"]
+
+
+def test_a_demote_also_disarms_a_node_that_does_not_hear_the_primary():
+    sim = three()
+    sim.demote("n1")
+    for _ in range(2 * DONE_MS // 50):
+        sim.flow_except("n1", "n3")
+        sim.tick()
+    assert not primaries(sim)
 
 
 def test_a_promoted_node_that_must_not_lead_loses_its_lent_role():
