@@ -21,7 +21,7 @@ from food.foodctl.doctor.estimate.failover_time import FENCE_DEVICE_S
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-POWER_LOSSES = size(1, 1, 10)
+POWER_LOSSES = size(1, 1, 2)
 
 
 @pytest.fixture

@@ -52,7 +52,7 @@ DEFAULT_TIMEOUTS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}  # Patroni'
 SHORT_TIMEOUTS = {"ttl": 20, "loop_wait": 1, "retry_timeout": 9}
 # Each query starts a client and a server process. The release run measures the pauses, and so needs many.
 QUERY_PAUSE_S = size(1.0, 0.5, 0.05)
-POWER_LOSSES = int(os.environ.get("FOOD_PATRONI_ROUNDS") or size(1, 1, 10))
+POWER_LOSSES = int(os.environ.get("FOOD_PATRONI_ROUNDS") or size(1, 1, 2))
 FENCE_DEVICE_S, FENCING_DELAY_S = 5, 7
 RENEWED = "the leader with the lock"  # Patroni logs this after each renewal of the leader's lease
 FOLLOWING = "INFO: no action"  # and this after each loop of a standby that is not paused

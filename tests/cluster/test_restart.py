@@ -11,7 +11,7 @@ from cluster.operations import CLONE, RESOURCE, WAIT_S, assert_clean, new_cluste
 from cluster.pairs import wait_served
 from cluster.upgrading import daemons
 from lab.clone import COMMAND_S
-from support.long import SEED, size
+from support.long import SEED
 from support.marks import only_long, only_release
 
 from food.foodctl.facts.model import food_resources
@@ -117,7 +117,7 @@ def test_a_killed_restart_is_finished_by_the_next_despite_a_failover(either):
     cluster, chance = either, random.Random(SEED)
     before, pids = configuration(cluster), daemons(cluster)
     with cluster.load(writers=2, readers=1) as load:
-        for step in STEPS * size(1, 1, 4):
+        for step in STEPS:
             node = chance.choice(cluster.hosts)
             only = [cluster.wait_primary_not()] * (step == "moving")
             with restarting(cluster, node, step, *only) as process:

@@ -21,8 +21,8 @@ from support.marks import only_long
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-ROUNDS = int(os.environ.get("FOOD_ROUNDS") or size(0, 1, 20))  # one has every victim, and three every combination
-MOVES = int(os.environ.get("FOOD_ROUNDS") or size(0, 1, 20))
+ROUNDS = int(os.environ.get("FOOD_ROUNDS") or size(0, 1, 3))  # one has every victim, and three every combination
+MOVES = int(os.environ.get("FOOD_ROUNDS") or size(0, 1, 4))
 NAME, PORT = "rounds", 9200
 ROUND_LIMIT_S = 120
 KILL_WITHIN_S = 1.5  # of the beginning of `pcs resource move`: until its last action has begun

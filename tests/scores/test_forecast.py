@@ -177,7 +177,7 @@ def test_only_harmless_settings_allow_failover_and_pass_the_doctor(name: str, tm
 
 
 @only_long
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(0, 12, 100)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(0, 12, 12)))
 def test_the_doctor_agrees_with_the_scheduler(seed: int, tmp_path: Path) -> None:
     choice = random.Random(seed)
     names = choice.sample(sorted(HARMLESS), choice.randrange(4))

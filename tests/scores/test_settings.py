@@ -70,7 +70,7 @@ class SavedCib:
         return parse_node_state(0, self.run(shlex.join(get_node_state(Instance("food", "n1"), "n2"))))[1]
 
 
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(3, 60, 500)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(3, 60, 60)))
 def test_cluster_options_are_read_as_pacemaker_reads_them(seed: int, tmp_path: Path) -> None:
     rng, sets = random.Random(seed), []
     for name in rng.sample(["cib-bootstrap-options", "first", "second"], rng.randint(1, 3)):

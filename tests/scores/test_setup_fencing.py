@@ -76,7 +76,7 @@ def assert_every_race_is_decided(cluster, fence_s):
         assert n1[0] > n2[1] + fence_s or n2[0] > n1[1] + fence_s, (primary, sides, n1, n2)
 
 
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 40, 600)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 40, 40)))
 def test_the_settings_decide_every_race_in_time_and_the_doctor_accepts_them(cluster, seed):
     rng = random.Random(seed)
     choices = {

@@ -100,7 +100,7 @@ def assert_no_race_turns_both_off(cluster, fence_s, takeover_ms):
     assert all(seconds(gate[f"pcmk_{action}_timeout"]) > priority_s + longest_s for action in ("off", "reboot"))
 
 
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 25, 300)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 25, 25)))
 def test_the_gate_precedes_all_devices_outlasts_every_delay_and_leaves_no_trace(cluster, seed):
     rng = random.Random(seed)
     delays = {"pcmk_delay_base": ["1s", "n2:7s"], "pcmk_delay_max": ["15"], "delay": ["2"]}

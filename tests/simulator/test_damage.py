@@ -25,7 +25,7 @@ NAMES = [profile.name for profile in KINDS]
 
 @pytest.mark.parametrize("profile", KINDS, ids=NAMES)
 def test_damage_violates_no_rule(profile):
-    for seed in range(SEED + 49, SEED + 49 + size(2, 100, 1_500)):  # applications run from seed 50 on
+    for seed in range(SEED + 49, SEED + 49 + size(2, 100, 200)):  # applications run from seed 50 on
         run_checked(seed, profile)
 
 

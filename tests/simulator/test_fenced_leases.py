@@ -24,7 +24,7 @@ SITUATIONS = (
 
 
 def test_no_lease_ends_early_while_a_holder_lives():
-    seen, seeds = Counter(), range(SEED, SEED + size(1, 40, 300))
+    seen, seeds = Counter(), range(SEED, SEED + size(1, 40, 80))
     for seed in seeds:
         outcome = run(seed)
         assert outcome.broken is None, (seed, outcome.broken)

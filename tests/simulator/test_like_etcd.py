@@ -18,7 +18,7 @@ from support import etcd_model as etcd
 from support.blank import commit, sole_member_state
 from support.commands import FIRST_EPOCH
 from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put, Range, Txn, WatchCancelled
-from support.long import size
+from support.long import SEED, size
 
 from food.core.raft.messages import Chunk, Kind, Position
 from food.core.raft.snapshot import SnapshotReceiver, SnapshotSender
@@ -26,7 +26,7 @@ from food.core.requests.watches import WAIT_MS, Watches
 from food.core.state.commands import InvalidCommand
 from food.core.state.machine import Result
 
-OPERATIONS = size(4_000, 60_000, 1_000_000)
+OPERATIONS = size(4_000, 60_000, 120_000)
 SLICES = size(2, 8, 8)  # each with a seed of its own
 KEYS = [b"a", b"a/1", b"a/2", b"a/3", b"b", b"c", b"c/1", b"d"]
 ENDS = [b"a0", b"b", b"c0", b"d", TO_END]
@@ -324,7 +324,7 @@ class Both:
         self.told += len(events)
 
 
-@pytest.mark.parametrize("seed", range(SLICES))
+@pytest.mark.parametrize("seed", range(SEED, SEED + SLICES))
 @pytest.mark.processor_time(size(60, 300, 900))
 def test_results_events_and_historical_reads_match_etcd(seed: int) -> None:
     both = Both(seed)

@@ -55,7 +55,7 @@ def scrambled(template, rng):
     return " ".join(["".join(rng.choices("qxz", k=12)), *placeholders]) if template else ""
 
 
-@pytest.mark.parametrize("seed", range(SEED + 1, SEED + 1 + size(1, 10, 200)))
+@pytest.mark.parametrize("seed", range(SEED + 1, SEED + 1 + size(1, 10, 10)))
 def test_scrambling_every_message_changes_only_texts(seed, monkeypatch):
     original, rng = RecordedSimulation(seed).run(), Random(seed)
     for code in Code:

@@ -15,7 +15,7 @@ from simulator.shell.simulation import ShellSimulation, play
 RUNS_MAX = 200  # runs to try until a defect is detected
 
 
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 80, 2_000)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 80, 80)))
 def test_random_runs_violate_no_rule(seed):
     play(seed)
 

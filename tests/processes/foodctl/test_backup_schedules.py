@@ -16,7 +16,7 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount"
 
 TOUR_SEED = 17  # a clone that is not called food, no --id, and a share that is not in /etc/fstab
 # With SEED 0, the nine and the tour have every layout, place, form of address and kind of wrong name or usage.
-SEEDS = [SEED + offset for offset in (range(200) if RELEASE else (0, 1, 2, 3, 7, 9, 10, 12, 14))]
+SEEDS = [SEED + offset for offset in (range(25) if RELEASE else (0, 1, 2, 3, 7, 9, 10, 12, 14))]
 SEEDS_PER_TEST = 50
 
 

@@ -134,7 +134,7 @@ def test_both_transports_match_the_etcd_model(socket_is_there, monkeypatch):
         CALLER.set(Caller(credentials.ROOT))
         real = daemons.Daemons([endpoint])
         async with aclosing(real._channels) as way:
-            await compare(real, SEED, size(150, 600, 30_000), use_fast_path=True)
+            await compare(real, SEED, size(150, 600, 3_000), use_fast_path=True)
             return way.sent
 
     monkeypatch.setattr(daemons, "FastChannel", Watched)

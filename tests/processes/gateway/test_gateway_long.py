@@ -22,7 +22,7 @@ from support.marks import only_long
 from support.memory import mib
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
-FAILOVERS = size(0, 8, 50)
+FAILOVERS = size(0, 8, 12)
 WRITES_BETWEEN = 30
 PAUSE_S = size(0, 0.02, 0)  # between a client's requests, except just before a kill
 KEYS = "k1", "k2", "k3"

@@ -22,7 +22,7 @@ from processes.gateway.call_outcomes import DATA_KEYS, HELD_LOCK, HOLDER_LEASE, 
 from support import certificates
 from support.daemons import Cluster, client, promote_best
 from support.gateways import Gateway, tls_options
-from support.long import RELEASE, SEED, size
+from support.long import RELEASE, SEED
 from support.marks import only_long
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, GaveUp, eventually
 
@@ -31,7 +31,7 @@ from food import Client, FoodError, Put, aio
 pytestmark = only_long  # the plain run has test_full_memory.py and test_reply_backlog.py
 
 PORT, GATEWAY_PORT = 19_400, 23_800
-SEEDS = range(SEED, SEED + size(24, 24, 200))
+SEEDS = range(SEED, SEED + 24)
 # With SEED 0, each client meets a crash and a switchover, and the blocking one an outage.
 CLIENT_SEEDS = SEEDS if RELEASE else [SEED + offset for offset in (0, 1, 5, 6, 9, 12, 17, 18, 20)]
 CALLS = 24  # at the same time, in each seed

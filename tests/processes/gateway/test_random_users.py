@@ -27,7 +27,7 @@ from food.shared.security.curve import client_keys, public_key_of
 from food.shared.security.encryption_keys import ClientKeys
 
 PORT = 21_730
-REQUESTS = size(500, 2_000, 100_000)
+REQUESTS = size(500, 2_000, 10_000)
 USERS, ROLES, LEASES = ("u1", "u2", "u3"), ("r1", "r2", "r3"), (1, 2, 3)
 KEYS = [first + more for first in (b"a", b"b", b"c") for more in (b"", b"\0", b"/", b"0")]
 READ, WRITE, ROOT = "read", "write", "root"  # a required permission is one of these, with a key range

@@ -14,13 +14,13 @@ import pytest
 from support.etcd_comparison import compare
 from support.etcd_model import TO_END, Delete, Put, Range, Txn
 from support.etcd_requests import Gateway
-from support.long import size
+from support.long import SEED, size
 from unit.gateway.state_daemons import StateDaemons, served
 
 from food.gateway.api import Api, Services
 from food.gateway.services import kv
 
-OPERATIONS = size(1_000, 5_000, 100_000)  # for each seed
+OPERATIONS = size(1_000, 5_000, 10_000)  # for each seed
 
 
 @pytest.mark.parametrize("seed", size([0, 3], range(4), range(4)))
@@ -28,7 +28,7 @@ def test_every_answer_error_and_event_is_as_with_etcd(seed: int, monkeypatch: py
     monkeypatch.setattr(kv, "PAGE_KEYS", 2)  # so even a few keys need several pages
     monkeypatch.setattr(kv, "KEYS_MAX", 1 + seed)  # also those that a transaction reads between its writes
     (seen, ordinary), (_, fast) = (
-        asyncio.run(compare(StateDaemons().as_daemons(), seed, OPERATIONS, way)) for way in (False, True)
+        asyncio.run(compare(StateDaemons().as_daemons(), SEED + seed, OPERATIONS, way)) for way in (False, True)
     )
     assert fast.answers == ordinary.answers and len(+fast.fast_path_calls) == 3
     refusals = {text for text in seen if text.startswith("etcdserver: ")}

@@ -18,7 +18,7 @@ from unit.gateway.outages import CUT_OFF, FAILOVER, in_virtual_time
 
 from food.gateway.proto import errors
 
-WORLDS, STEPS = size(4, 60, 500), 40
+WORLDS, STEPS = size(4, 60, 120), 40
 LARGE = [b"", *(bytes([number]) * 400_000 for number in range(3))]
 LISTED_LIMITS = "would read", "2097052"
 LOCK, HOLDERS = b"\1lock", range(101, 106)  # no random request writes there

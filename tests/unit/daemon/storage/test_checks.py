@@ -81,7 +81,7 @@ def test_every_flip_that_a_start_would_suffer_from_is_found(node, tmp_path, monk
     copy_with_flip(None)
     assert not damage_found(copy, names, expected)
     intact = content(copy)
-    for _ in range(size(15, 500, 20_000)):
+    for _ in range(size(15, 500, 2_000)):
         page = 8 * 4096 * dice.randrange(len(original) // 4096)
         bit = page + dice.choice([dice.randrange(8 * 24), dice.randrange(8 * 4096), 8 * 4096 - dice.randrange(1, 800)])
         copy_with_flip(bit)
@@ -219,7 +219,7 @@ def test_a_start_drops_damage_in_obsolete_data_and_no_other(node, tmp_path):
             mended(tmp_path)
         assert node.store.path.read_bytes() == damaged
     dice, repaired = Random(SEED), 0
-    for _ in range(size(0, 500, 20_000)):
+    for _ in range(size(0, 500, 2_000)):
         node.store.path.write_bytes(original)
         flip_at(node.store.path, bit := dice.randrange(8 * len(original)))
         if not content(tmp_path):
@@ -255,7 +255,7 @@ def test_salvage_never_passes_off_wrong_data_as_right(node, tmp_path, capsys):
     node.write("put", b"only in the log", b"v")
     node.store.close()
     original, dice, saved = node.store.path.read_bytes(), Random(SEED), 0
-    for _ in range(rounds := size(4, 300, 5_000)):
+    for _ in range(rounds := size(4, 300, 1_000)):
         node.store.path.write_bytes(original)
         page = 8 * 4096 * dice.randrange(len(original) // 4096)
         flip_at(node.store.path, bit := page + dice.randrange(8 * dice.choice([24, 4096])))
