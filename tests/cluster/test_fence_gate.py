@@ -97,6 +97,13 @@ def test_a_fencing_by_hand_waits_for_the_bound_and_the_fencer_has_the_new_levels
     assert took_s >= bound and devices == [GATE, DEVICE]
 
 
+def test_pacemaker_can_validate_the_gate_and_shows_why_a_value_is_wrong(pair):
+    validate = ["stonith_admin", "--validate", "--agent=fence_food_gate", "--option"]
+    pair.lab.run("n1", [*validate, "long_wait_s=300"])
+    done = pair.lab.run("n1", [*validate, "long_wait_s=5min"], check=False)
+    assert done.returncode and "5min" in done.stdout + done.stderr
+
+
 def test_an_isolated_primary_loses_the_race_despite_its_priority(pair):
     primary, backup = victim_and_survivor(pair, "primary")
     with pair.load(nodes=[backup]) as load:

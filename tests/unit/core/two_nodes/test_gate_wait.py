@@ -146,3 +146,10 @@ def test_evidence_from_a_daemon_that_then_fails_does_not_cancel_the_head_start_o
     race.request_fencing("n1")
     race.run(3 * BOUND_MS)
     assert race.off == {"n2"}
+
+
+def test_a_claim_is_evidence_before_the_record_shows_the_next_membership():
+    race = FenceRace()
+    fencing, race.is_cut = race.request_fencing("n2"), True
+    race.run(3_500)
+    assert race.sim.record().claimant_node == "n1" and fencing.wait.is_extended(BOUND_MS)
