@@ -105,7 +105,7 @@ def differences(request: Request, existing: Resource | None) -> dict[str, str]:
         for name, value in request.parameters.items()
         # Spelling out a default would restart food for nothing.
         if value != current.get(name, "")
-        and not (existing and name not in effective and value == request.declared[name].default)
+        and not (existing and name not in current | effective and value == request.declared[name].default)
     }
     after = current | changed
     if "etcd_port" not in effective and "etcd_local" not in request.parameters and not is_external(after):
