@@ -43,7 +43,7 @@ class Takeover:
     def __init__(self, local: ReplicaState, peers: Peers, pair: Pair, role: RoleMachine, now_ms: int):
         self._local, self._peers, self._pair, self._role = local, peers, pair, role
         self._last_primary = local.member  # the last primary that this node has heard, or else itself
-        self._ended_epoch = Epoch(-1, "")  # the newest one whose primary or candidate has resigned
+        self._ended_epoch: Epoch | None = None  # its primary or candidate was demoted, stopped or restarted
         self._now_ms = self._heard_ms = now_ms  # the second: when this node last heard a primary, or was one
         self._promise, self._promised_ms = local.promise, now_ms
         self.has_just_heard_primary = False  # between the last two ticks
@@ -81,6 +81,8 @@ class Takeover:
         elif backup and backup.received_ms > self._heard_ms:
             self._last_primary, self._heard_ms = backup.primary, backup.received_ms
             self.has_just_heard_primary = True
+            if backup.epoch != self._ended_epoch:  # otherwise this is its last heartbeat, which has arrived late
+                self._ended_epoch = None
         if self._local.promise != self._promise:
             self._promise, self._promised_ms = self._local.promise, now_ms
         if now_ms - self._false_alarm_ms >= CALM_MS:
@@ -105,16 +107,12 @@ class Takeover:
         if sender.store == self._local.promise.candidate:
             self._ended_epoch = self._local.promise
 
-    @property
-    def has_epoch_ended(self) -> bool:
-        """Whether the primary or candidate of the newest known epoch was demoted, stopped or restarted (O2)."""
-        return self._ended_epoch == self._local.promise or self._ended_epoch.number > self._local.promise.number
-
     def must_disarm(self) -> bool:
         """Return whether Pacemaker is at work, so that this node must leave the next election to it (O2)."""
         former = self._peers.known.get(self._last_primary.store)
         has_resigned = former is not None and former.polled_ms > self._heard_ms and _has_resigned(former.reply)
-        return has_resigned or self.has_epoch_ended
+        ended = self._ended_epoch
+        return has_resigned or (ended is not None and ended.number >= self._local.promise.number)
 
     def _has_more_space(self, reply: PollReply) -> bool:
         """Return whether the sender has disk space, and this node has none."""
@@ -198,7 +196,7 @@ class Takeover:
             flags |= TakeoverFlag.ARMED
         if environment.no_space:
             flags |= TakeoverFlag.NO_SPACE
-        if self.has_epoch_ended:
+        if self._ended_epoch == self._local.promise:
             flags |= TakeoverFlag.EPOCH_ENDED
         return flags
 

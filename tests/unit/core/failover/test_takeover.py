@@ -491,6 +491,20 @@ def test_a_promote_of_a_node_without_disk_space_succeeds_although_a_takeover_is_
     assert primaries(sim) == ["n3"]
 
 
+def test_a_canceled_candidacy_that_the_primary_never_noticed_does_not_disarm_its_backups():
+    sim = enable(bootstrapped(5))
+    sim.begin_promotion("n5")
+    sim.flow_until("n5", "n2", Seal)
+    sim.demote("n5")
+    sim.drop()
+    sim.run(600, *backups(sim))
+    sim.node("n5").crash()
+    sim.run(500)
+    sim.node("n1").crash()
+    sim.run(DONE_MS)
+    assert primaries(sim) == ["n2"]
+
+
 def test_a_demote_also_disarms_a_node_that_does_not_hear_the_primary():
     sim = three()
     sim.demote("n1")
