@@ -24,10 +24,10 @@ def set_up(cluster, *parameters):
 
 
 @contextlib.contextmanager
-def cluster_for(setup, directory, *parameters):
+def cluster_for(setup, directory, *parameters, **lab_options):
     """Run one of SETUPS with Corosync's default timeouts, under which a short outage loses no token."""
     nodes = 3 if setup == "three-nodes" else 2
-    with new_cluster(setup, nodes, directory, token_ms=recipes.DEFAULT_TOKEN_MS) as cluster:
+    with new_cluster(setup, nodes, directory, token_ms=recipes.DEFAULT_TOKEN_MS, **lab_options) as cluster:
         # On a busy machine, Pacemaker would run one action at a time.
         cluster.set_property("load-threshold", "10000%")
         if nodes == 2:

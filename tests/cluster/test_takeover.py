@@ -13,6 +13,7 @@ from cluster.upgrading import daemons
 from support.marks import only_long, only_release
 
 from food.conditions.catalog import Code
+from food.core.failover.takeover import FALSE_ALARMS_MAX
 
 pytestmark = pytest.mark.cluster
 
@@ -100,6 +101,25 @@ def test_a_primary_that_was_briefly_away_keeps_its_role(ready):
         ready.settle()
     assert ready.primary() == old and not ready.actions(mark, "demote", "promote", "stop")
     assert_clean(load)
+
+
+@only_long
+def test_a_primary_that_keeps_stalling_or_lacks_disk_space_loses_its_role_without_a_failure(tmp_path):
+    with takeovers.cluster_for("pair", tmp_path, TAKEOVER, "watchdog_ms=10000", disk_mib=64) as cluster:
+        first, (second,) = cluster.primary(), cluster.backups()
+        for _ in range(FALSE_ALARMS_MAX):
+            wait_takeover_ready(cluster)
+            assert cluster.primary() == first
+            daemon = cluster.daemon(first)
+            cluster.sh(first, f"kill -STOP {daemon}; sleep 2; kill -CONT {daemon}")
+        assert cluster.wait_primary_not(first) == second
+        wait_takeover_ready(cluster)
+        cluster.foodctl("put", "before", "kept", node=second, code=0)
+        free_mib = int(cluster.sh(second, "df -m --output=avail /var/lib/food").split()[-1])
+        cluster.sh(second, f"fallocate -l {free_mib - 6}M /var/lib/food/filler")
+        assert cluster.wait_primary_not(second) == first
+        cluster.foodctl("put", "after", "taken", node=second, code=0)
+        assert cluster.foodctl("get", "before", node=first, code=0).out == "kept" and not cluster.failures()
 
 
 @only_long
