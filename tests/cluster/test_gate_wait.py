@@ -10,7 +10,7 @@ import pytest
 from cluster.operations import assert_clean, pattern_of
 from cluster.pairs import FENCE_CALLS, other, victim_and_survivor, wait_served, wrap_fence_agent
 from cluster.takeovers import TAKEOVER, cluster_for, wait_interim, wait_takeover_ready
-from lab import layout, witness
+from lab import LabError, layout, witness
 from support.marks import only_long, only_release
 from support.waiting import HOUR_S, eventually
 
@@ -36,13 +36,28 @@ def pair(running):
     witness.start(running.lab)
     for node in running.on():
         repair_device(running, node)
-    running.repair()
+    repair_cluster(running)
     set_long_wait(running, int(HOUR_S))
     for node in running.hosts:
         running.lab.run(node, ["truncate", "--size=0", FENCE_CALLS])
         if "fence_wrapper" not in running.sh(node, "ls /run"):
             wrap_fence_agent(running, node)
     return running
+
+
+def repair_cluster(cluster):
+    """Repair the cluster, and boot a node again if the DC has rejected it.
+
+    Since Pacemaker 2.1.6, a DC that has fenced the node whose CIB it was about to copy rejects that node's next join.
+    """
+    mark = cluster.mark()
+    try:
+        cluster.repair()
+    except LabError:
+        logs = (cluster.lab.path(node, layout.PACEMAKER_LOG).read_bytes()[start:] for node, start in mark.items())
+        if not any(b"because we failed to sync its CIB" in log for log in logs):
+            raise
+        cluster.repair()
 
 
 def set_long_wait(cluster, seconds):
@@ -86,10 +101,16 @@ def assert_keeps_waiting(cluster, loser, seconds):
     assert cluster.on() == cluster.hosts and not has_called_device(cluster, loser)
 
 
+def has_finished_fencing(cluster, node):
+    """Return whether no request of `node` is pending. One of a node that is off stays pending until that is back."""
+    tree = cluster.lab.crm_mon(node)
+    return tree is not None and tree.find(f"fence_history/fence_event[@status='pending'][@origin='{node}']") is None
+
+
 def assert_only_survivor(cluster, node):
     cluster.wait(lambda: cluster.on() != cluster.hosts, "the fencing")
     cluster.lab.wait_fenced(other(cluster, node))
-    cluster.wait_no_fencing()
+    cluster.wait(lambda: has_finished_fencing(cluster, node), f"the end of all fencing by {node}")
     assert cluster.on() == [node] and has_called_device(cluster, node)
 
 
