@@ -1,4 +1,4 @@
-"""Three nodes with real agents, guardians and daemons, for failpoints.py. This process acts as Pacemaker.
+"""Nodes with real agents, guardians and daemons, for failpoints.py. This process acts as Pacemaker.
 
 For each failpoint it arms one node, does something that reaches the point, recovers what died as Pacemaker would, and
 then checks everything: writes, reads, states, processes and scores.
@@ -19,6 +19,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from faults import cluster_status
 from faults.failpoints import Point
 from faults.provocations import LAUNCHER, PROVOCATIONS, WRITING
 from support.agent_node import RECURRING, AgentNode
@@ -27,7 +28,9 @@ from support.history import Final, Report, check
 from support.load_process import LoadProcess
 from support.paths import AGENT, ROOT
 from support.real_node import RealNode
+from support.setups import TAKEOVER_MS, Setup
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
+from support.witness import WitnessHost
 
 from food.client.client import Client
 from food.client.key_file import format_key_file
@@ -40,6 +43,8 @@ NODES = ("n1", "n2", "n3")
 KILLING = ("die", "both", "parent")
 # Provocations that must meet writes in flight, by the start of their names. During the others, the load is paced.
 AT_FULL_SPEED = ("write", "demote", "kill the primary's daemon", "kill the guardian")
+# After these, the other nodes of a cluster with the takeover must serve before Pacemaker does anything.
+TAKEN_OVER = ("write", "kill", "lose half a reply")
 EXIT_WAIT_S = 0.3  # time for a daemon to exit after a failed call. A slower one answers no monitor meanwhile
 LOAD_OPTIONS = ("--writers", 3, "--readers", 1, "--rate", 10, "--timeout", HANG_TIMEOUT_S)
 LOG_TAIL_CHARS = 3_000  # characters of each node's log, in the message of a failure
@@ -81,6 +86,14 @@ class Node(RealNode):
             "OCF_RESKEY_CRM_meta_timeout": "20000",  # some points make an action wait for all of it
         }
 
+    def __call__(self, *action: str, **environment: str) -> int:
+        if action == ("start",):  # the last stop must not seem to have ended the new daemon
+            cluster_status.record_operation(self.cli, self.name, "start")
+        status = super().__call__(*action, **environment)
+        if action == ("stop",) and status == 0:
+            cluster_status.record_operation(self.cli, self.name, "stop")
+        return status
+
     @property
     def is_running(self) -> bool:
         return bool(self.pid(locks.GUARDIAN_LOCK) and self.pid(locks.DAEMON_LOCK))
@@ -101,18 +114,22 @@ class Node(RealNode):
 
 
 class Clone:
-    """A three-node clone for failpoint tests: `with Clone() as clone: clone.run(point)`."""
+    """A clone for failpoint tests: `with Clone(setup) as clone: clone.run(point)`."""
 
-    def __init__(self) -> None:
+    def __init__(self, setup: Setup) -> None:
+        self.setup = setup
+        self._witness = WitnessHost(PORT + 10) if setup.has_witness else None
         self._temporary = tempfile.TemporaryDirectory(prefix="food-", dir="/tmp")
         self.directory = Path(self._temporary.name)
         self.key_file = self.directory / "client-key"
         self.key_file.touch(0o600)
         cli = FakeCli(self.directory / "tools")
         self.nodes = {
-            name: Node(self.directory / name, name, f"127.0.4.{number}", cli) for number, name in enumerate(NODES, 1)
+            name: Node(self.directory / name, name, f"127.0.4.{number}", cli)
+            for number, name in enumerate(NODES[: setup.nodes], 1)
         }
         cli.list_nodes({node.name: node.address for node in self})
+        cluster_status.install(cli, self.nodes)
         self.primary: Node | None = None
         self.loads: list[LoadProcess] = []
         self.commands: list[subprocess.Popen[bytes]] = []
@@ -122,9 +139,18 @@ class Clone:
         self.change_secret()
 
     def __enter__(self) -> Self:
-        for node in self:
-            self.start(node)
-        self.promote_best()
+        with contextlib.ExitStack() as on_failure:
+            on_failure.push(self)
+            parameters = {"OCF_RESKEY_takeover_ms": str(TAKEOVER_MS)} if self.setup.has_takeover else {}
+            if self._witness:
+                self._witness.start()
+                (file,) = self._witness.add("failpoints")
+                parameters["OCF_RESKEY_witness"] = str(write_secret(self.directory / "witness", file.format().encode()))
+            for node in self:
+                node.environment |= parameters
+                self.start(node)
+            self.promote_best()
+            on_failure.pop_all()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
@@ -135,6 +161,8 @@ class Clone:
             command.wait()
         for node in self:
             node.close()
+        if self._witness:
+            self._witness.__exit__()
         self._temporary.cleanup()
 
     def __iter__(self) -> Iterator[Node]:
@@ -202,7 +230,8 @@ class Clone:
 
     def _recover_all(self) -> None:
         """Restart all nodes, the old primary last: the others must already have every write that it acknowledged."""
-        late, self.primary = self.primary, None
+        late = self.primary if self.setup.nodes > 2 else None  # one of two waits for its peer after a start
+        self.primary = None
         for node in self:
             eventually(f"{node.name} has exited", lambda n=node: not n.is_running)
             self.stop(node)
@@ -243,6 +272,7 @@ class Clone:
     def _run(self, point: Point, later: int) -> None:
         provoke = PROVOCATIONS[point.provoke]
         load = self._start_load(*["--shared"] * (provoke in WRITING))
+        self._wait_ready()
         before = {node.name: len(node.log) for node in self}
         is_fast = point.provoke.startswith(AT_FULL_SPEED) and point.mode != "late"  # a late agent waits for seconds
         with load.at_full_speed(1) if is_fast else contextlib.nullcontext():
@@ -256,11 +286,25 @@ class Clone:
         elif "retrying the start" in victim.log[before[victim.name] :] and victim.is_running:
             pass  # the agent's second try has succeeded
         elif self._needs_recovery(victim, point):
-            self.recover(victim, needed=point.provoke == "change members")
+            if self.setup.has_takeover and point.provoke.startswith(TAKEN_OVER):
+                since = time.monotonic()
+                eventually("a write without Pacemaker's help", lambda: load.acknowledged(since))
+                self.tally["takeovers"] += victim is self.primary
+            self.recover(victim, needed=point.provoke == "change members" or self.setup.nodes == 2)
         if afterwards:
             afterwards()
         self._check_load(load)
         self.tally["failpoints"] += 1
+
+    def _wait_ready(self) -> None:
+        """Wait until the primary says that the others could go on without it."""
+
+        def is_ready() -> bool:
+            primary = client.status().best_informed
+            return bool(primary and primary.failover_ready and (primary.takeover_ready or not self.setup.has_takeover))
+
+        with self.client() as client:
+            eventually("readiness for a failover", is_ready)
 
     def _start_load(self, *options: str) -> LoadProcess:
         path, endpoints = self.directory / f"load{len(self.loads)}.jsonl", ",".join(node.endpoint for node in self)

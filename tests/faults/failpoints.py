@@ -130,6 +130,13 @@ POINTS = [
         ("demote", "food.core.replica:Replica.demote", "demote"),
         ("demoted", "food.daemon.agent_requests:send_reply", "demote"),
     ),
+    # --- A takeover ---
+    *_sides(
+        "daemon",
+        ("interim-promise", STORE + "_put_meta", "take over", "'promise'"),
+        ("alone-row", STORE + "_append", "take over", "kind=(2|<Kind.MEMBERS)"),
+        ("interim-answer", DAEMON + "reply", "take over", "Result"),
+    ),
     # --- Snapshots ---
     *_sides(
         "daemon",

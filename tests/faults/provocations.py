@@ -20,6 +20,7 @@ from unittest import mock
 
 from faults.failpoints import BY_NAME, Point, arm
 from support.paths import ROOT
+from support.setups import ROTATION, Setup
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
@@ -49,6 +50,15 @@ def provocation(name: str, writes: bool = False) -> Callable[[Provocation], Prov
         return function
 
     return register
+
+
+def setups_for(point: Point) -> list[Setup]:
+    """Return the part of the shared rotation in which a failpoint can be reached."""
+    if point.provoke == "take over":  # only of two members is the successor known in advance
+        return [setup for setup in ROTATION if setup.has_takeover and setup.has_witness]
+    if point.provoke.startswith(("change members", "damage the store")):  # a pair changes its membership by itself
+        return [setup for setup in ROTATION if setup.nodes > 2]
+    return list(ROTATION)
 
 
 @provocation("write at primary")
@@ -109,6 +119,21 @@ def _promote_another(clone: Clone, point: Point, at: int) -> Provoked:
     arm(node.directory, (point, at))
     if old("promote") == 0:
         clone.primary = old
+    return node, None
+
+
+@provocation("take over")
+def _take_over(clone: Clone, point: Point, at: int) -> Provoked:
+    """Kill the primary's daemon, and restart it once its peer has died in the middle of the takeover."""
+    assert clone.primary
+    old, node = clone.primary, clone.backups[0]
+    arm(node.directory, (point, at))
+    old.kill(locks.DAEMON_LOCK)
+    eventually("a takeover", lambda: node.hit)
+    clone.primary = None
+    old("demote")
+    clone.stop(old)
+    clone.start(old)
     return node, None
 
 

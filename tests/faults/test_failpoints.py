@@ -1,22 +1,28 @@
 """Crash or fail real agents, guardians and daemons at every failpoint in failpoints.py, under load.
 
 No acknowledged write may be lost or applied twice, and no read may be stale. No other process dies, the next start
-succeeds, no process, lock or score is left behind, and all three nodes have the same state.
+succeeds, no process, lock or score is left behind, and all nodes have the same state. With the takeover, writes
+resume before Pacemaker acts.
 
 The plain run covers each way to fail and each process. The long run covers each kind of failpoint (see `kind`), and the
-release run all of them. `tests/faults/failpoints` triggers them repeatedly, at random calls.
+release run all of them. `tests/faults/failpoints` triggers them repeatedly, at random calls. The plain run uses
+the recommended pair; in the others, the seed draws a setup for each failpoint.
 """
 
 from __future__ import annotations
 
 import importlib
 from collections.abc import Iterator
+from random import Random
 
 import pytest
 from faults.clone import Clone, enable_failpoints
 from faults.failpoints import BY_NAME, EXTERNAL, POINTS, Point, arm, load_agent
+from faults.provocations import setups_for
 from support.external_node import ExternalNode
+from support.long import SEED
 from support.marks import only_long, only_release
+from support.setups import SETUPS, TAKEOVER_PAIR, TAKEOVER_THREE, Setup
 from support.waiting import eventually
 
 from food.guardian import locks
@@ -70,18 +76,42 @@ def chosen(points: list[Point]) -> list[object]:
     return [pytest.param(point, id=point.name, marks=depth(point.name)) for point in points]
 
 
+def with_setups(points: list[Point]) -> list[object]:
+    """Return the parameters (setup, failpoint), grouped by setup."""
+    cases: dict[Setup, list[tuple[Point, object]]] = {setup: [] for setup in SETUPS.values()}
+    for point, parameter in zip(points, chosen(points), strict=True):
+        if point.name in PLAIN:
+            cases[TAKEOVER_PAIR].append((point, ()))
+            cases[TAKEOVER_THREE].append((point, only_long))
+        else:
+            cases[Random(f"{SEED}/{point.name}").choice(setups_for(point))].append((point, parameter.marks))
+    return [
+        pytest.param(setup, point, id=f"{setup.name}-{point.name}", marks=marks)
+        for setup, found in cases.items()
+        for point, marks in found
+    ]
+
+
 class Clones:
-    """Shares one clone among all failpoints, and replaces it after a failure."""
+    """Shares one clone among the failpoints of a setup, and replaces it after a failure."""
 
     def __init__(self) -> None:
         self._clone: Clone | None = None
 
-    def get(self) -> Clone:
-        if self._clone and self._clone.broken:
-            self.close()
+    def get(self, setup: Setup) -> Clone:
+        if self._clone and (self._clone.broken or self._clone.setup != setup):
+            self.finish()
         if self._clone is None:
-            self._clone = Clone().__enter__()
+            self._clone = Clone(setup).__enter__()
         return self._clone
+
+    def finish(self) -> None:
+        """Assert that the clone has lost no data and leaves nothing behind, unless a test has already failed on it."""
+        try:
+            if self._clone and not self._clone.broken:
+                self._clone.finish()
+        finally:
+            self.close()
 
     def close(self) -> None:
         if self._clone:
@@ -93,7 +123,7 @@ class Clones:
 def clones() -> Iterator[Clones]:
     found = Clones()
     yield found
-    found.close()
+    found.finish()
 
 
 def test_every_failpoint_targets_an_existing_function() -> None:
@@ -111,13 +141,9 @@ def _there(point: Point, agent: object) -> bool:
     return callable(owner)
 
 
-@pytest.mark.parametrize("point", chosen(POINTS))
-def test_cluster_recovers_from_failpoint(clones: Clones, point: Point) -> None:
-    clones.get().run(point)
-
-
-def test_no_data_is_lost_and_nothing_is_left_behind_after_all_failpoints(clones: Clones) -> None:
-    clones.get().finish()
+@pytest.mark.parametrize(("setup", "point"), with_setups(POINTS))
+def test_cluster_recovers_from_failpoint(clones: Clones, setup: Setup, point: Point) -> None:
+    clones.get(setup).run(point)
 
 
 # --- Started outside Pacemaker ---
