@@ -13,20 +13,23 @@ import pytest
 from cluster.impatience.rounds import operator
 from support.long import SEED, size
 from support.marks import only_long, only_release
+from support.setups import PAIR, TAKEOVER_PAIR, TAKEOVER_THREE, Setup
 
 SHORT_RUN = 0, 1  # one round of everyday commands, and one lost quorum
+EVERY_OUTAGE = range(8)
 
 
 @pytest.mark.cluster
 @pytest.mark.parametrize(
-    ("nodes", "rounds"),
+    ("setup", "rounds"),
     [
-        pytest.param(2, size(SHORT_RUN, SHORT_RUN, range(40)), marks=only_long, id="2"),
-        pytest.param(3, range(20), marks=only_release, id="3"),
+        pytest.param(TAKEOVER_PAIR, size(SHORT_RUN, SHORT_RUN, EVERY_OUTAGE), marks=only_long, id=TAKEOVER_PAIR.name),
+        pytest.param(TAKEOVER_THREE, EVERY_OUTAGE, marks=only_release, id=TAKEOVER_THREE.name),
+        pytest.param(PAIR, EVERY_OUTAGE, marks=only_release, id=PAIR.name),
     ],
 )
-def test_an_impatient_operator_makes_nothing_worse(tmp_path: Path, nodes: int, rounds: Iterable[int]) -> None:
-    with operator(f"impatient-{os.getpid()}", nodes, tmp_path) as impatient:
+def test_an_impatient_operator_makes_nothing_worse(tmp_path: Path, setup: Setup, rounds: Iterable[int]) -> None:
+    with operator(f"impatient-{os.getpid()}", setup, tmp_path) as impatient:
         outcomes = impatient.run(SEED, rounds)
     violated = [outcome for outcome in outcomes if outcome.violated and not outcome.controller_crashed]
     assert not violated, f"timelines: {tmp_path}"

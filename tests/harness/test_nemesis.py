@@ -136,6 +136,12 @@ def test_a_report_with_an_error_is_not_clean(wrong: str) -> None:
     assert "no failovers in no rounds" in text(Report(SEED, 3, 0.0))
 
 
+def test_a_report_with_an_outage_is_not_clean() -> None:
+    broken = report()
+    broken.rounds[3].outages.append("no node serves")
+    assert not broken.clean and "round 3: no node serves" in text(broken)
+
+
 def test_the_picture_shows_each_round(tmp_path: Path) -> None:
     path = tmp_path / "history"
     path.write_text("".join(line + "\n" for line in written("a", *(n / 10 for n in range(1, 2000)))))

@@ -17,7 +17,15 @@ JSON = ("--output", "json")
 
 # Condition codes, by the truth that they state. They are spelled out because scripts rely on them.
 NO_QUORUM = {"no_quorum", "no_quorum_of_two", "unpromoted_no_quorum"}
-NODE_OFF = {"isolated", "peer_not_seen", "peer_may_be_newer", "pairing_lost", "node_offline", "last_running_store"}
+NODE_OFF = {
+    "isolated",
+    "peer_not_seen",
+    "peer_may_be_newer",
+    "pairing_lost",
+    "node_offline",
+    "last_running_store",
+    "witness_refuses",
+}
 DISK_REPLACED = {"store_missing", "last_store"}
 ALL_DISKS_REPLACED = {"all_stores_lost"}
 CAUSES = NO_QUORUM | NODE_OFF | DISK_REPLACED | ALL_DISKS_REPLACED
@@ -104,7 +112,10 @@ class Diagnosis(NamedTuple):
         `off` holds the present names of the nodes that are off.
         """
         for code, text in self.status.conditions:
-            if code in NODE_OFF and not {*re.findall(NODE_NAME, text)} <= off:
+            named = re.findall(NODE_NAME, text)
+            if code == "witness_refuses":  # it begins with the node that is refused
+                named = named[1:]
+            if code in NODE_OFF and not {*named} <= off:
                 raise Violated("cause", f"only {sorted(off)} are off: {text}")
         if self.causes & (NO_QUORUM | NODE_OFF) and not off <= {*re.findall(NODE_NAME, self.check_text)}:
             raise Violated("cause", f"check does not name all of {sorted(off)}: {self.check_text}")

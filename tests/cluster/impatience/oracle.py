@@ -9,6 +9,7 @@ import re
 import time
 from collections.abc import Callable
 
+from cluster.deployment import Deployment
 from cluster.impatience.plan import HARD, Round
 from cluster.impatience.timeline import Timeline
 from cluster.operations import RESOURCE, WAIT_S, Cluster, Load, check_loads
@@ -117,12 +118,12 @@ class Oracle:
         if self.lab.run(self.cluster.on()[0], argv, check=False, timeout_s=2 * WAIT_S).returncode:
             raise Violated("wait", "crm_resource --wait does not return")
 
-    def wait_failover_ready(self) -> None:
-        def ready() -> bool:
-            return "Failover: ready" in self.cluster.foodctl("status").out
-
-        if self.load:
-            self.wait("unready", "Failover: ready", ready)
+    def wait_ready(self, deployment: Deployment) -> None:
+        try:
+            self.wait("unready", "readiness for a fault", deployment.is_ready)
+        except Violated:
+            self.timeline.log(f"not ready: {deployment.unready_reason}")
+            raise
 
     def controller_crashed(self) -> bool:
         """Return whether Pacemaker's controller crashed. tests/cluster/controller-crash shows that without food."""

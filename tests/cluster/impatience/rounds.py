@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import random
 import re
 import shlex
 import threading
@@ -11,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from cluster.deployment import TAKEOVER_S, Deployment, draw_hindrance, is_overdue
 from cluster.impatience import plan
 from cluster.impatience.machines import configure_fencing
 from cluster.impatience.oracle import Oracle, Violated, check_no_write_lost
@@ -20,10 +22,12 @@ from cluster.impatience.timeline import Timeline
 from cluster.operations import CLONE, RESOURCE, Cluster, Load
 from lab import Lab, LabError
 from lab.clone import COMMAND_S
+from support.processor_time import ProcessorTime
+from support.setups import Setup
 
 # No round stalls a process or cuts a link. So a busy machine must not look as if one had.
 TOKEN_MS = 3_000
-FOOD = "ocf:food:food watchdog_ms=15000 isolation_ms=15000"
+PATIENT = "watchdog_ms=15000", "isolation_ms=15000"
 RATE = 5  # requests per client and second
 STATEFUL = "ocf:pacemaker:Stateful"
 KILL = "flock -n -s {0} true || {{ read pid rest <{0}; kill -KILL $pid; }}"
@@ -44,20 +48,22 @@ class Outcome(NamedTuple):
 
 
 @contextlib.contextmanager
-def operator(name: str, nodes: int, directory: Path, *, stateful: bool = False) -> Iterator[ImpatientOperator]:
+def operator(name: str, setup: Setup, directory: Path, *, stateful: bool = False) -> Iterator[ImpatientOperator]:
     """Start a cluster, and yield an operator for it. Histories and timelines go to `directory`."""
-    with Lab(name, nodes, token_ms=TOKEN_MS, install=not stateful, print_progress=lambda _: None) as lab:
+    with Lab(name, setup.nodes, token_ms=TOKEN_MS, install=not stateful, print_progress=lambda _: None) as lab:
         cluster = Cluster(lab, print_progress=lambda _: None)
         cluster.directory = directory
-        yield ImpatientOperator(cluster, stateful)
+        yield ImpatientOperator(cluster, setup, stateful)
 
 
 class ImpatientOperator:
-    def __init__(self, cluster: Cluster, stateful: bool) -> None:
+    def __init__(self, cluster: Cluster, setup: Setup, stateful: bool) -> None:
         self.cluster, self.lab, self.stateful = cluster, cluster.lab, stateful
+        self.deployment = Deployment(cluster, setup)
         self._survivals = 0
+        food = " ".join(["ocf:food:food", *PATIENT, *self.deployment.parameters])
         exists = f"pcs resource config {RESOURCE} >/dev/null 2>&1"  # Ctrl-C may have come before the deletion
-        create = f"pcs resource create {RESOURCE} {STATEFUL if stateful else FOOD} promotable"
+        create = f"pcs resource create {RESOURCE} {STATEFUL if stateful else food} promotable"
         self._create = f"if {exists}; then pcs resource enable {CLONE} {RESOURCE}; else {create}; fi"
 
     def run(self, seed: int, numbers: Iterable[int]) -> list[Outcome]:
@@ -66,6 +72,8 @@ class ImpatientOperator:
         One load spans all rounds, since a round may lose what an earlier one wrote.
         """
         configure_fencing(self.lab)
+        if not self.stateful:
+            self.deployment.create(*PATIENT)
         self._recover()
         with contextlib.nullcontext() if self.stateful else self.cluster.load(writers=2, readers=1, rate=RATE) as load:
             outcomes = []
@@ -91,7 +99,7 @@ class ImpatientOperator:
                 if isinstance(played, Outage):
                     followed = self._play_outage(played, oracle)
                 else:
-                    self._play(played, oracle)
+                    self._play(played, oracle, random.Random(f"{seed}/{number}/hindrance"))
             except LabError as error:
                 if not isinstance(played, Outage):
                     oracle.check_no_node_fenced()  # the usual cause is a command on a fenced node
@@ -115,7 +123,7 @@ class ImpatientOperator:
         oracle.wait_writes_resume()
         return " -> ".join(played.followed)
 
-    def _play(self, played: plan.Round, oracle: Oracle) -> None:
+    def _play(self, played: plan.Round, oracle: Oracle, rng: random.Random) -> None:
         names = {"P": self.cluster.primary(), "B": self.cluster.backups()[0]}
         fault, killer = played.fault, None
         victim = fault.node.format(**names) if fault else ""
@@ -134,10 +142,12 @@ class ImpatientOperator:
                 killer.join()
         oracle.wait_writes_resume()
         oracle.wait_all_in_sync()
-        oracle.wait_failover_ready()
+        if oracle.load:
+            self.deployment.set_up_food(*PATIENT)
+            oracle.wait_ready(self.deployment)
         oracle.check_no_unexplained_failure(played, victim)
         if played.lost:
-            self._lose(self.cluster.primary() if played.lost == "primary" else self.cluster.backups()[0], oracle)
+            self._lose(self.cluster.primary() if played.lost == "primary" else self.cluster.backups()[0], oracle, rng)
             oracle.check_no_unexplained_failure(played, victim)
         oracle.check_wait_returns()
 
@@ -186,12 +196,23 @@ class ImpatientOperator:
         oracle.off.discard(node)
         oracle.wait("unsettled", f"Pacemaker on {node}", lambda: self.lab.crm_mon(node) is not None)
 
-    def _lose(self, node: str, oracle: Oracle) -> None:
-        oracle.timeline.log(f"FAULT: {node} loses power, after Failover: ready")
-        oracle.off.add(node)
-        self.lab.kill(node)
-        oracle.wait_writes_resume()
-        self.lab.wait_fenced(node)
+    def _lose(self, node: str, oracle: Oracle, rng: random.Random) -> None:
+        """Cut a node's power while Pacemaker is hindered. Writes must resume in the promised time."""
+        deployment, machine = self.deployment, ProcessorTime()
+        hindrance = draw_hindrance(rng, is_fenced=True) if oracle.load else None
+        with deployment.hindered(hindrance):
+            oracle.timeline.log(f"FAULT: {node} loses power, after Failover: ready; hindrance: {hindrance}")
+            oracle.off.add(node)
+            began = time.monotonic()
+            self.lab.kill(node)
+            oracle.wait_writes_resume()
+            self.lab.wait_fenced(node)
+        if oracle.load:
+            limit_s = TAKEOVER_S if deployment.promises_takeover() else deployment.failover_limit_s(hindrance)
+            pause_s = oracle.load.gap_ms(began) / 1000
+            oracle.timeline.log(f"writes paused for {pause_s:.1f} s")
+            if is_overdue(pause_s, limit_s, machine):
+                raise Violated("slow", f"writes paused for {pause_s:.1f} s instead of {limit_s:.0f} s ({machine})")
         self._boot(node, oracle)
         oracle.wait_all_in_sync()
 
@@ -214,6 +235,7 @@ class ImpatientOperator:
             oracle.wait_all_in_sync()
         else:
             self.cluster.settle()
+            self.deployment.set_up_food(*PATIENT)
 
 
 def _state_file(value: int) -> str:

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from cluster.nemesis import plan, strike
 from cluster.operations import CLONE, DATA, PACEMAKER, RESOURCE, Cluster
 from cluster.pairs import LEADS, times_logged
-from lab import LabError, packages
+from lab import LabError, packages, witness
 
 from food.conditions.catalog import Code
 
@@ -58,6 +58,7 @@ class Faults:
         self.lab = cluster.lab
         self.notes: list[str] = []  # text about this round for the report
         self.operator_helps = operator_helps  # if the cluster does not recover by itself
+        self.before_boot: Callable[[], None] = lambda: None  # called before the recovery starts a node
         self._undo_commands: list[Command] = []
         self._cleaned = 0.0
         self._offline_since: dict[str, float] = {}
@@ -188,6 +189,11 @@ class Faults:
     def loss(self, node: str, rng: random.Random) -> Fault:
         yield from self._cut(node, rng, rng.choice(("food", "food", "corosync", "all")), rng.randint(5, 40))
 
+    def witness_down(self, node: str, rng: random.Random) -> Fault:
+        witness.stop(self.lab)
+        yield
+        witness.start(self.lab)
+
     # --- Power and disks ---
 
     def power_off(self, node: str, rng: random.Random) -> Fault:
@@ -240,7 +246,7 @@ class Faults:
         time.sleep(rng.uniform(0.0, ALONE_S_MAX))
         self.lab.kill(node)
         self.start_without_quorum(stale)
-        self.cluster.wait_state(stale, Code.PEER_NOT_SEEN, node=node)
+        self._wait_for_refusal(stale, node)
         yield
 
     def shut_down(self, node: str, rng: random.Random) -> Fault:
@@ -256,7 +262,7 @@ class Faults:
         if back == last:
             self.cluster.wait_alone(last)
         else:
-            self.cluster.wait_state(node, Code.PEER_NOT_SEEN, node=last)
+            self._wait_for_refusal(node, last)
         yield
 
     def dies_at_return(self, node: str, rng: random.Random) -> Fault:
@@ -275,6 +281,12 @@ class Faults:
         self.lab.kill(node)
         self.notes.append(f"{delay_s:.1f} s after food's start on {returning}")
         yield
+
+    def _wait_for_refusal(self, stale: str, peer: str) -> None:
+        codes = Code.PEER_NOT_SEEN, Code.WITNESS_REFUSES
+        self.cluster.wait(
+            lambda: any(self.cluster.shows(stale, code, node=peer) for code in codes), f"{stale} to wait for {peer}"
+        )
 
     def _times_led(self, node: str) -> int:
         """Return how often food on this node has started to acknowledge writes, after a promotion or alone."""
@@ -311,6 +323,7 @@ class Faults:
         # If there is a quorum, a node must not start before the others have fenced it.
         fenced = named(view, online="false", unclean="false")
         if back := [node for node in off if not self._may_have_quorum(on) or node in fenced]:
+            self.before_boot()
             self.lab.start(*back)
         if needs_operator:
             self._power_cycle_stuck_nodes(on, named(view, online="true", pending="false"))
@@ -322,7 +335,7 @@ class Faults:
             self._cleaned = time.monotonic()
             if self.cluster.failures():
                 self.notes.append(CLEANED_UP)
-                self._command("pcs", "resource", "cleanup", RESOURCE)
+                self._command("pcs", "resource", "cleanup")
         return True
 
     def _may_have_quorum(self, on: Sequence[str]) -> bool:

@@ -2,31 +2,39 @@
 
 A failover is counted when food logs "role: candidate -> primary" on a node. A round's write gap is the longest time
 between two acknowledgements to one writer, from the round's first fault to its end.
+
+After each round, the cluster must serve again. If a single fault hits a cluster that is ready for it, the write gap
+must also keep the promise of its kind, and the other nodes must serve before a fenced one boots.
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
+import math
 import re
 import shutil
 import subprocess
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
 
+from cluster import takeovers
+from cluster.deployment import TAKEOVER_S, Deployment, draw_hindrance, is_overdue
 from cluster.nemesis import applications, plan
 from cluster.nemesis.faults import CLEANED_UP, POWER_CYCLED, Fault, Faults
-from cluster.operations import FOOD_LOG, PACEMAKER_LOG, Cluster, Load, Verdict, check_loads
+from cluster.operations import CLONE, FOOD_LOG, PACEMAKER_LOG, Cluster, Load, Verdict, check_loads
 from lab import LabError, layout, packages, plot
 from support import linearizability as linear
 from support.history import History, Write, read_history
+from support.processor_time import ProcessorTime
 
-WRITERS, WRITES_A_SECOND = 8, 20
 READERS = 2
-CONTENDERS, CALLS_A_SECOND, KEYS = 200, 1.0, 32
+CALLS_A_SECOND, KEYS = 1.0, 32  # of the contenders
+READY_S = 40.0  # until a healthy cluster must be ready for the next fault
 BEFORE_S = 0.2  # gaps begin here at the earliest
 ROUNDS_MAX = 3  # per failover: with more, the faults do not have the intended effect
 ROUNDS_SPARE = 20
@@ -34,6 +42,15 @@ APPLICATIONS_END_S = 120.0
 SERVES_WITHIN_S = 0.3  # the load writes its history every 100 ms
 COROSYNC_LOG = "/var/log/corosync/corosync.log"
 _PROMOTED = re.compile(r"role: candidate -> primary in epoch (\d+)")
+
+
+class Clients(NamedTuple):
+    writers: int
+    writes_a_second: int
+    contenders: int
+
+
+FULL_LOAD, LIGHT_LOAD = Clients(8, 20, 200), Clients(2, 5, 8)
 
 
 class Tail:
@@ -103,6 +120,9 @@ class RoundResult:
     failovers: int = 0
     gap: tuple[float, float] = (0.0, 0.0)
     took_s: float = 0.0
+    takeovers: int = 0  # attempts
+    limit_s: float | None = None  # of the write gap, if one is promised
+    outages: list[str] = field(default_factory=list)  # the broken promises
 
     @property
     def gap_s(self) -> float:
@@ -129,6 +149,15 @@ class Report:
     operations: int = 0
     not_linearizable: str = ""  # the reason, if the check failed
     state: str = ""
+    clients: Clients = FULL_LOAD
+
+    @property
+    def faults(self) -> int:
+        return sum(done.begun for done in self.rounds)
+
+    @property
+    def outages(self) -> list[str]:
+        return [f"round {done.round.number}: {outage}" for done in self.rounds for outage in done.outages]
 
     @property
     def failovers(self) -> int:
@@ -139,44 +168,71 @@ class Report:
         found, observed = self.verdict, self.observed
         if found is None or observed is None or not observed.clean:
             return False
-        return not (found.lost or found.duplicated or found.stale or self.not_linearizable)
+        return not (found.lost or found.duplicated or found.stale or self.not_linearizable or self.outages)
 
 
 class Soak:
-    """One run on a healthy cluster."""
+    """One run on a healthy cluster. Without a `deployment`, no write gap is judged."""
 
-    def __init__(self, cluster: Cluster, seed: int, kinds: Sequence[str] = ()):
-        self.cluster = cluster
+    def __init__(
+        self,
+        cluster: Cluster,
+        seed: int,
+        kinds: Sequence[str] = (),
+        deployment: Deployment | None = None,
+        clients: Clients = FULL_LOAD,
+    ):
+        self.cluster, self.deployment = cluster, deployment
         self.faults = Faults(cluster)
-        small_disk, nodes = cluster.lab.settings.disk_mib, len(cluster.lab.nodes)
-        self.kinds = tuple(kind for kind in kinds or plan.KINDS if plan.possible(kind, bool(small_disk), nodes))
-        self.report = Report(seed, len(cluster.lab.nodes), time.monotonic())
+        small_disk, nodes = bool(cluster.lab.settings.disk_mib), len(cluster.lab.nodes)
+        has_witness = deployment is not None and deployment.setup.has_witness
+        self.kinds = tuple(kind for kind in kinds or plan.KINDS if plan.possible(kind, small_disk, nodes, has_witness))
+        self.report = Report(seed, nodes, time.monotonic(), clients=clients)
         self.history: Path | None = None
         self.stop = False  # if set, the present round is the last
         self._logs = [Tail(cluster.lab.path(node, FOOD_LOG), end=True) for node in cluster.hosts]
 
-    def run(self, failovers: int = 0, first: int = 0, rounds: int = 0) -> Report:
-        """Run until `failovers` have occurred, or run `rounds` rounds that must each recover without an operator.
+    def run(
+        self, failovers: int = 0, first: int = 0, rounds: int = 0, faults: int = 0, until: float = math.inf
+    ) -> Report:
+        """Run random rounds until each count is reached, or until a monotonic time.
 
+        With `rounds`, each must recover without an operator.
         LabError: the cluster does not recover, or the faults cause no failovers.
         """
+        report = self.report
+
+        def planned() -> Iterator[plan.Round]:
+            while len(report.rounds) < rounds or report.failovers < failovers or report.faults < faults:
+                if self.stop or (report.rounds and time.monotonic() > until):
+                    return
+                if failovers and len(report.rounds) >= ROUNDS_MAX * failovers + ROUNDS_SPARE:
+                    raise LabError(f"{len(report.rounds)} rounds caused only {report.failovers} failovers")
+                yield plan.plan(report.seed, first + len(report.rounds), self.kinds)
+
         self.faults.operator_helps = not rounds
-        load_options = ["--contenders", str(CONTENDERS), "--contender-rate", str(CALLS_A_SECOND), "--keys", str(KEYS)]
+        return self.play(planned())
+
+    def play(self, rounds: Iterable[plan.Round]) -> Report:
+        """Run these rounds under load, and check the results."""
+        writers, rate, contenders = self.report.clients
+        load_options = ["--contenders", str(contenders), "--contender-rate", str(CALLS_A_SECOND), "--keys", str(KEYS)]
         load_options += ["--shared"]  # the applications write, too
+        if "kill_agent" in self.kinds:  # so that the agent is also killed while it is notified
+            self.cluster.operator("crm_resource", "--resource", CLONE, "--meta", "-p", "notify", "-v", "true")
+            self.cluster.settle()
         running: Load
         with (
             self._unthrottled(),
-            self.cluster.load(*load_options, writers=WRITERS, readers=READERS, rate=WRITES_A_SECOND) as running,
+            self.cluster.load(*load_options, writers=writers, readers=READERS, rate=rate) as running,
             self._applications() as observed,
         ):
             self.history = running.path
             gaps = Gaps(Tail(running.path).lines)
-            number = first
-            while (number - first < rounds if rounds else self.report.failovers < failovers) and not self.stop:
-                if not rounds and number - first >= ROUNDS_MAX * failovers + ROUNDS_SPARE:
-                    raise LabError(f"{number - first} rounds caused only {self.report.failovers} failovers")
-                self._round(plan.plan(self.report.seed, number, self.kinds), gaps)
-                number += 1
+            number = 0
+            for wanted in rounds:
+                self._round(wanted, gaps)
+                number = wanted.number + 1
             self._power_cycle_all(number, gaps)
             self.log("stopping the load and verifying every acknowledged write")
         self.check_results(running, observed)
@@ -216,29 +272,95 @@ class Soak:
             raise LabError(f"the applications exited with code {process.returncode}: {text}")
 
     def log(self, text: str) -> None:
-        print(f"{time.monotonic() - self.report.began:7.1f} s  {text}")
+        print(f"{time.strftime('%T')} {time.monotonic() - self.report.began:7.1f} s  {text}")
 
     # --- Rounds ---
 
     def _round(self, wanted: plan.Round, gaps: Gaps) -> None:
-        if any(plan.KINDS[fault.kind].alone for fault in wanted.faults):
-            self.faults.recover()
+        kind, earlier = plan.KINDS[wanted.faults[0].kind], self.report.rounds
         done = RoundResult(wanted, time.monotonic(), [])
         self.faults.notes = done.notes
-        gaps.begin(done.at)
-        self._inject_faults(done)
-        self._wait_recovered(wanted.hasty, gaps)
-        done.took_s = time.monotonic() - done.at
-        done.gap = gaps.end(time.monotonic())
-        done.failovers = self._promotions()
-        self.report.rounds.append(done)
-        self.log(
-            f"round {wanted.number}: {'; '.join(done.notes)}. {pluralize(done.failovers, 'failover')} "
-            f"({self.report.failovers} so far), write gap {done.gap_s:.1f} s, "
-            f"{'serves' if wanted.hasty else 'healthy'} after {done.took_s:.1f} s"
-        )
+        is_healthy = not earlier or not earlier[-1].round.hasty
+        if kind.alone:
+            self.faults.recover()
+            is_healthy = True
+        is_ready = len(wanted.faults) == 1 and is_healthy and self._wait_ready(done)
+        try:
+            if is_ready and kind.promise is not plan.REPAIR:
+                self._play_single_fault(done, gaps)
+            else:
+                self._play_faults(done, gaps)
+        except LabError as error:
+            done.outages.append(first_line(error))
+            self.log("\n".join(self.cluster.lab.diagnostics()))
+            self.cluster.lab.kill(*self.cluster.lab.nodes)  # so that the run can still look for lost writes
+            self.faults.recover()
+        finally:
+            self._record(done)
 
-    def _inject_faults(self, done: RoundResult) -> None:
+    def _record(self, done: RoundResult) -> None:
+        lines = [line for log in self._logs for line in log.lines()]
+        done.took_s = time.monotonic() - done.at
+        done.failovers = sum(bool(_PROMOTED.search(line)) for line in lines)
+        done.takeovers = sum(takeovers.BEGINS in line for line in lines)
+        self.report.rounds.append(done)
+        limit = f" (limit {done.limit_s:.0f} s)" if done.limit_s else ""
+        self.log(
+            f"round {done.round.number}: {'; '.join(done.notes)}. {pluralize(done.failovers, 'failover')} "
+            f"({self.report.failovers} so far), write gap {done.gap_s:.1f} s{limit}, "
+            f"{'serves' if done.round.hasty else 'healthy'} after {done.took_s:.1f} s"
+        )
+        for outage in done.outages:
+            self.log(f"OUTAGE: {outage}")
+
+    def _wait_ready(self, done: RoundResult) -> bool:
+        """Wait until the healthy cluster promises to survive a fault, and return whether it does."""
+        if self.deployment is None:
+            return False
+        try:
+            self.cluster.wait(self.deployment.is_ready, "readiness for a fault", READY_S)
+        except LabError:
+            done.outages.append(f"not ready for a fault: {self.deployment.unready_reason}")
+            return False
+        return True
+
+    def _play_single_fault(self, done: RoundResult, gaps: Gaps) -> None:
+        """Play a round whose fault the cluster must survive unaided, and judge its write gap."""
+        assert self.deployment
+        (fault,) = done.round.faults
+        kind, hindrance, machine = plan.KINDS[fault.kind], None, ProcessorTime()
+        if done.round.hindered:
+            hindrance = draw_hindrance(fault.rng(), is_fenced=kind.fences)
+            done.notes.append(str(hindrance))
+        is_takeover = kind.promise is plan.TAKEOVER and self.deployment.promises_takeover()
+        done.limit_s = TAKEOVER_S if is_takeover else fault.hold_s + self.deployment.failover_limit_s(hindrance)
+
+        def wait_for_write() -> None:
+            since = time.monotonic() + SERVES_WITHIN_S
+            try:
+                self.cluster.wait(lambda: gaps.acknowledged() > since, "a write", done.limit_s)
+            except LabError:
+                done.outages.append(f"no node serves; powered on: {self.cluster.on()}")
+
+        self.faults.before_boot = wait_for_write
+        try:
+            with self.deployment.hindered(hindrance):
+                self._play_faults(done, gaps, wait_for_write if is_takeover and done.round.lasting else None)
+        finally:
+            self.faults.before_boot = lambda: None
+        if is_overdue(done.gap_s, done.limit_s, machine):
+            done.outages.append(f"writes paused for {done.gap_s:.1f} s instead of {done.limit_s:.0f} s ({machine})")
+
+    def _play_faults(self, done: RoundResult, gaps: Gaps, meanwhile: Callable[[], None] | None = None) -> None:
+        done.at = time.monotonic()
+        gaps.begin(done.at)
+        try:
+            self._inject_faults(done, meanwhile)
+            self._wait_recovered(done.round.hasty, gaps)
+        finally:
+            done.gap = gaps.end(time.monotonic())
+
+    def _inject_faults(self, done: RoundResult, meanwhile: Callable[[], None] | None) -> None:
         """Inject each fault at its time, and end them in order. Those that wait for Pacemaker end last."""
         pending: list[tuple[bool, float, Fault]] = []
         for fault in done.round.faults:
@@ -246,10 +368,14 @@ class Soak:
             try:
                 begun = self.faults.begin(fault)
             except LabError as error:
+                if plan.KINDS[fault.kind].alone:  # no other fault explains why one of its steps has failed
+                    raise
                 done.notes.append(f"not injected: {first_line(error)}")
                 continue
             done.begun += 1
             pending.append((plan.KINDS[fault.kind].waits, time.monotonic() + fault.hold_s, begun))
+        if meanwhile:
+            meanwhile()
         for _, until, begun in sorted(pending, key=lambda entry: entry[:2]):
             time.sleep(max(0.0, until - time.monotonic()))
             try:
@@ -271,9 +397,6 @@ class Soak:
         self.faults.recover()
         fault = plan.Fault("all_off", plan.PRIMARY, 0.0, 0.0, 0)
         self._round(plan.Round(number, (fault,), False), gaps)
-
-    def _promotions(self) -> int:
-        return sum(bool(_PROMOTED.search(line)) for log in self._logs for line in log.lines())
 
     # --- Checking the results ---
 
@@ -366,8 +489,8 @@ def svg_plot(path: Path, report: Report) -> str:
     ]
     return plot.strips(
         f"Acknowledged writes through {pluralize(report.failovers, 'failover')}",
-        f"food on {report.nodes} Pacemaker nodes, {WRITERS} writers of {WRITES_A_SECOND} a second each (shown) and "
-        f"{CONTENDERS} other clients; seed {report.seed}",
+        f"food on {report.nodes} Pacemaker nodes, {report.clients.writers} writers of {report.clients.writes_a_second} "
+        f"a second each (shown) and {report.clients.contenders} other clients; seed {report.seed}",
         [write.end for write in read_history(path)[0].writes if write.outcome == "ack"],
         marks,
         ["Red: the round's first fault; shaded: the longest time that one writer waited between two acknowledgements."],
@@ -400,12 +523,15 @@ def text(report: Report) -> str:
         *(table(report.rounds) if report.rounds else ()),
         "",
         interventions_text(report.rounds),
+        f"takeovers tried {sum(one.takeovers for one in report.rounds)}, write gaps judged "
+        f"{sum(one.limit_s is not None for one in report.rounds)}, outages {len(report.outages)}",
+        *report.outages,
     ]
     if verdict:
         calls = ", ".join(f"{number} {op}" for op, number in sorted(report.touches.items()))
         lines += [
             f"writes acknowledged {verdict.acknowledged}, unknown {verdict.unknown}, reads {verdict.reads}",
-            f"{CONTENDERS} clients on {report.keys} shared keys: {calls}",
+            f"{report.clients.contenders} clients on {report.keys} shared keys: {calls}",
             f"lost {verdict.lost}, duplicated {verdict.duplicated}, stale {verdict.stale}",
             *verdict.problems,
             *applications_text(report.observed),
