@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+import random
 import shlex
 import shutil
 import signal
@@ -18,6 +19,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+import random_runs
 from support.paths import ROOT
 from support.process_tree import descendants
 from support.records import StageRecords
@@ -206,11 +208,18 @@ def parse_arguments() -> argparse.Namespace:
     depths = parser.add_mutually_exclusive_group()
     for option in ("--quick", "--long", "--release", "--kubernetes", "--machines", "--etcd-suite"):
         depths.add_argument(option, dest="depth", action="store_const", const=option.lstrip("-"))
+    depths.add_argument("--random", type=float, metavar="MINUTES")
     parser.add_argument("--fast", action="store_true")
     parser.add_argument("--resume", action="store_true")
     parser.add_argument("--case", default="")
     parser.set_defaults(depth="plain")
-    return parser.parse_args()
+    args = parser.parse_args()
+    if args.random is not None:
+        if not 0 < args.random < float("inf") or args.resume:
+            parser.error(f"--random={args.random:g} needs a number of minutes above 0, and no --resume")
+        if os.geteuid() != 0 and not args.fast:
+            parser.error("--random needs root for the real cluster: run it as root, or add --fast")
+    return args
 
 
 def prepare_run(depth: str, resume: bool) -> Path:
@@ -236,6 +245,10 @@ def main() -> int:
         os.execv(PYTHON, [PYTHON, str(ROOT / "tests" / "etcd_suite" / "run"), *["--resume"] * args.resume])
     for number in (signal.SIGINT, signal.SIGTERM):  # a shell starts background jobs with SIGINT ignored
         signal.signal(number, signal.default_int_handler)
+    if args.random:
+        os.environ["FOOD_SEED"] = os.environ.get("FOOD_SEED") or str(random.randrange(1 << 24))
+        records = prepare_run("random", resume=False)
+        return random_runs.main(args.random, int(os.environ["FOOD_SEED"]), records, has_lab=not args.fast)
     records, lanes = prepare_run(args.depth, args.resume), LANES[args.depth]
     if args.case:
         os.environ["PYTEST_ADDOPTS"] = shlex.join(["-k", args.case])

@@ -1,6 +1,11 @@
 """Tests for the runner behind tests/run: no test or failure is lost, and a rerun resumes where it failed."""
 
+import shutil
+import subprocess
+from types import SimpleNamespace
+
 import pytest
+import random_runs
 import stages
 from support.paths import ROOT
 from support.records import StageRecords
@@ -100,3 +105,30 @@ def test_every_test_file_is_in_a_stage():
     folders = [word for lane in stages.LANES["plain"] for stage in lane for word in stage.arguments.split()]
     files = [str(path.relative_to(ROOT)) for path in (ROOT / "tests").rglob("test_*.py")]
     assert [file for file in files if not file.startswith((*folders, "tests/machines"))] == []
+
+
+def test_random_runs_share_the_budget_and_name_what_repeats_a_failure(tmp_path, monkeypatch):
+    clock, commands = SimpleNamespace(now_s=0), []
+
+    def execute(command, log):
+        name, _, minutes = command.split()
+        commands.append(command)
+        clock.now_s += 60 * {"overruns": 30, "fails": 0}.get(name, float(minutes))
+        log.touch()
+        return name == "fails"
+
+    monkeypatch.setattr(random_runs, "execute", execute)
+    monkeypatch.setattr(random_runs, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    tools = [random_runs.Tool(name, 1, f"{name} {{}} {{:.0f}}".format) for name in ("overruns", "fails", "passes")]
+    assert random_runs.run(tools, 60, 7, tmp_path) == ["fails 7 15"]
+    assert commands == ["overruns 7 20", "fails 7 15", "passes 7 20", f"passes {7 + random_runs.SEED_STEP} 10"]
+
+
+def test_a_shallow_clone_is_refused_with_the_remedy(tmp_path):
+    (tmp_path / "tests").mkdir()
+    shutil.copy(ROOT / "tests/run", tmp_path / "tests")
+    subprocess.run(["git", "init", "-q", tmp_path], check=True)
+    (tmp_path / ".git/shallow").touch()
+    done = subprocess.run([tmp_path / "tests/run"], capture_output=True, text=True)
+    assert done.returncode == 2
+    assert "git fetch --unshallow" in done.stderr
