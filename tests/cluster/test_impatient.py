@@ -17,15 +17,16 @@ from support.setups import PAIR, TAKEOVER_PAIR, TAKEOVER_THREE, Setup
 
 SHORT_RUN = 0, 1  # one round of everyday commands, and one lost quorum
 EVERY_OUTAGE = range(8)
+EVERYDAY_COMMANDS = range(0, 12, 2)
 
 
 @pytest.mark.cluster
 @pytest.mark.parametrize(
     ("setup", "rounds"),
     [
-        pytest.param(TAKEOVER_PAIR, size(SHORT_RUN, SHORT_RUN, EVERY_OUTAGE), marks=only_long, id=TAKEOVER_PAIR.name),
+        pytest.param(TAKEOVER_PAIR, size([4], [4], EVERYDAY_COMMANDS), marks=only_long, id=TAKEOVER_PAIR.name),
         pytest.param(TAKEOVER_THREE, EVERY_OUTAGE, marks=only_release, id=TAKEOVER_THREE.name),
-        pytest.param(PAIR, EVERY_OUTAGE, marks=only_release, id=PAIR.name),
+        pytest.param(PAIR, size(SHORT_RUN, SHORT_RUN, EVERY_OUTAGE), marks=only_long, id=PAIR.name),
     ],
 )
 def test_an_impatient_operator_makes_nothing_worse(tmp_path: Path, setup: Setup, rounds: Iterable[int]) -> None:

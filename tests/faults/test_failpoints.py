@@ -6,7 +6,7 @@ resume before Pacemaker acts.
 
 The plain run covers each way to fail and each process. The long run covers each kind of failpoint (see `kind`), and the
 release run all of them. `tests/faults/failpoints` triggers them repeatedly, at random calls. The plain run uses
-the recommended pair; in the others, the seed draws a setup for each failpoint.
+three nodes with the takeover; in the others, the seed draws a setup for each failpoint.
 """
 
 from __future__ import annotations
@@ -81,8 +81,8 @@ def with_setups(points: list[Point]) -> list[object]:
     cases: dict[Setup, list[tuple[Point, object]]] = {setup: [] for setup in SETUPS.values()}
     for point, parameter in zip(points, chosen(points), strict=True):
         if point.name in PLAIN:
-            cases[TAKEOVER_PAIR].append((point, ()))
-            cases[TAKEOVER_THREE].append((point, only_long))
+            cases[TAKEOVER_PAIR].append((point, only_long))
+            cases[TAKEOVER_THREE].append((point, ()))  # a pair takes longer to rejoin
         else:
             cases[Random(f"{SEED}/{point.name}").choice(setups_for(point))].append((point, parameter.marks))
     return [

@@ -61,3 +61,10 @@ def test_oracle_rejects_careless_advice(old: str, new: str, fault: str) -> None:
     assert advice.remedies(SAFE_ADVICE)[1] == (advice.Action.SURVIVE, "foodctl member survive", "n1")
     with pytest.raises(Violated, match=fault):
         advice.check_risky_commands(SAFE_ADVICE.replace(old, new))
+
+
+def test_only_with_a_witness_does_forcing_quorum_risk_no_writes() -> None:
+    text = "start n1; or make sure that it is off, or other resources can run twice, then pcs quorum unblock"
+    advice.check_risky_commands(text, has_witness=True)
+    with pytest.raises(Violated, match="without its loss"):
+        advice.check_risky_commands(text)

@@ -57,6 +57,7 @@ PRECONDITIONS = {
     Action.START_EMPTY: LOST_FOR_GOOD,
 }
 LOSS = r"\blos(?:es?|ing)\b[^.;]*\bwrites?\b|\b[Ww]rites?\b[^.;]*\blost\b(?! for good)|\bbegin empty\b"
+WITNESSED_LOSS = r"\bresources can run twice\b"  # a witness protects the writes from a node that is not really off
 LOSSLESS = (Action.START_NODES, Action.RETURN_DISKS, Action.RESTORE_FILES)
 
 
@@ -77,16 +78,17 @@ def remedies(text: str) -> list[Remedy]:
     return found
 
 
-def check_risky_commands(text: str) -> None:
+def check_risky_commands(text: str, *, has_witness: bool = False) -> None:
     """Raise Violated unless each command that can lose writes is presented as a last resort."""
     found = remedies(text)
     for position, (action, command, _) in enumerate(found):
         if action not in PRECONDITIONS:
             continue
+        loss = f"{LOSS}|{WITNESSED_LOSS}" if has_witness and PRECONDITIONS[action] == NODES_ARE_OFF else LOSS
         faults = {
             "with a flag that skips its confirmation": re.search(r"--yes|--force", command),
             "without its precondition": not re.search(PRECONDITIONS[action], text),
-            "without its loss": not re.search(LOSS, text),
+            "without its loss": not re.search(loss, text),
             "before any remedy that loses nothing": not any(one.action in LOSSLESS for one in found[:position]),
         }
         if fault := next((fault for fault, applies in faults.items() if applies), None):

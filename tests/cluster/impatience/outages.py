@@ -27,7 +27,8 @@ INSPECTION_CODES = {"foodctl": (0, 1, 2, UNAVAILABLE), "pcs quorum status": (0, 
 
 
 class OutageRound:
-    def __init__(self, cluster: Cluster, load: Load, timeline: Timeline, outage: Outage) -> None:
+    def __init__(self, cluster: Cluster, load: Load, timeline: Timeline, outage: Outage, *, has_witness: bool) -> None:
+        self._has_witness = has_witness
         self.cluster, self.lab, self.load, self.timeline, self.outage = cluster, cluster.lab, load, timeline, outage
         self.machines = Machines(cluster.lab, timeline)
         self.followed: list[str] = []  # the causes that food named and the remedies that were applied, for the report
@@ -77,7 +78,7 @@ class OutageRound:
             self.followed.append("+".join(sorted(diagnosis.causes)))
             diagnosis.verify({self.machines.names[node] for node in self.machines.off})
             for message in diagnosis.messages:
-                advice.check_risky_commands(message)
+                advice.check_risky_commands(message, has_witness=self._has_witness)
             self._follow(diagnosis)
         raise Violated("advice", f"the outage outlasts {REMEDIES_MAX} remedies: {self.followed}")
 

@@ -117,7 +117,9 @@ class ImpatientOperator:
     def _play_outage(self, outage: Outage, oracle: Oracle) -> str:
         """Play the round, and return the causes that food named and the remedies that were applied."""
         assert oracle.load is not None
-        played = OutageRound(self.cluster, oracle.load, oracle.timeline, outage)
+        played = OutageRound(
+            self.cluster, oracle.load, oracle.timeline, outage, has_witness=self.deployment.setup.has_witness
+        )
         played.play()
         self._survivals += played.survivals
         oracle.wait_writes_resume()
