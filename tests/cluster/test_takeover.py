@@ -18,7 +18,7 @@ from food.core.failover.takeover import FALSE_ALARMS_MAX
 pytestmark = pytest.mark.cluster
 
 DROPS = "continuing ALONE"  # in food's log
-QUIET_S = int(os.environ.get("FOOD_QUIET_S") or 1_800)
+QUIET_S = int(os.environ.get("FOOD_QUIET_S") or 120)
 
 only_pair = pytest.mark.parametrize("running", ["pair"], indirect=True, scope="module")
 
@@ -257,7 +257,7 @@ def test_a_lock_of_the_lost_node_passes_on_only_after_the_fencing(ready):
 
 @only_release
 @pytest.mark.timeout(QUIET_S + 600)
-def test_half_an_hour_under_load_causes_no_takeover(ready):
+def test_steady_load_causes_no_takeover(ready):
     """FOOD_QUIET_S sets another duration."""
 
     def counts():

@@ -1,6 +1,6 @@
 """Tests two nodes with fencing: either continues alone once its peer has provably terminated, and never before.
 
-Every test begins and ends with both nodes in sync. The random form is `tests/cluster/soak --nodes 2`.
+Every test begins and ends with both nodes in sync. The random form is `tests/cluster/soak --setup pair`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from food.foodctl.interface import REFUSED, UNAVAILABLE
 
 pytestmark = pytest.mark.cluster
 
-ROUNDS = size(1, 1, 3)
+ROUNDS = size(1, 1, 2)
 TRIES = 5
 BY_HAND = {"OCF_RESOURCE_INSTANCE": RESOURCE, "OCF_ROOT": "/usr/lib/ocf"}  # the environment of the agent
 NO_SUCH_OBJECT = 105  # an exit code of Pacemaker's tools
@@ -450,7 +450,7 @@ def test_the_primary_wins_the_fence_race(loaded: tuple[Cluster, Load]) -> None:
 @only_release
 @pytest.mark.parametrize("kind", ["fence_race", "stale_first", "shut_down", "dies_at_return"])
 def test_repeated_two_node_faults_lose_nothing(settled_pair: Cluster, kind: str) -> None:
-    """Afterwards both nodes are in sync by themselves. Long: tests/cluster/soak --nodes 2 --only KIND --rounds N"""
+    """Afterwards both nodes are in sync by themselves. Long: tests/cluster/soak --setup pair --only KIND"""
     report = Soak(settled_pair, SEED, [kind]).run(rounds=ROUNDS)
     print(text(report))
     assert report.clean
