@@ -221,10 +221,12 @@ def test_a_gate_without_a_long_wait_is_only_a_note_and_setup_completes_it_after_
         gated.sh(set_parameter(GATE, name, value))
     (note,) = (one for one in run_checks(facts_of(gated)) if one.name == "old-fence-gate")
     assert not doctor(gated)
-    with monkeypatch.context() as patch:
-        versions = {"n1": __version__, "n2": "older"}
-        patch.setattr(gather, "ask_daemons", lambda resource, _: running(gated, resource, versions=versions))
-        assert not gated.setup("--yes").json()["changed"]
+    installed = f"{__version__}+1234abcd"  # an installation from a checkout names its commit
+    versions = {"n1": installed, "n2": "0.7.0"}
+    monkeypatch.setattr("food.foodctl.setup.gate.__version__", installed)
+    monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: running(gated, resource, versions=versions))
+    assert not gated.setup("--yes").json()["changed"]
+    versions["n2"] = installed
     gated.setup("--yes", *shlex.split(note.command)[2:])
     assert gated.resource(GATE).parameters == complete
 

@@ -62,7 +62,7 @@ def _long_wait_s(request: Request, gate: Gate | None) -> int:
     if gate and gate.long_wait_s:
         return gate.long_wait_s
     # A daemon of 0.7.0 readmits a peer that it is still fencing. That ends the peer's wait, and both could go down.
-    if any(version.partition("+")[0] != __version__ for version in request.running_versions):
+    if any(version != __version__ for version in request.running_versions):
         return 0
     return fence_gate.USUAL_LONG_WAIT_S
 
