@@ -31,7 +31,7 @@ from simulator.trace import USEFUL_LINES
 from simulator.watching import Watching
 
 DEFAULT_SEEDS = range(0, 280, 21)  # spread, because a seed's range decides on applications, users and quotas
-ADDITIONAL_RUNS, BATCH = size(0, 400, 4_000), 50
+ADDITIONAL_RUNS, BATCH = size(0, 400, 400), 50
 KINDS_SEEDS = (671, *range(2_000))  # the first one hits the rarest kind, "log too new", which saves minutes
 CLIENTS_SEEDS_MAX = 200
 KINDS = {

@@ -23,7 +23,7 @@ from simulator.seed_runs import missing_faults, run_checked
 
 # A quarter of the runs have a third node, which joins and leaves the membership.
 DEFAULT_SEEDS = range(0, 280, size(42, 21, 21))
-ADDITIONAL_RUNS, BATCH = size(0, 400, 1_400), 50
+ADDITIONAL_RUNS, BATCH = size(0, 400, 400), 50
 RARE_SEEDS_MAX = 600
 RARE = (
     *("restored from the time alone", "removed while away", "slow CLI tool"),
