@@ -891,7 +891,8 @@ class Replica:
             advance(self.local.commit_target)
         if self._log_role_change(now_ms):  # a Save has changed it since the tick
             self._update_score(now_ms, role_changed=True)
-        self.watches.send_due_replies(now_ms, self._followed_ms(now_ms))
+        if not self.watches.is_empty:  # `_followed_ms` is too expensive for every iteration
+            self.watches.send_due_replies(now_ms, self._followed_ms(now_ms))
         if self.primary:
             self.primary.publish(now_ms)
             self.donor.send_throttle.record_iteration(now_ms)

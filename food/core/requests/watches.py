@@ -121,6 +121,10 @@ class Watches:
         """Whether the last loop iteration reached its byte limit for watch replies, and left watches unserved."""
         return self._reply_budget_bytes <= 0 and bool(self._to_scan) and bool(self._by_arrival)
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._by_arrival
+
     def send_due_replies(self, now_ms: int, followed_ms: int) -> None:
         """Reply to the watches whose keys have changed or whose wait has timed out.
 
@@ -128,7 +132,7 @@ class Watches:
         timeout, all watches fail, because they could miss changes.
         """
         state = self._local.state
-        if not self._by_arrival:
+        if self.is_empty:
             return
         self._reply_budget_bytes = self._local.budget.read_bytes_per_iteration
         # After a snapshot, a very large change or a revision jump, the waiting watches are scanned again like new
