@@ -428,6 +428,7 @@ def test_the_primary_wins_the_fence_race(loaded: tuple[Cluster, Load]) -> None:
     Without the recipe either one is fenced, or both: see the rounds below.
     """
     cluster, load = loaded
+    cluster.set_property("stonith-timeout", "2h")  # it must cover the delay, or food warns that a fencing would fail
     for line in recipes.shell("two-nodes.pcs.sh"):
         cluster.operator("sh", "-ec", re.sub(r"delay=\d+s", "delay=1h", line))
     try:
@@ -440,6 +441,7 @@ def test_the_primary_wins_the_fence_race(loaded: tuple[Cluster, Load]) -> None:
         wait_served(cluster, load)
     finally:
         cluster.operator("crm_attribute", "--name=priority-fencing-delay", "--delete")
+        cluster.set_property("stonith-timeout", None)
         cluster.operator("crm_resource", "--resource", RESOURCE, "--meta", "--delete-parameter=priority")
         cluster.operator("crm_resource", "--resource", initial_files.FENCE_DEVICE, "--delete-parameter=pcmk_delay_base")
 
