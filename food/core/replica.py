@@ -68,12 +68,12 @@ from food.core.raft.peers import Peers
 from food.core.raft.promotions import pack_promotion
 from food.core.raft.ready import Ready
 from food.core.raft.replica_state import ReplicaState
-from food.core.requests.following import backup_contact_ms, silence_ms_max
 from food.core.requests.quota import Quota
 from food.core.requests.watches import NOT_FOLLOWING, Watches
 from food.core.roles import two_members
 from food.core.roles.backup import Backup
 from food.core.roles.candidate import Candidate
+from food.core.roles.following import backup_contact_ms, silence_ms_max
 from food.core.roles.primary import HEARTBEAT_MS, Primary
 from food.core.roles.transitions import Event, Mandate, Phase, RoleMachine, RoleState
 from food.core.state.callers import ROOT

@@ -108,7 +108,7 @@ def test_the_command_ends_when_its_minutes_are_over():
 def test_a_takeover_is_expected_after_a_crash_but_not_after_a_demote(name):
     healthy, crash = checkpoints.save(new_world(ALL_CONFIGURATIONS[name])), ("expect_takeover", "n1")
     assert replay(healthy.restore(), [crash]) is None
-    with patch.object(Takeover, "is_due", lambda *_: False):
+    with patch.object(Takeover, "advance_turn", lambda *_: False):
         assert isinstance(replay(healthy.restore(), [crash]), NoTakeover)
         assert replay(healthy.restore(), [("demote", "n1"), crash]) is None
 
