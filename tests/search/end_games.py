@@ -7,10 +7,9 @@ from random import Random
 
 from food.shared.wire.roles import Role
 from search.actions import REMOTE, Action
+from search.clients import TTL_MS
 from search.healthy import exchange, healthy_round
-from search.locks import TTL_MS
 from search.node import Node
-from search.walks import linearizable_reads
 from search.world import World
 
 SILENCE_MS = 700
@@ -53,9 +52,9 @@ def end_game(world: World, rng: Random) -> Iterator[Action]:
         yield from _outlast_renewal(victim)
     elif world.configuration.has_takeover and rng.random() < 0.25:
         yield from _hold_lock(victim)
-    yield from fail_over(victim, heir, rng)
+    yield from _fail_over(victim, heir, rng)
     if not pairs:
-        yield from fail_over(heir, victim, rng)
+        yield from _fail_over(heir, victim, rng)
 
 
 def _outlast_renewal(primary: Node) -> Iterator[Action]:
@@ -77,8 +76,8 @@ def _hold_lock(holder: Node) -> Iterator[Action]:
         yield from exchange(nodes)
 
 
-def fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
-    """Let one node take a last write without the heir, and be cut off or end. Then let the heir lead, and use both."""
+def _fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
+    """Let one node take a last write without the heir, and be cut off or crash. Then promote the heir, and use both."""
     world = victim.world
     survivors = [node for node in world.nodes.values() if node is not victim]
     yield from [("start", node.name) for node in survivors if not node.is_up]
@@ -87,23 +86,9 @@ def fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
         yield from exchange(helpers)
         yield "write", victim.name
         yield from exchange(helpers)
-        if rng.random() < 0.3:  # the confirmations of a last read stay in flight
-            yield rng.choice(linearizable_reads(victim))
-            yield from [("receive", node.name, victim.name) for node in survivors]
-    elif rng.random() < 0.25:  # it may be back only briefly
-        yield "start", victim.name
-        for _ in range(2):
-            yield from healthy_round([victim, *survivors], ROUND_MS)
     yield "check_peer", heir.name, victim.name
-    if (ending := rng.random()) < 0.4:
+    if rng.random() < 0.5:
         yield "crash", victim.name
-    elif ending < 0.55:
-        yield "stop", victim.name
-        yield "receive", heir.name, victim.name
-    if rng.random() < 0.5:  # the heir must not depend on what a learner knows
-        survivors = [node for node in survivors if node is heir or node.local.is_voter]
-    late_counts = {sender: len(queue) for sender, queue in victim.inbox.items() if queue and victim.leads}
-    yield from [("delay_messages", victim.name, sender, count) for sender, count in late_counts.items()]
     if world.configuration.has_takeover and rng.random() < 0.5:  # Pacemaker does nothing
         for _ in range(TAKEOVER_ROUNDS):
             yield from healthy_round(survivors, ROUND_MS)
@@ -123,15 +108,13 @@ def fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
         if world.clients.revision > revision or heir.core.role == Role.BACKUP:
             break
     if victim.leads and heir.leads:
-        yield from _use_former_primary(victim, survivors, rng)
+        yield from _use_former_primary(victim, survivors)
 
 
-def _use_former_primary(victim: Node, survivors: list[Node], rng: Random) -> Iterator[Action]:
-    """Send requests to a primary that was replaced, and let it receive old messages, time out, or be demoted."""
-    if victim.world.clients.holds_lock and rng.random() < 0.6:
+def _use_former_primary(victim: Node, survivors: list[Node]) -> Iterator[Action]:
+    if victim.world.clients.holds_lock:
         for _ in range(4):  # the new primary lets the lease expire
             yield from healthy_round(survivors, LEASE_ROUND_MS)
-    requests = [*linearizable_reads(victim), ("write", victim.name)]
-    yield from rng.sample(requests, len(requests))
-    yield from [("receive_delayed", victim.name, sender) for sender in victim.delayed]
-    yield rng.choice([("tick", victim.name, ROUND_MS), ("tick", victim.name, TTL_MS), ("demote", victim.name)])
+        yield "renew", victim.name, REMOTE
+    yield "read", victim.name
+    yield "write", victim.name

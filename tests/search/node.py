@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from simulator.disk import Disk
 
@@ -20,7 +20,6 @@ from food.shared.wire.witness import WitnessCall, WitnessReply
 from search.clients import READ_ALL, Request
 from search.configurations import TINY_BOUNDS
 from search.pacemaker import NodeRecord
-from search.watchers import Watch, Watchers
 
 if TYPE_CHECKING:
     from search.world import World
@@ -45,9 +44,6 @@ class Node:
         self.now_ms = 1_000
         self.pacemaker = NodeRecord(name)
         self.witness_parameter = world.configuration.witness
-        self.overrides: dict[str, Any] = {}  # the fields of its `Environment` that actions have changed
-        self.watchers = Watchers(self)
-        self.contact_ms = self.now_ms  # when it last received a message, other than for a poll
         self.boot_count = 1
         self.inbox: dict[str, list[Envelope]] = {peer: [] for peer in self.peers}  # by sender: messages in flight
         self.delayed: dict[str, list[Envelope]] = {}  # by sender: messages that later ones overtake
@@ -67,17 +63,9 @@ class Node:
     def leads(self) -> bool:
         return self.is_up and self.core.primary is not None
 
-    @property
-    def is_cut_off(self) -> bool:
-        return self.now_ms - self.contact_ms > self.core.environment.isolation_ms
-
-    def override(self, **fields: Any) -> None:
-        self.overrides.update(fields)
-        self.core.environment = self.environment()
-
     def environment(self) -> Environment:
         configuration = self.world.configuration
-        parameters = dict(configuration.parameters) | self.overrides
+        parameters = dict(configuration.parameters)
         return Environment(
             configuration.nodes,
             ISOLATION_MS,
@@ -90,14 +78,12 @@ class Node:
 
     def replace_disk(self) -> None:
         self.disk_count += 1
-        self.checkpointed_disk: Disk | None = None  # what remains if the write-ahead log is lost
         self.disk = Disk(Member(self.name, f"{self.name}.{self.disk_count}"))
         self.end_process()
 
     def end_process(self) -> None:
         """Forget everything that is not on disk, and prepare the next process."""
         self.is_up = False
-        self.watchers.on_disconnect()
         # The daemon's nonce is random. Here it must differ between disks, because each counts its starts from 1.
         nonce = f"disk{self.disk_count}{ACCEPTS_NEW_FIELDS}"
         self.local = ReplicaState(self.disk.recover(), nonce, self.environment())
@@ -112,7 +98,6 @@ class Node:
     def tick(self, passed_ms: int) -> None:
         self.now_ms += passed_ms
         self.core.tick(self.now_ms)
-        self.watchers.resume()
         self.wanted_check = self.core.pair.start_due_peer_check(self.now_ms) or self.wanted_check
         self.finish_iteration()
 
@@ -129,7 +114,6 @@ class Node:
         if self.local.commit != self._read_index:
             self._read_index = self.local.commit
             self.world.on_stale_read(self, self.local.query(*READ_ALL))
-        self.watchers.check_replies()
 
     # --- Shell ---
 
@@ -152,11 +136,8 @@ class Node:
     def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
         return self.disk.state()
 
-    def reply(self, request: Request | Watch, result: Result) -> None:
-        if isinstance(request, Watch):
-            self.watchers.replies.append((request, result))
-        else:
-            self.world.on_reply(self, request, result)
+    def reply(self, request: Request, result: Result) -> None:
+        self.world.on_reply(self, request, result)
 
     def log_line(self, severity: str, text: str) -> None:
         if severity != "debug":

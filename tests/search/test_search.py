@@ -8,20 +8,18 @@ import re
 import subprocess
 import sys
 from random import Random
-from unittest.mock import patch
 
 import pytest
 from support.long import SEED, size
 from support.marks import only_long
 from support.paths import ROOT
 
-from food.core.failover.takeover import Takeover
 from search import checkpoints
 from search.actions import perform
-from search.configurations import ALL_CONFIGURATIONS
-from search.defects import DEFECTS, TAKEOVER_DEFECTS, configuration_for
+from search.clients import Harm
+from search.configurations import ALL_CONFIGURATIONS, CONFIGURATIONS, TAKEOVER_CONFIGURATIONS
+from search.defects import DEFECTS, TAKEOVER_DEFECTS
 from search.explorer import search
-from search.harm import Harm, NoTakeover
 from search.healthy import new_world
 from search.runs import Failure
 from search.traces import describe, replay, shrink
@@ -45,7 +43,7 @@ def first_failure(configurations, step_count, seed):
 @pytest.mark.parametrize("name", ALL_CONFIGURATIONS)
 def test_the_search_finds_no_harm(name):
     configuration = ALL_CONFIGURATIONS[name]
-    if failure := first_failure([configuration], configuration.share * size(60, 6_000, 6_000), SEED):
+    if failure := first_failure([configuration], size(500, 40_000, 40_000), SEED):
         actions = shrink(configuration, failure.actions, failure.error)
         pytest.fail("\n".join([*describe(configuration, actions), str(actions)]))
 
@@ -58,17 +56,17 @@ def test_the_command_prints_the_same_shrunk_trace_for_any_hash_seed_and_only_the
     actions = ast.literal_eval(one.stdout.rpartition(": ")[2])
     assert len(actions) < int(re.search(r"Shrinking (\d+)", one.stdout)[1])
     with DEFECTS["alone_without_proof"]():
-        assert isinstance(replay(new_world(ALL_CONFIGURATIONS["pair"]), actions), Harm)
-    assert replay(new_world(ALL_CONFIGURATIONS["pair"]), actions) is None
+        assert isinstance(replay(new_world(CONFIGURATIONS["pair"]), actions), Harm)
+    assert replay(new_world(CONFIGURATIONS["pair"]), actions) is None
 
 
 def test_lying_fencing_loses_writes_without_a_witness():
-    failure = first_failure([ALL_CONFIGURATIONS["pair"]._replace(fencing_lies=True)], 5_000, 1)
+    failure = first_failure([CONFIGURATIONS["pair"]._replace(fencing_lies=True)], 5_000, 1)
     assert failure and isinstance(failure.error, Harm)
 
 
 def test_a_world_that_is_saved_and_restored_acts_like_the_original():
-    original, copy = (new_world(ALL_CONFIGURATIONS["three"]) for _ in range(2))
+    original, copy = (new_world(CONFIGURATIONS["three"]) for _ in range(2))
     checkpoint = checkpoints.save(copy)
     for number, step in zip(range(size(300, 3_000, 3_000)), walk(original, tuple(THEMES), Random(SEED)), strict=False):
         if number % 10 == 0:
@@ -89,44 +87,36 @@ def test_a_process_on_a_new_disk_ignores_a_reply_to_a_process_on_the_old_one():
         *[("receive", "n1", "n3", 16, ()), ("receive_delayed", "n1", "n3"), ("lose_disk", "n3"), ("start", "n3")],
         ("receive", "n3", "n1", 16, ()),
     ]
-    assert replay(new_world(ALL_CONFIGURATIONS["three"]), actions) is None
+    assert replay(new_world(CONFIGURATIONS["three"]), actions) is None
 
 
 def test_a_configuration_sets_further_parameters_of_the_core():
-    world = World(ALL_CONFIGURATIONS["three"]._replace(parameters=(("isolation_ms", 1_234),)))
+    world = World(CONFIGURATIONS["three"]._replace(parameters=(("isolation_ms", 1_234),)))
     perform(world, ("start", "n2"))
     assert world.nodes["n2"].core.environment.isolation_ms == 1_234
 
 
-def test_the_command_ends_when_its_minutes_are_over():
-    done = explore("--minutes", "0.001", "--configuration", "pair")
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert int(done.stdout.split()[0].replace(",", "")) < 2_000
-
-
-@pytest.mark.parametrize("name", ["takeover-two", "takeover-three"])
-def test_a_takeover_is_expected_after_a_crash_but_not_after_a_demote(name):
-    healthy, crash = checkpoints.save(new_world(ALL_CONFIGURATIONS[name])), ("expect_takeover", "n1")
-    assert replay(healthy.restore(), [crash]) is None
-    with patch.object(Takeover, "advance_turn", lambda *_: False):
-        assert isinstance(replay(healthy.restore(), [crash]), NoTakeover)
-        assert replay(healthy.restore(), [("demote", "n1"), crash]) is None
-
-
 @only_long
-@pytest.mark.parametrize("defect", DEFECTS | TAKEOVER_DEFECTS)
+@pytest.mark.parametrize("defect", DEFECTS)
 def test_the_search_finds_a_seeded_defect(defect):
-    with (DEFECTS | TAKEOVER_DEFECTS)[defect]():
-        failure = first_failure([ALL_CONFIGURATIONS[configuration_for(defect)]], 100_000, 1)
+    with DEFECTS[defect]():
+        failure = first_failure(CONFIGURATIONS.values(), 200_000, 1)
     assert failure and failure.actions
-    assert isinstance(failure.error, Harm) or defect not in TAKEOVER_DEFECTS
     assert replay(new_world(failure.configuration), failure.actions) is None, "it fails without the defect too"
 
 
 @only_long
-@pytest.mark.parametrize("seed", [2, 3])
-@pytest.mark.parametrize(("defect", "names"), [("T21", ["witness"]), ("read_round_survives_epoch", ALL_CONFIGURATIONS)])
-def test_the_search_finds_a_deep_defect_with_other_seeds(defect, names, seed):
-    with DEFECTS[defect]():
-        failure = first_failure([ALL_CONFIGURATIONS[name] for name in names], 100_000, seed)
+@pytest.mark.parametrize("defect", TAKEOVER_DEFECTS)
+def test_the_search_finds_a_seeded_defect_of_the_takeover(defect):
+    with TAKEOVER_DEFECTS[defect]():
+        failure = first_failure(TAKEOVER_CONFIGURATIONS.values(), 200_000, 1)
     assert failure and isinstance(failure.error, Harm)
+    assert replay(new_world(failure.configuration), failure.actions) is None, "it fails without the defect too"
+
+
+@only_long
+@pytest.mark.timeout(3_600)
+def test_the_search_finds_the_undone_rejoin_with_nearly_every_seed():
+    with DEFECTS["T21"]():
+        failures = [first_failure([CONFIGURATIONS["witness"]], 100_000, seed) for seed in range(1, 11)]
+    assert sum(failure is not None and isinstance(failure.error, Harm) for failure in failures) >= 9

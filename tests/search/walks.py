@@ -5,27 +5,21 @@ Independent random actions would hardly ever let a node finish something while a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from itertools import product
 from random import Random
 from typing import get_args
 
-from support.setups import TAKEOVER_MS
-
-from food.core.environment import Promotability
 from food.core.raft.messages import Message
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS
 from search.actions import REMOTE, Action
-from search.clients import write_key
-from search.configurations import LOCK_PREFIX, WITNESSES
+from search.configurations import WITNESSES
 from search.healthy import healthy_round
 from search.node import QUEUE_MAX, Node
 from search.world import World
 
 MESSAGE_TYPES = tuple(kind.__name__ for kind in get_args(Message))
 STEADY_SHARE, STEADY_ROUND_MS = 0.3, 400
-REVISIONS_BACK = (0, 0, 1, 2, 5)
-EAGER_READ_SHARE = 0.3
 TICKS_MS = ((50, 100, 100, 300), (100, 300, 700, 1_100), (50, 100, 300, 700, 1_100, 3_100))
 
 
@@ -90,43 +84,10 @@ def _witnesses(node: Node) -> Iterator[list[Action]]:
         yield [("erase_witness", node.name)]
 
 
-def lease_requests(node: Node) -> list[Action]:
-    """Return the possible requests about leases. Most are renewals."""
-    world, client_nodes = node.world, [REMOTE, node.name, *node.peers]
-    if not world.clients.holds_lock:
-        return [("lock", node.name, client_node) for client_node in (*client_nodes, node.name, node.name)]
-    boots = [hold.boot for hold in world.clients.locks.current_holds()]
-    client_nodes += [name for name, other in world.nodes.items() if other.boot in boots]
-    kinds = ["renew"] * 5 + ["lock", "relock", "share_lease"]
-    return [*product(kinds, [node.name], client_nodes), *[("read_lease", node.name)] * 3]
-
-
-def watch_requests(node: Node) -> Iterator[list[Action]]:
-    """Yield the requests that concern the history of changes."""
-    clients = node.world.clients
-    keys = write_key(clients.write_count + 1), clients.locks.current or write_key(clients.write_count)
-    ranges = [(b"", None), (LOCK_PREFIX, LOCK_PREFIX + b"\xff"), *((key, key + b"\0") for key in keys)]
-    yield [("watch", node.name, first, end, back) for first, end in ranges for back in REVISIONS_BACK]
-    yield [*product(("read_older", "compact") if node.leads else ("read_older",), [node.name], REVISIONS_BACK)]
-
-
-def _clients(node: Node) -> Iterator[list[Action]]:
+def _leases(node: Node) -> Iterator[list[Action]]:
     if node.leads:
-        yield from [lease_requests(node)] * 3
-    if node.is_up:
-        yield [step for kind in watch_requests(node) for step in kind]
-
-
-def _lost_saves(node: Node) -> Iterator[list[Action]]:
-    yield [("lose_saves", node.name)] * 4 + [("checkpoint_disk", node.name)]
-
-
-def _eligibility(node: Node) -> Iterator[list[Action]]:
-    name, environment = node.name, node.core.environment
-    yield [("free_disk" if environment.no_space else "fill_disk", name)]
-    yield [("set_promotability", name, value.name) for value in Promotability if value != environment.promotability]
-    values = [value for value in (0, TAKEOVER_MS, 2 * TAKEOVER_MS) if value != environment.takeover_ms]
-    yield [("set_takeover", name, value, *others) for value in values for others in ((), node.peers)]
+        kind = "renew" if node.world.clients.holds_lock else "lock"
+        yield [(kind, node.name, client_node) for client_node in (REMOTE, node.name, *node.peers)]
 
 
 def _misleading_reports(node: Node) -> Iterator[list[Action]]:
@@ -146,9 +107,7 @@ THEMES: dict[str, Callable[[Node], Iterator[list[Action]]]] = {
     "members": _members,
     "disks": _disks,
     "witnesses": _witnesses,
-    "clients": _clients,
-    "lost saves": _lost_saves,
-    "eligibility": _eligibility,
+    "leases": _leases,
     "misleading reports": _misleading_reports,
 }
 
@@ -164,22 +123,6 @@ def walk(world: World, themes: tuple[str, ...], rng: Random) -> Iterator[Action]
             yield from _steady_phase(world, rng)
         else:
             yield from _phase(world, rng)
-
-
-def with_eager_reads(world: World, actions: Iterable[Action], rng: Random) -> Iterator[Action]:
-    """Yield the actions, and add reads while a node leads with an outdated state. Only then can a read be stale."""
-    for step in actions:
-        yield step
-        node = world.nodes[step[1]]
-        if node.leads and node.local.state.revision < world.clients.revision and rng.random() < EAGER_READ_SHARE:
-            yield rng.choice(linearizable_reads(node))
-
-
-def linearizable_reads(node: Node) -> list[Action]:
-    reads: list[Action] = [("read", node.name), ("get", node.name)]
-    if node.world.clients.locks.current:
-        reads += [("renew", node.name, REMOTE), ("read_lease", node.name)]
-    return reads
 
 
 def sample_interruptions(world: World, themes: tuple[str, ...], rng: Random, count: int) -> list[Action]:
