@@ -225,7 +225,8 @@ def test_a_gate_without_a_long_wait_is_only_a_note_and_setup_completes_it_after_
     versions = {"n1": installed, "n2": "0.7.0"}
     monkeypatch.setattr("food.foodctl.setup.gate.__version__", installed)
     monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: running(gated, resource, versions=versions))
-    assert not gated.setup("--yes").json()["changed"]
+    postponed = gated.setup("--yes").json()
+    assert not postponed["changed"] and any(installed in text for text in postponed["notes"])
     versions["n2"] = installed
     gated.setup("--yes", *shlex.split(note.command)[2:])
     assert gated.resource(GATE).parameters == complete
