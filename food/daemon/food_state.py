@@ -6,7 +6,7 @@ it reaches `foodctl check`, the doctor and the metrics, so no problem appears on
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 
 from food.conditions.catalog import Code, Condition
@@ -14,8 +14,10 @@ from food.conditions.entry import Kind, Severity
 from food.core.raft.messages import Member, PollReply
 from food.core.replica import Replica
 from food.core.two_nodes.pair import SILENT_MS
+from food.daemon.compat import guardian_conditions
 from food.daemon.score_reason import explain
 from food.daemon.scrub.record import ScrubRecord
+from food.shared.wire.guardian_packets import Hello, ToDaemon
 from food.shared.wire.restore_leases import RESTORE_LEASES
 from food.shared.wire.roles import Role
 
@@ -30,7 +32,14 @@ class NodeHealth:
     Whichever part of the daemon observes a problem sets the attribute for it.
     """
 
-    def __init__(self, replica: Replica, recovery_commands: str = "", orphan_commands: str = ""):
+    def __init__(
+        self,
+        replica: Replica,
+        recovery_commands: str = "",
+        orphan_commands: str = "",
+        scrub_record: ScrubRecord | None = None,
+        damage: Callable[[], list[Condition]] = list,
+    ):
         self.replica = replica
         self.recovery_commands = recovery_commands  # they bring back a store that this node had
         self.orphan_commands = orphan_commands  # they take over the store of a resource that no longer exists
@@ -42,8 +51,8 @@ class NodeHealth:
         self.low_memory = False  # memory is low, or was recently
         self.cib_update_error: Condition | None = None  # why Pacemaker lacks this node's score or attributes
         self.guardian_conditions: list[Condition] = []  # about parameters, files, backups and the gateway
-        self.scrub_record: ScrubRecord | None = None
-        self.damage: list[Condition] = []  # what the scrubber has found recently, or cannot repair
+        self.scrub_record = scrub_record
+        self._damage = damage  # returns what the scrubber has found recently, or cannot repair
         self.is_gateway_starting = False
         self.promotion_blocker: Condition | None = None  # why Pacemaker would not promote this backup
         self.unpromoted: Condition | None = None  # set if Pacemaker promotes no node although this one is ready
@@ -57,6 +66,19 @@ class NodeHealth:
         self.gate_wait_expires_ms = 0
         self.problems: tuple[Condition, ...] = ()  # the conditions in food-state that are not OK
         replica.add_health = self._add_to_poll_reply
+
+    def on_hello(self, hello: Hello) -> None:
+        self.guardian_conditions = guardian_conditions(hello)
+
+    def on_guardian_packet(self, packet: ToDaemon) -> None:
+        """Record the problems that the guardian (the daemon's supervisor) reports in a packet, if any."""
+        if "complaints" in packet:
+            self.guardian_conditions = guardian_conditions(packet)
+        if "unreported" in packet:  # why the score or the attributes could not be written
+            detail = packet["unreported"]
+            self.cib_update_error = Code.PACEMAKER_TOOL_FAILS(detail=detail) if detail else None
+        if "gateway_starting" in packet:
+            self.is_gateway_starting = packet["gateway_starting"]
 
     @property
     def score_reason(self) -> Condition:
@@ -83,7 +105,7 @@ class NodeHealth:
             Code.WITNESS_ON_MEMBER(node=node) if self.member_with_witness == node else None,
             self.boot_token_fault,
             false_proof_warning(self.replica, now_ms),
-            *self.damage,
+            *self._damage(),
             self.misconfigured,
             self.agent_fault,
             *self.link_problems,

@@ -22,6 +22,7 @@ from food.daemon.storage.errors import StoreBroken, salvage_advice
 from food.daemon.storage.store import latest_quarantined
 from food.shared.unit_options import PATH as OPTIONS_PATH
 from food.shared.unit_options import VARIABLE
+from food.shared.wire.guardian_packets import Hello
 
 
 class FormerStore:
@@ -53,6 +54,10 @@ class FormerStore:
         self.orphan_commands = "" if self._had_own_store else orphan_commands(settings, orphaned_stores)
         self._recorded = recorded
         self._logged = False
+
+    @classmethod
+    def of(cls, hello: Hello, current: Recovered) -> FormerStore:
+        return cls(hello["settings"], bool(hello.get("had_store")), hello.get("orphaned_stores", {}), current)
 
     def record_had_store(self, health: NodeHealth, pipe: GuardianPipe, log: Callable[[str], None]) -> None:
         """Have the guardian (the supervisor) persist that this node has held a cluster's data, once that is true.

@@ -407,7 +407,6 @@ class _FakeShell:
         )
         vars(self.daemon).update(
             replica=replica,
-            _member=ALL[0],
             _heartbeat_router=HeartbeatRouter(local),
             _dropped=self.dropped,
             _ticks=TickScheduler(replica, NOW_MS),

@@ -34,7 +34,7 @@ def with_replace() -> Iterator[None]:
 
 if __name__ == "__main__":
     from food.daemon import __main__ as program
-    from food.daemon import daemon
+    from food.daemon import startup
 
-    with with_replace(), patch.object(daemon, "LOG_VERSION", NEXT):
+    with with_replace(), patch.object(startup, "LOG_VERSION", NEXT):
         sys.exit(program.main())
