@@ -79,6 +79,7 @@ def test_a_store_is_quarantined_only_by_a_machine_that_can_read_a_good_one(
     healthy: Path, module: Any, name: str, error: Exception, words: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = files(healthy)
+    rows._hasher.cache_clear()  # as in a new process
     with monkeypatch.context() as broken:
         broken.setattr(module, name, raising(error))
         with pytest.raises(StoreBroken, match=words):
