@@ -75,7 +75,7 @@ READS = {
         ["get", b"logs/a"], ["scan", *APP, 1, False], ["rows", b"", b"", 1, True, 0], ["count", *APP, 1],
         ["range", b"app/", 1], ["export", *APP], ["lease", OWN_LEASE], ["lease", 99], ["renew", SCATTERED_LEASE],
         ["together", ["get", b"app/k"], ["count", *APP]], ["may", "write", b"drop", b"drop\0"], ["may", "log in"],
-        ["gets", b"app/k", b"app/l"],
+        ["gets", b"app/k", b"app/l"], ["columns", *APP, 1, 0],
         [*txn(["get", b"app/k"])], ["txn", "the answer says that this is malformed"],
     ],
     False: [
@@ -83,6 +83,7 @@ READS = {
         ["export"], ["history"], ["leases"], ["lease", OTHERS_LEASE], ["lease", SCATTERED_LEASE],
         ["renew", OTHERS_LEASE], ["together", ["get", b"app/k"], ["get", b"secret"]], ["together", ["together"]],
         ["gets", b"app/k", b"secret"], ["gets", b"app/k", 1], ["together", ["gets", b"secret"]],
+        ["columns", b"app/", None, 1, 0],
         ["together", *[["get", b"app/k"]] * 5], [*txn(otherwise=[["get", b"secret"]])], ["leases", "by end"],
         ["may", "administer"], ["may", "read", b"drop", b"drop\0"], ["auth"], ["auth", "login", "root"], ["new one"],
     ],

@@ -10,7 +10,7 @@ from support.commands import Machine, command
 
 from food.core.state import machine as state_module
 from food.core.state import rows as rows_module
-from food.core.state.commands import LOG_VERSION, InvalidCommand
+from food.core.state.commands import LOG_VERSION, RAISED_REVISION_MAX, InvalidCommand
 from food.core.state.machine import Result, Session, State
 from food.core.state.rows import Row, StateBuilder, StateMetadata
 
@@ -391,6 +391,24 @@ def test_the_revision_can_be_raised_but_not_lowered() -> None:
     for wrong in (-1, 2**62 + 1):
         with pytest.raises(InvalidCommand, match="revision"):
             machine("raise", wrong)
+
+
+def test_columns_end_where_rows_do_and_have_the_same_fields(monkeypatch: pytest.MonkeyPatch) -> None:
+    machine = Machine(1)
+    machine("put", b"a", b"from before log version 2")
+    machine.state.log_version = LOG_VERSION
+    machine("grant", -7, 60_000), machine("raise", RAISED_REVISION_MAX)
+    machine("txn", [], [["put", b"b", b"leased", -7], ["put", b"c", b"", 0]], []), machine("put", b"c", b"again")
+    for bytes_max in range(45):
+        monkeypatch.setattr(state_module, "SCAN_BYTES_MAX", bytes_max)
+        rows, *rest = machine.state.query("rows", [b"", None, 9, False, 0]).value
+        assert machine.state.query("columns", [b"", None, 9, 0]).value == (
+            (*map(list, zip(*rows, strict=True)),),
+            *rest,
+        )
+    assert len(rows) == 3
+    for invalid in ([b"", None, 0, 0], [b"", None, 1, -1], ["text", None, 1, 0]):
+        assert machine.state.query("columns", invalid).status == "bad_request"
 
 
 def test_a_range_of_one_key_has_that_key_or_nothing() -> None:

@@ -122,6 +122,8 @@ def test_historical_pages_and_counts_match_past_states(seed: int, monkeypatch: p
         while start is not None:
             rows, following, _ = machine.state.query("rows", [start, end, limit, False, revision]).value
             assert len(rows) <= limit and (following is None or following > start)
+            columns, *rest = machine.state.query("columns", [start, end, limit, revision]).value
+            assert ([*map(list, zip(*columns, strict=True))], rest) == (rows, [following, revision])
             found, start = found + rows, following
         assert found == expected
 

@@ -95,6 +95,7 @@ def test_in_every_phase_writes_are_refused_and_reads_are_whole_or_refused(node, 
     for op, *args in (
         ("get", b"a"), ("gets", b"a"), ("rows", *ALL, 9, False, first.value), ("count", *ALL), ("range", b"", 1),
         ("export",), ("hash",), ("txn", [], [["get", b"a"]], []), ("together", ["leases"], ["get", b"a"]),
+        ("columns", *ALL, 9, 0),
     ):  # fmt: skip
         node.replica.read_stale("s", op, args)
         for result in (node.read(op, *args), node.answers.pop("s")):

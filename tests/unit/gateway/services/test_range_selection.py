@@ -97,6 +97,22 @@ async def test_a_range_of_one_page_takes_one_query(services, state):
 
 
 @served
+async def test_a_range_continues_by_rows_once_an_older_daemon_refuses_columns(services, state):
+    await fill(state, SMALL)
+    query, ops = state.read, []
+
+    async def fail_over_to_older(op, *args, stale=False):
+        ops.append(op)
+        if op == "columns" and len(ops) > 2:
+            raise refusal("bad_request", {"text": "a query is get [key]"})
+        return await query(op, *args, stale=stale)
+
+    state.read = fail_over_to_older
+    assert numbers(await read_alone(services, range_request())) == [*range(KEYS)]
+    assert ops == ["rows", "columns", "columns"] + ["rows"] * (KEYS // PAGE_KEYS - 2)
+
+
+@served
 async def test_sorting_by_value_holds_only_the_best_rows(services, state):
     await fill(state, LARGE)
     for read in READERS:
