@@ -66,7 +66,7 @@ TOOLS = (  # those that can overrun most come first
     Tool("failpoints", 1, script("tests/faults/failpoints --seed {seed} --minutes {minutes}")),
     Tool("fuzz", 1, fuzzer),
     Tool("simulate", 3, script("tests/simulator/simulate --from {seed} --minutes {minutes}")),
-    Tool("explore", 4, script("tests/search/explore --seed {seed} --steps 100000")),
+    Tool("explore", 4, script("tests/search/explore --seed {seed} --minutes {minutes}")),
 )
 
 

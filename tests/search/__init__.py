@@ -2,5 +2,5 @@
 
 A world (world.py) changes only through small actions (actions.py), which know nothing about the protocol's rules.
 explorer.py keeps one world for each fingerprint, and continues from rare ones with random walks and end games.
-clients.py has the oracles, and traces.py shrinks and prints a failure.
+harm.py lists what the oracles report, and traces.py shrinks and prints a failure.
 """

@@ -10,12 +10,18 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
+from food.conditions.quota import DiskSpace
+from food.core.environment import Promotability
+from food.core.raft.local_metadata import LocalMetadata, LogEnd
 from food.core.raft.membership import MembershipChange
 from food.core.raft.messages import Kind, Message
 from food.core.two_nodes.pair import DeclaredDead
 from food.shared.wire.witness import NO_WITNESS, WitnessReply
-from search.clients import READ_ALL, Request, lock_key
+from search.clients import READ_ALL, Request, command
+from search.configurations import LOCK_PREFIX
+from search.locks import Hold
 from search.node import QUEUE_MAX, Node
+from search.watchers import Watch
 from search.world import World
 
 Action = tuple[Any, ...]
@@ -25,6 +31,11 @@ PROMOTE_TIMEOUT_MS, DRAIN_MS = 5_000, 200
 PAUSE_S = 5.0
 LOST_DISKS_MAX = 2
 SHOWN_FIELDS = ("after", "matched", "commit")  # of messages, in a trace
+# After these, the cluster may need Pacemaker to get a primary (protocol.md, O1 and O2).
+DISARMING_ACTIONS = frozenset({
+    "start", "stop", "promote", "demote", "change_members", "lose_disk", "lose_saves", "set_takeover", "set_witness",
+    "erase_witness", "report_false_fencing", "set_isolation",
+})  # fmt: skip
 
 _ACTIONS: dict[str, tuple[Callable[..., None], bool]] = {}  # by name: the function, and whether it needs a process
 
@@ -33,6 +44,8 @@ def perform(world: World, step: Action) -> None:
     function, needs_process = _ACTIONS[step[0]]
     node = world.nodes[step[1]]
     if node.is_up or not needs_process:
+        if step[0] in DISARMING_ACTIONS:
+            world.expects_takeover = False
         function(node, *step[2:])
 
 
@@ -79,6 +92,7 @@ def receive(node: Node, sender: str, count: int = QUEUE_MAX, lost_types: tuple[s
             node.world.note(f"{node.name} exits, because its peer has declared it dead")
             node.end_process()
             return
+        node.watchers.on_message(message)
     node.finish_iteration()
 
 
@@ -122,6 +136,14 @@ def write(node: Node) -> None:
 
 
 @process_action
+def update(node: Node, keys: tuple[bytes, ...], value_bytes: int | None, with_lease: bool = False) -> None:
+    clients = node.world.clients
+    lease_id = clients.locks.lease_ids.get(clients.locks.current, 0) if with_lease else 0
+    node.core.propose(*clients.update(keys, value_bytes, lease_id))
+    node.finish_iteration()
+
+
+@process_action
 def write_in_session(node: Node) -> None:
     node.core.propose(*node.world.clients.session_write())
     node.finish_iteration()
@@ -134,19 +156,85 @@ def read(node: Node) -> None:
 
 
 @process_action
-def lock(node: Node, client_node: str) -> None:
-    boot = _boot_token(node.world, client_node)
-    for request, command in node.world.clients.lock(boot, node.world.clocks_ms):
-        node.core.propose(request, command, boot=boot)
+def get(node: Node) -> None:
+    """Read the newest key that has no lease."""
+    clients = node.world.clients
+    key = next(key for key in reversed(clients.writes) if key not in clients.locks.lease_ids)
+    node.core.read(Request("get", key, clients.revision), "get", [key], node.now_ms)
     node.finish_iteration()
 
 
 @process_action
-def renew(node: Node, client_node: str) -> None:
-    world, lease_id = node.world, node.world.clients.lease_id
-    request = Request("renew", lock_key(lease_id), boot=_boot_token(world, client_node), sent_ms=world.clocks_ms)
-    node.core.read(request, "renew", [lease_id], node.now_ms, boot=request.boot)
+def read_older(node: Node, revisions_back: int) -> None:
+    revision, (op, args) = _older_revision(node, revisions_back), READ_ALL
+    node.core.read_stale(Request("older read", revision=revision), op, [*args[:-1], revision])
     node.finish_iteration()
+
+
+@process_action
+def watch(node: Node, first: bytes, end: bytes | None, revisions_back: int, with_previous: bool = False) -> None:
+    """Connect a further watcher. It comes from another node, so it may be ahead of this one."""
+    node.watchers.add(Watch(first, end, _older_revision(node, revisions_back), with_previous))
+    node.watchers.resume()
+    node.finish_iteration()
+
+
+@process_action
+def compact(node: Node, revisions_back: int) -> None:
+    shared, revision = node.world.clients.shared, _older_revision(node, revisions_back)
+    shared.compacted = max(shared.compacted, revision)
+    node.core.propose(Request("compact"), command("compact", revision))
+    node.finish_iteration()
+
+
+def _older_revision(node: Node, revisions_back: int) -> int:
+    return max(1, node.world.clients.revision - revisions_back)
+
+
+@process_action
+def lock(node: Node, client_node: str, lease_id: int = 0) -> None:
+    boot = _boot_token(node.world, client_node)
+    for request, data in node.world.clients.lock(boot, node.world.clocks_ms, lease_id):
+        node.core.propose(request, data, boot=boot)
+    node.finish_iteration()
+
+
+@process_action
+def relock(node: Node, client_node: str) -> None:
+    """Revoke the current lease, and take a new lock with the same lease ID."""
+    locks = node.world.clients.locks
+    if lease_id := locks.lease_ids.get(locks.current):
+        locks.release(lease_id)
+        node.core.propose(Request("revoke", locks.current), command("revoke", lease_id))
+        lock(node, client_node, lease_id)
+
+
+@process_action
+def share_lease(node: Node, client_node: str, prefix: bytes = LOCK_PREFIX) -> None:
+    clients, boot = node.world.clients, _boot_token(node.world, client_node)
+    if holds := clients.locks.current_holds():
+        node.core.propose(*clients.share_lease(boot, max(holds, key=lambda hold: hold.sent_ms), prefix), boot=boot)
+        node.finish_iteration()
+
+
+@process_action
+def renew(node: Node, client_node: str) -> None:
+    locks, boot = node.world.clients.locks, _boot_token(node.world, client_node)
+    if lease_id := locks.lease_ids.get(locks.current):
+        locks.renewers.add((lease_id, boot))
+        hold = Hold(locks.current, boot, node.world.clocks_ms)
+        request = Request("renew", hold.key, hold=hold, former_holds=locks.current_holds())
+        node.core.read(request, "renew", [lease_id], node.now_ms, boot=boot)
+        node.finish_iteration()
+
+
+@process_action
+def read_lease(node: Node) -> None:
+    clients, locks = node.world.clients, node.world.clients.locks
+    if lease_id := locks.lease_ids.get(locks.current):
+        request = Request("time to live", locks.current, clients.revision, former_holds=locks.current_holds())
+        node.core.read(request, "lease", [lease_id], node.now_ms)
+        node.finish_iteration()
 
 
 def _boot_token(world: World, client_node: str) -> bytes:
@@ -178,6 +266,7 @@ def bootstrap(node: Node, *names: str) -> None:
 def start(node: Node) -> None:
     if not node.is_up:
         node.is_up, node.core.environment = True, node.environment()
+        checkpoint_disk(node)
         show_running(node)
         node.tick(TICK_MS)
 
@@ -214,13 +303,74 @@ def lose_disk(node: Node) -> None:
     world = node.world
     if sum(other.disk_count - 1 for other in world.nodes.values()) >= LOST_DISKS_MAX:
         return
+    if any(other.core.lost_saves.is_incomplete for other in world.nodes.values()):
+        return
     for members in world.memberships():
         if members.members == (node.disk.member,) or world.has_lost_store(members):
             return
     node.replace_disk()
 
 
+@process_action
+def checkpoint_disk(node: Node) -> None:
+    """Empty the write-ahead log into the database."""
+    node.checkpointed_disk = node.disk.copy() if node.disk.members else None
+
+
+@action
+def lose_saves(node: Node) -> None:
+    """Crash, and lose the write-ahead log. The watermark is up to date, so the next process notices the loss."""
+    world, saved = node.world, node.disk
+    if node.checkpointed_disk is None or any(map(world.has_lost_store, world.memberships())):
+        return
+    end = LogEnd(saved.last.epoch.number, saved.last.index)
+    if saved.last.epoch.number != saved.promise.number:  # as in `Watermark.after`
+        end = LogEnd(0, saved.commit)
+    node.disk = disk = node.checkpointed_disk
+    metadata = LocalMetadata.from_rows(disk.member.store, disk.metadata_rows)
+    metadata = metadata._replace(lost_saves=max(end, metadata.lost_saves or end), last_lost_start=saved.starts)
+    disk.starts, disk.metadata_rows = saved.starts, metadata.to_rows(disk.member.store)
+    node.checkpointed_disk = None
+    node.end_process()
+
+
+@action
+def fill_disk(node: Node) -> None:
+    node.override(no_space=DiskSpace(node.name, "/var/lib/food", left_mib=1, reserve_mib=64))
+
+
+@action
+def free_disk(node: Node) -> None:
+    node.override(no_space=None)
+
+
+@action
+def limit_memory(node: Node, history_bytes: int, reply_bytes: int) -> None:
+    """Shorten the history, and limit the bytes of an iteration's replies, so that a few changes reach both limits."""
+    node.budget = node.local.budget = node.budget._replace(history=history_bytes, replies=4 * reply_bytes)
+
+
 # --- Pacemaker ---
+
+
+@action
+def set_isolation(node: Node, isolation_ms: int) -> None:
+    for other in node.world.nodes.values():
+        other.override(isolation_ms=isolation_ms)
+
+
+@action
+def set_promotability(node: Node, name: str) -> None:
+    """Ban a node, or give it another value of `Promotability`."""
+    node.override(promotability=Promotability[name])
+    if node.core.takeover.is_interim:
+        node.world.expects_takeover = False  # O5
+
+
+@action
+def set_takeover(node: Node, takeover_ms: int, *further_nodes: str) -> None:
+    for name in (node.name, *further_nodes):
+        node.world.nodes[name].override(takeover_ms=takeover_ms)
 
 
 @process_action
@@ -242,7 +392,7 @@ def report_exit(node: Node, how: str = "fenced") -> None:
     if node.is_up or record.is_lost or (how == "ended" and not record.status.process):
         return
     if how == "fenced":
-        node.world.clients.fenced_boots.add(node.boot)
+        node.world.clients.locks.fenced_boots.add(node.boot)
         node.boot_count += 1
     record.record(how, record.status.process if how == "ended" else None, is_lost=how == "fenced")
 
@@ -261,7 +411,7 @@ def stop_pacemaker(node: Node) -> None:
 @process_action
 def report_false_fencing(node: Node) -> None:
     """Report a running node as fenced. Unless fencing may lie, Corosync contradicts the report."""
-    node.world.clients.fenced_boots.add(node.boot)
+    node.world.clients.locks.fenced_boots.add(node.boot)
     node.pacemaker.record("fenced", is_lost=node.world.configuration.fencing_lies)
 
 

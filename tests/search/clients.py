@@ -1,6 +1,7 @@
 """The clients' requests, and the oracles, which judge only the replies to them (guarantees.md).
 
-Each write creates a key of its own, which nobody deletes. Each lease has one key under LOCK_PREFIX.
+Each write creates a key of its own, which is never written again, and which only the end of a lease deletes.
+shared_keys.py has the keys that do change. The oracles ignore any other key, so that a script can use its own.
 """
 
 from __future__ import annotations
@@ -11,56 +12,35 @@ import msgpack
 
 from food.core.state.machine import Result
 from search.configurations import LOCK_PREFIX
+from search.harm import Harm as Harm
+from search.harm import InventedWrite, LostWrite, RepeatedWrite, TwoWriters, WrongRead
+from search.locks import TTL_MS, Hold, Locks
+from search.shared_keys import SharedKeys
 
 READ_ALL = "rows", [b"", None, 10_000, True, 0]
-TTL_MS = 3_000
 UNKNOWN_OUTCOMES = ("unknown", "session")
-
-
-class Harm(Exception):
-    """A client has seen something that food promises never to show."""
-
-
-class LostWrite(Harm):
-    """A read lacks a write that it must include."""
-
-
-class TwoWriters(Harm):
-    """Two writes have the same revision."""
-
-
-class RepeatedWrite(Harm):
-    """One write has two revisions."""
-
-
-class InventedWrite(Harm):
-    """A write that was refused has taken effect."""
-
-
-class EarlyLeaseEnd(Harm):
-    """A lease has ended within its confirmed TTL, and its holder's node was not reported as fenced."""
-
-
-class NoRecovery(Harm):
-    """The cluster does not serve although every fault is repaired."""
 
 
 class Request(NamedTuple):
     """What a client remembers until the reply arrives."""
 
-    kind: str  # "open", "write", "session write", "read", "grant", "lock", "renew" or "operator"
+    kind: str  # a case of `Clients.on_reply`, or any other word if the reply does not matter
     key: bytes = b""
-    revision: int = 0  # for a read: the newest that any client had seen before it
-    boot: bytes = b""  # for a lease: the boot token of the client's node, or b"" if it runs elsewhere
-    sent_ms: tuple[int, ...] = ()  # for a lease: every node's clock
+    revision: int = 0  # for a read: the newest that any client had seen before it, or the older one that it names
+    hold: Hold | None = None  # what a successful reply confirms
+    former_holds: tuple[Hold, ...] = ()  # those of the same lock that were confirmed before this request
 
 
 def command(op: str, *args: Any, session: int = 0, seq: int = 0) -> bytes:
     return msgpack.packb([session, seq, max(0, seq - 1), op, *args])
 
 
-def lock_key(lease_id: int) -> bytes:
-    return LOCK_PREFIX + b"%d" % lease_id
+def write_key(number: int) -> bytes:
+    return b"k%d" % number
+
+
+def _put_with_lease(key: bytes, lease_id: int) -> bytes:
+    return command("txn", [], [["put", key, b"", lease_id]], [])
 
 
 class Clients:
@@ -69,87 +49,132 @@ class Clients:
     def __init__(self) -> None:
         self.revision = 0  # the newest that a reply has shown
         self.writes: dict[bytes, int] = {}  # by key: the revision of each write that was acknowledged or read
-        self.lease_id = 0  # of the last lease that was requested
-        self.fenced_boots: set[bytes] = set()  # whose clients may lose their leases early
-        self._write_count = 0
+        self.write_count = 0
+        self.locks = Locks()
+        self.shared = SharedKeys()
+        self.requested_keys: set[bytes] = set()  # all but the shared ones
         self._refused_keys: set[bytes] = set()
         self._session, self._seq = 0, 1
-        self._locks: dict[bytes, int] = {}  # by key: the revision that created it, until it is seen deleted
-        self._ended_locks: set[bytes] = set()
-        self._confirmed: dict[tuple[bytes, bytes], Request] = {}  # by key and boot: the last grant or renewal
+        self._last_seen: dict[bytes, int] = {}  # by lock: the newest revision that is known to have it
+
+    @property
+    def holds_lock(self) -> bool:
+        return len(self._last_seen) > len(self.locks.deleted_by)
+
+    def exists(self, key: bytes, revision: int) -> bool:
+        """Return whether a key is known to exist at a revision."""
+        return key in self.writes and self.writes[key] <= revision <= self._last_seen.get(key, revision)
+
+    def has_written_since(self, write_count: int) -> bool:
+        return any(write_key(number + 1) in self.writes for number in range(write_count, self.write_count))
 
     # --- Requests ---
 
     def write(self) -> tuple[Request, bytes]:
-        self._write_count += 1
-        key = b"k%d" % self._write_count
+        key = self._new_write_key()
         return Request("write", key), command("put", key, b"")
+
+    def update(self, keys: tuple[bytes, ...], value_bytes: int | None, lease_id: int) -> tuple[Request, bytes]:
+        """Return a write that also puts a value of at least this size into shared keys, or with None, deletes them."""
+        key = self._new_write_key()
+        value = None if value_bytes is None else key.ljust(value_bytes)
+        return Request("update", key), command("txn", [], self.shared.operations(key, keys, value, lease_id), [])
+
+    def _new_write_key(self) -> bytes:
+        self.write_count += 1
+        self.requested_keys.add(key := write_key(self.write_count))
+        return key
+
+    def _new_leased_key(self, prefix: bytes, lease_id: int) -> bytes:
+        self.requested_keys.add(key := self.locks.new_key(prefix, lease_id))
+        return key
 
     def session_write(self) -> tuple[Request, bytes]:
         """Return the session's next write, which stays the same until it is acknowledged."""
         if not self._session:
             return Request("open"), command("open")
-        key = b"s%d" % self._seq
+        self.requested_keys.add(key := b"s%d" % self._seq)
         return Request("session write", key), command("put", key, b"", session=self._session, seq=self._seq)
 
-    def lock(self, boot: bytes, clocks_ms: tuple[int, ...]) -> list[tuple[Request, bytes]]:
-        """Return the commands that grant a new lease and attach a key to it."""
-        self.lease_id += 1
-        key = lock_key(self.lease_id)
+    def lock(self, boot: bytes, clocks_ms: tuple[int, ...], lease_id: int = 0) -> list[tuple[Request, bytes]]:
+        """Return the commands that grant a lease, by default with a new ID, and attach a key to it."""
+        lease_id = lease_id or len(self.locks.lease_ids) + 1
+        key = self._new_leased_key(LOCK_PREFIX, lease_id)
         return [
-            (Request("grant", key, boot=boot, sent_ms=clocks_ms), command("grant", self.lease_id, TTL_MS)),
-            (Request("lock", key), command("txn", [], [["put", key, b"", self.lease_id]], [])),
+            (Request("grant", key, hold=Hold(key, boot, clocks_ms)), command("grant", lease_id, TTL_MS)),
+            (Request("lock", key), _put_with_lease(key, lease_id)),
         ]
 
-    @property
-    def holds_lock(self) -> bool:
-        return bool(self._locks)
+    def share_lease(self, boot: bytes, hold: Hold, prefix: bytes) -> tuple[Request, bytes]:
+        """Return the command that attaches a further key to a lease, for the time that `hold` has left."""
+        lease_id = self.locks.lease_ids[hold.key]
+        key = self._new_leased_key(prefix, lease_id)
+        return Request("lock", key, hold=Hold(key, boot, hold.sent_ms)), _put_with_lease(key, lease_id)
 
     # --- Oracles ---
 
     def on_reply(self, request: Request, result: Result, clocks_ms: tuple[int, ...]) -> None:
         """Record a reply, and raise Harm if it contradicts an earlier one."""
         if result.status != 0:
-            if request.kind == "write" and result.status not in UNKNOWN_OUTCOMES:
+            if request.kind in ("write", "update") and result.status not in UNKNOWN_OUTCOMES:
                 self._refused_keys.add(request.key)
             return
         match request.kind:
             case "open":
                 self._session = self._session or result.value
             case "write":
-                self._on_write_seen(request.key, result.value)
+                self.on_write_seen(request.key, result.value)
             case "session write":
-                self._on_write_seen(request.key, result.value)
+                self.on_write_seen(request.key, result.value)
                 self._seq += request.key == b"s%d" % self._seq
             case "read":
                 self.on_read(result.value, request.revision, clocks_ms)
-            case "lock":
-                self._locks[request.key] = result.value[0]
-            case "grant":
-                self._on_lease_confirmed(request, clocks_ms)
-            case "renew" if result.value:
-                self._on_lease_confirmed(request, clocks_ms)
+            case "older read":
+                self._check_rows(result.value[0], request.revision, clocks_ms)
+            case "get" if result.value is None and self.exists(request.key, request.revision):
+                raise LostWrite(f"a get does not find {request.key.decode()}")
+            case "lock" | "update":
+                self.on_write_seen(request.key, result.value[0])
+            case "renew" | "time to live" if not result.value:
+                self.locks.check_ended(request.former_holds, clocks_ms)
+                return
+            case "time to live" if self.locks.deleted_by.get(request.key, request.revision + 1) <= request.revision:
+                if request.key in result.value[2]:
+                    raise WrongRead(f"a lease still lists {request.key.decode()}, which was deleted")
+        if request.hold:
+            self.locks.on_confirmed(request.hold, clocks_ms)
 
     def on_read(self, reply: Any, revision_min: int, clocks_ms: tuple[int, ...]) -> None:
-        """Check the reply to READ_ALL, which must include all writes up to `revision_min` and up to its own revision.
+        """Check the reply to READ_ALL, which must show the state at its revision, and not be older than `revision_min`.
 
-        A stale read has a `revision_min` of 0: it may be old, but must show a state that the store once had.
+        A stale read has a `revision_min` of 0.
         """
-        page, _, read_revision = reply
-        rows = {key: revision for key, _, revision, *_ in page}
-        for key, revision in rows.items():
-            if self.writes.get(key) != revision and not key.startswith(LOCK_PREFIX):
-                self._on_write_seen(key, revision)
-        revision_min = max(revision_min, read_revision)
-        if missing := [key for key, revision in self.writes.items() if revision <= revision_min and key not in rows]:
-            raise LostWrite(f"a read at revision {read_revision} lacks {b', '.join(missing).decode()}")
-        for key in [key for key, revision in self._locks.items() if revision <= read_revision and key not in rows]:
-            del self._locks[key]
-            self._ended_locks.add(key)
-            for request in self._confirmed.values():
-                self._check_lease(request, clocks_ms)
+        page, _, revision = reply
+        if revision < revision_min:
+            raise LostWrite(f"a read is at revision {revision}, after a client has seen revision {revision_min}")
+        self._check_rows(page, revision, clocks_ms)
+        self.revision = max(self.revision, revision)
 
-    def _on_write_seen(self, key: bytes, revision: int) -> None:
+    def _check_rows(self, page: list[Any], revision: int, clocks_ms: tuple[int, ...]) -> None:
+        rows = {row[0]: row[2] for row in page}
+        for key, created in rows.items():
+            if key not in self.requested_keys:
+                continue
+            if self.writes.get(key) != created:
+                self.on_write_seen(key, created)
+            if not created <= revision < self.locks.deleted_by.get(key, revision + 1):
+                raise WrongRead(f"a read at revision {revision} has {key.decode()}, which did not exist then")
+            if key in self._last_seen:
+                self._last_seen[key] = max(self._last_seen[key], revision)
+        for key in [key for key, created in self.writes.items() if created <= revision and key not in rows]:
+            if self.exists(key, revision):
+                raise LostWrite(f"a read at revision {revision} lacks {key.decode()}")
+            self.locks.on_deleted(key, revision, clocks_ms)
+        self.shared.check_rows(rows, revision)
+
+    def on_write_seen(self, key: bytes, revision: int) -> None:
+        if key in self.locks.lease_ids and key not in self.writes:
+            self.locks.current, self._last_seen[key] = key, revision
         if key in self._refused_keys:
             raise InventedWrite(f"{key.decode()} was refused, and exists")
         if self.writes.setdefault(key, revision) != revision:
@@ -157,16 +182,5 @@ class Clients:
         for other_key, other_revision in self.writes.items():
             if other_revision == revision and other_key != key:
                 raise TwoWriters(f"both {other_key.decode()} and {key.decode()} have revision {revision}")
+        self.shared.on_write_seen(key, revision)
         self.revision = max(self.revision, revision)
-
-    def _on_lease_confirmed(self, request: Request, clocks_ms: tuple[int, ...]) -> None:
-        self._confirmed[request.key, request.boot] = request
-        self._check_lease(request, clocks_ms)
-
-    def _check_lease(self, confirmed: Request, clocks_ms: tuple[int, ...]) -> None:
-        """Raise EarlyLeaseEnd if a lease has ended although no node's clock has counted its TTL since the request."""
-        if confirmed.key not in self._ended_locks or confirmed.boot in self.fenced_boots:
-            return
-        passed_ms = max(now_ms - sent_ms for now_ms, sent_ms in zip(clocks_ms, confirmed.sent_ms, strict=True))
-        if passed_ms < TTL_MS:
-            raise EarlyLeaseEnd(f"{confirmed.key.decode()} is gone {passed_ms} ms into a confirmed TTL of {TTL_MS} ms")

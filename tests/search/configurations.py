@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from support.setups import ROTATION, SETUPS, TAKEOVER_MS, Setup
+
 from food.core.environment import Promotability, SizeBounds
 from food.shared.wire.witness import NO_WITNESS
 
@@ -20,7 +22,7 @@ class Configuration(NamedTuple):
     witness: str = NO_WITNESS  # at the start
     fencing_lies: bool = False  # needs a witness, because any cluster can shrink to two members
     usual_themes: tuple[str, ...] = ()  # of `walks.THEMES`: those that every walk has
-    rare_themes: tuple[str, ...] = ("members", "disks", "witnesses", "leases", "misleading reports")
+    rare_themes: tuple[str, ...] = ()
     parameters: tuple[tuple[str, Any], ...] = ()  # further fields of each node's `Environment`, with their values
 
     @property
@@ -33,30 +35,46 @@ class Configuration(NamedTuple):
 
 
 FENCED_LEASES = (("fenced_prefixes", (LOCK_PREFIX,)),)
-PAIR = Configuration("pair", share=3, node_count=2, member_count=2, parameters=FENCED_LEASES)
-WITNESS = Configuration("witness", share=3, node_count=2, member_count=2, witness=WITNESSES[0], rare_themes=())
-LIES = WITNESS._replace(
-    name="witness-and-lies",
-    share=7,
-    fencing_lies=True,
-    rare_themes=("witnesses", "members", "disks", "leases"),
-    parameters=FENCED_LEASES,
-)
-THREE = Configuration("three", share=6, node_count=3, member_count=3, rare_themes=("members", "disks", "leases"))
-LEARNER = Configuration(
-    "pair-and-learner",
-    share=1,
-    node_count=3,
-    member_count=2,
-    usual_themes=("members",),
-    rare_themes=("disks", "witnesses"),
-)
-CONFIGURATIONS = {configuration.name: configuration for configuration in (PAIR, WITNESS, LIES, THREE, LEARNER)}
+TAKEOVER = (("takeover_ms", TAKEOVER_MS), ("isolation_ms", 1_500), ("promotability", Promotability.ALLOWED))
+SHARE_PER_TURN = 3  # in the rotation of the setups
+COMMON_THEMES = ("members", "disks", "clients", "lost saves")
 
-# The same clusters with takeover_ms. A search explores them only by name, so that they take no steps from the others.
-TAKEOVER = (("takeover_ms", 1_000), ("isolation_ms", 1_500), ("promotability", Promotability.ALLOWED))
-TAKEOVER_CONFIGURATIONS = {
-    name: base._replace(name=name, parameters=base.parameters + TAKEOVER)
-    for name, base in (("takeover-two", LIES), ("takeover-three", THREE))
-}
-ALL_CONFIGURATIONS = CONFIGURATIONS | TAKEOVER_CONFIGURATIONS
+
+def _configuration_for(setup: Setup) -> Configuration:
+    themes, parameters = COMMON_THEMES, ()
+    if setup.nodes == 2:
+        themes += ("witnesses",) if setup.has_witness else ("witnesses", "misleading reports")
+        parameters += FENCED_LEASES
+    if setup.has_takeover:
+        themes += ("eligibility",)
+        parameters += TAKEOVER
+    elif setup.has_witness:
+        themes, parameters = (), ()  # this one goes deep into ordinary faults, and "witness-and-lies" has the rest
+    return Configuration(
+        setup.name,
+        share=SHARE_PER_TURN * ROTATION.count(setup),
+        node_count=setup.nodes,
+        member_count=setup.nodes,
+        witness=WITNESSES[0] if setup.has_witness else NO_WITNESS,
+        fencing_lies=setup.has_witness and setup.has_takeover,
+        rare_themes=themes,
+        parameters=parameters,
+    )
+
+
+_SHARED = {name: _configuration_for(setup) for name, setup in SETUPS.items()}
+_VARIANTS = (
+    _SHARED["takeover-two"]._replace(name="takeover-and-learner", share=2, node_count=3),
+    _SHARED["witness"]._replace(
+        name="witness-and-lies", fencing_lies=True, rare_themes=(*COMMON_THEMES, "witnesses"), parameters=FENCED_LEASES
+    ),
+    Configuration(
+        "pair-and-learner",
+        share=1,
+        node_count=3,
+        member_count=2,
+        usual_themes=("members",),
+        rare_themes=("disks", "witnesses", "lost saves"),
+    ),
+)
+ALL_CONFIGURATIONS = _SHARED | {variant.name: variant for variant in _VARIANTS}

@@ -12,9 +12,13 @@ from simulator import defects as simulated
 from simulator.defects import replaced
 from simulator.witness import Witnesses
 
+from food.core.failover.lost_saves import LostSaves
+from food.core.failover.promotion_score import ScoreKeeper
 from food.core.raft.local_metadata import MembershipId
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
+from food.core.roles.backup import Backup
+from food.core.roles.transitions import TRANSITIONS, Event, RoleState
 from food.core.two_nodes.fenced_leases import FencedBoot
 from food.core.two_nodes.pair import Pair
 from food.core.two_nodes.witness import Witness
@@ -90,6 +94,51 @@ def promise_forgotten_at_restart(original, self, recovered, *args):
     original(self, recovered._replace(promise=recovered.log.last.epoch), *args)
 
 
+@contextmanager
+def read_round_survives_epoch():
+    def inherit(original, self, local, *args):
+        original(self, local, *args)
+        self._round = getattr(local, "read_round", 0)
+
+    def remember(original, self, *args):
+        original(self, *args)
+        self._local.read_round = self._round
+
+    with replaced(Backup, "__init__", inherit), replaced(Backup, "on_heartbeat", remember):
+        yield
+
+
+@contextmanager
+def incomplete_store_renounces():
+    """Let a store that has lost saves renounce as soon as it votes again, and let that override the witness."""
+
+    def prepare_exit(original, self, now_ms):
+        with patch.object(LostSaves, "is_incomplete", not self.lost_saves.votes):
+            return original(self, now_ms)
+
+    def renounce(self, members):
+        renounced = MembershipId(members.number, members.cluster)
+        self._local.save_metadata(self._local.metadata._replace(renounced=renounced))
+
+    def newest_memberships(original, self):
+        return None if self._has_lost_membership() else original(self)
+
+    def on_goodbye(self, sender, goodbye):
+        self.on_renunciation(sender, goodbye.renounced)
+
+    def permits(original, self, members):
+        return original(self, members) or (self.renounced_number != members.number and self.has_peer_renounced(members))
+
+    with (
+        replaced(Replica, "prepare_exit", prepare_exit),
+        replaced(LostSaves, "_newest_memberships", newest_memberships),
+        patch.multiple(Witness, renounce=renounce, on_goodbye=on_goodbye),
+        patch.multiple(Witness, may_have_gone_on_alone=lambda *_: False, awaited_first_reply=lambda *_: None),
+        replaced(Witness, "permits", permits),
+    ):
+        yield
+
+
 FROM_SIMULATOR = (
     "a_later_process_is_not_noticed", "alone_in_memory_only", "alone_in_the_former_primarys_epoch",
     "alone_without_a_new_list", "alone_without_a_pair", "alone_without_proof", "committed_rejoin_reverted",
@@ -116,11 +165,13 @@ DEFECTS = {
     "T19": lambda: while_calling(Pair, "membership_without_peer", nothing_is_pending),
     "T21": lambda: patch.object(Witness, "_is_confirmed", lambda *_: True),
     "failed_comparison_counts_as_a_claim": lambda: replaced(Witness, "on_reply", failed_comparison_counts_as_a_claim),
+    "read_round_survives_epoch": read_round_survives_epoch,
     **{name: simulated.DEFECTS[name] for name in FROM_SIMULATOR},
 }
 
-# The search does not find these reliably within 200,000 steps. tests/unit/core/two_nodes/test_witness.py covers them.
+# The search does not find these reliably. tests/unit/core covers them.
 HARDER_DEFECTS = {
+    "incomplete_store_renounces": incomplete_store_renounces,
     "T16": lambda: replaced(Witness, "_next_record", primary_records_over_a_claim),
     "T18_PENDING": lambda: while_calling(Pair, "renounce_before_exit", nothing_is_pending),
 }
@@ -151,9 +202,34 @@ def silence_counts_as_fencing(original, self, members):
         self.fenced_boot = FencedBoot(dropped.member.node, dropped.reply.boot)
 
 
+def step_down_disarms():
+    table = TRANSITIONS[Event.STEP_DOWN]
+    return patch.dict(table, {old: RoleState.BACKUP for old, new in table.items() if new is RoleState.ARMED_BACKUP})
+
+
 TAKEOVER_DEFECTS = {
+    "step_down_disarms": step_down_disarms,
+    "full_disk_keeps_leading": lambda: patch.object(ScoreKeeper, "has_successor", lambda *_: False),
     "interim_commits_alone": lambda: replaced(Replica, "saved", interim_commits_alone),
     "interim_needs_no_votes": lambda: replaced(Replica, "_end_election_if_decided", interim_needs_no_votes),
     "silence_replaces_the_claim": lambda: replaced(Pair, "_dispensable_peer", silence_replaces_the_claim),
     "silence_counts_as_fencing": lambda: replaced(Pair, "on_continue_alone", silence_counts_as_fencing),
 }
+
+
+# --- Where the tests look first for each defect, which only saves time ---
+
+_DEFECTS_BY_CONFIGURATION = {
+    "three": ("E1", "E4", "P3", "L2", "L4", "C3", "M4", "read_round_survives_epoch"),
+    "pair": FROM_SIMULATOR,
+    "witness": ("T21",),
+    "takeover-three": (
+        "interim_commits_alone",
+        "interim_needs_no_votes",
+        "full_disk_keeps_leading",
+    ),
+}
+
+
+def configuration_for(defect: str) -> str:
+    return next((name for name, defects in _DEFECTS_BY_CONFIGURATION.items() if defect in defects), "takeover-two")

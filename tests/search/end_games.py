@@ -7,14 +7,16 @@ from random import Random
 
 from food.shared.wire.roles import Role
 from search.actions import REMOTE, Action
-from search.clients import TTL_MS
 from search.healthy import exchange, healthy_round
+from search.locks import TTL_MS
 from search.node import Node
+from search.walks import linearizable_reads
 from search.world import World
 
 SILENCE_MS = 700
 ROUND_MS, ROUNDS_MAX = 300, 4
 TAKEOVER_ROUNDS = 6
+RESTART_SHARE, BYSTANDER_RESTART_SHARE = 0.1, 0.5
 LEASE_ROUND_MS = TTL_MS // 2 - 100  # two of these rounds are within a TTL
 
 
@@ -48,13 +50,17 @@ def end_game(world: World, rng: Random) -> Iterator[Action]:
     """Fail over from one node to another. Unless they disagreed already, then fail back."""
     nodes, pairs = list(world.nodes.values()), _disagreeing_pairs(world)
     victim, heir = rng.choice(pairs) if pairs else rng.sample(nodes, 2)
+    for node in nodes:  # a node must remember whatever those that lead rely on
+        share = RESTART_SHARE if node in (victim, heir) else BYSTANDER_RESTART_SHARE
+        if node.is_up and not node.leads and rng.random() < share:
+            yield from [("crash", node.name), ("start", node.name)]
     if world.clients.holds_lock and victim.leads and rng.random() < 0.5:
         yield from _outlast_renewal(victim)
     elif world.configuration.has_takeover and rng.random() < 0.25:
         yield from _hold_lock(victim)
-    yield from _fail_over(victim, heir, rng)
+    yield from fail_over(victim, heir, rng)
     if not pairs:
-        yield from _fail_over(heir, victim, rng)
+        yield from fail_over(heir, victim, rng)
 
 
 def _outlast_renewal(primary: Node) -> Iterator[Action]:
@@ -76,8 +82,8 @@ def _hold_lock(holder: Node) -> Iterator[Action]:
         yield from exchange(nodes)
 
 
-def _fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
-    """Let one node take a last write without the heir, and be cut off or crash. Then promote the heir, and use both."""
+def fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
+    """Let one node take a last write without the heir, and be cut off or end. Then let the heir lead, and use both."""
     world = victim.world
     survivors = [node for node in world.nodes.values() if node is not victim]
     yield from [("start", node.name) for node in survivors if not node.is_up]
@@ -86,12 +92,28 @@ def _fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
         yield from exchange(helpers)
         yield "write", victim.name
         yield from exchange(helpers)
+        if rng.random() < 0.3:  # the confirmations of a last read stay in flight
+            yield rng.choice(linearizable_reads(victim))
+            yield from [("receive", node.name, victim.name) for node in survivors]
+    elif rng.random() < 0.25:  # it may be back only briefly
+        yield "start", victim.name
+        for _ in range(2):
+            yield from healthy_round([victim, *survivors], ROUND_MS)
     yield "check_peer", heir.name, victim.name
-    if rng.random() < 0.5:
+    if (ending := rng.random()) < 0.4:
         yield "crash", victim.name
+    elif ending < 0.55:
+        yield "stop", victim.name
+        yield "receive", heir.name, victim.name
+    if rng.random() < 0.5:  # the heir must not depend on what a learner knows
+        survivors = [node for node in survivors if node is heir or node.local.is_voter]
+    late_counts = {sender: len(queue) for sender, queue in victim.inbox.items() if queue and victim.leads}
+    yield from [("delay_messages", victim.name, sender, count) for sender, count in late_counts.items()]
     if world.configuration.has_takeover and rng.random() < 0.5:  # Pacemaker does nothing
         for _ in range(TAKEOVER_ROUNDS):
             yield from healthy_round(survivors, ROUND_MS)
+            if any(node.core.role == Role.PRIMARY for node in survivors):
+                break
         heir = next((node for node in survivors if node.leads), heir)
     else:
         yield "report_false_fencing" if victim.is_up else "report_exit", victim.name
@@ -108,13 +130,16 @@ def _fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
         if world.clients.revision > revision or heir.core.role == Role.BACKUP:
             break
     if victim.leads and heir.leads:
-        yield from _use_former_primary(victim, survivors)
+        yield from _use_former_primary(victim, survivors, rng)
 
 
-def _use_former_primary(victim: Node, survivors: list[Node]) -> Iterator[Action]:
-    if victim.world.clients.holds_lock:
+def _use_former_primary(victim: Node, survivors: list[Node], rng: Random) -> Iterator[Action]:
+    """Send requests to a primary that was replaced, and let it receive old messages, time out, or be demoted."""
+    if victim.world.clients.holds_lock and rng.random() < 0.6:
         for _ in range(4):  # the new primary lets the lease expire
             yield from healthy_round(survivors, LEASE_ROUND_MS)
-        yield "renew", victim.name, REMOTE
-    yield "read", victim.name
-    yield "write", victim.name
+    requests = [*linearizable_reads(victim), ("write", victim.name)]
+    yield from rng.sample(requests, len(requests))
+    yield from [("receive_delayed", victim.name, sender) for sender in victim.delayed]
+    yield from exchange([node for node in victim.world.nodes.values() if node not in survivors])
+    yield rng.choice([("tick", victim.name, ROUND_MS), ("tick", victim.name, TTL_MS), ("demote", victim.name)])

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import gc
-from collections import defaultdict
+import math
+import time
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from random import Random
 
 from search import checkpoints
 from search.actions import Action
 from search.archive import Archive
+from search.client_games import client_game
 from search.configurations import Configuration
 from search.end_games import end_game, has_disagreement, is_pair
 from search.fingerprint import Fingerprint, Fingerprinter
 from search.healthy import new_world
 from search.runs import Failure, Origin, Run
-from search.walks import sample_interruptions, walk
+from search.takeovers import possible_losses, takeover_game
+from search.walks import sample_interruptions, walk, with_eager_reads
+from search.world import World
 
+DEFAULT_STEPS = 200_000
 PROBES_MAX = 7  # single interruptions that are tried on each picked world
 WALK_STEPS = 45  # counted again from each new durable state
 START_SHARE = 0.05  # of walks, which begin in the healthy cluster
@@ -25,7 +31,9 @@ ORDINARY_ORIGIN_SHARE = 0.4  # of walks with themes, which begin in a world that
 SHORTER_TRACE = 0.8  # a world replaces another with its fingerprint if its trace has at most this part of the length
 END_GAMES_MIN = 2  # for each durable state
 STEPS_PER_FURTHER_END_GAME = 60
-STEPS_PER_REPAIR = 500
+STEPS_PER_THEMED_END_GAME = 60  # themes multiply the states, which get their end games at a later visit if need be
+STEPS_PER_REPAIR, STEPS_PER_CLIENT_GAME, STEPS_PER_TAKEOVER_GAME = 500, 150, 400
+HEALTHY_GAME_SHARE = 0.7  # of client games and takeover games, which begin in the healthy cluster
 GC_THRESHOLDS = (50_000, 50, 1_000)  # the archive only grows, and scanning it often would take most of the time
 
 
@@ -38,7 +46,8 @@ class Explorer:
         self._rng = Random(f"{configuration.name} {seed}")
         self._archives = defaultdict[tuple[str, ...], Archive](Archive)  # by the themes that their traces may use
         self._end_game_counts: dict[object, int] = {}  # by durable state; it has all that were seen
-        self._further_end_game_count = self._repair_count = 0
+        self._tried_losses: set[object] = set()
+        self._turn_counts = Counter[str]()
         try:
             self._start = Origin(checkpoints.save(new_world(configuration)), (), 0)
         except Exception as error:
@@ -54,10 +63,39 @@ class Explorer:
         run, all_themes = Run(self.configuration, origin), self.configuration.usual_themes + themes
         for step in sample_interruptions(run.world, all_themes, rng, PROBES_MAX):
             self._follow(Run(self.configuration, origin), [step], themes)
-        self._follow(run, walk(run.world, all_themes, rng), themes)
-        if self._repair_count * STEPS_PER_REPAIR < self.step_count:
-            self._repair_count += 1
+        self._follow(run, with_eager_reads(run.world, walk(run.world, all_themes, rng), rng), themes)
+        if self._take_turn("repair", STEPS_PER_REPAIR):
             run.perform(("repair_everything", "n1"))
+        elif "clients" in rare_themes and self._take_turn("clients", STEPS_PER_CLIENT_GAME):
+            run = self._this_or_healthy(run)
+            self._play(run, client_game)
+            if self._take_turn("repair after clients", 4 * STEPS_PER_REPAIR):
+                run.perform(("repair_everything", "n1"))
+        if self.configuration.has_takeover and self._take_turn("takeover", STEPS_PER_TAKEOVER_GAME):
+            self._play(self._this_or_healthy(run), takeover_game)
+
+    def _take_turn(self, name: str, period_steps: int) -> bool:
+        """Return whether something that happens once in so many steps is due, and if so, count it."""
+        is_due = self._turn_counts[name] * period_steps < self.step_count
+        self._turn_counts[name] += is_due
+        return is_due
+
+    def _this_or_healthy(self, run: Run) -> Run:
+        return Run(self.configuration, self._start) if self._rng.random() < HEALTHY_GAME_SHARE else run
+
+    def _play(self, run: Run, game: Callable[[World, Random], Iterable[Action]]) -> None:
+        for step in with_eager_reads(run.world, game(run.world, self._rng), self._rng):
+            self.end_game_step_count += 1
+            run.perform(step)
+            if game is takeover_game:
+                self._try_new_losses(run)
+
+    def _try_new_losses(self, run: Run) -> None:
+        """Expect a takeover on a copy of the world, once for each combination of roles."""
+        for name, situation in possible_losses(run.world):
+            if situation not in self._tried_losses:
+                self._tried_losses.add(situation)
+                run.branch().perform(("expect_takeover", name))
 
     def _follow(self, run: Run, actions: Iterable[Action], themes: tuple[str, ...]) -> None:
         fingerprinter, end_depth = Fingerprinter(run.world), run.depth + WALK_STEPS
@@ -85,30 +123,35 @@ class Explorer:
         played = self._end_game_counts.setdefault(fingerprint.durable, 0)
         if fingerprint[:-1] == former[:-1] or processes.visits.bit_count() != 1:  # only at visit 1, 2, 4, 8, ...
             return
-        has_room = self._further_end_game_count * STEPS_PER_FURTHER_END_GAME < self.step_count
-        # Members of a pair that agree on the log may still both hold the right to continue alone.
-        is_new_pair = played < END_GAMES_MIN and is_pair(run.world)
-        if is_new_pair or ((played < END_GAMES_MIN or has_room) and has_disagreement(run.world)):
+        self._try_new_losses(run)
+        if self._takes_end_game(run.world, played, is_ordinary=archive is ordinary):
             self._end_game_counts[fingerprint.durable] += 1
-            self._further_end_game_count += played >= END_GAMES_MIN
-            branch = run.branch()
-            for step in end_game(branch.world, self._rng):
-                self.end_game_step_count += 1
-                branch.perform(step)
+            self._play(run.branch(), end_game)
+
+    def _takes_end_game(self, world: World, played_count: int, *, is_ordinary: bool) -> bool:
+        """Return whether an end game is due in a world, whose durable state has had `played_count` of them."""
+        if played_count >= END_GAMES_MIN:
+            return has_disagreement(world) and self._take_turn("further end game", STEPS_PER_FURTHER_END_GAME)
+        # Members of a pair that agree on the log may still both hold the right to continue alone.
+        if not is_pair(world) and not has_disagreement(world):
+            return False
+        return is_ordinary or self._take_turn("themed end game", STEPS_PER_THEMED_END_GAME)
 
 
 def search(
     configurations: Iterable[Configuration],
-    step_count: int,
+    step_count: float,
     seed: int,
     on_progress: Callable[[list[Explorer]], None] = lambda explorers: None,
+    duration_s: float = math.inf,
 ) -> list[Explorer]:
-    """Explore the configurations in turn, for about `step_count` steps in total, and raise the first Failure."""
+    """Explore the configurations in turn, for about `step_count` steps or `duration_s`, and raise the first Failure."""
+    deadline_s = time.monotonic() + duration_s
     explorers = [Explorer(configuration, seed) for configuration in configurations]
     thresholds = gc.get_threshold()
     gc.set_threshold(*GC_THRESHOLDS)
     try:
-        while sum(explorer.step_count for explorer in explorers) < step_count:
+        while sum(explorer.step_count for explorer in explorers) < step_count and time.monotonic() < deadline_s:
             on_progress(explorers)
             min(explorers, key=lambda explorer: explorer.step_count / explorer.configuration.share).explore()
     finally:

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from food.core.environment import Promotability
 from food.core.raft.local_metadata import MembershipId
 from food.core.raft.messages import Ack, Digest, Heartbeat, MemberList, Poll, PollReply, Position, SupportedVersion
-from food.shared.wire.witness import Record, unpack_record
+from food.shared.wire.witness import Record
 from search.node import Node
 from search.world import World
 
@@ -39,6 +40,8 @@ class NodeFacts(NamedTuple):
     promise: int
     marks: tuple[int, ...]  # the membership numbers in its local metadata
     is_permitted: bool  # to continue alone, as far as a witness is concerned
+    is_incomplete: bool  # it has lost saves
+    is_eligible: bool  # for a takeover, as far as its parameter, bans and disk space are concerned
     process: tuple[Any, ...]
     pending: tuple[Any, ...]
 
@@ -70,7 +73,7 @@ class Fingerprinter:
     def _rank(self) -> Fingerprint:
         world, all_facts = self._world, self._facts.values()
         lists = [members for facts in all_facts for members in (facts.committed, facts.latest) if members]
-        record = _witness_record(world, lists)
+        record = world.witness_record(max(lists)) if lists else Record()
         numbers = sorted({members.number for members in lists})
         recorded_rank = sum(number <= record.number for number in numbers)
         epochs = sorted({facts.last.epoch.number for facts in all_facts})
@@ -87,9 +90,11 @@ class Fingerprinter:
                 tuple(bool(facts.committed) and mark == facts.committed.number for mark in facts.marks),
                 record.claimant == node.local.store,
                 facts.is_permitted,
+                facts.is_incomplete,
             )
             log = (
                 world.lacks_write(node),
+                facts.is_eligible,
                 not needs_snapshot and not best_log.has(facts.last),
                 epochs.index(facts.last.epoch.number),
                 len(node.local.voters) > 2 and facts.promise < promises[-1],  # in a pair, every election needs both
@@ -108,14 +113,34 @@ def _membership(members: MemberList | None, node: Node, numbers: list[int]) -> t
     return numbers.index(members.number), len(members.members), is_member, is_configured, has_record
 
 
-def _witness_record(world: World, lists: list[MemberList]) -> Record:
-    stored = lists and world.witnesses.records.get(max(lists).witness)
-    return unpack_record(stored[0]) if stored else Record()
+def _leases(node: Node) -> tuple[Any, ...]:
+    """Return the kinds of leases that a node has: by their owners, and by what a primary's timers say."""
+    kinds, primary = set(), node.core.primary
+    for lease_id, lease in node.local.state.leases.items():
+        timer = "none"
+        if primary and (countdown := primary.leases._countdowns.get(lease_id)):
+            timer = "early" if countdown.expires_ms - node.now_ms > lease.ttl_ms // 2 else "late"
+            timer = "revoked" if countdown.revoked else timer
+        kinds.add((bool(lease.owner.boot), lease.owner.boot == node.boot, lease.owner.has_renewed, timer))
+    return tuple(sorted(kinds))
+
+
+def _reads(node: Node) -> tuple[bool, ...]:
+    """Return whether a node has seen a read round in its role, and whether reads wait for one."""
+    if primary := node.core.primary:
+        return bool(primary._read_round), bool(primary._reads_sent)
+    return (bool(node.core.backup and node.core.backup._round),)
+
+
+def _watches(node: Node) -> tuple[bool, ...]:
+    """Return whether some watcher is ahead of its node, and whether one is behind the node's history."""
+    state, revisions = node.local.state, [watch.after for watch in node.watchers.all]
+    return max(revisions) > state.revision, min(revisions) < state.recent.since
 
 
 def _facts(node: Node) -> NodeFacts:
     core, local, status = node.core, node.local, node.pacemaker.status
-    members = local.committed_members
+    members, environment = local.committed_members, core.environment
     process: tuple[Any, ...] = (False,)
     pending: tuple[Any, ...] = (status.off, status.process is None)
     if node.is_up:
@@ -123,13 +148,16 @@ def _facts(node: Node) -> NodeFacts:
         process = (
             True,
             core.role,
-            core.primary is not None,
+            # Without the parameter, being armed has no effect.
+            core.role_state.name if environment.takeover_ms else str(core.primary is not None),
+            core.lost_saves.votes,
             core.backup is not None,
             peer is not None,
             bool(peer and core.pair.termination_cause(peer)) or core.pair.missing_peer() is not None,
             core.witness.offered_id == node.witness_parameter,
+            _leases(node),
         )
-        pending += (core.promoted, bool(node.witness_reply), bool(node.delayed), node.world.clients.holds_lock)
+        pending += (core.promoted, bool(node.witness_reply), bool(node.delayed), _reads(node), _watches(node))
     return NodeFacts(
         members,
         local.log.members,
@@ -138,6 +166,10 @@ def _facts(node: Node) -> NodeFacts:
         local.promise.number,
         tuple([field.number for field in local.metadata if type(field) is MembershipId]),
         bool(members and members.witness and core.witness.permits(members)),
+        core.lost_saves.is_incomplete,
+        bool(environment.takeover_ms)
+        and environment.promotability is Promotability.ALLOWED
+        and not environment.no_space,
         process,
         pending,
     )

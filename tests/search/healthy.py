@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 
 from food.shared.wire.roles import Role
 from search.actions import Action, action, perform
-from search.clients import NoRecovery
 from search.configurations import Configuration
+from search.harm import NoRecovery
 from search.node import Node
 from search.world import World
 
@@ -16,6 +16,7 @@ ROUND_MS, SLOW_ROUND_MS = 130, 300
 FAST_ROUNDS = 20  # then time passes faster
 RECOVERY_ROUNDS_MAX = 400  # two minutes, because a score can be held back for one
 SETUP_ROUNDS = 30
+SETTLE_ROUNDS = 4
 EXCHANGES_MAX = 12  # in one round, of requests and replies
 
 
@@ -44,7 +45,7 @@ def _run_round(world: World, passed_ms: int) -> None:
 
 
 def new_world(configuration: Configuration) -> World:
-    """Return a bootstrapped cluster in which n1 is primary, and one write is acknowledged."""
+    """Return a bootstrapped cluster in which n1 is primary, and has served a write and a read."""
     world = World(configuration)
     members = configuration.nodes[: configuration.member_count]
     for name in members:
@@ -60,27 +61,46 @@ def new_world(configuration: Configuration) -> World:
                 perform(world, ("start", name))
             perform(world, ("write_in_session", "n1"))
     perform(world, ("write", "n1"))
+    perform(world, ("read", "n1"))
     _run_round(world, ROUND_MS)
     has_witness = all(members.witness == configuration.witness for members in world.memberships())
     if not world.clients.writes or not has_witness:
         raise NoRecovery("a new cluster does not serve, or does not use its witness")
+    for name in configuration.nodes:
+        perform(world, ("checkpoint_disk", name))
+    world.expects_takeover = configuration.has_takeover
     return world
 
 
 @action
 def repair_everything(any_node: Node) -> None:
-    """End all faults, and raise NoRecovery unless a new write is acknowledged and reaches every node.
-
-    A pair that has lost a disk is exempt, because it may need `foodctl member survive` (guarantee 1).
-    """
+    """End all faults, and raise NoRecovery unless a new write reaches every node and watcher, and all leases expire."""
     world, nodes = any_node.world, list(any_node.world.nodes.values())
-    if any(len(members.members) == 2 and world.has_lost_store(members) for members in world.memberships()):
+    if _may_need_operator(world):
         return
     notes, world.notes = world.notes, None  # the rounds would bury the trace
     for node in nodes:
-        node.crash_point = ""
+        node.crash_point, node.overrides, node.delayed = "", {}, {}
+        node.core.environment = node.environment()
         perform(world, ("show_running", node.name))
-    old_revision, promotions = world.clients.revision, Counter[str]()
+    try:
+        _recover(world)
+        world.expects_takeover = world.configuration.has_takeover and _settles(world)
+    finally:
+        world.notes = notes
+
+
+def _may_need_operator(world: World) -> bool:
+    """Return whether so much is lost that the cluster may need `foodctl member survive` (guarantee 1, M11)."""
+    memberships = set(world.memberships())
+    if incomplete_count := sum(node.core.lost_saves.is_incomplete for node in world.nodes.values()):
+        return incomplete_count > 1 or any(len(members.members) <= 2 for members in memberships)
+    return any(len(members.members) == 2 and world.has_lost_store(members) for members in memberships)
+
+
+def _recover(world: World) -> None:
+    nodes, clients = world.nodes.values(), world.clients
+    old_count, promotions = clients.write_count, Counter[str]()
     written_revision = 0
     for number in range(RECOVERY_ROUNDS_MAX):
         _manage(world, promotions)
@@ -89,13 +109,35 @@ def repair_everything(any_node: Node) -> None:
                 if node.is_up and node.core.role == Role.PRIMARY:
                     perform(world, ("write", node.name))
         _run_round(world, ROUND_MS if number < FAST_ROUNDS else SLOW_ROUND_MS)
-        if not written_revision and world.clients.revision > old_revision:
-            written_revision = world.clients.revision
-        if written_revision and all(node.local.state.revision >= written_revision for node in nodes):
-            world.notes = notes
+        if not written_revision and clients.has_written_since(old_count):
+            written_revision = clients.revision
+        if not (problem := _recovery_problem(world, written_revision)):
             return
-    world.notes = notes
-    raise NoRecovery("a node does not catch up" if written_revision else "writes do not resume")
+    raise NoRecovery(problem)
+
+
+def _recovery_problem(world: World, written_revision: int) -> str:
+    if not written_revision:
+        return "writes do not resume"
+    for node in world.nodes.values():
+        if node.local.state.revision < written_revision:
+            return f"{node.name} does not catch up"
+        if any(watch.after < written_revision for watch in node.watchers.all):
+            return f"a watch on {node.name} does not catch up"
+    return "a lease does not expire" if world.clients.holds_lock else ""
+
+
+def _settles(world: World) -> bool:
+    """Run a few rounds, and return whether all nodes kept following one promoted primary, with a usable witness."""
+    nodes = world.nodes.values()
+    for _ in range(SETTLE_ROUNDS):
+        _run_round(world, SLOW_ROUND_MS)
+        if not all(node.leads if node.core.promoted else node.core.backup for node in nodes):
+            return False
+    members, *others = set(world.memberships())
+    if members.witness and members.witness not in world.witnesses.records:
+        return False
+    return not others and all(node.witness_parameter == members.witness for node in nodes)
 
 
 def _manage(world: World, promotions: Counter[str]) -> None:

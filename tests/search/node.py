@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from simulator.disk import Disk
 
 from food.core.environment import Environment
 from food.core.iteration import finish_iteration
+from food.core.memory_budget import LARGE
 from food.core.raft.messages import ACCEPTS_NEW_FIELDS, Member, Message
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import ReplicaState
@@ -19,7 +20,9 @@ from food.core.two_nodes.proof import PeerCheck, ProcessId
 from food.shared.wire.witness import WitnessCall, WitnessReply
 from search.clients import READ_ALL, Request
 from search.configurations import TINY_BOUNDS
+from search.harm import LostWrite
 from search.pacemaker import NodeRecord
+from search.watchers import Watch, Watchers
 
 if TYPE_CHECKING:
     from search.world import World
@@ -44,6 +47,9 @@ class Node:
         self.now_ms = 1_000
         self.pacemaker = NodeRecord(name)
         self.witness_parameter = world.configuration.witness
+        self.overrides: dict[str, Any] = {}  # the fields of its `Environment` that actions have changed
+        self.watchers = Watchers(self)
+        self.budget = LARGE
         self.boot_count = 1
         self.inbox: dict[str, list[Envelope]] = {peer: [] for peer in self.peers}  # by sender: messages in flight
         self.delayed: dict[str, list[Envelope]] = {}  # by sender: messages that later ones overtake
@@ -63,9 +69,13 @@ class Node:
     def leads(self) -> bool:
         return self.is_up and self.core.primary is not None
 
+    def override(self, **fields: Any) -> None:
+        self.overrides.update(fields)
+        self.core.environment = self.environment()
+
     def environment(self) -> Environment:
         configuration = self.world.configuration
-        parameters = dict(configuration.parameters)
+        parameters = dict(configuration.parameters) | self.overrides
         return Environment(
             configuration.nodes,
             ISOLATION_MS,
@@ -78,15 +88,17 @@ class Node:
 
     def replace_disk(self) -> None:
         self.disk_count += 1
+        self.checkpointed_disk: Disk | None = None  # what remains if the write-ahead log is lost
         self.disk = Disk(Member(self.name, f"{self.name}.{self.disk_count}"))
         self.end_process()
 
     def end_process(self) -> None:
         """Forget everything that is not on disk, and prepare the next process."""
         self.is_up = False
+        self.watchers.on_disconnect()
         # The daemon's nonce is random. Here it must differ between disks, because each counts its starts from 1.
         nonce = f"disk{self.disk_count}{ACCEPTS_NEW_FIELDS}"
-        self.local = ReplicaState(self.disk.recover(), nonce, self.environment())
+        self.local = ReplicaState(self.disk.recover(self.budget.history), nonce, self.environment(), self.budget)
         self.core = Replica(self.local, self.now_ms)
         self.crash_point = ""  # "before save" or "after save": the process dies there
         self.wanted_check = ""  # the node about which the core has requested a peer check
@@ -98,6 +110,7 @@ class Node:
     def tick(self, passed_ms: int) -> None:
         self.now_ms += passed_ms
         self.core.tick(self.now_ms)
+        self.watchers.resume()
         self.wanted_check = self.core.pair.start_due_peer_check(self.now_ms) or self.wanted_check
         self.finish_iteration()
 
@@ -109,11 +122,14 @@ class Node:
             self.world.note(f"{self.name} crashes {self.crash_point}")
             self.end_process()
             return
+        if self.core.commit_conflict.exists:  # it stops voting, which would hide the loss from clients
+            raise LostWrite(f"{self.name} reports that a primary lacks committed entries")
         if call := self.core.witness.start_due_call(self.now_ms):
             self.witness_calls = [*self.witness_calls, (call, self.process)][-CALLS_MAX:]
         if self.local.commit != self._read_index:
             self._read_index = self.local.commit
             self.world.on_stale_read(self, self.local.query(*READ_ALL))
+        self.watchers.check_replies()
 
     # --- Shell ---
 
@@ -136,8 +152,11 @@ class Node:
     def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
         return self.disk.state()
 
-    def reply(self, request: Request, result: Result) -> None:
-        self.world.on_reply(self, request, result)
+    def reply(self, request: Request | Watch, result: Result) -> None:
+        if isinstance(request, Watch):
+            self.watchers.replies.append((request, result))
+        else:
+            self.world.on_reply(self, request, result)
 
     def log_line(self, severity: str, text: str) -> None:
         if severity != "debug":

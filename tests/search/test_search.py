@@ -8,18 +8,20 @@ import re
 import subprocess
 import sys
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from support.long import SEED, size
 from support.marks import only_long
 from support.paths import ROOT
 
+from food.core.failover.takeover import Takeover
 from search import checkpoints
 from search.actions import perform
-from search.clients import Harm
-from search.configurations import ALL_CONFIGURATIONS, CONFIGURATIONS, TAKEOVER_CONFIGURATIONS
-from search.defects import DEFECTS, TAKEOVER_DEFECTS
-from search.explorer import search
+from search.configurations import ALL_CONFIGURATIONS
+from search.defects import DEFECTS, TAKEOVER_DEFECTS, configuration_for
+from search.explorer import DEFAULT_STEPS, search
+from search.harm import Harm, NoTakeover
 from search.healthy import new_world
 from search.runs import Failure
 from search.traces import describe, replay, shrink
@@ -40,6 +42,15 @@ def first_failure(configurations, step_count, seed):
     return None
 
 
+def first_failure_in_any_configuration(defect, step_count, seed):
+    """Take the same steps as `explore`, but finish the configuration that is likeliest to show the defect first."""
+    configurations = sorted(ALL_CONFIGURATIONS.values(), key=lambda each: each.name != configuration_for(defect))
+    steps_per_share = step_count / sum(each.share for each in configurations)
+    with (DEFECTS | TAKEOVER_DEFECTS)[defect]():
+        failures = (first_failure([each], each.share * steps_per_share, seed) for each in configurations)
+        return next(filter(None, failures), None)
+
+
 @pytest.mark.parametrize("name", ALL_CONFIGURATIONS)
 def test_the_search_finds_no_harm(name):
     configuration = ALL_CONFIGURATIONS[name]
@@ -56,17 +67,17 @@ def test_the_command_prints_the_same_shrunk_trace_for_any_hash_seed_and_only_the
     actions = ast.literal_eval(one.stdout.rpartition(": ")[2])
     assert len(actions) < int(re.search(r"Shrinking (\d+)", one.stdout)[1])
     with DEFECTS["alone_without_proof"]():
-        assert isinstance(replay(new_world(CONFIGURATIONS["pair"]), actions), Harm)
-    assert replay(new_world(CONFIGURATIONS["pair"]), actions) is None
+        assert isinstance(replay(new_world(ALL_CONFIGURATIONS["pair"]), actions), Harm)
+    assert replay(new_world(ALL_CONFIGURATIONS["pair"]), actions) is None
 
 
 def test_lying_fencing_loses_writes_without_a_witness():
-    failure = first_failure([CONFIGURATIONS["pair"]._replace(fencing_lies=True)], 5_000, 1)
+    failure = first_failure([ALL_CONFIGURATIONS["pair"]._replace(fencing_lies=True)], 5_000, 1)
     assert failure and isinstance(failure.error, Harm)
 
 
 def test_a_world_that_is_saved_and_restored_acts_like_the_original():
-    original, copy = (new_world(CONFIGURATIONS["three"]) for _ in range(2))
+    original, copy = (new_world(ALL_CONFIGURATIONS["three"]) for _ in range(2))
     checkpoint = checkpoints.save(copy)
     for number, step in zip(range(size(300, 3_000, 3_000)), walk(original, tuple(THEMES), Random(SEED)), strict=False):
         if number % 10 == 0:
@@ -87,30 +98,36 @@ def test_a_process_on_a_new_disk_ignores_a_reply_to_a_process_on_the_old_one():
         *[("receive", "n1", "n3", 16, ()), ("receive_delayed", "n1", "n3"), ("lose_disk", "n3"), ("start", "n3")],
         ("receive", "n3", "n1", 16, ()),
     ]
-    assert replay(new_world(CONFIGURATIONS["three"]), actions) is None
+    assert replay(new_world(ALL_CONFIGURATIONS["three"]), actions) is None
 
 
 def test_a_configuration_sets_further_parameters_of_the_core():
-    world = World(CONFIGURATIONS["three"]._replace(parameters=(("isolation_ms", 1_234),)))
+    world = World(ALL_CONFIGURATIONS["three"]._replace(parameters=(("isolation_ms", 1_234),)))
     perform(world, ("start", "n2"))
     assert world.nodes["n2"].core.environment.isolation_ms == 1_234
 
 
+def test_the_command_ends_when_its_minutes_are_over():
+    done = explore("--minutes", "0.001", "--configuration", "pair")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert int(done.stdout.split()[0].replace(",", "")) < 2_000
+
+
+@pytest.mark.parametrize("name", ["takeover-two", "takeover-three"])
+def test_a_takeover_is_expected_after_a_crash_but_not_after_a_demote(name):
+    healthy, crash = checkpoints.save(new_world(ALL_CONFIGURATIONS[name])), ("expect_takeover", "n1")
+    assert replay(healthy.restore(), [crash]) is None
+    with patch.object(Takeover, "advance_turn", lambda *_: False):
+        assert isinstance(replay(healthy.restore(), [crash]), NoTakeover)
+        assert replay(healthy.restore(), [("demote", "n1"), crash]) is None
+
+
 @only_long
-@pytest.mark.parametrize("defect", DEFECTS)
+@pytest.mark.parametrize("defect", DEFECTS | TAKEOVER_DEFECTS)
 def test_the_search_finds_a_seeded_defect(defect):
-    with DEFECTS[defect]():
-        failure = first_failure(CONFIGURATIONS.values(), 200_000, 1)
+    failure = first_failure_in_any_configuration(defect, DEFAULT_STEPS, 1)
     assert failure and failure.actions
-    assert replay(new_world(failure.configuration), failure.actions) is None, "it fails without the defect too"
-
-
-@only_long
-@pytest.mark.parametrize("defect", TAKEOVER_DEFECTS)
-def test_the_search_finds_a_seeded_defect_of_the_takeover(defect):
-    with TAKEOVER_DEFECTS[defect]():
-        failure = first_failure(TAKEOVER_CONFIGURATIONS.values(), 200_000, 1)
-    assert failure and isinstance(failure.error, Harm)
+    assert isinstance(failure.error, Harm) or defect not in TAKEOVER_DEFECTS
     assert replay(new_world(failure.configuration), failure.actions) is None, "it fails without the defect too"
 
 
@@ -118,5 +135,13 @@ def test_the_search_finds_a_seeded_defect_of_the_takeover(defect):
 @pytest.mark.timeout(3_600)
 def test_the_search_finds_the_undone_rejoin_with_nearly_every_seed():
     with DEFECTS["T21"]():
-        failures = [first_failure([CONFIGURATIONS["witness"]], 100_000, seed) for seed in range(1, 11)]
+        failures = [first_failure([ALL_CONFIGURATIONS["witness"]], 100_000, seed) for seed in range(1, 11)]
+    assert sum(failure is not None and isinstance(failure.error, Harm) for failure in failures) >= 9
+
+
+@only_long
+@pytest.mark.timeout(3_600)
+def test_the_search_finds_a_stale_read_round_with_nearly_every_seed():
+    defect = "read_round_survives_epoch"
+    failures = [first_failure_in_any_configuration(defect, 100_000, seed) for seed in range(1, 11)]
     assert sum(failure is not None and isinstance(failure.error, Harm) for failure in failures) >= 9

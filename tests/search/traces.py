@@ -9,8 +9,8 @@ from food.core.raft.messages import MemberList
 from food.shared.wire.witness import unpack_record
 from search import checkpoints
 from search.actions import Action, describe_action, perform
-from search.clients import Harm
 from search.configurations import Configuration
+from search.harm import Harm
 from search.healthy import new_world
 from search.node import Node
 from search.world import World
@@ -90,7 +90,7 @@ def _describe_states(world: World) -> list[str]:
 def _describe_node(node: Node) -> str:
     local, role = node.local, "down"
     if node.is_up:
-        role = f"{node.core.role}, paired" if node.core.pair.paired_peer() else node.core.role
+        role = node.core.role_state.name + (", paired" if node.core.pair.paired_peer() else "")
     log = f"log to {local.log.last.index} of epoch {local.log.last.epoch.number}, commit {local.commit}"
     pending = f", pending {_describe_members(local.log.members)}" if local.members_pending else ""
     members = f"membership {_describe_members(local.committed_members)}{pending}"

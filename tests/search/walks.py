@@ -5,21 +5,28 @@ Independent random actions would hardly ever let a node finish something while a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import product
 from random import Random
 from typing import get_args
 
+from support.setups import TAKEOVER_MS
+
+from food.core.environment import Promotability
 from food.core.raft.messages import Message
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS
 from search.actions import REMOTE, Action
-from search.configurations import WITNESSES
+from search.clients import write_key
+from search.configurations import LOCK_PREFIX, WITNESSES
 from search.healthy import healthy_round
 from search.node import QUEUE_MAX, Node
+from search.shared_keys import SHARED_KEYS
 from search.world import World
 
 MESSAGE_TYPES = tuple(kind.__name__ for kind in get_args(Message))
 STEADY_SHARE, STEADY_ROUND_MS = 0.3, 400
+REVISIONS_BACK = (0, 0, 1, 2, 5)
+EAGER_READ_SHARE = 0.3
 TICKS_MS = ((50, 100, 100, 300), (100, 300, 700, 1_100), (50, 100, 300, 700, 1_100, 3_100))
 
 
@@ -84,10 +91,52 @@ def _witnesses(node: Node) -> Iterator[list[Action]]:
         yield [("erase_witness", node.name)]
 
 
-def _leases(node: Node) -> Iterator[list[Action]]:
+def lease_requests(node: Node) -> list[Action]:
+    """Return the possible requests about leases. Most are renewals."""
+    world, client_nodes = node.world, [REMOTE, node.name, *node.peers]
+    if not world.clients.holds_lock:
+        return [("lock", node.name, client_node) for client_node in (*client_nodes, node.name, node.name)]
+    boots = [hold.boot for hold in world.clients.locks.current_holds()]
+    client_nodes += [name for name, other in world.nodes.items() if other.boot in boots]
+    kinds = ["renew"] * 5 + ["lock", "relock", "share_lease"]
+    others = [("read_lease", node.name)] * 3 + [("share_lease", node.name, name, b"data/") for name in client_nodes[1:]]
+    return [*product(kinds, [node.name], client_nodes), *others]
+
+
+def updates(node: Node, value_bytes: int = 0) -> list[Action]:
+    """Return the possible puts and deletions of shared keys."""
+    variants = [(value_bytes,), (value_bytes,), (None,)] + [(value_bytes, True)] * node.world.clients.holds_lock
+    return [("update", node.name, keys, *variant) for keys in (SHARED_KEYS[:1], SHARED_KEYS) for variant in variants]
+
+
+def watch_requests(node: Node) -> Iterator[list[Action]]:
+    """Yield the requests that concern the history of changes."""
+    clients = node.world.clients
+    keys = write_key(clients.write_count + 1), clients.locks.current or write_key(clients.write_count), SHARED_KEYS[0]
+    ranges = [(b"", None), (LOCK_PREFIX, LOCK_PREFIX + b"\xff"), *((key, key + b"\0") for key in keys)]
+    ranges += [(b"", None), SHARED_KEYS]  # the second range ends just before a key
+    yield [("watch", node.name, *keys, *rest) for keys in ranges for rest in product(REVISIONS_BACK, (False, True))]
+    yield [*product(("read_older", "compact") if node.leads else ("read_older",), [node.name], REVISIONS_BACK)]
+
+
+def _clients(node: Node) -> Iterator[list[Action]]:
     if node.leads:
-        kind = "renew" if node.world.clients.holds_lock else "lock"
-        yield [(kind, node.name, client_node) for client_node in (REMOTE, node.name, *node.peers)]
+        yield from [lease_requests(node)] * 3
+        yield updates(node)
+    if node.is_up:
+        yield [step for kind in watch_requests(node) for step in kind]
+
+
+def _lost_saves(node: Node) -> Iterator[list[Action]]:
+    yield [("lose_saves", node.name)] * 4 + [("checkpoint_disk", node.name)]
+
+
+def _eligibility(node: Node) -> Iterator[list[Action]]:
+    name, environment = node.name, node.core.environment
+    yield [("free_disk" if environment.no_space else "fill_disk", name)]
+    yield [("set_promotability", name, value.name) for value in Promotability if value != environment.promotability]
+    values = [value for value in (0, TAKEOVER_MS, 2 * TAKEOVER_MS) if value != environment.takeover_ms]
+    yield [("set_takeover", name, value, *others) for value in values for others in ((), node.peers)]
 
 
 def _misleading_reports(node: Node) -> Iterator[list[Action]]:
@@ -107,7 +156,9 @@ THEMES: dict[str, Callable[[Node], Iterator[list[Action]]]] = {
     "members": _members,
     "disks": _disks,
     "witnesses": _witnesses,
-    "leases": _leases,
+    "clients": _clients,
+    "lost saves": _lost_saves,
+    "eligibility": _eligibility,
     "misleading reports": _misleading_reports,
 }
 
@@ -123,6 +174,22 @@ def walk(world: World, themes: tuple[str, ...], rng: Random) -> Iterator[Action]
             yield from _steady_phase(world, rng)
         else:
             yield from _phase(world, rng)
+
+
+def with_eager_reads(world: World, actions: Iterable[Action], rng: Random) -> Iterator[Action]:
+    """Yield the actions, and add reads while a node leads with an outdated state. Only then can a read be stale."""
+    for step in actions:
+        yield step
+        node = world.nodes[step[1]]
+        if node.leads and node.local.state.revision < world.clients.revision and rng.random() < EAGER_READ_SHARE:
+            yield rng.choice(linearizable_reads(node))
+
+
+def linearizable_reads(node: Node) -> list[Action]:
+    reads: list[Action] = [("read", node.name), ("get", node.name)]
+    if node.world.clients.locks.current:
+        reads += [("renew", node.name, REMOTE), ("read_lease", node.name)]
+    return reads
 
 
 def sample_interruptions(world: World, themes: tuple[str, ...], rng: Random, count: int) -> list[Action]:

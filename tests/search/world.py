@@ -6,6 +6,7 @@ from simulator.witness import Witnesses
 
 from food.core.raft.messages import START, MemberList
 from food.core.state.machine import Result
+from food.shared.wire.witness import Record, unpack_record
 from search.clients import Clients, Request
 from search.configurations import WITNESSES, Configuration
 from search.node import Node
@@ -17,6 +18,7 @@ class World:
         self.notes: list[str] | None = None  # what has happened, if a trace is being printed
         self.clients = Clients()
         self.newest_write = START  # a log that holds this position has every write that clients have seen
+        self.expects_takeover = False  # since the cluster was healthy, nothing has happened that may disarm it
         self.witnesses = Witnesses()
         for _ in WITNESSES:
             self.witnesses.add()
@@ -31,6 +33,10 @@ class World:
         """Return each node's committed and latest membership."""
         both = ((node.local.committed_members, node.local.log.members) for node in self.nodes.values())
         return [members for pair in both for members in pair if members]
+
+    def witness_record(self, members: MemberList) -> Record:
+        stored = self.witnesses.records.get(members.witness)
+        return unpack_record(stored[0]) if stored else Record()
 
     def has_lost_store(self, members: MemberList) -> bool:
         return any(self.nodes[member.node].disk.member != member for member in members.members)

@@ -1,0 +1,45 @@
+"""The kinds of harm that the oracles report."""
+
+
+class Harm(Exception):
+    """A client has seen something that food promises never to show."""
+
+
+class LostWrite(Harm):
+    """A read lacks a write that it must include."""
+
+
+class TwoWriters(Harm):
+    """Two writes have the same revision."""
+
+
+class RepeatedWrite(Harm):
+    """One write has two revisions."""
+
+
+class InventedWrite(Harm):
+    """A write that was refused has taken effect."""
+
+
+class EarlyLeaseEnd(Harm):
+    """A lease has ended within its confirmed TTL, and its holder's node was not reported as fenced."""
+
+
+class NoRecovery(Harm):
+    """The cluster does not serve although every fault is repaired."""
+
+
+class NoTakeover(Harm):
+    """No node takes writes without Pacemaker, although a takeover is promised."""
+
+
+class WrongRead(Harm):
+    """A read shows a key that did not exist at its revision."""
+
+
+class WrongEvents(Harm):
+    """A watch has skipped, repeated, reordered or invented a change."""
+
+
+class SilentWatch(Harm):
+    """A watch neither delivers a change nor fails."""
