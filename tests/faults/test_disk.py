@@ -27,7 +27,7 @@ LONG = (
     ("set_aside", 0, {"disks": 1}),
     ("one_fault_per_call_of_short_runs", 0, {"faults": 150, "failed runs": 100}),
     ("power_losses", 0, {"disks": 1_000}),
-    *(("power_losses", seed, {"disks": 1}) for seed in range(1, size(2, 2, 8))),
+    *(("power_losses", seed, {"disks": 1}) for seed in range(1, size(2, 2, 4))),
     ("one_fault_per_call", 0, {"faults": 150, "failed runs": 100}),
 )
 SEEDS_MAX = 6

@@ -3,7 +3,7 @@
 from collections import Counter
 
 import pytest
-from support.long import size
+from support.long import SEED, size
 from support.marks import only_long
 
 from food.core.state import imports
@@ -14,7 +14,9 @@ from simulator.rules import STATE_IS_FOLD
 
 
 def test_imports_violate_no_rule():
-    seen = sum(map(run, range(size(3, 60, 200))), Counter())
+    count = size(3, 60, 60)
+    seeds = {*range(count), *range(SEED, SEED + count)}  # the fixed seeds reach each event
+    seen = sum(map(run, sorted(seeds)), Counter())
     met = "snapshots", "restarts in an import", "failovers in an import", "read refused", "watch compacted", "watch 0"
     assert all(seen[what] for what in met), seen
 

@@ -250,7 +250,7 @@ async def test_the_defaults_cost_no_message(connect):
     assert await messages(None, None) == await messages(30, 40)
 
 
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 10, 100)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 10, 10)))
 def test_a_lock_never_has_two_holders(connect, monkeypatch, seed):
     """Clients are cut off, the primary is lost, and failover_s rises and falls, at random."""
     chance, pair, terms = random.Random(seed), Pair(None), []

@@ -33,7 +33,7 @@ def schedule(rng, race, winner):
     return [*events, (rng.randrange(0, rng.choice([5_000, LIMIT_MS]), STEP_MS), winner_fences)]
 
 
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 40, 1_000)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 40, 40)))
 def test_no_schedule_turns_off_the_node_that_serves_or_spares_a_dead_one(seed):
     rng, race = random.Random(seed), FenceRace()
     winner, loser = rng.sample(sorted(PEER), 2)

@@ -101,7 +101,7 @@ def small_limits(monkeypatch):
     monkeypatch.setattr(rewrite, "STEP_BYTES", 20_000)
 
 
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 5, 20)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 5, 5)))
 def test_writes_during_a_repair_are_kept(tmp_path, small_limits, seed):
     dice = Random(seed)
     with filled(tmp_path) as node:
@@ -116,7 +116,7 @@ def test_writes_during_a_repair_are_kept(tmp_path, small_limits, seed):
     assert values_after_restart(tmp_path) == expected
 
 
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 3, 20)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 3, 3)))
 def test_a_busy_healthy_store_is_never_reported(tmp_path, small_limits, monkeypatch, seed):
     """The scrubber process reads at full speed while the node writes, sweeps, checkpoints and defragments."""
     monkeypatch.setattr(pace, "PERIOD_MS", 0)

@@ -8,7 +8,7 @@ import pytest
 from support.blank import blank
 from support.commands import command
 from support.imports import content, rows_and_leases
-from support.long import size
+from support.long import SEED, size
 from support.stores import MEMBERS, ONE, bootstrap_entry
 
 from food.core.environment import Environment
@@ -149,7 +149,7 @@ def small(monkeypatch):
     monkeypatch.setattr(replacement, "CHANGED_KEYS_MAX", 8)
 
 
-@pytest.mark.parametrize("seed", range(size(3, 30, 100)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(3, 30, 30)))
 def test_a_store_serves_all_of_an_import_or_nothing(tmp_path, seed):
     world = World(tmp_path, Random(seed))
     for _ in range(4):

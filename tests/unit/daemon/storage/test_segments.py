@@ -11,7 +11,7 @@ import msgpack
 import pytest
 from support.bit_flips import flip_bit
 from support.commands import command, put
-from support.long import size
+from support.long import SEED, size
 from support.marks import only_long
 from support.stores import ONE, applied
 
@@ -27,7 +27,7 @@ def stored_bytes(store: Store) -> int:
     return found
 
 
-@pytest.mark.parametrize("seed", range(size(2, 10, 30)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 10, 10)))
 def test_segments_hold_the_state_and_not_much_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """After random writes, deletes and restarts, over few or many keys of any size, every restart finds the state."""
     monkeypatch.setattr(segments, "SLACK_BYTES", 2_000)

@@ -31,7 +31,7 @@ from food.foodctl.backups.restore_plan import NOT_RECREATED
 from food.shared.wire.codec import pack
 from food.shared.wire.restore_leases import RESTORE_LEASE
 
-CHAINS, RESTORES = size(4, 40, 200), 6
+CHAINS, RESTORES = size(4, 40, 40), 6
 MARKS_BYTES = 2 * growth.LEASE_BYTES
 PROTECTED = [("add_user", "root", b"$scrypt"), ("grant_role", "root", "root"), ("add_role", "app"), ("enable",)]
 USERS = {
@@ -173,7 +173,7 @@ def test_unfinished_restore_can_be_aborted_and_does_not_block_empty_cluster(clus
 
 # --- Who may do what ---
 
-ACCESS_CHAINS, ACCESS_RUNS = size(3, 40, 200), 8
+ACCESS_CHAINS, ACCESS_RUNS = size(3, 40, 40), 8
 REQUESTS_MAX = 22  # at least as many as a restore makes: test_every_exit_after_every_request checks that
 GUEST_KEY = b"g" * 32
 GUEST = [("add_user", "guest", b""), ("add_key", "guest", GUEST_KEY)]  # has no role

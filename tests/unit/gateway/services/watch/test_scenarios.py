@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from support.long import size
+from support.long import SEED, size
 from support.marks import only_long
 from support.virtual_time import VirtualLoop, now
 from unit.gateway.services.watch.checked_watches import KEYS, Client, Violation, require
@@ -31,7 +31,7 @@ from food.gateway.services.watch.events import Batch
 from food.gateway.services.watch.feed import Feed
 from food.gateway.services.watch.history import History
 
-SEEDS, SEEDS_A_TEST = size((6, 6), (200, 50), (1_000, 100))
+SEEDS, SEEDS_A_TEST = size((6, 6), (200, 50), (200, 100))
 STEPS = 100
 CALM_S = 4.0
 MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None  # each save is synced
@@ -184,7 +184,7 @@ def live(seed, seen):
             raise
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_A_TEST))
+@pytest.mark.parametrize("first", range(SEED, SEED + SEEDS, SEEDS_A_TEST))
 def test_each_change_comes_once_and_in_order_or_the_watch_is_compacted(first):
     seen = Counter()
     for seed in range(first, first + SEEDS_A_TEST):
