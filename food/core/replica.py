@@ -645,7 +645,7 @@ class Replica:
             return False  # `sender` may be the only one who remembers a later start
         if not local.log.members:
             return True
-        if quorum.has_majority(local.voters, {local.store, *replied}):
+        if quorum.has_majority(local.log.voters, {local.store, *replied}):
             return True
         # Every other member may have been replaced while this node was down, so accept a majority of the nodes.
         replied_nodes = {peer.member.node for peer in replied.values()}
@@ -889,8 +889,8 @@ class Replica:
         if self.local.commit_target > self.local.commit:  # the last iteration ran out of budget while applying
             advance = self.primary.commit_and_reply if self.primary else self.local.advance
             advance(self.local.commit_target)
-        if self._log_role_change(now_ms):  # a Save has changed it since the tick
-            self._update_score(now_ms, role_changed=True)
+        if self.role is not self._logged_role:  # a Save has changed it since the tick
+            self._update_score(now_ms, role_changed=self._log_role_change(now_ms))
         if not self.watches.is_empty:  # `_followed_ms` is too expensive for every iteration
             self.watches.send_due_replies(now_ms, self._followed_ms(now_ms))
         if self.primary:
@@ -899,7 +899,8 @@ class Replica:
         if self.backup and self.votes:
             self.backup.acknowledge()
         self._refused_stores.clear()
-        self.local.enforce_view_budget()
+        if self.local.state.views:
+            self.local.enforce_view_budget()
         if self._deferred_final_chunk:
             last_chunk, self._deferred_final_chunk = self._deferred_final_chunk, None
             self._on_fetched(*last_chunk, now_ms)

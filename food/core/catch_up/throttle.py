@@ -46,7 +46,8 @@ class CatchUpThrottle:
     def record_iteration(self, now_ms: int) -> None:
         """Add up how long uncommitted entries have waited, from which the throttle estimates mean write latency."""
         iteration_ms, uncommitted = self._last_iteration
-        self._total_commit_wait_ms += uncommitted * min(now_ms - iteration_ms, EVALUATION_MS)
+        if uncommitted:
+            self._total_commit_wait_ms += uncommitted * min(now_ms - iteration_ms, EVALUATION_MS)
         self._last_iteration = now_ms, self._local.log.last.index - self._local.commit
 
     def tick(self, now_ms: int) -> None:

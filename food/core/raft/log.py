@@ -80,16 +80,13 @@ class Log:
         self._lists = lists
         # The current membership, committed or not; None before bootstrap. A write reads it a dozen times.
         self.members = lists[-1][1] if lists else None
+        self.members_index = lists[-1][0] if lists else 0  # of the entry that set it
+        self.voters = self.members.stores if self.members else ()  # its store IDs
 
     @property
     def members_number(self) -> int:
         """The version number of the current membership; 0 before bootstrap."""
         return self.members.number if self.members else 0
-
-    @property
-    def members_index(self) -> int:
-        """The index of the entry that set the current membership."""
-        return self._lists[-1][0] if self._lists else 0
 
     @property
     def size(self) -> int:
@@ -131,6 +128,8 @@ class Log:
 
     def has(self, position: Position) -> bool:
         """Return whether the log contains `position`, and thus the same prefix (log matching, Raft 5.3)."""
+        if position == self.last:  # the usual case
+            return True
         return self.base.index <= position.index <= self.last.index and self.position(position.index) == position
 
     def after(self, index: int, bytes_max: int) -> tuple[Entry, ...]:

@@ -6,6 +6,7 @@ So any two majorities of one member list, or of two lists that differ by one sto
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from itertools import repeat
 
 
 def majority(stores: Collection[str]) -> int:
@@ -23,5 +24,5 @@ def majority_value(stores: Collection[str], values: Mapping[str, int]) -> int:
 
     The values may be log indexes (for commits), heartbeat rounds (for reads) or times (for quorum contact).
     """
-    descending = sorted([values.get(store, 0) for store in stores], reverse=True)
+    descending = sorted(map(values.get, stores, repeat(0)), reverse=True)
     return descending[majority(stores) - 1] if descending else 0

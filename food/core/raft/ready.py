@@ -66,20 +66,20 @@ class Save:
         self.history, self.changes, self.compact = None, None, None
 
 
-@dataclass(slots=True)
 class Ready:
     """A batch of disk writes, messages, replies and log lines for the daemon to carry out, like etcd's raft.Ready.
 
     Only the messages in `publish` and `fetch` may be sent before `save` is durable.
     """
 
-    publish: list[Message] = field(default_factory=list)  # to all nodes; may leave before the save
-    fetch: list[tuple[str, FetchChunk]] = field(default_factory=list)  # may also leave before the save
-    save: Save | None = None
-    publish_saved: list[Message] = field(default_factory=list)  # to all nodes, after the save
-    send: list[tuple[str, Message]] = field(default_factory=list)  # (node, message), after the save
-    replies: list[tuple[object, Result]] = field(default_factory=list)  # (request, result), after the save
-    log_lines: list[tuple[Severity, str]] = field(default_factory=list)
+    def __init__(self) -> None:  # every iteration needs one, and a dataclass's default factories take twice as long
+        self.publish: list[Message] = []  # to all nodes; may leave before the save
+        self.fetch: list[tuple[str, FetchChunk]] = []  # may also leave before the save
+        self.save: Save | None = None
+        self.publish_saved: list[Message] = []  # to all nodes, after the save
+        self.send: list[tuple[str, Message]] = []  # (node, message), after the save
+        self.replies: list[tuple[object, Result]] = []  # (request, result), after the save
+        self.log_lines: list[tuple[Severity, str]] = []
 
 
 class Outbox:

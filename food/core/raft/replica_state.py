@@ -110,8 +110,6 @@ class ReplicaState:
         self.keep_log_after: int | None = None  # somebody is about to fetch the entries after this index
         # (number of a two-member list, store ID): a pending change of that list commits without this terminated member.
         self.quorum_exemption: tuple[int, str] | None = None
-        self._cached_membership: MemberList | None = None
-        self._voters: tuple[str, ...] = ()
         self._save = Save()  # the next disk write
         self._staged: tuple[Position, int] | None = None  # the staged snapshot's position and last chunk number
         self.staged_only = False  # the incoming snapshot's rows are only on disk: see `install`
@@ -121,6 +119,9 @@ class ReplicaState:
         self._flushed_index = self.state.applied
         self._unwanted_index = 0  # the log is to be compacted up to here: see `discard_applied_log`
         self._flush_delays = 0  # for how many iterations the flush has waited for the watch history to be saved
+        # Invariant: while this is False, no removed row waits to be verified, and no flush is due before FLUSH_MS have
+        # passed. So whatever changes the log or the state sets it, and so does a tick, for a new budget.
+        self._may_flush_early = True
         self.state.recent.resize(budget.history)
         # This must be durable before any peer hears of this incarnation. If a peer remembers one that is not recorded
         # here, the disk was copied or rolled back. Counting starts is not enough: an older copy could catch up by
@@ -150,11 +151,8 @@ class ReplicaState:
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """The store IDs of the current membership, cached because every message needs them; empty before bootstrap."""
-        if self.log.members is not self._cached_membership:
-            self._cached_membership = self.log.members
-            self._voters = self._cached_membership.stores if self._cached_membership else ()
-        return self._voters
+        """The store IDs of the current membership; empty before bootstrap."""
+        return self.log.voters
 
     @property
     def is_voter(self) -> bool:
@@ -168,7 +166,7 @@ class ReplicaState:
         A store is a copy if it records the name of another node that is still in Corosync's list.
         """
         node = self._recorded_node
-        return node if node in self.nodes and node != self.member.node else ""
+        return node if node != self.member.node and node in self.nodes else ""
 
     def record_node_name(self) -> None:
         """Persist this node's name in the store, so that a copy on another node can be detected.
@@ -224,7 +222,7 @@ class ReplicaState:
 
     def quorum_value(self, values: Mapping[str, int]) -> int:
         """Return the greatest value, such as a matched index, that a quorum of stores has reached."""
-        reached = quorum.majority_value(self.voters, values)
+        reached = quorum.majority_value(self.log.voters, values)
         for store in self.extra_quorum_stores:
             reached = min(reached, values.get(store, 0))
         return reached
@@ -256,6 +254,7 @@ class ReplicaState:
                 self.require_supported_version(unpack_version(entry.data))
         self.log.append(added)
         self._save.entries += added
+        self._may_flush_early = True
 
     def require_supported_version(self, version: int) -> None:
         """Raise LogTooNew if this release cannot apply the given log version."""
@@ -330,6 +329,7 @@ class ReplicaState:
             view.abort()
 
     def tick(self, now_ms: int) -> None:
+        self._may_flush_early = True
         self.exports.tick(now_ms)
         self.scrubber.tick()
         self.state.recent.resize(self.budget.history)
@@ -371,7 +371,7 @@ class ReplicaState:
         Stop early if the iteration's budget runs out. The next iteration then continues to `commit_target`.
         """
         assert commit <= self.log.last.index, f"commit {commit} beyond the log's end {self.log.last.index}"
-        self.commit_target = max(self.commit_target, commit)
+        self.commit_target, self._may_flush_early = max(self.commit_target, commit), True
         results: list[tuple[int, Result]] = []
         apply, work_before = self.state.apply, self.state.work
         work_max = work_before + self.iteration.left_for_commands
@@ -464,7 +464,7 @@ class ReplicaState:
             self.feed_watchdog()
         self.state = State()
         del rows
-        self.state, self.needs_state_load = read(), False
+        self.state, self.needs_state_load, self._may_flush_early = read(), False, True
         members = self.committed_members
         assert members is not None and self.state.applied == self.commit, "this is not the state that was installed"
         self.state.set_session_base(members.cluster)
@@ -495,7 +495,7 @@ class ReplicaState:
         """
         self.iteration.on_ready(self.state.work)
         self.exports.on_iteration(self.state.work)
-        if not self.needs_state_load:
+        if (self._may_flush_early or now_ms - self._flushed_ms >= FLUSH_MS) and not self.needs_state_load:
             self.scrubber.verify_removed()
             self._flush(now_ms)
         if self._staged and self._staged[0].index <= self.commit:
@@ -514,7 +514,7 @@ class ReplicaState:
 
     def discard_applied_log(self) -> None:
         """Flush the state and compact all applied entries soon, because a copy of some of them may be damaged."""
-        self._unwanted_index = self.state.applied
+        self._unwanted_index, self._may_flush_early = self.state.applied, True
 
     def _flush(self, now_ms: int) -> None:
         """Add the applied key changes to the next disk write if enough have accumulated or enough time has passed.
@@ -531,9 +531,12 @@ class ReplicaState:
             and self.state.changed_keys < unflushed_entries + FLUSH_KEYS
         )
         interval_ms = FLUSH_MS if is_small else 0
-        if self._flush_delays or (self._unwanted_index > self.log.base.index and self.keep_log_after is None):
+        has_unwanted_entries = self._unwanted_index > self.log.base.index
+        if self._flush_delays or (has_unwanted_entries and self.keep_log_after is None):
             interval_ms = 1  # do the rest of that work in the next iteration, not in this one
-        if now_ms - self._flushed_ms < interval_ms or not self.scrubber.verify_before_flush():
+        is_due = now_ms - self._flushed_ms >= interval_ms
+        self._may_flush_early = is_due or interval_ms == 1 or has_unwanted_entries or bool(self.state.removed_rows)
+        if not is_due or not self.scrubber.verify_before_flush():
             return
         self._flushed_ms, self._flushed_bytes = now_ms, appended_bytes
         if unflushed_entries and not self._try_save_all_history(HISTORY_SAVE_BYTES + written_bytes):

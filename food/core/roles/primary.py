@@ -251,7 +251,7 @@ class Primary:
                     if not self.draining and self.fenced_leases.try_reserve_renewal_entry(lease_id, boot):
                         self._append(COMMAND, renewed_command(lease_id, boot))
         self._waiting_read_count += 1
-        self._reads_next.append(PendingRead(request, op, args, now_ms, caller, boot))
+        self._reads_next.append(new(PendingRead, (request, op, args, now_ms, caller, boot)))
         return None
 
     def change_members(self, members: MemberList, request: object = None) -> str | None:
@@ -379,7 +379,8 @@ class Primary:
 
         Also serve the reads that a majority has confirmed, and refuse those that have waited too long for that.
         """
-        self._publish_entries()
+        if self._last_published.index < self._local.log.last.index:
+            self._publish_entries()
         if self._reads_next:
             self._read_round += 1
             self._reads_sent.append((self._read_round, self._reads_next))
@@ -388,8 +389,10 @@ class Primary:
         if now_ms - self._last_heartbeat_ms >= HEARTBEAT_MS:
             self._last_heartbeat_ms = now_ms
             self.in_sync_bound.record_time(now_ms)
-            heartbeat = Heartbeat(self.epoch, self._last_published, self._local.commit, self._read_round)
+            heartbeat = new(Heartbeat, (self.epoch, self._last_published, self._local.commit, self._read_round))
             self._local.outbox.ready.publish.append(heartbeat)
+        if not self._reads_sent:
+            return
         while self._reads_sent and self._is_oldest_read_overdue(now_ms):
             for read in self._pop_reads():
                 text = "no majority of the members answers: the data may be out of date"
@@ -398,7 +401,8 @@ class Primary:
 
     def _is_oldest_read_overdue(self, now_ms: int) -> bool:
         _, reads = self._reads_sent[0]
-        return now_ms - reads[0].since_ms > max(READ_MS_MAX, self._local.environment.isolation_ms)
+        waited_ms = now_ms - reads[0].since_ms
+        return waited_ms > READ_MS_MAX and waited_ms > self._local.environment.isolation_ms
 
     def _publish_entries(self) -> None:
         log, ready = self._local.log, self._local.outbox.ready
@@ -460,6 +464,8 @@ class Primary:
         if not self._reads_sent:
             return
         local = self._local
+        if self._reads_sent[0][0] > max([0, *self._acked_round.values()]) and len(local.log.voters) > 1:
+            return  # no need to count: a majority includes at least one backup
         confirmed_round = local.quorum_value({**self._acked_round, local.store: self._read_round})
         while self._reads_sent and self._reads_sent[0][0] <= confirmed_round and local.promise == self.epoch:
             read_round, reads = self._reads_sent[0][0], self._pop_reads()
@@ -468,7 +474,7 @@ class Primary:
                     self._reads_sent.appendleft((read_round, reads[served:]))
                     self._waiting_read_count += len(reads) - served
                     return
-                local.outbox.reply(read.request, self._query(read, now_ms))
+                local.outbox.ready.replies.append((read.request, self._query(read, now_ms)))
 
     def _query(self, read: PendingRead, now_ms: int) -> Result:
         if refusal := self._local.check_read_access(read.caller, read.op, read.args):

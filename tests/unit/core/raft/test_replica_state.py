@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import msgpack
 import pytest
 from support.blank import blank_state
 from support.commands import put, put_entry
+from support.long import SEED
 
 from food.core.environment import Environment
+from food.core.integrity import memory_scrubber
 from food.core.raft import replica_state
 from food.core.raft.log import ENTRY_BYTES, Log, pack_members
 from food.core.raft.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
@@ -346,3 +350,34 @@ def test_transactions_of_many_keys_are_flushed_early(local: ReplicaState, monkey
         local.append([put_entry(index)._replace(data=msgpack.packb([0, 0, 0, "txn", [], puts, []]))])
         local.advance(index)
         assert bool(saved(local, 10_000 + index).changes) is flushed
+
+
+def test_skipping_the_flush_check_changes_no_save(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The oracle is a twin that checks in every iteration."""
+    monkeypatch.setattr(replica_state, "FLUSH_ENTRIES", 5)
+    monkeypatch.setattr(replica_state, "FLUSH_BYTES", 8 * ENTRY_BYTES)
+    monkeypatch.setattr(memory_scrubber, "REMOVED_WORK_MAX", 1)
+    steps = [
+        lambda own: own.append([put_entry(own.log.last.index + 1)]),
+        lambda own: own.append([put_entry(own.log.last.index + 1)]),
+        lambda own: own.advance(own.log.last.index),
+        lambda own: setattr(own, "keep_log_after", own.log.base.index if own.keep_log_after is None else None),
+        lambda own: own.tick(0),
+        ReplicaState.discard_applied_log,
+        ReplicaState.flush_soon,
+        *[lambda own: None] * 4,
+    ]
+    random, now_ms, skipped_count = Random(SEED), 0, 0
+    local, twin = blank_state(ME, 3), blank_state(ME, 3)
+    for own in (local, twin):
+        own.promise_epoch(ONE)
+        own.append([FOUNDING])
+    for step in random.choices(steps, [10, 10, 8, 2, 1, 1, 1, 5, 5, 5, 5], k=2_000):
+        now_ms += random.choice([0, 1, 30])
+        step(local)
+        step(twin)
+        skipped_count += not local._may_flush_early
+        twin._may_flush_early = True
+        assert local.take_ready(now_ms).save == twin.take_ready(now_ms).save
+        assert local.state.removed_rows == twin.state.removed_rows
+    assert skipped_count
