@@ -19,6 +19,7 @@ from msgpack import fallback
 
 NUMBER_MAX = 2**63 - 1  # SQLite's largest integer
 LEAK_BYTES_MAX = 128 * 1024 * 1024
+REUSED_PROBE_BYTES_MAX = 4 * 1024
 # estimated leak of a failed decode: per nesting level, and per byte (empty maps leak more)
 LEVEL_BYTES, LEVELS_MAX, ITEM_BYTES = 80, 1024, 8
 UNPACK_ERRORS = (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException)
@@ -26,6 +27,7 @@ UNPACK_ERRORS = (ValueError, TypeError, OverflowError, RecursionError, msgpack.U
 # tests/unit/shared/wire/test_unpack.py shows that 1.2.4 does not leak. The fix may be in an earlier version.
 leaks = msgpack.version < (1, 2, 4)
 _leaked_bytes = 0  # this process's estimated leak; it selects the decoder, but never changes a result
+_idle_probes: list[Any] = []  # reused for small input, because creating an Unpacker clears 40 KB of memory
 
 new = tuple.__new__  # builds a NamedTuple from all its fields in a third of the time; for hot paths
 
@@ -38,10 +40,7 @@ def unpackb(data: bytes, options: Mapping[str, Any]) -> Any:
     """
     if not leaks:
         return msgpack.unpackb(data, **options)
-    probe = _probe(data)
-    probe.skip()
-    if probe.tell() != len(data):
-        raise ValueError("received extra data")  # do not reword: Table.unpack puts it into replicated results
+    _check_is_one_value(data)
     if _leaked_bytes >= LEAK_BYTES_MAX:
         return fallback.unpackb(data, **options)
     try:
@@ -84,6 +83,22 @@ def describe_unpack_error(error: Exception) -> str:
 @cache
 def _limits(items_max: int) -> dict[str, int]:
     return {"max_array_len": items_max, "max_map_len": items_max, "max_ext_len": 0}
+
+
+def _check_is_one_value(data: bytes) -> None:
+    """Skip over `data`, and raise an error unless it is exactly one complete value."""
+    is_small = len(data) <= REUSED_PROBE_BYTES_MAX
+    try:
+        probe = _idle_probes.pop() if is_small else msgpack.Unpacker(max_buffer_size=len(data) + 1)
+    except IndexError:  # the pool grows to the number of threads that decode concurrently
+        probe = msgpack.Unpacker(max_buffer_size=REUSED_PROBE_BYTES_MAX + 1)
+    end = probe.tell() + len(data)
+    probe.feed(data)
+    probe.skip()
+    if probe.tell() != end:
+        raise ValueError("received extra data")  # do not reword: Table.unpack puts it into replicated results
+    if is_small:  # only now is nothing of `data` left in it
+        _idle_probes.append(probe)
 
 
 def _probe(data: bytes) -> Any:

@@ -37,6 +37,14 @@ def test_incomplete_data_is_refused_before_anything_is_built(data: bytes, monkey
     assert unpack._leaked_bytes == 0
 
 
+def test_refused_data_does_not_affect_the_next_value() -> None:
+    for data in [*TORN, *NOT_TORN, b"\xc0\xc0"]:
+        with pytest.raises(ValueError, match=r"\w{4}"):
+            unpack.unpack_one(data, 2)
+        for size in range(unpack.REUSED_PROBE_BYTES_MAX - 5, unpack.REUSED_PROBE_BYTES_MAX):
+            assert unpack.unpack_one(msgpack.packb(bytes(size)), 2) == bytes(size)
+
+
 def test_one_value_or_several_are_unpacked() -> None:
     data = msgpack.packb([1, b"a"]) + msgpack.packb("b")
     assert list(unpack.unpack_all(data, 2)) == [[1, b"a"], "b"]
