@@ -43,10 +43,10 @@ class HeartbeatRouter:
         if last and not self._missing_acks and now_ms < self.due_ms and message[:3] == last[:3]:
             self.held = message
             return self._fastest
-        voters = self._local.voters
-        self.held, self.due_ms = None, now_ms + HELD_MS
-        self._last_broadcast = message if len(voters) > 2 else None
-        self._fastest, self._missing_acks = [], quorum.majority(voters) - 1
+        self.held = self._last_broadcast = None
+        if len(voters := self._local.voters) > 2:
+            self._last_broadcast, self.due_ms = message, now_ms + HELD_MS
+            self._fastest, self._missing_acks = [], quorum.majority(voters) - 1
         return ()
 
     def record_if_among_fastest(self, sender: Member, ack: Ack) -> None:

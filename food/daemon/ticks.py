@@ -73,8 +73,8 @@ class TickScheduler:
             self._heartbeat_ms = self._now_ms + HEARTBEAT_MS
         elif type(message) is Poll:
             self._poll_ms = self._now_ms + POLL_INTERVAL_MS
-        else:
-            self.on_message(message)
+        elif type(message) not in ROUTINE:
+            self.wake()
 
     def on_tick(self) -> None:
         """Schedule the next tick. Call this at the end of a loop iteration that ticked the core."""

@@ -22,6 +22,7 @@ class WitnessClient:
         self._health, self._replica, self._transport, self._log = health, health.replica, transport, log
         self._addresses: Sequence[str] = ()
         self._link: WitnessLink | None = None
+        self.descriptor: int | None = None  # of that link, in the transport's wait set
 
     def configure(self, witness: Witness | None) -> None:
         """Apply the guardian's description of the witness file. None means that the parameter is unset."""
@@ -32,7 +33,8 @@ class WitnessClient:
             file = WitnessFile.parse(witness["file"])
             self._addresses, self._health.witness_address = witness["addresses"], file.address
             witness_id, self._link = file.id, WitnessLink(self._transport.context, file, witness["addresses"])
-            self._transport.add_to_wait_set(self._link.fileno())
+            self.descriptor = self._link.fileno()
+            self._transport.add_to_wait_set(self.descriptor)
             self._log(f"witness file loaded: witness {witness_id} at {file.address}")
         self._replica.environment = self._replica.environment._replace(witness=witness_id)
 
@@ -46,7 +48,7 @@ class WitnessClient:
         if (link := self._link) is None:
             return False
         is_overdue = link.deadline_ms is not None and now_ms >= link.deadline_ms
-        return (is_overdue or link.fileno() in ready) and self._deliver(link.receive(now_ms))
+        return (is_overdue or self.descriptor in ready) and self._deliver(link.receive(now_ms))
 
     def start_due_call(self, now_ms: int) -> None:
         """Send the core's next call. Call this after the iteration's tick, in which the core sees a new witness."""
@@ -56,7 +58,7 @@ class WitnessClient:
     def close(self) -> None:
         if self._link:
             self._link.close()  # which also removes its descriptor from the wait set
-            self._link = None
+            self._link = self.descriptor = None
 
     def _deliver(self, reply: WitnessReply | None) -> bool:
         if reply:

@@ -408,6 +408,7 @@ class _FakeShell:
         vars(self.daemon).update(
             replica=replica,
             _heartbeat_router=HeartbeatRouter(local),
+            _decoder=wire.FrameDecoder(),
             _dropped=self.dropped,
             _ticks=TickScheduler(replica, NOW_MS),
         )

@@ -141,8 +141,6 @@ class Authenticator:
 
     def handle(self, ready: Set[object]) -> Set[object]:
         """Process ZAP requests and monitor events, and return the authenticator's own sockets in `ready`."""
-        if self.zap not in ready and ready.isdisjoint(self.listeners):
-            return frozenset()
         own = {socket for socket in (self.zap, *self.listeners) if socket in ready}
         if self.zap in own:
             self._handle_zap_requests()

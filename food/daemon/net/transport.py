@@ -26,10 +26,10 @@ import select
 import socket as sockets
 import threading
 import time
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import zmq
 import zmq.backend
@@ -92,6 +92,9 @@ _SRCFD, _NO_ORIGIN = int(zmq.SRCFD), zmq.Frame()
 _EVENTS, _READABLE, _WRITABLE, _RCVMORE = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.POLLOUT), int(zmq.RCVMORE)
 # `zmq.Socket.send` only adds options for draft socket types to this method, and doubles its cost.
 _send_part = zmq.backend.Socket.send
+# `zmq.Socket` has a `__getattr__`, which makes every lookup of a method slow.
+_receive_part: Callable[..., Any] = zmq.backend.Socket.recv
+_getsockopt: Callable[..., Any] = zmq.backend.Socket.get
 
 # Tuned for a LAN: connection attempts time out early, so that a repaired network is used at once instead of after TCP's
 # exponential backoff.
@@ -474,7 +477,9 @@ class Transport:
             ready.add(source := self._epoll_sources.get(descriptor, descriptor))
             if not isinstance(source, int):
                 unchecked.add(source)
-        return ready - self.authenticator.handle(ready)
+        if self.authenticator.zap in ready or not ready.isdisjoint(self.authenticator.listeners):
+            return ready - self.authenticator.handle(ready)
+        return ready
 
     def receive(self, socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> Iterator[list[bytes]]:
         """Yield a bounded batch of the multipart messages waiting on a socket, without blocking.
@@ -482,8 +487,7 @@ class Transport:
         If `backlog` is given, each client's connection is recorded in it. A socket that was found empty will signal its
         next message, so `wait` need not check it.
         """
-        if (yield from receive(socket, backlog, is_router=socket is self.peers)):
-            self._maybe_readable.discard(socket)
+        return receive(socket, backlog, socket is self.peers, self._maybe_readable)
 
     def _poll(self, wait_s: float) -> list[tuple[int, int]]:
         """Wait up to `wait_s` and return epoll's events. Under load, busy-poll briefly before sleeping."""
@@ -627,34 +631,36 @@ def _send(socket: zmq.Socket[bytes], frames: list[bytes | zmq.Frame]) -> bool:
 
 
 def receive(
-    socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None, *, is_router: bool = False
-) -> Generator[list[bytes], None, bool]:
-    """Yield up to one batch of the messages waiting on a socket, and return whether the socket is now empty.
+    socket: zmq.Socket[bytes],
+    backlog: ReplyBacklog | None = None,
+    is_router: bool = False,
+    maybe_readable: set[zmq.Socket[bytes]] | None = None,
+) -> Iterator[list[bytes]]:
+    """Yield up to one batch of the messages waiting on a socket. If that empties it, remove it from `maybe_readable`.
 
     A message whose route is too long is dropped and yielded as [b""]; ZeroMQ has all its parts in memory before it
     delivers the first. If `backlog` is given, each client's descriptor and current request frame are recorded in it.
 
     `getsockopt` costs more than receiving a part. `is_router` saves a call: a routing ID is never the last part.
     """
-    recv, getsockopt = socket.recv, socket.getsockopt
     size = 0
     # The last iteration may not have finished discarding a client's message. Those of others are discarded at once.
-    if backlog is not None and getsockopt(_RCVMORE) and not _discard_parts(socket):
-        return False
+    if backlog is not None and _getsockopt(socket, _RCVMORE) and not _discard_parts(socket):
+        return
     for received in range(BATCH_MAX):
         # Receiving from an empty socket raises an exception, which costs as much as several polls. So poll after each
         # of the first messages.
         if 0 < received < POLLED_MAX and not _readable(socket):
-            return True
+            break
         try:
-            frames = [recv(_NOBLOCK)]
+            frames = [_receive_part(socket, _NOBLOCK)]
         except zmq.Again:
-            return True
+            break
         if backlog is None:
-            reader, has_more = None, is_router or getsockopt(_RCVMORE)
+            reader, has_more = None, is_router or _getsockopt(socket, _RCVMORE)
         else:
             # The first part is the routing id, which libzmq 4.3.4 may give without its connection's properties.
-            second, reader = recv(_NOBLOCK, copy=False), backlog.reader(socket, frames[0])
+            second, reader = _receive_part(socket, _NOBLOCK, False), backlog.reader(socket, frames[0])
             frames.append(second.bytes)
             reader.descriptor, reader.origin = second.get(_SRCFD), second
             has_more = second.more
@@ -663,9 +669,9 @@ def receive(
                 while not _discard_parts(socket) and backlog is None:
                     pass  # ZeroMQ aborts if we close a connection in the middle of a message, as we do with peers'
                 yield [b""]
-                return False
-            frames.append(recv(_NOBLOCK))
-            has_more = getsockopt(_RCVMORE)
+                return
+            frames.append(_receive_part(socket, _NOBLOCK))
+            has_more = _getsockopt(socket, _RCVMORE)
         try:
             yield frames
         finally:
@@ -673,8 +679,11 @@ def receive(
                 reader.origin = _NO_ORIGIN  # otherwise every client's last request would stay in memory
         size += len(frames[-1])
         if size >= BATCH_BYTES_MAX:
-            break
-    return False
+            return
+    else:
+        return
+    if maybe_readable:
+        maybe_readable.discard(socket)
 
 
 def _discard_parts(socket: zmq.Socket[bytes]) -> bool:
@@ -687,7 +696,7 @@ def _discard_parts(socket: zmq.Socket[bytes]) -> bool:
 
 
 def _readable(socket: zmq.Socket[bytes]) -> bool:
-    return bool(int(socket.getsockopt(_EVENTS)) & _READABLE)
+    return bool(_getsockopt(socket, _EVENTS) & _READABLE)
 
 
 def _bracketed(address: str) -> str:

@@ -50,6 +50,9 @@ from food.shared.wire.unpack import NUMBER_MAX, new
 WIRE_VERSION = 1
 POLL_REPLY_LEGACY_FIELDS = PollReply._fields.index("verdict")  # the number of fields that every version has
 _KINDS = {int(kind): kind for kind in Kind}  # a dict, because `Kind(number)` would double the cost of an entry
+ENVELOPE_FIELDS = 5  # before those of the message
+FIXARRAY = 0x90  # msgpack adds a short array's length to this
+FIXINT_MAX = 0x7F
 HASH_MAX = 2**64 - 1
 MARKS_MAX = 64  # (index, state hash) pairs in one Digest
 PEER_FRAME_BYTES_MAX = 8 * 1024 * 1024
@@ -91,6 +94,33 @@ def decode(frame: bytes) -> Envelope:
             except (ValueError, TypeError, LookupError) as error:
                 raise InvalidFrame(f"invalid message of type {code} from {node!r:.40}: {error!s:.200}") from None
     raise InvalidFrame("the received data is not a message between food's daemons")
+
+
+class FrameDecoder:
+    """Decodes peers' frames with the same results as `decode`, but faster for those that confirm reads.
+
+    The heartbeats of consecutive read rounds differ only in their last byte, and so do their Acks. So a frame that
+    otherwise equals the last such frame needs neither decoding nor validation.
+    """
+
+    def __init__(self) -> None:
+        self._prefix, self._frame_bytes = b"", -1  # that frame without its last byte, and its length with it
+        self._known: tuple[str, Member, Heartbeat | Ack]
+
+    def decode(self, frame: bytes) -> Envelope:
+        if len(frame) == self._frame_bytes and frame.startswith(self._prefix):
+            cluster, sender, known = self._known
+            return new(Envelope, (cluster, sender, new(type(known), (*known[:-1], known.round & ~0xFF | frame[-1]))))
+        cluster, sender, message = envelope = decode(frame)
+        # The last byte must be the round's lowest. A newer version may append fields, and msgpack encodes a small
+        # number within its type byte.
+        if (
+            (type(message) is Ack or type(message) is Heartbeat)
+            and frame[0] == FIXARRAY + ENVELOPE_FIELDS + len(message)
+            and message.round > FIXINT_MAX
+        ):
+            self._prefix, self._frame_bytes, self._known = frame[:-1], len(frame), (cluster, sender, message)
+        return envelope
 
 
 def pack_runs(entries: Sequence[Entry]) -> list[Any]:
@@ -201,7 +231,7 @@ def _append(fields: list[Any]) -> Append:
 def _heartbeat(fields: list[Any]) -> Heartbeat:
     """Decode a Heartbeat message by hand, which is faster than the generic decoder: every read waits for one."""
     epoch, last, commit, round_, *_ = fields
-    return Heartbeat(_epoch(epoch), _position(last), _int(commit), _int(round_))
+    return new(Heartbeat, (_epoch(epoch), _position(last), _int(commit), _int(round_)))
 
 
 def _ack(fields: list[Any]) -> Ack:

@@ -146,10 +146,10 @@ def test_answered_writes_and_reads_are_counted_with_their_time(node: Node, monke
     monkeypatch.setattr(node.replica, "propose", lambda request, *_: asked.append(request))
     monkeypatch.setattr(node.replica, "read", lambda request, *_: asked.append(request))
     for kind, body in (("w", b""), ("w", b""), ("w", b""), ("r", ["get", b"k"])):
-        node.requests.begin_iteration()
+        node.requests.end_iteration()
         node.requests.handle(node.clients, [b"route", pack([1, kind, body])], 0)
         clock[0] += 1
-    node.requests.begin_iteration()
+    node.requests.end_iteration()
     clock[0] += 0.5
     results = [Result(0, 7), Result(0, 8), Result("unknown", {}), Result(0, None)]
     for request, result in zip(asked, results, strict=True):
@@ -192,6 +192,9 @@ def test_handling_many_requests_feeds_the_watchdog(node: Node) -> None:
         _pipe=SimpleNamespace(fileno=lambda: -1, feed_watchdog=beats.append),
         _transport=SimpleNamespace(published=None, peers=None, agent=None, reply_backlog=None, **sockets),
         _client_requests=node.requests,
+        _control_sources=set(),
+        _needs_upkeep=False,
+        _witness=SimpleNamespace(descriptor=None),
         _handled=0,
     )
     daemon._receive({node.clients}, 0)

@@ -38,7 +38,7 @@ from food.core.raft.messages import (
     Sealed,
     SupportedVersion,
 )
-from food.daemon.net.wire import WIRE_VERSION, decode, encode, pack_runs, unpack_runs
+from food.daemon.net.wire import WIRE_VERSION, FrameDecoder, decode, encode, pack_runs, unpack_runs
 from food.shared.wire.codec import InvalidFrame, pack, unpack
 from food.shared.wire.unpack import NUMBER_MAX
 
@@ -231,3 +231,32 @@ def test_poll_reply_has_newer_fields_only_for_peers_that_support_them():
         frame = encode("", Member("n1", "a"), answer)
         assert len(msgpack.unpackb(frame)) == 5 + sent
         assert decode(frame).message == PollReply(*answer[:sent])
+
+
+def test_the_frame_decoder_agrees_with_decode_on_any_sequence_of_frames() -> None:
+    def outcome(function: Any, frame: bytes) -> Any:
+        try:
+            envelope = function(frame)
+        except InvalidFrame as error:
+            return str(error)
+        return envelope, type(envelope.message)
+
+    random, decoder = Random(SEED), FrameDecoder()
+    rounds = [0, 0x7F, 0x80, 0xFF, 0x100, 0xFFFF, 2**32, NUMBER_MAX]
+    messages = [message for number in rounds for message in (Heartbeat(E3, P8, 7, number), Ack(E3, 8, number))]
+    for message in messages + MESSAGES:
+        fields = unpack(encode("c", ME, message), 1 << 20)
+        for frame in (pack(fields), pack([*fields, fields[-1]])):  # the second is from a newer version
+            variants = [frame[:-1] + bytes([byte]) for byte in (0, 0x7F, 0x80, 0xC1, 0xFF)] + [frame[:-1], frame + b"0"]
+            for at in random.sample(range(len(frame)), 5):
+                variants.append(frame[:at] + random.randbytes(1) + frame[at + 1 :])
+            for variant in variants:
+                for one in (frame, variant):
+                    assert outcome(decoder.decode, one) == outcome(decode, one)
+
+
+def test_consecutive_read_rounds_are_decoded_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    decoder = FrameDecoder()
+    decoder.decode(encode("c", ME, Ack(E3, 8, 1_000)))
+    monkeypatch.delattr("food.daemon.net.wire.decode")
+    assert decoder.decode(encode("c", ME, Ack(E3, 8, 1_001))) == ("c", ME, Ack(E3, 8, 1_001))

@@ -1,0 +1,108 @@
+"""Tests that a loop iteration skips its upkeep only if nothing waits for it, with real daemons that take turns."""
+
+import contextlib
+import socket
+from unittest.mock import patch
+
+import pytest
+from support.commands import put
+from support.waiting import HOUR_S, eventually
+
+from food.core.raft.messages import Ack, Heartbeat
+from food.daemon import clock
+from food.daemon.daemon import UPKEEP_MS, Daemon
+from food.daemon.guardian_pipe import GuardianPipe
+
+PORT = 19_930
+NODES = {f"n{number}": f"127.0.2.{10 + number}" for number in (1, 2, 3)}
+
+
+class CheckedDaemon(Daemon):
+    """A daemon that asserts the upkeep's invariant after every iteration, and keeps its replies."""
+
+    def __init__(self, pipe, hello):
+        super().__init__(pipe, hello)
+        self.results, self.skipped_count, self.upkept_ms = [], 0, 0
+
+    def reply(self, request, result):
+        self.results.append(result)
+
+    def iterate(self):
+        with (
+            patch.object(self, "_do_upkeep", wraps=self._do_upkeep) as upkeep,
+            patch.object(self.replica, "step", wraps=self.replica.step) as step,
+            patch.object(self.replica, "tick", wraps=self.replica.tick) as tick,
+            patch.object(self._store, "save", wraps=self._store.save) as save,
+        ):
+            was_busy = self._scrubber.is_busy or self._store.defragmenting
+            self.run_iteration(self._transport.wait(0))
+        assert self._guardian.synced_role == self.replica.role
+        assert self._members is self.replica.local.log.members
+        if upkeep.called:
+            self.upkept_ms = self._clock.now_ms
+            return
+        self.skipped_count += 1
+        assert self._clock.now_ms - self.upkept_ms < UPKEEP_MS
+        assert not (was_busy or tick.called or save.called)
+        assert {type(call.args[1]) for call in step.call_args_list} <= {Heartbeat, Ack}
+
+
+class Cluster(list):
+    now_ms = 10**6
+
+    def run_until(self, condition, step_ms=0):
+        """Let the daemons take turns. Unless `step_ms` lets time pass, no timer can make up for a skipped upkeep."""
+
+        def turn():
+            for _ in range(10):
+                self.now_ms += step_ms
+                for daemon in self:
+                    daemon.iterate()
+                if condition():
+                    return True
+            return False
+
+        eventually("the condition holds", turn)
+
+    def promote(self, daemon):
+        daemon.replica.promote(self.now_ms, self.now_ms + 1000 * HOUR_S)
+        self.run_until(lambda: daemon.replica.role == "primary")
+
+
+@pytest.fixture
+def cluster(tmp_path, run_dir, monkeypatch):
+    daemons = Cluster()
+    monkeypatch.setattr(clock, "monotonic_ms", lambda: daemons.now_ms)
+    with contextlib.ExitStack() as stack:
+        for node in NODES:
+            settings = {"id": "food", "port": PORT, "isolation_ms": 1000 * HOUR_S, "log_level": "error"}
+            for name, parent in (("data_dir", tmp_path), ("run_dir", run_dir)):
+                (parent / node).mkdir()
+                settings[name] = str(parent / node)
+            _, own_end = map(stack.enter_context, socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+            pipe = GuardianPipe(own_end.detach())
+            stack.enter_context(pipe._socket).setblocking(False)
+            hello = {"settings": settings, "node": node, "nodes": NODES, "keys": None, "complaints": []}
+            daemons.append(stack.enter_context(contextlib.closing(CheckedDaemon(pipe, hello))))
+        daemons.run_until(lambda: all(len(daemon.replica.peers.known) == 2 for daemon in daemons), step_ms=3)
+        yield daemons
+
+
+def test_only_iterations_that_change_nothing_skip_the_upkeep(cluster):
+    first, second, _ = cluster
+    first.replica.promote(cluster.now_ms, cluster.now_ms + 1000 * HOUR_S)
+    cluster.run_until(lambda: all(daemon.replica.local.commit for daemon in cluster), step_ms=3)
+    cluster.promote(second)
+
+    second.replica.propose("write", put())
+    cluster.run_until(lambda: second.results)
+    skipped_counts = [daemon.skipped_count for daemon in cluster]
+    second.replica.read("read", "count", [b"", None], cluster.now_ms)
+    cluster.run_until(lambda: second.results[1:] == [(0, 1)])
+    assert all(daemon.skipped_count > before for daemon, before in zip(cluster, skipped_counts, strict=True))
+
+    second._store.begin_defragmenting()
+    cluster.run_until(lambda: not second._store.defragmenting, step_ms=3)
+    first.replica.local.scrubber.verify_soon()
+    first._scrubber.is_busy = first._needs_upkeep = True
+    cluster.run_until(lambda: not first._scrubber.is_busy, step_ms=3)
