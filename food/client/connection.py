@@ -10,6 +10,7 @@ import time
 from typing import NamedTuple
 
 import zmq
+import zmq.backend
 
 from food.client.discovery import zmq_address
 from food.client.keyring import Keyring
@@ -35,6 +36,8 @@ STALE_KEY_HINT = f"the key may be another cluster's, or the cluster's secret may
 PORT_HINT = "Clients connect to the resource's `port` + 2 (10001 by default)"
 
 NOBLOCK, MORE = int(zmq.NOBLOCK), int(zmq.NOBLOCK | zmq.SNDMORE)
+# `zmq.Socket.send` only adds options for draft socket types to this method, and doubles its cost.
+_send_part = zmq.backend.Socket.send
 RETRIED = int(zmq.EVENT_CONNECT_RETRIED)
 # ZeroMQ reports one of these before the first RETRIED, unless it found no address for the host's name.
 ADDRESS_FOUND = int(zmq.EVENT_CONNECT_DELAYED) | int(zmq.EVENT_CONNECTED) | int(zmq.EVENT_CLOSED)
@@ -106,8 +109,8 @@ class Connection:
         Raise zmq.Again if the message cannot be queued. Only its first part can fail, so it is never half sent.
         """
         if credential := credential or self._credential:
-            self.socket.send(credentials.frame(credential, self._proof), MORE)
-        self.socket.send(frame, NOBLOCK)
+            _send_part(self.socket, credentials.frame(credential, self._proof), MORE)
+        _send_part(self.socket, frame, NOBLOCK)
 
     def _try_other_family(self) -> None:
         (_without_ipv4.discard if self._by_ipv6 else _without_ipv4.add)(self.endpoint)

@@ -27,6 +27,8 @@ from food.client.waiting import is_patched_by_gevent
 from food.shared.wire.codec import BATCH_BYTES, BATCH_PARTS_MAX, pack_batch
 
 POLL_MS = 20  # the longest wait before the retry logic runs again
+REPLY_WAIT_MS = 5  # for the node that has just got a request, before waiting on all sockets
+POLL_ALL_S = 0.1  # the other sockets are read this often, even if that node always replies in time
 BATCH_MAX = 10_000  # messages to receive from one node before the retry logic runs again
 # Frames that wait to be sent to a node, for one request at a time and for many. The excess waits for a retry.
 QUEUE_MAX, SHARED_QUEUE_MAX = 64, 1_000
@@ -96,6 +98,8 @@ class Sockets:
         self._by_socket: dict[zmq.Socket[bytes], Connection] = {}
         self._paused_until: dict[str, float] = {}  # by endpoint
         self._unsent_probes: set[str] = set()
+        self._expected: zmq.Socket[bytes] | None = None  # the socket that the next `wait` tries alone at first
+        self._poll_all_at = 0.0
         self._queue_max = queue_max
         self._pid = os.getpid()
 
@@ -113,7 +117,11 @@ class Sockets:
         Under gevent, wait in its replacement for `select.poll`, because ZeroMQ's own poll would stall all greenlets.
         Greenlets survive a fork, so raise OutcomeUnknown in a child, which must not use its parent's sockets.
         """
+        expected, self._expected = self._expected, None
         if not is_patched_by_gevent("select"):
+            # A poll makes four system calls for every socket, and each node has two sockets.
+            if expected and (ready := zmq.zmq_poll([(expected, POLLIN)], REPLY_WAIT_MS)):
+                return ready
             return self.poller.poll(timeout_ms)
         if ready := self.poller.poll(0):  # this also rearms the sockets' edge-triggered descriptors
             return ready
@@ -129,10 +137,14 @@ class Sockets:
         target = requester.due(now)
         if target is None:
             return
-        if self._send(target, requester.frame(), requester.request and requester.request.credential):
-            requester.on_sent(target, now)
-        else:
+        if not self._send(target, requester.frame(), requester.request and requester.request.credential):
             requester.on_unsendable(now)
+            return
+        requester.on_sent(target, now)
+        if now >= self._poll_all_at:
+            self._poll_all_at = now + POLL_ALL_S
+        elif requester.call and requester.call.attempts == 1:  # after a retry, any node may have news
+            self._expected = self._connections[target].socket
 
     def send_all_due(self, requesters: Iterable[Requester], now: float) -> None:
         """Send each requester's request or retry that is due now.
@@ -170,6 +182,9 @@ class Sockets:
                 requester.on_unsendable(now)
 
     def send_probes(self, now: float) -> None:
+        if not self.finder.needs_primary and not self._unsent_probes:
+            return
+        self._expected = None
         self._unsent_probes.update(self.finder.probes(now))
         for endpoint in list(self._unsent_probes):
             if self._send(endpoint, self.finder.probe_frame()):

@@ -219,7 +219,7 @@ class ClientPool:
                 client.done(client, outcome, now)
             elif requester.busy:
                 self.send_due(client, now)
-            if socket.closed:
+            if connection.queued or socket.closed:  # after the next request was sent, `run_once` checks it anyway
                 return
         self._enqueue(connection)
 

@@ -355,6 +355,23 @@ def test_a_dropped_session_makes_the_outcome_of_a_repeated_write_unknown(cluster
     assert client.put(b"k", b"x") == 3
 
 
+def test_prompt_replies_spare_the_poll_of_all_sockets_but_not_forever(client: Client, monkeypatch) -> None:
+    client.put(b"k", b"v")
+    direct = client._channels._direct.sockets
+    monkeypatch.setattr("food.client.sockets.REPLY_WAIT_MS", int(HANG_TIMEOUT_S * 1000))
+    monkeypatch.setattr("food.client.sockets.POLL_ALL_S", HANG_TIMEOUT_S)
+    with patch.object(direct.poller, "poll", wraps=direct.poller.poll) as poll_all:
+
+        def polls_all() -> bool:
+            poll_all.reset_mock()
+            assert client.get(b"k") == Row(b"v", 1)
+            return poll_all.called
+
+        eventually("a request waits for its node alone", lambda: not polls_all())
+        direct._poll_all_at = time.monotonic()
+        assert polls_all()
+
+
 def test_interrupted_write_does_not_affect_next_write(
     cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
