@@ -49,7 +49,10 @@ def _configuration_for(setup: Setup) -> Configuration:
         themes += ("eligibility",)
         parameters += TAKEOVER
     elif setup.has_witness:
-        themes, parameters = (), ()  # this one goes deep into ordinary faults, and "witness-and-lies" has the rest
+        themes, parameters = (
+            (),
+            (),
+        )  # this one goes deep into ordinary faults, and other pairs with a witness have the rest
     return Configuration(
         setup.name,
         share=SHARE_PER_TURN * ROTATION.count(setup),
@@ -65,9 +68,7 @@ def _configuration_for(setup: Setup) -> Configuration:
 _SHARED = {name: _configuration_for(setup) for name, setup in SETUPS.items()}
 _VARIANTS = (
     _SHARED["takeover-two"]._replace(name="takeover-and-learner", share=2, node_count=3),
-    _SHARED["witness"]._replace(
-        name="witness-and-lies", fencing_lies=True, rare_themes=(*COMMON_THEMES, "witnesses"), parameters=FENCED_LEASES
-    ),
+    _SHARED["witness"]._replace(name="witness-and-lies", fencing_lies=True, rare_themes=("witnesses", "disks")),
     Configuration(
         "pair-and-learner",
         share=1,

@@ -15,7 +15,7 @@ from search.world import World
 
 SILENCE_MS = 700
 ROUND_MS, ROUNDS_MAX = 300, 4
-TAKEOVER_ROUNDS = 6
+TAKEOVER_ROUND_MS, TAKEOVER_ROUNDS = 450, 4
 RESTART_SHARE, BYSTANDER_RESTART_SHARE = 0.1, 0.5
 LEASE_ROUND_MS = TTL_MS // 2 - 100  # two of these rounds are within a TTL
 
@@ -90,6 +90,8 @@ def fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
     if victim.leads:
         helpers = [node for node in world.nodes.values() if node is not heir] if rng.random() < 0.6 else []
         yield from exchange(helpers)
+        if rng.random() < 0.25:  # its timers notice the heir's silence
+            yield from healthy_round(helpers or [victim], rng.choice((SILENCE_MS, 3 * SILENCE_MS)))
         yield "write", victim.name
         yield from exchange(helpers)
         if rng.random() < 0.3:  # the confirmations of a last read stay in flight
@@ -111,7 +113,7 @@ def fail_over(victim: Node, heir: Node, rng: Random) -> Iterator[Action]:
     yield from [("delay_messages", victim.name, sender, count) for sender, count in late_counts.items()]
     if world.configuration.has_takeover and rng.random() < 0.5:  # Pacemaker does nothing
         for _ in range(TAKEOVER_ROUNDS):
-            yield from healthy_round(survivors, ROUND_MS)
+            yield from healthy_round(survivors, TAKEOVER_ROUND_MS)
             if any(node.core.role == Role.PRIMARY for node in survivors):
                 break
         heir = next((node for node in survivors if node.leads), heir)

@@ -32,7 +32,7 @@ SHORTER_TRACE = 0.8  # a world replaces another with its fingerprint if its trac
 END_GAMES_MIN = 2  # for each durable state
 STEPS_PER_FURTHER_END_GAME = 60
 STEPS_PER_THEMED_END_GAME = 60  # themes multiply the states, which get their end games at a later visit if need be
-STEPS_PER_REPAIR, STEPS_PER_CLIENT_GAME, STEPS_PER_TAKEOVER_GAME = 500, 150, 400
+STEPS_PER_REPAIR, STEPS_PER_CLIENT_GAME, STEPS_PER_TAKEOVER_GAME = 500, 200, 500
 HEALTHY_GAME_SHARE = 0.7  # of client games and takeover games, which begin in the healthy cluster
 GC_THRESHOLDS = (50_000, 50, 1_000)  # the archive only grows, and scanning it often would take most of the time
 
@@ -44,6 +44,7 @@ class Explorer:
         self.configuration = configuration
         self.step_count = self.end_game_step_count = self.state_count = 0
         self._rng = Random(f"{configuration.name} {seed}")
+        self._game_rng = Random(f"{configuration.name} {seed} games")  # so a change of those leaves the walks alone
         self._archives = defaultdict[tuple[str, ...], Archive](Archive)  # by the themes that their traces may use
         self._end_game_counts: dict[object, int] = {}  # by durable state; it has all that were seen
         self._tried_losses: set[object] = set()
@@ -64,27 +65,31 @@ class Explorer:
         for step in sample_interruptions(run.world, all_themes, rng, PROBES_MAX):
             self._follow(Run(self.configuration, origin), [step], themes)
         self._follow(run, with_eager_reads(run.world, walk(run.world, all_themes, rng), rng), themes)
+        self._play_long_games(run)
+
+    def _play_long_games(self, run: Run) -> None:
+        """Play the games that are due, mostly from the healthy cluster, and otherwise from the end of a walk."""
         if self._take_turn("repair", STEPS_PER_REPAIR):
             run.perform(("repair_everything", "n1"))
-        elif "clients" in rare_themes and self._take_turn("clients", STEPS_PER_CLIENT_GAME):
+        elif "clients" in self.configuration.rare_themes and self._take_turn("clients", STEPS_PER_CLIENT_GAME):
             run = self._this_or_healthy(run)
-            self._play(run, client_game)
+            self._play(run, client_game, self._game_rng)
             if self._take_turn("repair after clients", 4 * STEPS_PER_REPAIR):
                 run.perform(("repair_everything", "n1"))
         if self.configuration.has_takeover and self._take_turn("takeover", STEPS_PER_TAKEOVER_GAME):
-            self._play(self._this_or_healthy(run), takeover_game)
+            self._play(self._this_or_healthy(run), takeover_game, self._game_rng)
 
     def _take_turn(self, name: str, period_steps: int) -> bool:
         """Return whether something that happens once in so many steps is due, and if so, count it."""
-        is_due = self._turn_counts[name] * period_steps < self.step_count
+        is_due = (self._turn_counts[name] + 0.5) * period_steps < self.step_count
         self._turn_counts[name] += is_due
         return is_due
 
     def _this_or_healthy(self, run: Run) -> Run:
-        return Run(self.configuration, self._start) if self._rng.random() < HEALTHY_GAME_SHARE else run
+        return Run(self.configuration, self._start) if self._game_rng.random() < HEALTHY_GAME_SHARE else run
 
-    def _play(self, run: Run, game: Callable[[World, Random], Iterable[Action]]) -> None:
-        for step in with_eager_reads(run.world, game(run.world, self._rng), self._rng):
+    def _play(self, run: Run, game: Callable[[World, Random], Iterable[Action]], rng: Random) -> None:
+        for step in with_eager_reads(run.world, game(run.world, rng), rng):
             self.end_game_step_count += 1
             run.perform(step)
             if game is takeover_game:
@@ -126,7 +131,7 @@ class Explorer:
         self._try_new_losses(run)
         if self._takes_end_game(run.world, played, is_ordinary=archive is ordinary):
             self._end_game_counts[fingerprint.durable] += 1
-            self._play(run.branch(), end_game)
+            self._play(run.branch(), end_game, self._rng)
 
     def _takes_end_game(self, world: World, played_count: int, *, is_ordinary: bool) -> bool:
         """Return whether an end game is due in a world, whose durable state has had `played_count` of them."""

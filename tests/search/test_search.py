@@ -28,6 +28,8 @@ from search.traces import describe, replay, shrink
 from search.walks import THEMES, walk
 from search.world import World
 
+VARIANTS = ("takeover-and-learner", "witness-and-lies")  # of takeover-two, which has their faults too
+
 
 def explore(*arguments, hash_seed="random"):
     argv = [sys.executable, ROOT / "tests/search/explore", *arguments]
@@ -51,7 +53,9 @@ def first_failure_in_any_configuration(defect, step_count, seed):
         return next(filter(None, failures), None)
 
 
-@pytest.mark.parametrize("name", ALL_CONFIGURATIONS)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[only_long] if name in VARIANTS else []) for name in ALL_CONFIGURATIONS]
+)
 def test_the_search_finds_no_harm(name):
     configuration = ALL_CONFIGURATIONS[name]
     if failure := first_failure([configuration], size(500, 40_000, 40_000), SEED):
@@ -107,6 +111,7 @@ def test_a_configuration_sets_further_parameters_of_the_core():
     assert world.nodes["n2"].core.environment.isolation_ms == 1_234
 
 
+@only_long
 def test_the_command_ends_when_its_minutes_are_over():
     done = explore("--minutes", "0.001", "--configuration", "pair")
     assert done.returncode == 0, done.stdout + done.stderr

@@ -18,13 +18,13 @@ from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS
 from search.actions import REMOTE, Action
 from search.clients import write_key
 from search.configurations import LOCK_PREFIX, WITNESSES
-from search.healthy import healthy_round
+from search.healthy import exchange, healthy_round
 from search.node import QUEUE_MAX, Node
 from search.shared_keys import SHARED_KEYS
 from search.world import World
 
 MESSAGE_TYPES = tuple(kind.__name__ for kind in get_args(Message))
-STEADY_SHARE, STEADY_ROUND_MS = 0.3, 400
+STEADY_SHARES, STEADY_ROUND_MS = (0.0, 0.3, 0.6), 400  # each walk draws one of these shares of its phases
 REVISIONS_BACK = (0, 0, 1, 2, 5)
 EAGER_READ_SHARE = 0.3
 TICKS_MS = ((50, 100, 100, 300), (100, 300, 700, 1_100), (50, 100, 300, 700, 1_100, 3_100))
@@ -166,11 +166,12 @@ THEMES: dict[str, Callable[[Node], Iterator[list[Action]]]] = {
 def walk(world: World, themes: tuple[str, ...], rng: Random) -> Iterator[Action]:
     """Yield actions without end. The caller must perform each one before it takes the next."""
     theme_share = 0.6  # for the first interruptions, which meet the world that was picked
+    steady_share = rng.choice(STEADY_SHARES)
     while True:
         for _ in range(rng.choice((0, 1, 1, 2, 3))):
             yield _interruption(world, themes if rng.random() < theme_share else (), rng)
         theme_share = 0.25
-        if world.configuration.has_takeover and rng.random() < STEADY_SHARE:
+        if rng.random() < steady_share:
             yield from _steady_phase(world, rng)
         else:
             yield from _phase(world, rng)
@@ -209,11 +210,25 @@ def _interruption(world: World, themes: tuple[str, ...], rng: Random) -> Action:
 
 
 def _steady_phase(world: World, rng: Random) -> Iterator[Action]:
-    """Let all nodes but one work without Pacemaker, with clocks that keep pace, as an election timeout needs."""
+    """Let all nodes, or all but one, work with clocks that keep pace.
+
+    This passes through every stage of an election, a takeover or a rejoin, from which later walks can continue.
+    """
     nodes = list(world.nodes.values())
-    silent = rng.choice([node for node in nodes if node.leads] * 2 + nodes)
-    for _ in range(rng.randint(2, 5)):
-        yield from healthy_round([node for node in nodes if node is not silent], STEADY_ROUND_MS)
+    absent = rng.choice([node for node in nodes if node.leads] * 2 + nodes + [None] * 2)
+    others = [node for node in nodes if node is not absent]
+    yield from [("start", node.name) for node in others if not node.is_up]
+    yield from [("demote", node.name) for node in others if node.core.deposed]
+    if absent and len(absent.local.voters) <= 2 and rng.random() < 0.7:  # the peer may need a reason to continue
+        endings = ["crash", "stop"] + ["report_false_fencing"] * world.configuration.fencing_lies
+        yield rng.choice(endings), absent.name
+        yield "report_exit", absent.name
+        yield from [("receive", node.name, absent.name) for node in others]
+    if not any(node.leads for node in others) and (not world.configuration.has_takeover or rng.random() < 0.5):
+        yield "promote", rng.choice(others).name
+        yield from exchange(others)
+    for _ in range(rng.randint(1, 4)):
+        yield from healthy_round(others, STEADY_ROUND_MS)
 
 
 def _phase(world: World, rng: Random) -> Iterator[Action]:
