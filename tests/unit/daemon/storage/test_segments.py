@@ -106,6 +106,33 @@ def test_a_flush_sweeps_little_unless_the_disk_is_nearly_full(tmp_path: Path) ->
         assert 0 < swept[0] < 2_000_000 < 3_000_000 < swept[1]
 
 
+@pytest.mark.parametrize("cause", ["large write", "defragmentation"])
+def test_a_flush_sweeps_a_bounded_number_of_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
+    """Both causes allow megabytes, which can be very many small rows."""
+    for name, value in {
+        "SWEEP_ROWS_MAX": 50,
+        "SEGMENT_ROWS_MAX": 10,
+        "SLACK_BYTES": 0,
+        "SLACK_LOW_SPACE_BYTES": 0,
+    }.items():
+        monkeypatch.setattr(segments, name, value)
+    with closing(Store(tmp_path, "n1")) as store:
+        state = State()
+        for key in range(1_000):
+            state.apply(state.applied + 1, put(b"%d" % key, bytes(100)))
+        store.save(Save(changes=state.take_changes(), promise=ONE))
+        for key in range(1_000):
+            state.apply(state.applied + 1, command("del", b"%d" % key))
+        store.segments.append((key, None, 0) for key in state.take_changes().rows)  # a flush would sweep already
+        if cause == "large write":
+            store.written_bytes += 10_000_000
+        else:
+            store.begin_defragmenting()
+        oldest = store.segments.numbers[0]
+        store.save(Save(changes=state.take_changes()))
+        assert store.segments.numbers[0] - oldest == 5 and store.sweep_due
+
+
 @only_long
 def test_defragmenting_drops_deleted_rows_in_small_steps(tmp_path: Path) -> None:
     """A primary sends no heartbeat during a flush, so a long one would cause a takeover."""
