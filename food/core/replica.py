@@ -387,7 +387,9 @@ class Replica:
 
     # --- Clients and operators ---
 
-    def propose(self, request: object, command: bytes, caller: bytes = ROOT, boot: bytes = b"") -> None:
+    def propose(
+        self, request: object, command: bytes, caller: bytes = ROOT, boot: bytes = b"", may_defer: bool = True
+    ) -> None:
         if boot:
             self.pair.on_boot_seen(boot)
         if not self.primary:
@@ -400,7 +402,7 @@ class Replica:
                 request, Result("busy", {"text": "large writes are throttled while a node is catching up: try again"})
             )
         try:
-            return self.primary.propose(request, command, caller, boot)
+            return self.primary.propose(request, command, caller, boot, may_defer)
         except NeedsVersion as needed:
             return self.local.outbox.reply(request, self.primary.demand_log_version(needed, self.peers.log_versions))
 
@@ -893,6 +895,9 @@ class Replica:
             self._update_score(now_ms, role_changed=self._log_role_change(now_ms))
         if not self.watches.is_empty:  # `_followed_ms` is too expensive for every iteration
             self.watches.send_due_replies(now_ms, self._followed_ms(now_ms))
+        if self.primary and self.primary.bulk_writes.deferred:
+            for proposal in self.primary.bulk_writes.take_due():
+                self.propose(*proposal, may_defer=False)
         if self.primary:
             self.primary.publish(now_ms)
             self.donor.send_throttle.record_iteration(now_ms)

@@ -10,14 +10,18 @@ from typing import NamedTuple
 from food.core.catch_up import donor, throttle
 from food.core.integrity import memory_scrubber
 from food.core.raft import iteration_budget, replica_state, snapshot
-from food.core.requests import watches
+from food.core.requests import bulk_writes, watches
 from food.core.roles import primary
 from food.core.state import machine as state
 
 SMALL = {
     (replica_state, "FLUSH_ENTRIES"): 6,
     (replica_state, "FLUSH_MS"): 200,
-    (iteration_budget, "WORK_MAX"): 6,
+    (iteration_budget, "READ_WORK_MAX"): 6,
+    (iteration_budget, "COMMAND_WORK_MAX"): 12,
+    (iteration_budget, "LAG_STEP_WORK"): 1,
+    (bulk_writes, "BULK_WORK_MIN"): 3,
+    (bulk_writes, "UNAPPLIED_WORK_MAX"): 3,
     (replica_state, "KEEP_ENTRIES"): 8,
     (replica_state, "KEEP_BYTES"): 2_000,
     (replica_state, "KEEP_FOR_READER_BYTES"): 60_000,
@@ -33,6 +37,8 @@ SMALL = {
     (state, "SESSION_RESULTS_MAX"): 3,
     (watches, "EVENTS_BYTES_MAX"): 200,
     (watches, "SCAN_BACK_MAX"): 4,
+    (watches, "SELECTED_CHANGES_MAX"): 4,
+    (watches, "WATCHES_SERVED_MAX"): 2,
     (memory_scrubber, "URGENT_STEP_BYTES"): 1_500,
 }
 MEDIUM = {

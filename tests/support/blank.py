@@ -37,7 +37,8 @@ def append(local, kind, data):
 
 
 def commit(local, kind, data):
-    """Append and apply an entry, and return its result, or None if it is not a command."""
+    """Append and apply an entry in a new iteration, and return its result, or None if it is not a command."""
     append(local, kind, data)
+    local.end_iteration()
     results = local.advance(local.log.last.index)
     return results[-1][1] if results else None

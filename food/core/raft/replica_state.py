@@ -138,7 +138,7 @@ class ReplicaState:
             self.state.set_session_base(self.committed_members.cluster)
         while self.commit < recovered.commit:
             self.advance(recovered.commit)
-            self.iteration.end(budget.read_bytes_per_iteration)
+            self.end_iteration()
         self._recorded_node = self.metadata.node.name
         if not self._recorded_node and self.log.members:  # older versions did not record the node name
             self._recorded_node = self.log.members.node_of(self.store)
@@ -391,7 +391,7 @@ class ReplicaState:
                     self.promotion_history = self._save.promotions = with_promotion_from(self.promotion_history, entry)
             if index % HASH_EVERY_ENTRIES == 0:
                 self._keep_state_hash(index)
-            if index % FEED_WATCHDOG_EVERY_ENTRIES == 0:
+            if index % FEED_WATCHDOG_EVERY_ENTRIES == 0 or self.state.work >= work_max:
                 self.feed_watchdog()
         assert self.commit <= self.state.applied <= max(self.commit, commit)
         self.commit = self.state.applied
@@ -506,8 +506,12 @@ class ReplicaState:
             ready.save, self._save = self._save, Save()
             ready.save.commit, ready.save.commit_epoch = self.commit, self.log.position(self.commit).epoch.number
         else:
-            self.iteration.end(self.budget.read_bytes_per_iteration)
+            self.end_iteration()
         return ready
+
+    def end_iteration(self) -> None:
+        """Renew the budgets for reading and applying."""
+        self.iteration.end(self.budget.read_bytes_per_iteration, has_unapplied=self.commit_target > self.commit)
 
     def flush_soon(self) -> None:
         self._flushed_ms -= FLUSH_MS

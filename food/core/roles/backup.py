@@ -84,6 +84,7 @@ class Backup:
         self._ack_due = True
         # Commit up to `matched` only: later entries may be replaced.
         if (commit := min(commit, self.matched)) > self._local.commit:
+            self._local.iteration.has_primary_committed |= commit > self._local.commit_target
             self._local.advance(commit)
         assert self._local.commit <= self.matched <= self._local.log.last.index
 

@@ -37,6 +37,7 @@ from food.core.raft.messages import (
 from food.core.raft.replica_state import ReplicaState
 from food.core.requests import restore_guard
 from food.core.requests.admission import Admission
+from food.core.requests.bulk_writes import BULK_OPS, BulkWrites
 from food.core.requests.quota import Quota
 from food.core.state import access, imports, replacement
 from food.core.state.callers import ROOT, with_boot
@@ -104,11 +105,13 @@ class Primary:
         self._waiting_read_count = 0  # in both queues
         self.pending: dict[int, object] = {}  # the request that waits for an entry to be committed, by its index
         self._admission = Admission(local, quota or Quota(local))
+        self.bulk_writes = BulkWrites(local)
         self.in_sync_bound = InSyncBound(local)
         self.join_throttle = JoinThrottle(local)
         self.leases = LeaseClock(local.state.leases)
         self.fenced_leases = FencedLeases(local)
         self._pending_grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
+        self._last_expiry_index = 0  # index of the newest revoke of an expired lease
         self._import_begin_index = 0  # index of the newest command that may begin an import
         self.log_version = local.state.log_version  # once everything in the log is applied
         self.last_rejoin = (0, 0)  # (index, time) of the membership entry that let a member rejoin
@@ -131,11 +134,14 @@ class Primary:
 
     # --- Clients ---
 
-    def propose(self, request: object, command: bytes, caller: bytes = ROOT, boot: bytes = b"") -> None:
+    def propose(
+        self, request: object, command: bytes, caller: bytes = ROOT, boot: bytes = b"", may_defer: bool = True
+    ) -> None:
         """Validate and append a client's command; the reply follows once it is committed and applied.
 
         The command is refused at once if it is invalid or exceeds the quota, or if this primary is overloaded or not
-        serving. Raise NeedsVersion, without replying, if the command needs a newer log version.
+        serving. Raise NeedsVersion, without replying, if the command needs a newer log version. With `may_defer`, a
+        bulk command may be left in `bulk_writes`, to be proposed again later.
 
         From log version 4 on, each client command in the log records its caller, so that permissions can be checked.
         Users can be created only after that version is applied here, so no command lacks a caller once they exist.
@@ -143,9 +149,12 @@ class Primary:
         """
         if not self.serving or self.draining:
             return self._refuse(request, "not_primary", "the primary is changing: try again")
-        local = self._local
-        if len(self.pending) >= PENDING_MAX or local.log.size >= local.budget.log:
-            return self._refuse(request, "busy", f"{len(self.pending)} writes are already waiting: try again")
+        local, bulk_writes = self._local, self.bulk_writes
+        waiting_count = len(self.pending) + len(bulk_writes.deferred)
+        if waiting_count >= PENDING_MAX or local.log.size + bulk_writes.deferred_bytes >= local.budget.log:
+            return self._refuse(request, "busy", f"{waiting_count} writes are already waiting: try again")
+        if may_defer and bulk_writes.try_defer(request, command, caller, boot):
+            return None
         try:
             op, args = local.state.check(command)
         except NeedsVersion:
@@ -173,6 +182,8 @@ class Primary:
             caller = with_boot(caller, self.fenced_leases.accepted_boot(boot))
         index = self._append(COMMAND, caller + command if local.state.log_version >= ON_DEMAND_VERSION else command)
         self.pending[index] = request
+        if op in BULK_OPS:
+            bulk_writes.on_appended(index, op, args)
         if op == "txn" and self.log_version >= LEASE_OWNERS_VERSION:
             self.fenced_leases.on_transaction(index, args)
         elif op == "grant":
@@ -342,13 +353,16 @@ class Primary:
             return 0
         if self._import_begin_index > self._local.commit:
             return 0  # the import would refuse the revoke
+        if self._last_expiry_index > self._local.commit and self.bulk_writes.is_log_full():
+            return 0  # or small writes would queue behind all leases that end together
         self._pending_grants = {
             lease_id: index for lease_id, index in self._pending_grants.items() if index > self._local.commit
         }
         ends_early = partial(self.fenced_leases.may_end, fenced) if fenced else None
         early_count = 0
         for lease_id in self.leases.tick(now_ms, self._pending_grants, ends_early):
-            self._append(Kind.COMMAND, revoke_command(lease_id))
+            self._last_expiry_index = self._append(Kind.COMMAND, revoke_command(lease_id))
+            self.bulk_writes.on_appended(self._last_expiry_index, "revoke", [lease_id])
             if fenced and self.leases.has_time_left(lease_id, now_ms):
                 self.fenced_leases.log_early_end(fenced, lease_id)
                 early_count += 1
@@ -359,8 +373,9 @@ class Primary:
         for request in self.pending.values():
             self._refuse(request, "unknown", "the primary changed before the write was committed: outcome unknown")
         reads = [read for _, reads in self._reads_sent for read in reads] + self._reads_next
-        for read in reads:
-            self._refuse(read.request, "not_primary", "the primary changed: retry on the new one")
+        deferred = [proposal.request for proposal in self.bulk_writes.take_all()]
+        for request in [read.request for read in reads] + deferred:
+            self._refuse(request, "not_primary", "the primary changed: retry on the new one")
         self.pending, self._reads_next = {}, []
         self._reads_sent.clear()
 

@@ -32,7 +32,7 @@ from food.core.state.commands import (
     check_key,
     check_value,
 )
-from food.core.state.rows import Keys, keys_in
+from food.core.state.rows import ROW_HEADER_BYTES, Keys, keys_in
 from food.shared.wire.unpack import is_int64, is_uint63
 
 OPS_MAX = 1_000  # in all lists together
@@ -52,6 +52,7 @@ class State(Keys, Protocol):
     """The part of the replicated state that transactions use."""
 
     read_bytes: int
+    work: int
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
         """Write a key, and return the revision that all of the transaction's writes share."""
@@ -326,6 +327,7 @@ def check_compares(state: State, compares: Sequence[Any], *branches: Sequence[An
 
 def choose(state: State, compares: Sequence[Any], then: Sequence[Any], otherwise: Sequence[Any]) -> Chosen:
     """Evaluate the compares, including nested ones, and return the operations to run."""
+    state.work += len(compares)  # even an empty range takes a search
     succeeded = all(_compare_holds(state, compare) for compare in compares)
     chosen = then if succeeded else otherwise
     return Chosen(succeeded, [choose(state, *op[1:]) if op[0] == "txn" else op for op in chosen])
@@ -399,10 +401,12 @@ def _check_reads(state: State, gets: Sequence[Any], put_bytes: int) -> None:
     bytes_left = READ_BYTES_MAX - len(gets) * put_bytes
     for first, *range_args in gets:
         end, limit, keys_only = range_args or (first + b"\0", 1, False)
-        for key in islice(keys_in(state, first, end), min(limit, SCAN_MAX)):
-            bytes_left -= READ_ROW_BYTES + len(key) + (0 if keys_only else state.rows[key].size)
-            if bytes_left < 0:
-                break
+        keys = [*islice(keys_in(state, first, end), min(limit, SCAN_MAX))]
+        size = READ_ROW_BYTES * len(keys) + sum(map(len, keys))
+        if not keys_only:
+            size += sum(map(len, map(state.rows.__getitem__, keys))) - ROW_HEADER_BYTES * len(keys)
+        state.work += 1 + (min(size, READ_BYTES_MAX) >> 10)  # also if the transaction is refused
+        bytes_left -= size
         if bytes_left < 0:
             text = f"the transaction would read more than {READ_BYTES_MAX} bytes: read the keys afterwards"
             raise InvalidCommand("too_large", text)

@@ -215,7 +215,7 @@ def test_large_replies_are_spread_over_several_iterations() -> None:
     node.run_iteration()
     sim.send("n1", "put", b"k", bytes(1_000))
     for number in range(9):
-        replica.watch(("late", number), [cluster, b"k", None, state.revision - 1], sim.now)
+        replica.watch(("late", number), [cluster, b"k", b"m%d" % number, state.revision - 1], sim.now)
         replica.read(("read", number), "get", [b"k"], sim.now)
     turns = []
     while not turns or replica.local.iteration.budget_exhausted or replica.watches.budget_exhausted:

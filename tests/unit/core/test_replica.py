@@ -704,7 +704,7 @@ def test_own_messages_are_ignored() -> None:
 
 
 def test_stale_range_reads_are_refused_once_the_iteration_budget_is_spent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(iteration_budget, "WORK_MAX", 1)
+    monkeypatch.setattr(iteration_budget, "READ_WORK_MAX", 1)
     sim = bootstrapped(3)
     sim.propose("n1", b"a")
     sim.run(200)
@@ -759,7 +759,7 @@ def test_a_node_that_follows_no_primary_does_not_say_where_a_watch_begins() -> N
 
 def test_entries_beyond_the_iteration_budget_are_applied_later(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a few clients could keep every node busy until its watchdog acts."""
-    monkeypatch.setattr(iteration_budget, "WORK_MAX", 2)
+    monkeypatch.setattr(iteration_budget, "COMMAND_WORK_MAX", 4)
     sim = bootstrapped(3)
     sim.run(200)
     for value in (b"1", b"2", b"3", b"4", b"5", b"6", b"7", b"8", b"9"):
@@ -778,7 +778,7 @@ def test_entries_beyond_the_iteration_budget_are_applied_later(monkeypatch: pyte
 
 def test_a_new_epoch_finds_a_backup_that_has_more_to_apply(monkeypatch: pytest.MonkeyPatch) -> None:
     """The backup fetches the new primary's log in chunks, and the first ends below what it has applied by then."""
-    monkeypatch.setattr(iteration_budget, "WORK_MAX", 20)
+    monkeypatch.setattr(iteration_budget, "COMMAND_WORK_MAX", 40)
     monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 400)
     sim = bootstrapped(3)
     sim.run(200)

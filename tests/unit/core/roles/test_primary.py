@@ -342,7 +342,7 @@ def test_unconfirmed_read_fails_with_no_quorum(led: Led) -> None:
 
 def test_long_lists_take_several_iterations(led: Led, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a failover many clients may list all keys at once."""
-    monkeypatch.setattr(iteration_budget, "WORK_MAX", 1)
+    monkeypatch.setattr(iteration_budget, "READ_WORK_MAX", 1)
     for key in (b"a", b"b"):
         led.local.state.put(key, b"v")
     for number in range(5):

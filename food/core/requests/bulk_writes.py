@@ -1,0 +1,126 @@
+"""Append bulk commands only as fast as they are applied, so that small writes do not queue behind a burst of them.
+
+A bulk command is a transaction or a revoke that touches many keys. It waits here before any check, so to the rest of
+the protocol the wait looks like a delay in the network. The commands of one session keep their order. The primary's
+own commands never wait here: a deferred expiry could revoke a lease that has been granted anew.
+
+The estimates decide only who waits. iteration_budget.py bounds the real work.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from food.core.raft.replica_state import ReplicaState
+from food.core.state.commands import InvalidCommand, decode
+from food.core.state.machine import State
+
+BULK_OPS = ("txn", "revoke")
+BULK_WORK_MIN = 16  # in units of `State.work`; a cheaper command waits only for earlier ones of its session
+# Of the bulk commands in the log. With two iterations' worth, the backups apply one half while the primary applies the
+# other.
+UNAPPLIED_WORK_MAX = 5_000
+RELEASED_MAX = 128  # commands at a time: those that are refused take time too, but do not fill the log
+
+
+class Proposal(NamedTuple):
+    """The arguments of `Replica.propose`."""
+
+    request: object
+    command: bytes
+    caller: bytes
+    boot: bytes
+
+
+class BulkWrites:
+    """The queue of deferred commands of one epoch's primary."""
+
+    def __init__(self, local: ReplicaState):
+        self._local = local
+        self.deferred: deque[tuple[int, Proposal]] = deque()  # each with its session, oldest first
+        self.deferred_bytes = 0
+        self._deferred_by_session: Counter[int] = Counter()  # commands without a session count as those of session 0
+        self._unapplied: deque[tuple[int, int]] = deque()  # the index and the expected work of each entry
+        self._unapplied_work = 0
+
+    def on_appended(self, index: int, op: str, args: list[Any]) -> None:
+        """Count the work of the command in log entry `index` until it is applied."""
+        self._forget_applied()
+        work = expected_work(self._local.state, op, args, UNAPPLIED_WORK_MAX)
+        if work >= BULK_WORK_MIN:
+            self._unapplied.append((index, work))
+            self._unapplied_work += work
+
+    def _forget_applied(self) -> None:
+        while self._unapplied and self._unapplied[0][0] <= self._local.commit:
+            self._unapplied_work -= self._unapplied.popleft()[1]
+
+    def is_log_full(self) -> bool:
+        """Return whether the log holds so much unapplied work that further bulk commands must wait."""
+        if self._unapplied_work >= UNAPPLIED_WORK_MAX:
+            self._forget_applied()
+        return self._unapplied_work >= UNAPPLIED_WORK_MAX
+
+    def try_defer(self, request: object, command: bytes, caller: bytes, boot: bytes) -> bool:
+        """Queue a client's command if it must wait, and return whether it does."""
+        if not self.deferred and not self.is_log_full():
+            return False
+        try:
+            session, _, _, op, args = decode(command)
+        except InvalidCommand:
+            return False  # the primary reports the error
+        is_bulk = expected_work(self._local.state, op, args, BULK_WORK_MIN) >= BULK_WORK_MIN
+        # A small command that overtook an earlier one of its session would fail as out of order.
+        if not is_bulk and session not in self._deferred_by_session:
+            return False
+        self.deferred.append((session, Proposal(request, command, caller, boot)))
+        self.deferred_bytes += len(command)
+        self._deferred_by_session[session] += 1
+        return True
+
+    def take_due(self) -> Iterator[Proposal]:
+        """Yield deferred commands while the log has room. The caller must admit or refuse each before the next."""
+        for _ in range(min(len(self.deferred), RELEASED_MAX)):
+            if self.is_log_full():
+                return
+            yield self._pop()
+
+    def take_all(self) -> list[Proposal]:
+        return [self._pop() for _ in range(len(self.deferred))]
+
+    def _pop(self) -> Proposal:
+        session, proposal = self.deferred.popleft()
+        self.deferred_bytes -= len(proposal.command)
+        self._deferred_by_session[session] -= 1
+        if not self._deferred_by_session[session]:
+            del self._deferred_by_session[session]
+        return proposal
+
+
+def expected_work(state: State, op: str, args: list[Any], enough: int) -> int:
+    """Estimate how many keys a command would touch if it ran on `state` now, and stop counting at `enough`.
+
+    Both branches of a transaction count. Its lists need not be valid.
+    """
+    if op == "revoke":
+        lease = state.leases.get(args[0])
+        return len(lease.keys) if lease else 0
+    work, lists = 0, [*args] if op == "txn" else []
+    while lists:
+        items = lists.pop()
+        work += len(items)
+        for item in items:
+            if work >= enough:
+                return work
+            match item:
+                case ["put", *_]:  # the most common item, which needs no further pattern
+                    pass
+                case ["del", bytes(first), None | bytes() as end] | [_, _, _, bytes(first), None | bytes() as end]:
+                    work += state.count(first, end)  # a deletion or a compare
+                case ["get", bytes(first), None | bytes() as end, int(limit), _] if limit > 1:
+                    work += min(limit, state.count(first, end))
+                case ["txn", list(), list(), list()]:
+                    lists += item[1:]
+    return work
