@@ -19,11 +19,11 @@ class Clock:
     """
 
     def __init__(self) -> None:
-        self._real_ms = self.now_ms = monotonic_ms()
+        self.real_ms = self.now_ms = monotonic_ms()  # both as of the last read
 
     def read(self) -> int:
         """Advance the clock by the elapsed time, but at most ITERATION_MS_MAX, and return it in milliseconds."""
         real_ms = monotonic_ms()
-        self.now_ms += min(real_ms - self._real_ms, ITERATION_MS_MAX)
-        self._real_ms = real_ms
+        self.now_ms += min(real_ms - self.real_ms, ITERATION_MS_MAX)
+        self.real_ms = real_ms
         return self.now_ms

@@ -6,11 +6,13 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster import takeovers
-from cluster.operations import CLONE, assert_clean
+from cluster.operations import CLONE, RESOURCE, assert_clean
 from cluster.pairs import BLOCKED_WRITES_S, FENCE_CALLS, times_logged, wait_served, wrap_fence_agent
 from cluster.takeovers import BEGINS, TAKEOVER, wait_interim, wait_takeover_ready
 from cluster.upgrading import daemons
+from lab import packages
 from support.marks import only_long, only_release
+from support.paths import SUPPORT
 
 from food.conditions.catalog import Code
 from food.core.failover.takeover import FALSE_ALARMS_MAX
@@ -252,6 +254,22 @@ def test_a_lock_of_the_lost_node_passes_on_only_after_the_fencing(ready):
         ready.wait(lambda: not is_locked(interim), "the end of the lease")
         assert not ready.failures()
         ready.repair()
+    assert_clean(load)
+
+
+@only_long
+@only_pair
+def test_a_mass_deletion_under_a_thousand_watches_changes_neither_epoch_nor_members(ready):
+    def terms():
+        statuses = map(ready.wait_status, ready.hosts)
+        return [(status["epoch"], status["self"]["member_list"]) for status in statuses]
+
+    before = terms()
+    argv = [packages.PYTHON, str(SUPPORT / "watched_deletion.py"), f"/run/food/{RESOURCE}/client.sock"]
+    with ready.load(rate=20) as load:
+        ready.lab.run(ready.primary(), argv, timeout_s=300)
+        wait_served(ready, load)
+    assert terms() == before
     assert_clean(load)
 
 

@@ -15,10 +15,13 @@ from food.core.raft.messages import Epoch, Heartbeat, Member, MemberList, Positi
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
 from food.core.state.machine import Result
+from food.daemon import daemon as daemon_module
 from food.daemon.clients import requests as client_requests
 from food.daemon.clients.requests import ClientRequest, ClientRequests
+from food.daemon.clock import Clock
 from food.daemon.daemon import Daemon
 from food.daemon.food_state import NodeHealth
+from food.daemon.keepalive import Keepalive
 from food.daemon.latency import Latency
 from food.daemon.memory.reply_backlog import ReplyBacklog
 from food.daemon.net.dropped_frames import DroppedFrames
@@ -181,9 +184,7 @@ def test_undeliverable_reply_is_counted(node: Node) -> None:
     assert [*node.dropped.counts.values()] == [1]
 
 
-def test_handling_many_requests_feeds_the_watchdog(node: Node) -> None:
-    """The daemon feeds the watchdog between requests, and between replies."""
-    beats: list[int] = []
+def daemon_with_100_requests(node: Node, beats: list[int]) -> Daemon:
     requests = [[b"route", pack([number, "s", ["get", b"k"]])] for number in range(100)]
     sockets = {"clients": node.clients, "local_clients": node.local_clients, "receive": lambda socket, unread: requests}
     sockets |= {"gateway": SimpleNamespace(by_descriptor={}), "monitor": SimpleNamespace(descriptor=None)}
@@ -196,10 +197,39 @@ def test_handling_many_requests_feeds_the_watchdog(node: Node) -> None:
         _needs_upkeep=False,
         _witness=SimpleNamespace(descriptor=None),
         _handled=0,
+        _clock=Clock(),
+        _keepalive=Keepalive(),
     )
+    return daemon
+
+
+def test_handling_many_requests_feeds_the_watchdog(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The daemon feeds the watchdog between requests, and between replies."""
+    monkeypatch.setattr(daemon_module, "monotonic_ms", lambda: 0)
+    beats: list[int] = []
+    daemon = daemon_with_100_requests(node, beats)
     daemon._receive({node.clients}, 0)
     assert len(beats) >= 5
     beats.clear()
     for request, result in node.replica.ready(0).replies:
         daemon.reply(request, result)
     assert len(node.answers) == 100 and len(beats) >= 5
+
+
+def test_slow_requests_are_received_over_several_iterations(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    replies = node.replica.local.outbox.ready.replies
+    monkeypatch.setattr(daemon_module, "monotonic_ms", lambda: len(replies) * daemon_module.RECEIVE_MS_MAX // 10)
+    daemon_with_100_requests(node, [])._receive({node.clients}, 0)
+    assert len(replies) == 10
+
+
+def test_a_result_that_watches_share_is_encoded_once(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes = []
+    monkeypatch.setattr(client_requests, "pack", lambda value: sizes.append(len(pack(value))) or pack(value))
+    results = [Result(0, ["c", 9, [[key, None, 9]] * 1_000]) for key in (b"a", b"b")]
+    for number in range(300):
+        node.requests.reply(ClientRequest(node.clients, [b"route"], number, "e"), results[number % 2])
+    assert node.answers == [[number, 0, results[number % 2].value] for number in range(300)]
+    assert sum(size > 1_000 for size in sizes) == 2
+    node.requests.end_iteration()
+    assert not node.requests._packed_results
