@@ -38,7 +38,9 @@ def on_disks(cluster):
     for node in cluster:
         node.kill()
         local = ReplicaState(recovered(node), "", Environment((), 0, log_version=LOG_VERSION))
-        local.advance(local.log.last.index)
+        while local.commit < local.log.last.index:
+            local.end_iteration()
+            local.advance(local.log.last.index)
         found.append(rows_and_leases(local.state))
     assert all(one == found[0] for one in found)
     return found[0]

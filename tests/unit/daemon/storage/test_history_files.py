@@ -47,6 +47,7 @@ class Node:
         state, index = self.local.state, self.local.log.last.index + 1
         before, revision = dict(state.rows), state.revision
         self.local.append([Entry(index, FIRST_EPOCH, kind, data)])
+        self.local.end_iteration()
         self.local.advance(index)
         for key in sorted(before.keys() | state.rows.keys()):
             if before.get(key) != state.rows.get(key):

@@ -45,6 +45,7 @@ class World:
         self.leader.state.check(command(*args))
         self.log.append(Entry(len(self.log) + 1, ONE, Kind.COMMAND, command(*args)))
         self.leader.append(self.log[-1:])
+        self.leader.end_iteration()
         [(index, result)] = self.leader.advance(len(self.log))
         self.leader.take_ready(self.now)
         assert result.status == 0, result

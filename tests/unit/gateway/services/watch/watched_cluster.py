@@ -63,6 +63,7 @@ class Cluster:
     def _commit(self, kind, data):
         self.log.append(Entry(len(self.log) + 1, EPOCH, kind, data))
         self.leader.append(self.log[-1:])
+        self.leader.end_iteration()
         results = self.leader.advance(len(self.log))
         for member in self.members.values():
             lag_s = self.r.choice([0, 0.002, 0.002, 0.05, 0.3])
