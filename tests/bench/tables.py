@@ -337,9 +337,9 @@ def _headline_patroni(results: Results) -> Iterator[str]:
         yield _table(head, rows, text_columns=2)
     if any(setups.FENCED_LEASES in options for _, options, _ in stores):
         yield (
-            "[`fenced_leases`](deploy/handbook/guides/locks.md#release-the-locks-of-a-fenced-node) ends the leader's\n"
-            "lease at the fencing, so add your fence device's time to that row. **With this option, a false fencing\n"
-            "report can give PostgreSQL two leaders.**"
+            "With [`fenced_leases`](deploy/handbook/guides/locks.md#release-the-locks-of-a-fenced-node), the leader's\n"
+            "lease ends once its node is fenced, so add the time that your fence device takes to that row. **If the\n"
+            "device reports success while the node still runs, this option can give PostgreSQL two leaders.**"
         )
 
 
