@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
 import signal
 import socket
 import subprocess
@@ -34,7 +35,7 @@ def main(argv: Sequence[str]) -> int:
         epilog="Example: food dev /tmp/food",
     )
     parser.add_argument(
-        "directory", nargs="?", type=Path, default=Path("~/.local/share/food-dev"), help="data directory"
+        "directory", nargs="?", type=Path, help="data directory (default: food-dev in $XDG_DATA_HOME or ~/.local/share)"
     )
     parser.add_argument(
         "--etcd-local",
@@ -55,7 +56,7 @@ def main(argv: Sequence[str]) -> int:
     etcd_port, metrics_port = int(settings["etcd_port"] or 0), int(settings["metrics_port"] or 0)
     if metrics_port and metrics_port == etcd_port:
         parser.error("--metrics-port and --etcd-port are the same: choose two ports")
-    data_dir = args.directory.expanduser().resolve()
+    data_dir = (args.directory or _default_directory()).expanduser().resolve()
     run_dir = Path(dev_run_dir()) / NAME
     try:
         data_dir.mkdir(0o700, parents=True, exist_ok=True)
@@ -86,7 +87,7 @@ def main(argv: Sequence[str]) -> int:
         os.close(write_end)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        welcome = f"one node, data in {data_dir}. Try: foodctl put lamp on"
+        welcome = f"one node, data in {data_dir}. Try: {_foodctl_command()} put lamp on"
         reason = daemon.supervise(_report, lambda: _report(welcome), gateway)
         return _failed(reason or f"the daemon has exited; {data_dir}/{NAME}.log may say why")
     except KeyboardInterrupt:
@@ -98,6 +99,34 @@ def main(argv: Sequence[str]) -> int:
         daemon.stop()
         for name in ("client.sock", "gateway.sock", "data"):
             (run_dir / name).unlink(missing_ok=True)
+
+
+def _default_directory() -> Path:
+    """Return food-dev in XDG_DATA_HOME, or in ~/.local/share if that variable is unset or only the latter has a store.
+
+    Releases up to 0.7.0 ignored the variable.
+    """
+    in_home = Path("~/.local/share/food-dev")
+    data_home = os.environ.get("XDG_DATA_HOME", "")
+    if not os.path.isabs(data_home):  # the XDG specification says to ignore a relative path
+        return in_home
+    in_data_home = Path(data_home, "food-dev")
+    if _has_store(in_home) and not _has_store(in_data_home):
+        return in_home
+    return in_data_home
+
+
+def _has_store(directory: Path) -> bool:
+    return os.path.exists(os.path.expanduser(directory / "food.db"))
+
+
+def _foodctl_command() -> str:
+    """Return a shell command that runs this installation's foodctl, whatever the shell's directory and PATH are."""
+    script = Path(sys.argv[0]).resolve().with_name("foodctl")
+    if script.is_file():
+        return shlex.quote(str(script))
+    # This process was started as `python -m food`, perhaps in a checkout that is not installed.
+    return f"PYTHONPATH={shlex.quote(standalone.PYTHON_PATH)} {shlex.join(standalone.PYTHON)} -m food.foodctl"
 
 
 def _gateway_error(etcd_port: int, metrics_port: int) -> str:

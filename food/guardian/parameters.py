@@ -476,7 +476,14 @@ def resolve_parameters(
 
 
 def usage() -> str:
-    lines = ["food --id ID [options]", ""]
+    lines = [
+        "food dev [DIR]          run one node for development, without root and Pacemaker; the data is in DIR",
+        "food install            install the agent, the unit and the man pages on this node; --remove removes them",
+        "food salvage DIR FILE   write the keys of a stopped node to a backup file; --allow-damage if it is damaged",
+        "food witness COMMAND    run a witness for two-node clusters (serve), or add, list and remove its clusters",
+        "food --id ID [options]  run a node of a cluster, as the resource agent and the systemd unit do",
+        "",
+    ]
     lines += [f"  {parameter.option() + ' …':22}{parameter.help()}" for parameter in BY_NAME.values()]
     lines += [
         "",
@@ -484,10 +491,5 @@ def usage() -> str:
         "  --check               check the parameters, start nothing",
         "  --clear               remove this node's promotion score and attributes, start nothing",
         "  --version, --help",
-        "",
-        "food dev [DIR]          run one node for development, without root and Pacemaker; the data is in DIR",
-        "food install            install the agent, the unit and the man pages on this node; --remove removes them",
-        "food salvage DIR FILE   write the keys of a stopped node to a backup file; --allow-damage if it is damaged",
-        "food witness COMMAND    run a witness for two-node clusters (serve), or add, list and remove its clusters",
     ]
     return "\n".join(lines)

@@ -21,7 +21,7 @@ from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Client, NoSpace, Unavailable
-from food.dev import main
+from food.dev import _default_directory, main
 
 
 @pytest.fixture(autouse=True)
@@ -87,6 +87,49 @@ def test_clients_find_the_dev_server_and_a_store_above_its_quota_opens_again(tmp
         with pytest.raises(NoSpace, match=r"1\.0 MiB.*quota_mib"):
             food.put("c", value)
         assert food.delete_all("") == 2 and food.put("c", value)
+
+
+@pytest.mark.parametrize("is_installed", [True, pytest.param(False, marks=only_long)])
+def test_the_suggested_command_works_in_any_shell(tmp_path: Path, is_installed: bool) -> None:
+    command = [sys.executable, "-m", "food"]
+    if is_installed:
+        scripts = tmp_path / "my env"
+        scripts.mkdir()
+        for name, module in (("food", "food"), ("foodctl", "food.foodctl")):
+            code = f"import sys; sys.path.insert(0, '{ROOT}'); from {module}.__main__ import main; sys.exit(main())"
+            (scripts / name).write_text(f"#!{sys.executable}\n{code}\n")
+            (scripts / name).chmod(0o755)
+        command = [os.path.relpath(scripts / "food", ROOT)]
+    env = os.environ | {"HOME": str(tmp_path), "XDG_DATA_HOME": str(tmp_path / "xdg")}
+    with subprocess.Popen([*command, "dev"], cwd=ROOT, env=env, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            suggested = process.stdout.readline().partition("Try: ")[2]
+            shell_env = {"PATH": "/nonexistent", "XDG_RUNTIME_DIR": str(tmp_path)}
+            shown = subprocess.check_output(suggested, shell=True, cwd="/", env=shell_env, timeout=HANG_TIMEOUT_S)
+        finally:
+            process.terminate()
+    assert shown == b"revision 2\n" and (tmp_path / "xdg/food-dev/food.db").exists()
+
+
+@pytest.mark.parametrize(
+    ("data_home", "stores", "chosen"),
+    [
+        ("", [], ".local/share"),
+        ("xdg", [], ".local/share"),
+        ("{home}/xdg", [], "xdg"),
+        ("{home}/xdg", [".local/share"], ".local/share"),
+        ("{home}/xdg", [".local/share", "xdg"], "xdg"),
+    ],
+)
+def test_the_default_directory_honors_xdg_data_home_and_an_older_store(
+    tmp_path, monkeypatch, data_home, stores, chosen
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_DATA_HOME", data_home.format(home=tmp_path))
+    for parent in stores:
+        (tmp_path / parent / "food-dev").mkdir(parents=True)
+        (tmp_path / parent / "food-dev/food.db").touch()
+    assert _default_directory().expanduser() == tmp_path / chosen / "food-dev"
 
 
 def test_dev_server_serves_the_etcd_port_and_fails_if_it_cannot(tmp_path, monkeypatch, capsys) -> None:
