@@ -33,6 +33,7 @@ from food.foodctl.interface import (
 from food.foodctl.members import WAIT_S
 from food.foodctl.status import collect
 from food.foodctl.status import commands as status_commands
+from food.shared.host import handbook
 
 SYNOPSIS = "foodctl COMMAND [OPTIONS]"
 COMMANDS = """\
@@ -140,7 +141,7 @@ def parser() -> argparse.ArgumentParser:
         prog="foodctl",
         usage=SYNOPSIS,
         description=f"Reads and writes keys in a food cluster, and administers the cluster.\n\n{COMMANDS}",
-        epilog=EXIT_CODES,
+        epilog=f"{EXIT_CODES}\n{handbook.help_line()}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     top.add_argument("--version", action="version", version=f"foodctl {__version__}")

@@ -20,6 +20,7 @@ from food.guardian.startup.preflight import (
 )
 from food.guardian.startup.store_location import NotMounted
 from food.guardian.startup.validation import validate
+from food.shared.host import handbook
 from food.shared.security.encryption_keys import KeyMissing, KeyUnusable
 
 
@@ -32,7 +33,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         given, switches = parse_arguments(argv)
         if switches & {"version", "help"}:
-            print(f"food {__version__}" if "version" in switches else usage())
+            print(f"food {__version__}" if "version" in switches else f"{usage()}\n\n{handbook.help_line()}")
             return EXIT_OK
         return run(given, switches)
     except (InvalidParameter, KeyUnusable) as error:

@@ -31,6 +31,14 @@ PACKAGE_DATA = (
     "deploy/firewalld/*",
     "deploy/debian/food.postrm",
     "deploy/fence_food_gate",
+    # The handbook, which messages cite, and the files that it links to.
+    "deploy/handbook/*.md",
+    "deploy/handbook/*/*.md",
+    "deploy/handbook/images/*",
+    "deploy/recipes/*",
+    "deploy/monitoring/*",
+    "deploy/ansible/*.*",
+    "deploy/ansible/*/*",
 )
 AGENT = "/usr/lib/ocf/resource.d/food/food"
 FENCE_GATE = "/usr/sbin/fence_food_gate"  # Pacemaker looks for fence agents only in this directory
@@ -157,7 +165,7 @@ def _stage_library(library: Path, layout: Layout, python: str, version: str) -> 
     """
     new_path = library / "food.new"
     copies = {path: path.relative_to(PACKAGE) for path in (*PACKAGE.rglob("*.py"), PACKAGE / "py.typed")}
-    if not layout.packaged:  # for `food install --remove`, when the checkout or pip's food is gone
+    if not layout.packaged:  # the handbook and `food install --remove` must outlast the checkout or pip's food
         copies |= {
             path: "install" / path.relative_to(SOURCE) for pattern in PACKAGE_DATA for path in SOURCE.glob(pattern)
         }
