@@ -376,15 +376,20 @@ class Demo(Operator):
 
 
 def table(report: dict[str, Any]) -> str:
-    """Format the report as a text table."""
-    lines = ["", f"{'event':<12}{'role moved':<14}{'write gap':>12}{'new primary':>14}{'Pacemaker alone':>18}   notes"]
+    """Format the report as a text table, with a column for Pacemaker's baselines only if they were measured."""
+    has_baselines = any(event["pacemaker_ms"] is not None for event in report["events"])
+
+    def row(name: str, moved: str, gap: str, promoted: str, baseline: str, notes: str) -> str:
+        baseline_cell = f"{baseline:>18}" if has_baselines else ""
+        return f"{name:<12}{moved:<14}{gap:>12}{promoted:>14}{baseline_cell}   {notes}".rstrip()
+
+    lines = ["", row("event", "role moved", "write gap", "new primary", "Pacemaker alone", "notes")]
     for event in report["events"]:
         baseline = "-" if event["pacemaker_ms"] is None else f"{event['pacemaker_ms']} ms"
         moved = "no" if event["name"] == "backup_off" else f"{event['from']} -> {event['to']}"
         gap = f"{event['write_gap_ms']} ms"
         promoted = "-" if event["promoted_ms"] is None else f"{event['promoted_ms']} ms"
-        notes = "; ".join(event["notes"])
-        lines.append(f"{event['name']:<12}{moved:<14}{gap:>12}{promoted:>14}{baseline:>18}   {notes}".rstrip())
+        lines.append(row(event["name"], moved, gap, promoted, baseline, "; ".join(event["notes"])))
     lines += [
         "",
         f"acknowledged {report['acknowledged']}   unknown {report['unknown']}   lost {report['lost']}   "
