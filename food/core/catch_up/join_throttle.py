@@ -18,7 +18,7 @@ class Progress(NamedTuple):
 
     matched: int
     appended_bytes_max: int  # large writes are delayed while `Log.appended_bytes` is above this
-    until_ms: int  # unless it gains on the small writes by then: a node that cannot catch up must not stop writes
+    expires_ms: int  # when that limit ends unless it is renewed: a node that cannot catch up must not stop writes
     deficit_bytes: int = 0  # by how much the small writes exceed what it has received, since it last gained on them
 
 
@@ -47,25 +47,33 @@ class JoinThrottle:
         }
 
     def _advance(self, store: str, matched: int, small_bytes: int) -> Progress:
-        """Return a node's new progress. `small_bytes` is what small writes have appended since the last tick."""
+        """Return a node's new progress, with its limit raised by half of what it has received since the last tick.
+
+        `small_bytes` is what small writes, which are never delayed, have appended since then. The limit is renewed only
+        if the node receives more than they append. Otherwise it would not catch up even without any large writes.
+        """
         log, former = self._local.log, self._progress.get(store)
-        if former is None:
-            return Progress(matched, log.appended_bytes + BURST_BYTES, self._now_ms)
+        if former is None:  # its limit starts out expired, because the node has not shown yet that it can catch up
+            return Progress(matched, appended_bytes_max=log.appended_bytes + BURST_BYTES, expires_ms=self._now_ms)
         deficit_bytes = min(former.deficit_bytes + small_bytes, BURST_BYTES)
-        if matched == former.matched:
+        if matched == former.matched:  # it has received nothing
             return former._replace(deficit_bytes=deficit_bytes)
+
         received_bytes = sum(len(entry.data) for entry in log.between(max(former.matched, log.base.index), matched))
-        # Small writes are never delayed, so the debt that they cause is bounded here.
-        allowed_bytes = max(former.appended_bytes_max, log.appended_bytes - BURST_BYTES) + received_bytes // 2
-        if received_bytes <= deficit_bytes:
-            return Progress(matched, allowed_bytes, former.until_ms, deficit_bytes - received_bytes)
-        return Progress(matched, allowed_bytes, self._now_ms + BACKPRESSURE_TIMEOUT_MS)
+        # Small writes can take the log far past the limit. Large writes must make up for at most BURST_BYTES of that.
+        base_bytes = max(former.appended_bytes_max, log.appended_bytes - BURST_BYTES)
+        appended_bytes_max = base_bytes + received_bytes // 2
+
+        if received_bytes > deficit_bytes:  # it gains on the small writes
+            renewed_ms = self._now_ms + BACKPRESSURE_TIMEOUT_MS
+            return Progress(matched, appended_bytes_max, expires_ms=renewed_ms, deficit_bytes=0)
+        return Progress(matched, appended_bytes_max, former.expires_ms, deficit_bytes - received_bytes)
 
     def must_delay_large_writes(self) -> bool:
         if not self._progress:
             return False
         appended_bytes = self._local.log.appended_bytes
         return any(
-            self._now_ms < progress.until_ms and appended_bytes > progress.appended_bytes_max
+            self._now_ms < progress.expires_ms and appended_bytes > progress.appended_bytes_max
             for progress in self._progress.values()
         )

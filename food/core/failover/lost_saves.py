@@ -97,11 +97,13 @@ class LostSaves:
             return unanswered
         if self._do_peers_cover_loss():
             return None
+
+        # An acknowledged write may be missing from every log, so this store must not vote. The rest selects the remedy.
         if self._has_lost_membership() and (silent := self._silent_nodes()):
             return Code.LOST_SAVES_WAITING(nodes=", ".join(sorted(silent)))  # ask them before giving up any write
         if local.is_quorum(self._complete_stores()):  # they elect a primary, whose epoch ends the doubt
             return Code.LOST_SAVES_CATCHING_UP()
-        if any(peer.reply.membership_number for peer in self._peers.known.values()):
+        if any(peer.reply.membership_number for peer in self._peers.known.values()):  # some peer's store is not empty
             return Code.LOST_SAVES_ON_ALL_COPIES()
         return Code.LOST_SAVES_ON_ONLY_COPY(node=local.member.node)
 
