@@ -23,6 +23,7 @@ from food.foodctl.doctor.checks.suggestions import suggestions
 from food.foodctl.doctor.estimate.pause import longest_pause_s
 from food.foodctl.doctor.finding import DANGER, NOTE
 from food.foodctl.facts import drill_times, fence_delays, fence_gate, gather, scheduler
+from food.foodctl.facts.fence_times import POWER_OFF_S
 from food.foodctl.facts.model import FoodResource
 from food.foodctl.interface import REFUSED, UNAVAILABLE
 from food.foodctl.pacemaker.cib import seconds
@@ -293,7 +294,7 @@ def test_a_second_resource_keeps_the_gate_of_the_first_and_gets_none(gated):
     gated.setup(*second, TAKEOVER, code=REFUSED)
     gated.setup(*second)
     assert gated.resource(GATE).parameters["resource"] == "food"
-    assert_no_race_turns_both_off(gated, fence_delays.POWER_OFF_S, 1000)
+    assert_no_race_turns_both_off(gated, POWER_OFF_S, 1000)
 
 
 @only_long

@@ -108,8 +108,7 @@ def _first_levels(facts: Facts, node: str) -> list[list[Resource]]:
 
 def _device_delays_s(facts: Facts, node: str) -> tuple[float, float]:
     """Return the shortest and the longest time for which the fence devices themselves wait before they act."""
-    ranges = [fence_delays.delay_range_s(level, node) for level in _first_levels(facts, node)] or [(0.0, 0.0)]
-    return min(least for least, _ in ranges), max(most for _, most in ranges)
+    return fence_delays.delay_range_of_any_s(_first_levels(facts, node), node)
 
 
 # --- After a drill ---

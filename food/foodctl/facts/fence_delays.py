@@ -17,7 +17,6 @@ from food.shared.cluster.cluster_options import PACEMAKER_3_0_2
 PRIORITY_DELAY = "priority-fencing-delay"
 DELAYS = ("pcmk_delay_base", "pcmk_delay_max", "delay")  # the last one is the agents' own
 PRIORITY_DELAY_S, TIE_DELAY_S = 5, 1  # as in the recommended two-node setup
-POWER_OFF_S = 3  # a fence device is assumed to cut the power within this time
 FENCE_S_ATTRIBUTE = "food-fence-s"  # a permanent node attribute with the value of `foodctl setup --fence-s`
 
 
@@ -55,6 +54,17 @@ def delay_range_s(level: list[Resource], node: str) -> tuple[float, float]:
         least += seconds(own) + min(base_s, limit_s or base_s)
         most += seconds(own) + (limit_s or base_s)
     return least, most
+
+
+def delay_range_of_any_s(levels: list[list[Resource]], node: str) -> tuple[float, float]:
+    """Return the minimum and maximum time that the devices wait if Pacemaker may use any one of these levels."""
+    ranges = [delay_range_s(level, node) for level in levels] or [(0.0, 0.0)]
+    return min(least for least, _ in ranges), max(most for _, most in ranges)
+
+
+def first_level_ranges(facts: Facts) -> list[tuple[float, float]]:
+    """Return the `delay_range_s` of each node's `first_level`."""
+    return [delay_range_s(first_level(facts, node), node) for node in facts.nodes]
 
 
 def _delay_base(device: Resource, node: str) -> str:

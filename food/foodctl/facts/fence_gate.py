@@ -22,6 +22,7 @@ import shlex
 from typing import NamedTuple
 
 from food.foodctl.facts import drill_times, fence_agents, fence_delays, fence_devices, fence_timeouts, locations
+from food.foodctl.facts.fence_times import POWER_OFF_S
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.facts.sbd_config import sync_timeout_s
@@ -188,7 +189,7 @@ def window_s(facts: Facts, silence_ms: int) -> int:
 
 def shortest_bound_s(facts: Facts, window: int) -> int:
     """Return the shortest bound with which the invariant holds for a window of this many seconds."""
-    ranges = [fence_delays.delay_range_s(fence_delays.first_level(facts, node), node) for node in facts.nodes]
+    ranges = fence_delays.first_level_ranges(facts)
     delays_s = fence_delays.priority_delay_s(facts.cib) + max(most for _, most in ranges) + _uneven_kdump_s(facts)
     return math.ceil(SKEW_S + delays_s + window + _power_off_s(facts, ranges))
 
@@ -202,7 +203,7 @@ def _power_off_s(facts: Facts, ranges: list[tuple[float, float]]) -> float:
     head_start_s = max(by_priority_s, fence_delays.certain_lead_s(ranges))
     measured_s = (off_s for off_s, _ in drill_times.device_times_s(facts).values())
     given_s = fence_delays.remembered_power_off_s(facts)
-    return max(fence_delays.POWER_OFF_S, given_s, head_start_s - SKEW_S, *measured_s, *facts.sbd.msgwait_s.values())
+    return max(POWER_OFF_S, given_s, head_start_s - SKEW_S, *measured_s, *facts.sbd.msgwait_s.values())
 
 
 def _uneven_kdump_s(facts: Facts) -> float:

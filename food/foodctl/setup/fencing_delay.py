@@ -12,9 +12,9 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from food.foodctl.doctor.estimate.failover_time import FENCE_DEVICE_S
 from food.foodctl.facts import fence_agents, fence_delays, fence_devices, fence_timeouts
-from food.foodctl.facts.fence_delays import POWER_OFF_S, PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S, can_race
+from food.foodctl.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S, can_race
+from food.foodctl.facts.fence_times import FENCE_DEVICE_S, POWER_OFF_S, safe_lead_s
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Resource, score
 from food.foodctl.setup.plan import Change
@@ -83,10 +83,10 @@ def _device_changes(facts: Facts, text: str, tie_s: int, *, may_unfence: bool) -
 
 def timeouts(facts: Facts, request: Request) -> Iterator[Change]:
     """Yield the changes that raise each fencing timeout which would expire before the device reports success."""
-    report_s = request.fence_times.report_s if request.fence_times else FENCE_DEVICE_S
     raised: dict[str, tuple[int, fence_timeouts.Timeout]] = {}
     for timeout in fence_timeouts.first_timeouts(facts) if len(facts.nodes) > 1 else ():
-        device_s, name = max(report_s, facts.sbd.msgwait_s.get(timeout.device.id, 0)), timeout.name(facts.cib)
+        device_s = max(request.fence_report_s, facts.sbd.msgwait_s.get(timeout.device.id, 0))
+        name = timeout.name(facts.cib)
         if timeout.delay_s + device_s >= timeout.limit_s:
             # The device keeps the time that it had, because it may be slower than assumed.
             needed_s = math.ceil(timeout.delay_s + max(device_s * fence_timeouts.GRACE_FACTOR, timeout.limit_s))
@@ -136,11 +136,7 @@ def _tie_s(facts: Facts, request: Request) -> int:
 
 
 def _safe_lead_s(facts: Facts, request: Request) -> int:
-    """Return the shortest lead with which a node turns its peer off before that one starts its fence agent.
-
-    The extra second is for the fencer's coarse timers, and for the node that must first elect itself DC.
-    """
-    return math.ceil(_power_off_s(facts, request)) + 1
+    return safe_lead_s(_power_off_s(facts, request))
 
 
 def _first_levels(facts: Facts, node: str) -> list[list[Resource]]:
@@ -154,9 +150,9 @@ def _ranges(facts: Facts) -> list[tuple[float, float]]:
     """Return the devices' shortest and longest delay for each node, or [] if some node has no fence device."""
     by_node = []
     for node in facts.nodes:
-        if not (ranges := [fence_delays.delay_range_s(level, node) for level in _first_levels(facts, node)]):
+        if not (levels := _first_levels(facts, node)):
             return []
-        by_node.append((min(least for least, _ in ranges), max(most for _, most in ranges)))
+        by_node.append(fence_delays.delay_range_of_any_s(levels, node))
     return by_node
 
 

@@ -7,13 +7,14 @@ from collections.abc import Iterator
 
 from food.client.errors import Refused
 from food.foodctl.facts import drill_times
-from food.foodctl.facts.fence_delays import FENCE_S_ATTRIBUTE, POWER_OFF_S, remembered_power_off_s
+from food.foodctl.facts.fence_delays import FENCE_S_ATTRIBUTE, remembered_power_off_s
+from food.foodctl.facts.fence_times import POWER_OFF_S, FenceTimes
 from food.foodctl.facts.model import Facts
 from food.foodctl.interface import FENCE_S_MAX
 from food.foodctl.pacemaker.commands import join_commands
 from food.foodctl.setup.fencing_delay import first_devices
 from food.foodctl.setup.plan import Change
-from food.foodctl.setup.request import FenceTimes, Request
+from food.foodctl.setup.request import Request
 
 MARGIN_FACTOR = 1.25  # a drill is a single sample
 

@@ -137,5 +137,4 @@ def fenced_leases_notes(facts: Facts, request: Request) -> Iterator[str]:
 
 
 def _recommended_s(facts: Facts, request: Request) -> int:
-    device_s = request.fence_times.report_s if request.fence_times else failover_time.FENCE_DEVICE_S
-    return failover_time.recommended_failover_s(facts, facts.foods[0], device_s)
+    return failover_time.recommended_failover_s(facts, facts.foods[0], request.fence_report_s)

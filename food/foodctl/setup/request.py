@@ -11,8 +11,8 @@ from xml.etree import ElementTree
 
 from food.client.endpoints import DEFAULT_RESOURCE
 from food.client.errors import Refused, Unavailable
-from food.foodctl.doctor.estimate.failover_time import REPORT_S
 from food.foodctl.endpoints import PORT_DEFAULT
+from food.foodctl.facts.fence_times import FENCE_DEVICE_S, FenceTimes
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import food_resources
 from food.foodctl.pacemaker import agent, cli
@@ -29,18 +29,6 @@ class Declaration(NamedTuple):
     reloadable: bool
 
 
-class FenceTimes(NamedTuple):
-    """How long a fence device takes, counted from the start of its agent, after all fencing delays."""
-
-    power_off_s: float  # until the node is off: determines the fencing delays
-    report_s: float  # until the device reports success: determines failover_s and the fencing timeout
-
-    @classmethod
-    def from_power_off(cls, power_off_s: float) -> FenceTimes:
-        """Return the times of a device that needs as long as the assumed one to verify that the node is off."""
-        return cls(power_off_s, power_off_s + REPORT_S)
-
-
 class Request(NamedTuple):
     name: str  # the ID of the resource, which may not exist yet
     parameters: Mapping[str, str]  # an empty value unsets the parameter
@@ -49,6 +37,11 @@ class Request(NamedTuple):
     shorten_delay: bool = False
     fence_times: FenceTimes | None = None  # those to plan with, which measured.py chooses; None if they are unknown
     running_versions: tuple[str, ...] = ()  # of the daemons that reply
+
+    @property
+    def fence_report_s(self) -> float:
+        """The time to plan with until a fence device reports success."""
+        return self.fence_times.report_s if self.fence_times else FENCE_DEVICE_S
 
 
 def read_declarations() -> dict[str, Declaration]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from food.foodctl.doctor.estimate.failover_time import FENCE_DEVICE_S
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import fence_delays, fence_devices, fence_timeouts
+from food.foodctl.facts.fence_times import FENCE_DEVICE_S
 from food.foodctl.facts.locations import may_run
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker import instances

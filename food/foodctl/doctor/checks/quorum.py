@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 
 from food.foodctl.doctor.checks import false_fencing, sbd_quorum
 from food.foodctl.doctor.finding import DANGER, NOTE, WARNING, Finding
 from food.foodctl.facts import fence_delays, fence_devices
-from food.foodctl.facts.fence_delays import POWER_OFF_S, PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
+from food.foodctl.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
+from food.foodctl.facts.fence_times import POWER_OFF_S, safe_lead_s
 from food.foodctl.facts.locations import is_pair
 from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.pacemaker import instances
@@ -87,9 +87,7 @@ def _race(facts: Facts) -> Iterator[Finding]:
     first = [fence_delays.first_level(facts, node) for node in facts.nodes]
     if not all(first) or not facts.foods:
         return
-    lead_s = fence_delays.greatest_lead_s(
-        [fence_delays.delay_range_s(level, node) for level, node in zip(first, facts.nodes, strict=True)]
-    )
+    lead_s = fence_delays.greatest_lead_s(fence_delays.first_level_ranges(facts))
     priority_s, weights = fence_delays.priority_delay_s(facts.cib), fence_delays.priority_weights(facts.cib)
     if facts.forecast and not any(facts.forecast.outages.values()):
         waits = len({*facts.forecast.fencing_delays_s.values()}) > 1
@@ -127,7 +125,7 @@ def _long_delay(facts: Facts) -> Iterator[Finding]:
         return
     first = [fence_delays.first_level(facts, node) for node in facts.nodes]
     priority_s = fence_delays.possible_priority_delay_s(facts)
-    ranges = [fence_delays.delay_range_s(level, node) for level, node in zip(first, facts.nodes, strict=True)]
+    ranges = fence_delays.first_level_ranges(facts)
     devices_s = max(most for _, most in ranges)
     delay_s = priority_s + devices_s
     if delay_s <= DELAY_S_MAX or not all(first):
@@ -135,7 +133,7 @@ def _long_delay(facts: Facts) -> Iterator[Finding]:
     level, removals = WARNING, fence_delays.device_delay_commands(facts.commands, first)
     if fence_delays.can_race(facts):
         msgwait_s = max(facts.sbd.msgwait_s.values(), default=0.0)
-        enough_s = max(SLOW_DEVICE_S, int(msgwait_s) + TIE_DELAY_S + 1)  # sbd may take that long to turn a node off
+        enough_s = max(SLOW_DEVICE_S, safe_lead_s(msgwait_s) + TIE_DELAY_S)  # sbd may take its whole msgwait
         enough_s = max(enough_s, _priority_delay_for_fence_s(facts))
         only_breaks_tie = fence_delays.is_tie_break(ranges, devices_s) and 2 * devices_s <= priority_s
         if delay_s <= enough_s + TIE_DELAY_S or devices_s <= TIE_DELAY_S or only_breaks_tie:
@@ -157,7 +155,7 @@ def _long_delay(facts: Facts) -> Iterator[Finding]:
 
 def _priority_delay_for_fence_s(facts: Facts) -> int:
     """Return the shortest `priority-fencing-delay` that allows for the remembered --fence-s, if there is one."""
-    return math.ceil(fence_delays.remembered_power_off_s(facts)) + 1 + TIE_DELAY_S
+    return safe_lead_s(fence_delays.remembered_power_off_s(facts)) + TIE_DELAY_S
 
 
 def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], priority_s: int) -> str:
@@ -169,7 +167,7 @@ def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], prior
     commands, food, tie_s = [], facts.foods[0].resource, TIE_DELAY_S
     priority_s = max(priority_s, _priority_delay_for_fence_s(facts))
     if fence_delays.tie_causes(facts, food):  # the tie needs the same margin as the priority
-        tie_s = max(priority_s - TIE_DELAY_S, int(max([POWER_OFF_S, *facts.sbd.msgwait_s.values()])) + 1)
+        tie_s = max(priority_s - TIE_DELAY_S, safe_lead_s(max([POWER_OFF_S, *facts.sbd.msgwait_s.values()])))
         priority_s = 2 * tie_s
     if priority_s != fence_delays.priority_delay_s(facts.cib):
         commands.append(facts.commands.option(PRIORITY_DELAY, f"{priority_s}s"))

@@ -9,12 +9,11 @@ from typing import Any, NamedTuple
 
 from food.client.defaults import FAILOVER_S_MAX, default_timeout_s, default_ttl_s
 from food.foodctl.doctor.estimate.pause import NoEstimate, longest_pause_s
-from food.foodctl.facts.fence_delays import POWER_OFF_S, remembered_power_off_s
+from food.foodctl.facts.fence_delays import remembered_power_off_s
+from food.foodctl.facts.fence_times import POWER_OFF_S, FenceTimes
 from food.foodctl.facts.model import Facts, FoodResource
 from food.foodctl.parameters import normalized
 
-FENCE_DEVICE_S = 5  # what a fence device is assumed to take until it reports success
-REPORT_S = FENCE_DEVICE_S - POWER_OFF_S  # of that, to verify that the node is off
 MARGIN_S = 3  # for a busy machine: the model's processing times are those of idle ones
 PATRONI_MARGIN_S = 6  # Patroni gives up as much as 3 s before its retry_timeout
 PATRONI_LOOP_WAIT_S = 5  # short, because it adds to ttl
@@ -25,7 +24,7 @@ KUBERNETES_LEASE_MARGIN_S = 10  # for a leader that has given up to exit before 
 
 def assumed_device_s(facts: Facts) -> float:
     """Return how long a fence device is assumed to take until it reports success, going by an earlier --fence-s."""
-    return (remembered_power_off_s(facts) or POWER_OFF_S) + REPORT_S
+    return FenceTimes.from_power_off(remembered_power_off_s(facts) or POWER_OFF_S).report_s
 
 
 def recommended_failover_s(facts: Facts, food: FoodResource, fence_device_s: float | None = None) -> int:
