@@ -13,7 +13,7 @@ _handle_peer_frame, _publish, _send = Daemon._handle_peer_frame, Daemon.publish,
 
 
 def _is_cut(self: Daemon) -> bool:
-    return (self._data_dir / "cut").exists()
+    return self._store.path.with_name("cut").exists()
 
 
 def _cut_receive(self: Daemon, *arguments: Any) -> None:
