@@ -158,13 +158,14 @@ def check(state: State, args: Sequence[Any]) -> None:
         raise InvalidCommand("too_large", text, Reason.KEPT_SIZE)
 
 
-def check_structure(args: Sequence[Any]) -> None:
-    """Raise InvalidCommand if a transaction is malformed or has too many operations."""
+def check_structure(args: Sequence[Any]) -> int:
+    """Return a transaction's number of operations and compares. Raise InvalidCommand if it is malformed or too long."""
     count = _check_lists(args, PARTS_MAX)
     if count > OPS_MAX:
         raise InvalidCommand(
             "too_large", f"transaction too large: it has {count} operations and compares, but the limit is {OPS_MAX}"
         )
+    return count
 
 
 def is_read_only(branches: Sequence[Any]) -> bool:

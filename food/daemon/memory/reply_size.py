@@ -13,6 +13,7 @@ from food.core.state.transaction import OPS_MAX, READ_BYTES_MAX, READ_ROW_BYTES
 TXN, GET = b"\xa3txn", b"\xa3get"  # as msgpack writes them
 HEADER_BYTES = 40  # a command's three numbers and its operation
 SAMPLE_KEYS_MAX = 16  # keys sampled from a range; the rest are assumed to be similar
+SAMPLED_RANGES_MAX = 16  # further ones count like the last, because one batch of requests can hold 100,000
 
 
 def expected_reply_bytes(state: State, command: bytes) -> int:
@@ -31,6 +32,7 @@ def expected_reply_bytes(state: State, command: bytes) -> int:
 
 
 def _sizes(state: State, branches: list[Any]) -> Iterator[int]:
+    range_count = range_bytes = 0
     while branches:
         branch = branches.pop()
         for op in branch if type(branch) is list else ():
@@ -38,14 +40,18 @@ def _sizes(state: State, branches: list[Any]) -> Iterator[int]:
                 case ["get", bytes(key)]:
                     yield len(state.rows.get(key, b""))
                 case ["get", bytes(first), None | bytes() as end, int(limit), keys_only] if limit > 0:
-                    yield _range_bytes(state, first, end, limit, bool(keys_only))
+                    if end == first + b"\0":
+                        yield 0 if keys_only else len(state.rows.get(first, b""))
+                        continue
+                    range_count += 1
+                    if range_count <= SAMPLED_RANGES_MAX:
+                        range_bytes = _range_bytes(state, first, end, limit, bool(keys_only))
+                    yield range_bytes
                 case ["txn", _, then, otherwise]:
                     branches += [then, otherwise]
 
 
 def _range_bytes(state: State, first: bytes, end: bytes | None, limit: int, keys_only: bool) -> int:
-    if end == first + b"\0":
-        return 0 if keys_only else len(state.rows.get(first, b""))
     keys = [*islice(state.keys.irange(first, end, inclusive=(True, False)), min(limit, SAMPLE_KEYS_MAX))]
     size = sum(READ_ROW_BYTES + len(key) + (0 if keys_only else state.rows[key].size) for key in keys)
     return size if len(keys) < SAMPLE_KEYS_MAX else size * min(limit, state.count(first, end)) // SAMPLE_KEYS_MAX

@@ -161,7 +161,7 @@ def test_the_estimate_counts_ranges_and_accepts_any_list(args: list[object], wor
     ("compares", "ops", "status", "work_min"),
     [
         ([["version", "=", 0, b"x", b"y"]] * 100, [], 0, 100),
-        ([], [["get", b"missing"]] * 100, 0, 100),
+        ([["version", "=", 1, b"x"]], [["get", b"not run"]] * 100, 0, 100),
         ([], [["get", b"large"]] * 3, 0, 3_000),
         ([], [["get", b"large"]] * 5, "too_large", 3_000),
     ],

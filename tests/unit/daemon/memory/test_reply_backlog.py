@@ -15,7 +15,7 @@ from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.core.memory_budget import LARGE, MIB
 from food.core.state.machine import State
-from food.daemon.memory import reply_backlog
+from food.daemon.memory import reply_backlog, reply_size
 from food.daemon.memory.reply_size import expected_reply_bytes
 from food.daemon.net.transport import LARGE_FRAMES_MAX, Transport, receive
 
@@ -117,6 +117,14 @@ def test_what_a_transaction_will_read_is_known_beforehand(ops: list[Any], kiloby
     for number in range(40):
         state.put(b"%02d" % number, bytes(10_000))
     assert expected_reply_bytes(state, command("txn", [], [], ops)) // 10_000 == kilobytes // 10
+
+
+def test_the_estimate_of_a_reply_searches_only_a_few_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
+    searched = []
+    monkeypatch.setattr(reply_size, "_range_bytes", lambda *args: searched.append(args) or 7)
+    ops = [["get", b"a", b"b", 10, False]] * 100
+    assert expected_reply_bytes(State(), command("txn", [], ops, [])) == 700
+    assert len(searched) == reply_size.SAMPLED_RANGES_MAX
 
 
 def test_only_clients_without_a_backlog_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
