@@ -78,6 +78,8 @@ ADOPTION, LINK = "food.guardian.adoption:Adoption.", "food.guardian.daemon_link:
 RUN_DIR, PIPE = "food.guardian.run_directory:RunDirectory.", "food.daemon.guardian_pipe:GuardianPipe."
 EXECUTE, REPORTER = DATABASE + "execute", "food.guardian.crash_reporter:CrashReporter."
 SEND_PART = "food.daemon.net.transport:_send_part"
+# A lone command's statement is a transaction of its own.
+BEGIN, COMMIT = "BEGIN|INTO log", "'COMMIT'|INTO log"
 NOT_SAVED, UNEXPECTED = "saving failed", "unexpected error"
 IO, BUSY, FULL = "sqlite SQLITE_IOERR", "sqlite SQLITE_BUSY", "sqlite SQLITE_FULL"
 
@@ -87,10 +89,10 @@ POINTS = [
         "daemon",
         ("publish", DAEMON + "publish", "write at primary", "Append"),
         ("save", STORE + "save", "write at primary"),
-        ("begin", EXECUTE, "write at primary", "BEGIN"),
+        ("begin", EXECUTE, "write at primary", BEGIN),
         ("log-row", STORE + "_append", "write at primary"),
-        ("commit", EXECUTE, "write at primary", "'COMMIT'"),
-        ("backup-commit", EXECUTE, "write at backup", "'COMMIT'"),
+        ("commit", EXECUTE, "write at primary", COMMIT),
+        ("backup-commit", EXECUTE, "write at backup", COMMIT),
         ("count", "food.core.replica:Replica.saved", "write at primary"),
         ("acknowledge", DAEMON + "send", "write at backup", "Ack"),
         ("answer", DAEMON + "reply", "write at primary", "Result"),
@@ -216,8 +218,8 @@ POINTS = [
     *_sides("foodctl", ("members", "food.client:Client.change_members", "change members")),
     # --- Guardian and daemon die together, or all nodes ---
     Point("daemon", "publish", DAEMON + "publish", "write at primary", "Append", "after", "both"),
-    Point("daemon", "commit", EXECUTE, "write at primary", "'COMMIT'", "before", "both"),
-    Point("daemon", "commit", EXECUTE, "write at primary", "'COMMIT'", "after", "both"),
+    Point("daemon", "commit", EXECUTE, "write at primary", COMMIT, "before", "both"),
+    Point("daemon", "commit", EXECUTE, "write at primary", COMMIT, "after", "both"),
     Point("daemon", "acknowledge", DAEMON + "send", "write at backup", "Ack", "after", "both"),
     Point("daemon", "promise", STORE + "_put_meta", "promote", "'promise'", "after", "both"),
     Point("daemon", "score-order", PIPE + "request", "promote", "'score': 1000", "after", "both"),
@@ -225,9 +227,9 @@ POINTS = [
     Point("daemon", "install", STORE + "_install_snapshot", "fall behind", "", "after", "both"),
     Point("daemon", "close-store", STORE + "close", "stop", "", "after", "both"),
     Point("daemon", "publish", DAEMON + "publish", "write at primary", "Append", "after", "all"),
-    Point("daemon", "commit", EXECUTE, "write at primary", "'COMMIT'", "before", "all"),
+    Point("daemon", "commit", EXECUTE, "write at primary", COMMIT, "before", "all"),
     Point("daemon", "acknowledge", DAEMON + "send", "write at backup", "Ack", "after", "all"),
-    Point("daemon", "backup-commit", EXECUTE, "write at backup", "'COMMIT'", "before", "all"),
+    Point("daemon", "backup-commit", EXECUTE, "write at backup", COMMIT, "before", "all"),
     Point("daemon", "answer", DAEMON + "reply", "write at primary", "Result", "after", "all"),
     Point("daemon", "compact", EXECUTE, "write at primary", "AND last <=", "after", "all"),
     Point("daemon", "promise", STORE + "_put_meta", "promote", "'promise'", "before", "all"),
@@ -235,11 +237,11 @@ POINTS = [
     # --- Calls that fail ---
     *_failures(
         "daemon",
-        ("begin", EXECUTE, "write at primary", "BEGIN", "before", BUSY, NOT_SAVED),
+        ("begin", EXECUTE, "write at primary", BEGIN, "before", BUSY, NOT_SAVED),
         ("log-row", STORE + "_append", "write at primary", "", "before", FULL, NOT_SAVED),
         ("segments", EXECUTE, "write at backup", "INTO segments", "after", IO, NOT_SAVED),
-        ("commit", EXECUTE, "write at primary", "'COMMIT'", "before", IO, NOT_SAVED),
-        ("commit", EXECUTE, "write at primary", "'COMMIT'", "after", IO, NOT_SAVED),
+        ("commit", EXECUTE, "write at primary", COMMIT, "before", IO, NOT_SAVED),
+        ("commit", EXECUTE, "write at primary", COMMIT, "after", IO, NOT_SAVED),
         ("checkpoint", EXECUTE, "write at primary", "wal_checkpoint", "before", IO, "checkpoint"),
         ("install", STORE + "_install_snapshot", "fall behind", "", "after", IO, NOT_SAVED),
         ("room", "os:statvfs", "write at primary", "", "before", "os EIO", "free disk space"),

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from food.core.raft.local_metadata import MetadataRows
-from food.core.raft.messages import Entry, Epoch, FetchChunk, MemberList, Message, Position
+from food.core.raft.messages import COMMAND, Entry, Epoch, FetchChunk, MemberList, Message, Position
 from food.core.raft.promotions import Promotion
 from food.core.raft.snapshot import SnapshotHeader, StagedChunk
 from food.core.state.machine import Changes, Result
@@ -41,10 +41,17 @@ class Save:
     members_committed: bool = False
 
     @property
-    def needed(self) -> bool:
+    def is_lone_command(self) -> bool:
+        """Whether this only appends one command to the log."""
+        if len(self.entries) != 1 or self.staged or self.promotions:
+            return False
+        return self.entries[0].kind == COMMAND and not self.has_more_than_entries
+
+    @property
+    def has_more_than_entries(self) -> bool:
+        """Whether this needs a transaction even without its entries."""
         return bool(
-            self.entries
-            or self.promise
+            self.promise
             or self.history
             or self.changes
             or len(self.staged) >= STAGE_CHUNKS

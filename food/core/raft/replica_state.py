@@ -502,7 +502,7 @@ class ReplicaState:
             self.stage(StagedChunk(START, 0, [], []))  # entries have overtaken the staged snapshot: discard it
             self._staged = None
         ready = self.outbox.take()
-        if self._save.needed:
+        if self._save.entries or self._save.has_more_than_entries:
             ready.save, self._save = self._save, Save()
             ready.save.commit, ready.save.commit_epoch = self.commit, self.log.position(self.commit).epoch.number
         else:

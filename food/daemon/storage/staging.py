@@ -83,6 +83,10 @@ class Staging:
         self._db.execute(f"ALTER TABLE {table} RENAME TO {DISCARDED}{number}")
         self._discarded.append(f"{DISCARDED}{number}")
 
+    @property
+    def has_obsolete_tables(self) -> bool:
+        return bool(self._discarded)
+
     def cleanup_step(self) -> None:
         """Delete a bounded number of rows from one obsolete table of keys, or drop the table once it is empty."""
         if not self._discarded:

@@ -62,6 +62,7 @@ from food.daemon.storage.staging import SEGMENTS, SESSIONS, Staging
 from food.daemon.storage.watermark import Watermark, WatermarkFile
 from food.shared.files.durable import sync_path
 from food.shared.host.blake2b_check import blake2b_error
+from food.shared.wire.codec import pack
 
 FORMAT = 3
 # Format 1 has no commit index in the log's rows. Formats 1 and 2 have one row per key instead of segments. Format 4 has
@@ -420,9 +421,13 @@ class Store:
         try:
             if self.history.unlogged_warning:  # a moved directory's state must not pass its history's last mark
                 self._db.check_files()
-            self._db.begin()
-            self._write(save)
-            self._db.execute("COMMIT")
+            if save.is_lone_command and not self._staging.has_obsolete_tables:
+                self._db.empty_cache()  # as `begin` does. The one statement that follows is a transaction of its own
+                self._append(save.entries, save.commit)
+            else:
+                self._db.begin()
+                self._write(save)
+                self._db.execute("COMMIT")
         except (sqlite3.Error, OSError, OverflowError) as error:
             raise self._db.fatal_error("saving", error) from error
         except ValueError as error:
@@ -460,7 +465,7 @@ class Store:
 
     def _append(self, entries: list[Entry], commit: int) -> None:
         self._raise_format_for_entries(entries)
-        first, data = entries[0].index, msgpack.packb([commit, pack_runs(entries)])
+        first, data = entries[0].index, pack([commit, pack_runs(entries)])
         self.written_bytes += len(data)
         self._db.execute("INSERT INTO log VALUES (?, ?, ?, ?)", first, entries[-1].index, data, checksum(first, data))
         self._db.uncheckpointed_bytes += len(data)
