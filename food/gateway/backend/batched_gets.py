@@ -1,6 +1,7 @@
 """Batching of single-key reads at the current revision, the most common kind of read.
 
-Reads that start in the same event loop iteration share one query.
+Reads that start in the same event loop iteration share one query. While reads come one at a time, each is sent at
+once instead.
 
 Invariants: a query is sent only after all of its calls have started, so no call gets data older than its own start. All
 calls in a batch have the same user. A batch returns only small values, so its calls need not wait for response memory.
@@ -35,6 +36,7 @@ class GetBatcher:
     def __init__(self, daemons: Daemons):
         self._daemons = daemons
         self._in_flight = 0
+        self._was_alone = False  # no other read was in flight when the last reply came
         self._open: dict[tuple[bytes, bool], Group] = {}  # by (credential, stale)
         self._large: set[bytes] = set()  # keys whose values were too large when they were last read
         self._unsupported_until = 0.0
@@ -51,6 +53,8 @@ class GetBatcher:
         if group is None or len(group[0]) == KEYS_MAX:
             if self._unsupported_until and time.monotonic() < self._unsupported_until:
                 return False
+            if self._was_alone and not self._in_flight:
+                return self._send_alone(key, stale, credential, on_result)
             group = self._open[credential, stale] = [], []
             asyncio.get_running_loop().call_soon(self._send_batch, credential, stale, group)
         group[0].append(key)
@@ -73,18 +77,31 @@ class GetBatcher:
             self._large.discard(key)
         return rows, revision
 
+    def _send_alone(self, key: bytes, stale: bool, credential: bytes, on_result: GetCallback) -> bool:
+        """Send a read without waiting for others, and return whether that succeeded."""
+        try:
+            self._send(credential, stale, ([key], [on_result]))
+        except EtcdError:  # `on_result` must not be called before `start` returns
+            return False
+        self._in_flight += 1
+        return True
+
     def _send_batch(self, credential: bytes, stale: bool, group: Group) -> None:
         if self._open.get((credential, stale)) is group:
             del self._open[credential, stale]
-        request = Request("s" if stale else "r", *queries.gets(group[0]), None, credential, small=len(group[0]) == 1)
         try:
-            self._daemons.start(request, partial(self._on_reply, group))
+            self._send(credential, stale, group)
         except EtcdError as error:
             self._on_failure(group, error)
+
+    def _send(self, credential: bytes, stale: bool, group: Group) -> None:
+        request = Request("s" if stale else "r", *queries.gets(group[0]), None, credential, False, len(group[0]) == 1)
+        self._daemons.start(request, partial(self._on_reply, group))
 
     def _on_reply(self, group: Group, outcome: Outcome) -> None:
         if outcome.error:
             return self._on_failure(group, to_etcd_error(outcome.error))
+        self._was_alone = self._in_flight == 1
         self._in_flight -= len(group[0])
         reply: queries.GetsResult = outcome.value
         revision, rows = reply

@@ -18,6 +18,7 @@ from typing import Any
 
 from food.etcd_snapshot.records import varint
 from food.gateway.proto.key_values import KeyValues
+from food.shared.wire.queries import Row
 
 Message = dict[str, Any]
 
@@ -364,6 +365,18 @@ def encode_put(header: Message, in_transaction: bool) -> bytes:
         return b"\x0a%c%b" % (len(packed), packed)
     size = len(revision := _varint(header["revision"]))
     return b"\x0a%c%b\x10\x01\x1a%c\x12%c\x0a%c\x18%b" % (len(packed), packed, size + 5, size + 3, size + 1, revision)
+
+
+def encode_get(header: Message, rows: list[Row]) -> bytes:
+    """Encode the RangeResponse for a single key as protobuf. `rows` has the key's row, if there is one.
+
+    The bytes equal those from the generic encoder. This is special-cased for speed, because most reads get such a
+    response.
+    """
+    packed = _header(**header)
+    if not rows:
+        return b"\x0a%c%b" % (len(packed), packed)
+    return b"\x0a%c%b%b%b\x20\x01" % (len(packed), packed, *KeyValues(rows).encoded(b"\x12"))
 
 
 def encode(schema: Schema, message: Message) -> bytes:

@@ -16,7 +16,7 @@ from food.gateway.backend.batched_gets import VALUE_BYTES_MAX, GetResult
 from food.gateway.backend.daemons import Cancel, Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError, to_etcd_error
-from food.gateway.proto.messages import Message, encode_put
+from food.gateway.proto.messages import Message, encode_get, encode_put
 from food.gateway.services import kv
 from food.shared.wire.queries import Txn
 
@@ -37,7 +37,7 @@ class FastPath:
         return _cancel_nothing if is_batched else None
 
     def _on_get(self, done: Done, result: GetResult | EtcdError | None) -> None:
-        done(kv.get_response(self._header(result[1]), result[0]) if isinstance(result, tuple) else result)
+        done(encode_get(self._header(result[1]), result[0]) if isinstance(result, tuple) else result)
 
     def put(self, request: Message, credential: bytes, done: Done) -> Cancel | None:
         key, value = request["key"], request["value"]

@@ -215,15 +215,15 @@ class GrpcCalls:
         If `result` is None, or is a read that cannot be sent yet, rerun the call in a regular task and return None.
         """
         assert stream.method
-        if isinstance(result, bytes):
-            self._respond(stream, result)
-            return 0
         # Wait without holding the value.
-        must_wait = not self._streams.can_send and stream.method.response.name == "RangeResponse"
+        must_wait = stream.method.response.name == "RangeResponse" and not self._streams.can_send
         if result is None or must_wait:
             # An empty context: the current one belongs to whichever task last used the daemons.
             Context().run(self._start, stream)
             return None
+        if isinstance(result, bytes):
+            self._respond(stream, result)
+            return 0
         if isinstance(result, EtcdError):
             self._refuse(stream, result)
             return result.code

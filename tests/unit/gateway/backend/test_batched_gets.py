@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest import mock
 
 from support.http2_wire import run_ready_tasks
 from unit.gateway.state_daemons import served
@@ -60,6 +61,23 @@ async def test_calls_of_one_iteration_share_queries_and_each_gets_its_own_key(se
 
 
 @served
+async def test_reads_wait_for_no_others_only_while_they_come_one_at_a_time(services, state):
+    asked, keys = Asked(state), (b"a", b"b", b"c")
+    assert await asked.sizes(b"a") == [1]
+    assert await asked.sizes(*keys) == [1, 2]
+    assert await asked.sizes(*keys) == [3]
+
+
+@served
+async def test_lone_read_that_cannot_be_sent_is_left_to_the_caller(services, state):
+    asked, results = Asked(state), []
+    await asked.sizes(b"a")
+    with mock.patch.object(state, "start", side_effect=EtcdError(*NO_LEADER)):
+        assert not asked.gets.start(b"a", False, b"", results.append)
+    assert not results and await asked.sizes(b"a", b"b", b"c") == [1, 2]
+
+
+@served
 async def test_call_never_joins_query_already_sent(services, state):
     asked = Asked(state)
     await state.write("put", b"k", b"old")
@@ -98,7 +116,8 @@ async def test_a_large_value_is_read_alone_for_as_long_as_it_is_large(services, 
     await state.write("put", b"k", large)
     assert await asked.results([asked.begin(b"k"), asked.begin(b"other")]) == [[large], []]
     await state.write("put", b"k", large[1:])
-    assert [await asked.sizes(b"k", b"other") for _ in range(2)] == [[1, 1], [2]]
+    assert await asked.sizes(b"k", b"other", b"third") == [1, 2]
+    assert await asked.sizes(b"k", b"other", b"third") == [3]
 
 
 @served

@@ -10,7 +10,8 @@ from unit.gateway.state_daemons import served
 from food.gateway.api import Api
 from food.gateway.backend import batched_gets as gets
 from food.gateway.backend import daemons
-from food.gateway.proto.messages import SCHEMAS, decode, encode, encode_put
+from food.gateway.proto.messages import SCHEMAS, decode, encode, encode_get, encode_put
+from food.gateway.services.kv import get_response
 from food.gateway.transport import frames, grpc_calls
 from food.gateway.transport.http2_streams import FLUSH_BYTES
 
@@ -86,6 +87,12 @@ async def test_failed_update_returns_key_and_inherits_no_context(services, state
     found = decode(SCHEMAS["TxnResponse"], (await wire.answer())["body"], 5)
     assert not found["succeeded"] and found["responses"][0]["response_range"]["kvs"][0]["value"] == b"old"
     assert patient == [True, False]
+
+
+def test_get_response_is_encoded_like_any_range_response():
+    header = {"cluster_id": 2**64 - 1, "member_id": 2**64 - 1, "revision": 2**62, "raft_term": 2**62}
+    for rows in ([], [[b"k", b"", 1, 1, 1, 0]], [[b"k" * 200, bytes(gets.VALUE_BYTES_MAX), 2**62, 5, 300, -7]]):
+        assert encode_get(header, rows) == encode(SCHEMAS["RangeResponse"], get_response(header, rows))
 
 
 def test_put_response_is_encoded_correctly_for_revisions_of_every_length():
