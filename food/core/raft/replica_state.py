@@ -363,6 +363,7 @@ class ReplicaState:
         bytes_before = self.state.read_bytes
         result = self.state.query(op, args)
         self.iteration.read_bytes += self.state.read_bytes - bytes_before
+        self.iteration.is_used = True
         return result
 
     def advance(self, commit: int) -> list[tuple[int, Result]]:
@@ -494,7 +495,8 @@ class ReplicaState:
         may leave before it.
         """
         self.iteration.on_ready(self.state.work)
-        self.exports.on_iteration(self.state.work)
+        if self.exports.running:
+            self.exports.on_iteration(self.state.work)
         if (self._may_flush_early or now_ms - self._flushed_ms >= FLUSH_MS) and not self.needs_state_load:
             self.scrubber.verify_removed()
             self._flush(now_ms)
@@ -505,7 +507,7 @@ class ReplicaState:
         if self._save.entries or self._save.has_more_than_entries:
             ready.save, self._save = self._save, Save()
             ready.save.commit, ready.save.commit_epoch = self.commit, self.log.position(self.commit).epoch.number
-        else:
+        elif self.iteration.is_used:
             self.end_iteration()
         return ready
 

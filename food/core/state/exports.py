@@ -138,7 +138,7 @@ class Exports:
         self._incarnation = incarnation  # makes names unique: another node must not continue this one's export
         self._begun = 0
         self._now_ms = 0  # at the last tick
-        self._exports: dict[str, Export] = {}
+        self.running: dict[str, Export] = {}
 
     def query(self, state: State, args: list[Any]) -> Result:
         """Begin an export, or return one of its chunks.
@@ -152,7 +152,7 @@ class Exports:
             case [bytes(), None | bytes()]:
                 return self._begin(state, args, EXPORTS_MAX - 1)  # a backup must not wait for applications
             case [str(name), int(chunk_number)]:
-                export = self._exports.get(name)
+                export = self.running.get(name)
                 return export.chunk(chunk_number, self._now_ms) if export else EXPORT_EXPIRED
         text = "invalid export request: expected [], [whole], [from, to] or [name, chunk number]"
         return Result("bad_request", {"text": text})
@@ -165,20 +165,20 @@ class Exports:
         """
         match args:
             case [str(name), _]:
-                return self._exports[name].initial_args if name in self._exports else [b"", b""]
+                return self.running[name].initial_args if name in self.running else [b"", b""]
         return args
 
     def _begin(self, state: State, initial_args: list[Any], exports_max: int) -> Result:
         """Begin an export. If `exports_max` exist, it replaces a finished one, or else the result is "busy"."""
-        if len(self._exports) >= exports_max:
-            finished_name = next((name for name, export in self._exports.items() if export.finished), None)
+        if len(self.running) >= exports_max:
+            finished_name = next((name for name, export in self.running.items() if export.finished), None)
             if finished_name is None:
                 text = f"{exports_max} exports (backups or snapshots) are being read, which is the limit: try again"
                 return Result("busy", {"text": text})
-            del self._exports[finished_name]
+            del self.running[finished_name]
         self._begun += 1
         name = f"{self._incarnation} {self._begun}"
-        export = self._exports[name] = Export(state, initial_args, self._now_ms)
+        export = self.running[name] = Export(state, initial_args, self._now_ms)
         _, key_count = export.view.size
         if not initial_args:  # a backup, which omits leased keys
             key_count -= count_leased_keys(state.leases)
@@ -188,14 +188,14 @@ class Exports:
         return Result(0, reply)
 
     def on_iteration(self, work: int) -> None:
-        for export in self._exports.values():
+        for export in self.running.values():
             export.throttle.on_iteration(work)
 
     def tick(self, now_ms: int) -> None:
         self._now_ms = now_ms
-        for name, export in list(self._exports.items()):
+        for name, export in list(self.running.items()):
             if export.idle_since_ms is None:
                 export.idle_since_ms = now_ms
             elif now_ms - export.idle_since_ms > IDLE_MS:
                 export.view.close()
-                del self._exports[name]
+                del self.running[name]

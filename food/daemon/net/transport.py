@@ -650,7 +650,7 @@ def receive(
     for received in range(BATCH_MAX):
         # Receiving from an empty socket raises an exception, which costs as much as several polls. So poll after each
         # of the first messages.
-        if 0 < received < POLLED_MAX and not _readable(socket):
+        if 0 < received < POLLED_MAX and not _getsockopt(socket, _EVENTS) & _READABLE:
             break
         try:
             frames = [_receive_part(socket, _NOBLOCK)]

@@ -12,7 +12,7 @@ from support.long import SEED
 
 from food.core.environment import Environment
 from food.core.integrity import memory_scrubber
-from food.core.raft import replica_state
+from food.core.raft import iteration_budget, replica_state
 from food.core.raft.log import ENTRY_BYTES, Log, pack_members
 from food.core.raft.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.raft.peers import Peers
@@ -352,32 +352,34 @@ def test_transactions_of_many_keys_are_flushed_early(local: ReplicaState, monkey
         assert bool(saved(local, 10_000 + index).changes) is flushed
 
 
-def test_skipping_the_flush_check_changes_no_save(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The oracle is a twin that checks in every iteration."""
+def test_skipping_the_flush_check_and_the_renewal_of_budgets_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The oracle is a twin that does both in every iteration."""
     monkeypatch.setattr(replica_state, "FLUSH_ENTRIES", 5)
     monkeypatch.setattr(replica_state, "FLUSH_BYTES", 8 * ENTRY_BYTES)
     monkeypatch.setattr(memory_scrubber, "REMOVED_WORK_MAX", 1)
+    monkeypatch.setattr(iteration_budget, "COMMAND_WORK_MAX", 4)
     steps = [
-        lambda own: own.append([put_entry(own.log.last.index + 1)]),
         lambda own: own.append([put_entry(own.log.last.index + 1)]),
         lambda own: own.advance(own.log.last.index),
         lambda own: setattr(own, "keep_log_after", own.log.base.index if own.keep_log_after is None else None),
         lambda own: own.tick(0),
         ReplicaState.discard_applied_log,
         ReplicaState.flush_soon,
-        *[lambda own: None] * 4,
+        lambda own: own.query("get", [b"k"]),
+        lambda own: None,
     ]
     random, now_ms, skipped_count = Random(SEED), 0, 0
     local, twin = blank_state(ME, 3), blank_state(ME, 3)
     for own in (local, twin):
         own.promise_epoch(ONE)
         own.append([FOUNDING])
-    for step in random.choices(steps, [10, 10, 8, 2, 1, 1, 1, 5, 5, 5, 5], k=2_000):
+    for step in random.choices(steps, [20, 8, 2, 1, 1, 1, 5, 15], k=2_000):
         now_ms += random.choice([0, 1, 30])
         step(local)
         step(twin)
         skipped_count += not local._may_flush_early
-        twin._may_flush_early = True
+        twin._may_flush_early = twin.iteration.is_used = True
         assert local.take_ready(now_ms).save == twin.take_ready(now_ms).save
         assert local.state.removed_rows == twin.state.removed_rows
+        assert vars(local.iteration) | {"is_used": None} == vars(twin.iteration) | {"is_used": None}
     assert skipped_count
