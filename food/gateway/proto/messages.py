@@ -376,7 +376,8 @@ def encode_get(header: Message, rows: list[Row]) -> bytes:
     packed = _header(**header)
     if not rows:
         return b"\x0a%c%b" % (len(packed), packed)
-    return b"\x0a%c%b%b%b\x20\x01" % (len(packed), packed, *KeyValues(rows).encoded(b"\x12"))
+    prefix, key_value = KeyValues(rows).encoded(b"\x12")
+    return b"\x0a%c%b%b%b\x20\x01" % (len(packed), packed, prefix, key_value)
 
 
 def encode(schema: Schema, message: Message) -> bytes:
