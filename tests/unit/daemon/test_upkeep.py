@@ -103,6 +103,14 @@ def test_only_iterations_that_change_nothing_skip_the_upkeep(cluster):
 
     second._store.begin_defragmenting()
     cluster.run_until(lambda: not second._store.defragmenting, step_ms=3)
-    first.replica.local.scrubber.verify_soon()
-    first._scrubber.is_busy = first._needs_upkeep = True
-    cluster.run_until(lambda: not first._scrubber.is_busy, step_ms=3)
+
+    steps_left = 5
+
+    def step_of_a_repair(now_ms, may_exit):
+        nonlocal steps_left
+        steps_left -= 1
+        first._scrubber.is_busy = steps_left > 0
+
+    with patch.object(first._scrubber, "step", step_of_a_repair):
+        cluster.run_until(lambda: first._scrubber.is_busy, step_ms=3)
+        cluster.run_until(lambda: not first._scrubber.is_busy)
