@@ -47,6 +47,8 @@ EQUIVALENT = {
     " this store's own: its numbers are durable here before anybody hears of them",
     "log.Log.append: epoch is last_epoch or epoch >= last_epoch -> epoch >= last_epoch": "the first half only saves the"
     " time of comparing two equal epochs",
+    "log.Log.has: self.base.index <= position.index < self.last.index"
+    " -> self.base.index <= position.index <= self.last.index": "the last position was compared already",
     "log.Log.compact: since > index -> since >= index": "the membership at `index` is then listed twice, harmlessly",
 }
 

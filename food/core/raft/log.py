@@ -130,7 +130,7 @@ class Log:
         """Return whether the log contains `position`, and thus the same prefix (log matching, Raft 5.3)."""
         if position == self.last:  # the usual case
             return True
-        return self.base.index <= position.index <= self.last.index and self.position(position.index) == position
+        return self.base.index <= position.index < self.last.index and self.position(position.index) == position
 
     def after(self, index: int, bytes_max: int) -> tuple[Entry, ...]:
         """Return as many entries after `index` as fit in `bytes_max`, but at least one if any exists."""
