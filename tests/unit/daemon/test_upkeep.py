@@ -66,7 +66,8 @@ class Cluster(list):
 
     def promote(self, daemon):
         daemon.replica.promote(self.now_ms, self.now_ms + 1000 * HOUR_S)
-        self.run_until(lambda: daemon.replica.role == "primary")
+        # Time must pass, so that a heartbeat makes up for a broadcast that came before the peers had subscribed.
+        self.run_until(lambda: daemon.replica.role == "primary", step_ms=1)
 
 
 @pytest.fixture
@@ -90,7 +91,7 @@ def cluster(tmp_path, run_dir, monkeypatch):
 
 def test_only_iterations_that_change_nothing_skip_the_upkeep(cluster):
     first, second, _ = cluster
-    first.replica.promote(cluster.now_ms, cluster.now_ms + 1000 * HOUR_S)
+    cluster.promote(first)
     cluster.run_until(lambda: all(daemon.replica.local.commit for daemon in cluster), step_ms=3)
     cluster.promote(second)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from random import Random
 
 import msgpack
@@ -383,3 +384,11 @@ def test_skipping_the_flush_check_and_the_renewal_of_budgets_changes_nothing(mon
         assert local.state.removed_rows == twin.state.removed_rows
         assert vars(local.iteration) | {"is_used": None} == vars(twin.iteration) | {"is_used": None}
     assert skipped_count
+
+
+def test_a_save_is_a_lone_command_only_if_it_has_nothing_else_to_write() -> None:
+    assert Save(entries=[put_entry(2)], commit=1, commit_epoch=1).is_lone_command
+    for entries in ([], [FOUNDING], [put_entry(2), put_entry(3)]):
+        assert not Save(entries=entries).is_lone_command
+    for name in {field.name for field in dataclasses.fields(Save)} - {"entries", "commit", "commit_epoch"}:
+        assert not Save(entries=[put_entry(2)], **{name: [object()]}).is_lone_command, name
