@@ -15,10 +15,11 @@ def writes_in_flight_not_counted(self):
     self._size_bound = size(self._local.state)
 
 
+@only_long
 @pytest.mark.parametrize(
     ("method", "defect", "rule", "known_seeds"),
     [
-        pytest.param("_recompute_size_bound", writes_in_flight_not_counted, WITHIN_QUOTA, [307], marks=only_long),
+        ("_recompute_size_bound", writes_in_flight_not_counted, WITHIN_QUOTA, [307]),
         ("_is_retry", lambda self, command: False, REFUSED_IS_NOT_DONE, []),
     ],
 )

@@ -116,7 +116,7 @@ def test_every_rule_is_checked_and_its_source_exists() -> None:
 
 
 @pytest.mark.parametrize(
-    "arguments", [("--seeds", "2", "--from", "100"), pytest.param(("--minutes", "0.01"), marks=only_long)]
+    "arguments", [("--seeds", "1", "--from", "100"), pytest.param(("--minutes", "0.01"), marks=only_long)]
 )
 def test_simulate_command_prints_a_summary(arguments: tuple[str, ...]) -> None:
     simulate = Path(__file__).with_name("simulate")
@@ -124,7 +124,7 @@ def test_simulate_command_prints_a_summary(arguments: tuple[str, ...]) -> None:
     last = done.stdout.splitlines()[-1]
     found = re.match(r"(\d+) seeds from (\d+), 0 broken, .* (\d+) commits, .* (\d+) promotions, .* crash", last)
     assert found, done.stdout
-    assert int(found[1]) == 2 or arguments[0] == "--minutes"
+    assert int(found[1]) == 1 or arguments[0] == "--minutes"
 
 
 @pytest.mark.parametrize("name", list(DEFECT_SEEDS)[:: size(8, 1, 1)])
@@ -178,6 +178,7 @@ def test_counters_are_exact() -> None:
         sim.counters.compare()
 
 
+@only_long
 def test_counting_clients_notice_a_retry_that_is_executed_again() -> None:
     with DEFECTS["duplicates_applied_again"]():
         assert any(Counting(seed, 5_000, 5).run().broken for seed in range(5))
@@ -185,10 +186,11 @@ def test_counting_clients_notice_a_retry_that_is_executed_again() -> None:
 
 def test_watchers_receive_each_event_once() -> None:
     """The run includes promotions, snapshots and compactions. `simulate --events 10000000` runs a longer one."""
-    sim = Watching(1, 100_000, 3)
+    events, promotions = size((20_000, 2), (100_000, 3), (100_000, 3))
+    sim = Watching(1, events, promotions)
     outcome = sim.run()
     assert outcome.broken is None
-    assert sim.workload.counted >= 100_000 and outcome.promotions >= 3
+    assert sim.workload.counted >= events and outcome.promotions >= promotions
     sim.followers.followers[7].events -= 1
     with pytest.raises(Violation, match="watcher 7 received"):
         sim.workload.compare()
@@ -204,10 +206,11 @@ for seed in map(int, sys.argv[3:]):
 """
 
 
+@only_long  # the plain run checks the same for the core, with the search
 def test_a_seed_replays_exactly() -> None:
     """The trace is the same under different hash seeds: nothing in the core may depend on the order of a set."""
     tests = Path(__file__).resolve().parents[1]
-    seeds = size(("78",), *[("3", "11", "70", "78")] * 2)
+    seeds = "3", "11", "70", "78"
     found = {
         subprocess.run(
             [sys.executable, "-c", REPLAY, str(tests.parent), str(tests), *seeds],

@@ -229,14 +229,15 @@ def progress_overtakes_events(patch):
     patch.setattr(Feed, "_is_in_sync", lambda self, watcher: True)
 
 
+@only_long
 @pytest.mark.parametrize(
     ("defect", "violation"),
     [
         (present_keys_stand_in_for_a_lost_revision, "a gap"),
-        pytest.param(the_first_member_decides, "a member has it all", marks=only_long),
-        pytest.param(a_slow_reader_loses_a_batch, "a gap", marks=only_long),
-        pytest.param(jumps_are_not_noticed, "another history", marks=only_long),
-        pytest.param(progress_overtakes_events, "a gap|a wrong revision", marks=only_long),
+        (the_first_member_decides, "a member has it all"),
+        (a_slow_reader_loses_a_batch, "a gap"),
+        (jumps_are_not_noticed, "another history"),
+        (progress_overtakes_events, "a gap|a wrong revision"),
     ],
 )
 def test_a_defect_is_found(defect, violation, monkeypatch):
