@@ -22,10 +22,11 @@ from support.setups import TAKEOVER_PAIR, TAKEOVER_THREE, Setup
 pytestmark = pytest.mark.cluster
 
 RANDOM_ROUNDS = 4
+DISK_MIB = 256  # small enough to be filled
 
 
 def rounds_for(setup: Setup, kinds: tuple[str, ...]) -> list[plan.Round]:
-    common = [kind for kind in plan.KINDS if plan.possible(kind, small_disk=False, nodes=3, witness=False)]
+    common = [kind for kind in plan.KINDS if plan.possible(kind, small_disk=True, nodes=3, witness=False)]
     for_three = random.Random(SEED).sample(common, len(common) // 2)
     own = for_three if setup.nodes == 3 else [kind for kind in kinds if kind not in for_three]
     planned = [plan.plan(SEED, number, (kind,)) for number, kind in enumerate(own)]
@@ -37,7 +38,7 @@ def rounds_for(setup: Setup, kinds: tuple[str, ...]) -> list[plan.Round]:
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize("setup", [TAKEOVER_PAIR, TAKEOVER_THREE], ids=lambda setup: setup.name)
 def test_whatever_happens_nothing_is_lost_and_a_node_serves(tmp_path: Path, setup: Setup) -> None:
-    with new_cluster("soak", setup.nodes, tmp_path, token_ms=DEFAULT_TOKEN_MS) as cluster:
+    with new_cluster("soak", setup.nodes, tmp_path, token_ms=DEFAULT_TOKEN_MS, disk_mib=DISK_MIB) as cluster:
         deployment = Deployment(cluster, setup)
         deployment.create()
         soak = Soak(cluster, SEED, deployment=deployment)
