@@ -172,11 +172,11 @@ def configuration_warning() -> str | None:
     return f"not a promotable clone, so no node will be primary: pcs resource {remedy}"
 
 
-def change_role(action: str) -> None:
+def change_role(action: str, **fields: object) -> None:
     """Have the daemon "promote" or "demote" itself. Raises DaemonNotRunning or OcfError."""
     if not is_daemon_running():
         raise DaemonNotRunning
-    code, reason = request(action, timer.remaining_s(), is_daemon_killed if action == "demote" else None)
+    code, reason = request(action, timer.remaining_s(), is_daemon_killed if action == "demote" else None, **fields)
     if code != OCF_SUCCESS:
         raise OcfError(
             code if code in MONITOR_CODES else OCF_ERR_GENERIC, reason or f"{action} failed with code {code}"

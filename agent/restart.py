@@ -81,12 +81,16 @@ def restart_or_fail_if_outdated(monitor_code: int) -> None:
         raise OcfError(OCF_ERR_GENERIC, reason)
 
 
-def restart_if_outdated() -> None:
+def is_outdated() -> bool:
     try:
-        if outdated_arguments():
-            begin_restart()
+        return bool(outdated_arguments())
     except OcfError:  # an invalid parameter must not fail a role change; the next monitor reports it
-        pass
+        return False
+
+
+def restart_if_outdated() -> None:
+    if is_outdated():
+        begin_restart()
 
 
 def is_managed() -> bool:

@@ -28,7 +28,7 @@ class SizeBounds(NamedTuple):
 class Promotability(Enum):
     """Whether Pacemaker would promote this node, according to its recent status. Only the takeover depends on this."""
 
-    UNKNOWN = auto()  # there is no recent status, the clone is unmanaged, or there is no quorum
+    UNKNOWN = auto()  # no recent status, an unmanaged clone, no quorum, or this node is leaving the cluster
     ALLOWED = auto()
     BANNED = auto()  # a constraint keeps the Promoted role off this node
     DISABLED = auto()  # target-role keeps it off all nodes

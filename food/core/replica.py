@@ -1,7 +1,8 @@
 """The replication state machine of one node: it tracks the role and dispatches messages.
 
 Pacemaker chooses the leader by calling `promote` and `demote`. A backup starts an election by itself only with the
-parameter takeover_ms (takeover.py). messages.py maps food's terms to Raft's, and pair.py has the two-node rules.
+parameter takeover_ms: if the primary is silent (takeover.py), or offers its role (transfer.py). messages.py maps food's
+terms to Raft's, and pair.py has the two-node rules.
 
 roles/transitions.py has the states of the role, and their transitions.
 
@@ -25,13 +26,14 @@ from typing import Any
 
 from food.conditions.catalog import Code, Condition
 from food.core.catch_up.donor import DELAYED_COMMAND_BYTES_MIN, Donor
-from food.core.environment import Environment
+from food.core.environment import Environment, Promotability
 from food.core.failover.commit_stall import CommitStall
 from food.core.failover.former_primary import LONG_MS, PrimaryTracker
 from food.core.failover.lost_revisions import survivors_revision
 from food.core.failover.lost_saves import LostSaves
 from food.core.failover.promotion_score import DesiredScore, ScoreKeeper
 from food.core.failover.takeover import Takeover
+from food.core.failover.transfer import Transfer
 from food.core.raft import quorum
 from food.core.raft.commit_conflict import CommitConflict, LogMessage, contradicts_commit
 from food.core.raft.divergence import START_MS, Divergence
@@ -48,7 +50,9 @@ from food.core.raft.messages import (
     Ack,
     Append,
     Chunk,
+    Decline,
     Digest,
+    ElectionNotice,
     Epoch,
     Fetch,
     FetchChunk,
@@ -57,6 +61,7 @@ from food.core.raft.messages import (
     Heartbeat,
     Member,
     Message,
+    Offer,
     Poll,
     PollReply,
     Refused,
@@ -68,6 +73,7 @@ from food.core.raft.peers import Peers
 from food.core.raft.promotions import pack_promotion
 from food.core.raft.ready import Ready
 from food.core.raft.replica_state import ReplicaState
+from food.core.requests.hold import RequestHold
 from food.core.requests.quota import Quota
 from food.core.requests.watches import NOT_FOLLOWING, Watches
 from food.core.roles import two_members
@@ -84,6 +90,7 @@ from food.shared.wire.roles import Role
 
 REELECTION_TIMEOUT_MS = 2_000  # without progress, for an election that a node starts by itself
 GIVE_WAY_DRAIN_MS = 500  # for the writes in flight when an interim primary steps down
+GIVE_WAY_OFFER_MS = 2_000  # for its offers before that
 FOLLOWING_MS = HEARTBEAT_MS + 20  # after this long without a heartbeat, the primary may just have been demoted
 
 
@@ -107,6 +114,8 @@ class Replica:
         self.donor = Donor(local, self.peers)  # sends entries and snapshots to lagging nodes
         self.commit_stall = CommitStall(local, self.peers, self.donor)
         self.takeover = Takeover(local, self.peers, self.pair, self.role_machine, now_ms)
+        self.transfer = Transfer(local, self.peers, self.takeover, self.role_machine)
+        self.hold = RequestHold(local.outbox)
         self.score = ScoreKeeper(local, self.peers, self.pair, self.divergence, self.commit_stall, now_ms)
         self.watches = Watches(local)
         self.primary_tracker = PrimaryTracker(local.member, self.peers, self.pair)  # for the promotion history
@@ -123,7 +132,7 @@ class Replica:
         self._logged_role = Role.BACKUP  # as it was logged last
         self._was_interim = False  # when the score was last computed
         self._promote_deadline_ms = 0
-        self._drain_until_ms = 0
+        self._drain_ms = self._drain_until_ms = 0
         self._caught_up_ms = now_ms - LONG_MS  # when this backup last held all that the primary had
         self._refused_stores: set[str] = set()  # stores refused in this iteration: one refusal each is enough
         self._deferred_final_chunk: tuple[Member, Chunk] | None = None  # of a snapshot; installed last in `ready`
@@ -210,11 +219,11 @@ class Replica:
 
     def promote(self, now_ms: int, deadline_ms: int) -> None:
         """Try to become primary by `deadline_ms`; the outcome appears in `role` or `failure`."""
-        if self.role_state.phase is Phase.DRAINING:
+        if self.role_state.is_leaving:
             self._step_down(None)  # a demote ends a leadership for good: this promote needs a new epoch
         self.failure = None
         self._promote_deadline_ms = deadline_ms
-        if self.takeover.is_interim:
+        if self.role_state.mandate is Mandate.INTERIM:
             self.primary_tracker.on_interim_confirmed(now_ms)
         self.role_machine.apply(Event.PROMOTE)
         if self.candidate:
@@ -225,6 +234,8 @@ class Replica:
     def _start_election(self, now_ms: int) -> None:
         blocker = self.score.store_conflict(now_ms) or self.local.damage or self.divergence.reason or self._log_fault
         if not blocker:
+            if self.transfer.announce_election(self.backup, now_ms):
+                self.hold.begin(self.local.promise, now_ms)
             self._become_candidate(now_ms)
             return
         self._step_down(blocker.text)
@@ -258,8 +269,9 @@ class Replica:
         assert candidate.epoch is not None and candidate.epoch == self.local.promise
         self.role_machine.apply(Event.WIN)
         self.candidate = None
+        is_takeover = self.role_state.mandate is Mandate.INTERIM
         promotion = self.primary_tracker.promotion(
-            candidate.epoch.number, candidate.started_ms, now_ms, is_interim=self.takeover.is_interim
+            candidate.epoch.number, candidate.started_ms, now_ms, is_interim=is_takeover
         )
         self.primary = Primary(self.local, candidate.epoch, now_ms, self.quota)
         if candidate.first_membership:
@@ -278,23 +290,43 @@ class Replica:
 
     # --- Pacemaker's demote action ---
 
-    def demote(self, now_ms: int, drain_ms: int) -> None:
+    def demote(self, now_ms: int, drain_ms: int, offer_ms: int = 0) -> None:
         """Stop leading, or cancel an election; the demote is complete once `role` is backup.
 
-        Writes in flight get `drain_ms` to commit, unless this primary has lost contact with a majority.
+        A healthy primary first offers its role to its peers, for at most `offer_ms`. If none takes it, writes in flight
+        get `drain_ms` to commit, unless this primary has lost contact with a majority.
         """
         self.failure = None
-        self._give_up_role(Event.DEMOTE, now_ms, drain_ms)
+        self._give_up_role(Event.DEMOTE, now_ms, drain_ms, offer_ms)
 
-    def _give_up_role(self, event: Event, now_ms: int, drain_ms: int) -> None:
-        """Cancel an election, or let the primary drain, because Pacemaker does not want this node to lead."""
+    def offer_role_before_exit(self, now_ms: int, offer_ms: int) -> None:
+        """Let an interim primary offer its role for at most `offer_ms`, because Pacemaker stops it without a demote."""
+        if self.takeover.is_interim and self._can_offer_role(now_ms):
+            self._give_up_role(Event.DISARM, now_ms, 0, offer_ms)
+
+    def _can_offer_role(self, now_ms: int) -> bool:
+        """Return whether this is a healthy primary, and a peer could take its role at once (protocol.md, H1)."""
+        if not self.primary or self.role_state.is_leaving or self.environment.promotability is Promotability.DISABLED:
+            return False
+        is_healthy = not (self.primary.is_isolated(now_ms) or self.commit_stall.why or self.local.damage)
+        return is_healthy and not self.divergence.reason and bool(self.transfer.successors(self.primary, now_ms))
+
+    def _give_up_role(self, event: Event, now_ms: int, drain_ms: int, offer_ms: int = 0) -> None:
+        """Cancel an election, or begin to end the leadership, because Pacemaker does not want this node to lead."""
+        offers_role = offer_ms > 0 and self._can_offer_role(now_ms)
         self.role_machine.apply(event)
-        self.candidate = None
-        if self.primary:
-            self.commit_stall.on_demote(now_ms)
-            self.primary.draining = True
-            self.score.demoted_ms = now_ms
-            self._drain_until_ms = now_ms if self.primary.is_isolated(now_ms) else now_ms + drain_ms
+        self.candidate, self._drain_ms = None, drain_ms
+        if offers_role:
+            self.role_machine.apply(Event.BEGIN_OFFERS)
+            self.transfer.begin_offers(now_ms + offer_ms)
+        elif self.primary:
+            self._drain(self.primary, now_ms)
+
+    def _drain(self, primary: Primary, now_ms: int) -> None:
+        self.commit_stall.on_demote(now_ms)
+        primary.draining = True
+        self.score.demoted_ms = now_ms
+        self._drain_until_ms = now_ms if primary.is_isolated(now_ms) else now_ms + self._drain_ms
 
     def _step_down(self, why: str | None) -> None:
         """End the candidacy or leadership, if any; `why` is the reason, or None if that is no failure."""
@@ -312,8 +344,9 @@ class Replica:
         """Step down because another node has a newer epoch."""
         if self.role_state.phase is Phase.LEADING:
             self.takeover.on_superseded()
+        is_expected = self.role_state.phase is Phase.OFFERING or self.role_state.mandate is Mandate.PLANNED
         self._lend_role()
-        self._step_down(why)
+        self._step_down(None if is_expected else why)
 
     # --- The takeover ---
 
@@ -329,19 +362,22 @@ class Replica:
         takeover.tick(self.primary, self.backup, now_ms)
         if self.role_state is RoleState.BACKUP and takeover.has_just_heard_primary:
             self.role_machine.apply(Event.ARM)
-        if self.role_state in (RoleState.ARMED_BACKUP, RoleState.INTERIM_PRE_CANDIDATE) and takeover.must_disarm():
+        may_disarm = self.role_state is RoleState.ARMED_BACKUP or self.role_state.phase is Phase.PRE_VOTING
+        if may_disarm and takeover.must_disarm():
             self._give_up_role(Event.DISARM, now_ms, 0)
+        elif self.transfer.decide_on_offer(self.backup, self.desired_score.score is not None, now_ms):
+            self._campaign(Event.ACCEPT_OFFER, now_ms, now_ms + REELECTION_TIMEOUT_MS)
         elif self.role_state is RoleState.ARMED_BACKUP and takeover.advance_turn(self.desired_score.score, now_ms):
             text = f"takeover: {takeover.describe_silence(now_ms)}, so this node tries to become the interim primary"
             self.local.outbox.log("warning", text)
-            self._campaign(now_ms, now_ms + REELECTION_TIMEOUT_MS)
+            self._campaign(Event.CAMPAIGN, now_ms, now_ms + REELECTION_TIMEOUT_MS)
         elif self.role_state.mandate is Mandate.LENT:
             self._tick_lent_role(now_ms)
-        elif self.role_state.mandate is Mandate.INTERIM and self.role_state.phase is not Phase.DRAINING:
+        elif self.role_state.is_interim and not self.role_state.is_leaving:
             self._tick_interim_role(now_ms)
 
-    def _campaign(self, now_ms: int, deadline_ms: int) -> None:
-        self.role_machine.apply(Event.CAMPAIGN)
+    def _campaign(self, event: Event, now_ms: int, deadline_ms: int) -> None:
+        self.role_machine.apply(event)
         self._promote_deadline_ms = deadline_ms
         self._start_election(now_ms)
 
@@ -350,6 +386,9 @@ class Replica:
             self._step_down(None)
         elif self.takeover.must_give_way():
             self.local.outbox.log("notice", "takeover ended: Pacemaker would not promote this node")
+            self._give_up_role(Event.DISARM, now_ms, GIVE_WAY_DRAIN_MS, GIVE_WAY_OFFER_MS)
+        elif self.transfer.is_unwanted():  # it makes no offer, or the role would pass from node to node forever
+            self.local.outbox.log("notice", "handover ended: Pacemaker is promoting no node")
             self._give_up_role(Event.DISARM, now_ms, GIVE_WAY_DRAIN_MS)
         elif self.role != Role.PRIMARY:
             self._extend_election()
@@ -373,7 +412,7 @@ class Replica:
             self.role_machine.apply(Event.END_LOAN)
         elif self.takeover.may_take_role_back(self.backup, self._caught_up_ms, now_ms):
             self.local.outbox.log("notice", "takeover: this node is still promoted, and takes its role back")
-            self._campaign(now_ms, max(self._promote_deadline_ms, now_ms + REELECTION_TIMEOUT_MS))
+            self._campaign(Event.CAMPAIGN, now_ms, max(self._promote_deadline_ms, now_ms + REELECTION_TIMEOUT_MS))
 
     def _extend_election(self) -> None:
         """Postpone the election's deadline while this node or a voter catches up.
@@ -392,6 +431,8 @@ class Replica:
     ) -> None:
         if boot:
             self.pair.on_boot_seen(boot)
+        if self.hold.is_active:
+            return self.hold.add(request, lambda _: self.propose(request, command, caller, boot), len(command))
         if not self.primary:
             return self._refuse_request(request)
         if self.local.scrubber.damage:
@@ -411,7 +452,9 @@ class Replica:
     ) -> None:
         if boot:
             self.pair.on_boot_seen(boot)
-        if self.primary:
+        if self.hold.is_active:
+            self.hold.add(request, lambda later_ms: self.read(request, op, args, later_ms, caller, boot))
+        elif self.primary:
             self.primary.read(request, op, args, now_ms, caller, boot)
         else:
             self._refuse_request(request)
@@ -486,7 +529,7 @@ class Replica:
         assert local.log.members is not None
         abandoned = pair.prepare_forced_membership(local.log.members)
         self.divergence.on_survive()
-        if self.primary and not self.primary.draining:  # it leads, and waits for a member that never comes back
+        if self.primary and not self.role_state.is_leaving:  # it leads, and waits for a member that never comes back
             self._start_reelection(self.primary, now_ms)
         return local.outbox.reply(request, Result(0, list(abandoned)))
 
@@ -519,6 +562,9 @@ class Replica:
             case Goodbye():
                 self.pair.on_goodbye(sender, message, now_ms)
                 self.takeover.on_goodbye(sender)
+                self.transfer.stop_waiting_for(sender)
+            case Offer() | Decline() | ElectionNotice():
+                self._on_transfer_message(sender, message, now_ms)
             case Seal():
                 self._on_seal(sender, message.epoch)
             case Sealed():
@@ -534,6 +580,16 @@ class Replica:
                 self._on_fetch(sender, message, now_ms)
         if self.candidate:
             self._end_election_if_decided(self.candidate, now_ms)
+
+    def _on_transfer_message(self, sender: Member, message: Offer | Decline | ElectionNotice, now_ms: int) -> None:
+        if message.epoch != self.local.promise:
+            return
+        if isinstance(message, Offer):
+            self.transfer.on_offer(sender, message, now_ms)
+        elif isinstance(message, Decline):
+            self.transfer.stop_waiting_for(sender)
+        else:
+            self.hold.begin(message.epoch, now_ms)
 
     def _on_same_store(self, sender: Member, message: Message, now_ms: int) -> None:
         """Handle a message from a node with our own store ID, which means that one data directory is a copy.
@@ -696,6 +752,8 @@ class Replica:
             return
         if refused.led:  # the sender knows a primary of the epoch that it promised
             self._step_down_for(f"superseded: {sender.node} follows a primary of epoch {refused.promise.number}")
+        elif self.role_state.phase is Phase.OFFERING:  # its successor's request for a vote is still on its way
+            self._step_down(None)
         elif primary.serving and not primary.draining and self._has_no_rival(now_ms):
             # The sender promised a candidate that failed, and would refuse this epoch forever (protocol.md, P7).
             cause = (
@@ -707,6 +765,8 @@ class Replica:
 
     def _has_no_rival(self, now_ms: int) -> bool:
         """Return whether a quorum is responsive and no responsive peer is a candidate."""
+        if self.hold.is_active:  # a candidate has announced itself, which no poll reply may show yet
+            return False
         responsive = self.peers.recent(now_ms, RESPONSIVE_MS)
         candidates = [peer for peer in responsive.values() if peer.reply.role == Role.CANDIDATE]
         return not candidates and self.local.is_quorum({self.local.store, *responsive})
@@ -851,6 +911,12 @@ class Replica:
             self.takeover.let_peers_try_first()
         elif primary.draining and (not primary.pending or now_ms >= self._drain_until_ms):
             self._step_down(None)
+        elif self.role_state.phase is Phase.OFFERING:
+            # It changes no membership: if it went on alone and then stopped, its peer could not lead (H2).
+            self.score.demoted_ms = now_ms  # a successor may end this phase at any moment
+            if not self.transfer.advance_offers(primary, now_ms):
+                self.role_machine.apply(Event.END_OFFERS)
+                self._drain(primary, now_ms)
         elif not primary.draining and not self.divergence.reason:
             two_members.update_membership(primary, self.local, self.peers, self.pair, now_ms)
             primary.throttle_for_learners(self.peers.recent(now_ms, RESPONSIVE_MS), now_ms)
@@ -869,6 +935,8 @@ class Replica:
         return True
 
     def _update_score(self, now_ms: int, role_changed: bool) -> None:
+        if self.role_state.phase is Phase.OFFERING:
+            return  # a change would make Pacemaker plan again
         inputs = self.score.gather(self.role, self.lost_role, self.primary, self.backup, self._caught_up_ms, now_ms)
         if fault := self._log_fault:
             inputs = inputs._replace(diverged=fault)
@@ -876,7 +944,8 @@ class Replica:
         self._was_interim = takeover.is_interim
         if takeover.is_interim or takeover.has_lent_role:
             interim_ms = now_ms - self.role_since_ms if takeover.is_interim else None
-            inputs = inputs._replace(interim_ms=interim_ms, lent_ms=takeover.lent_ms(now_ms))
+            is_planned = self.role_state.mandate is Mandate.PLANNED
+            inputs = inputs._replace(interim_ms=interim_ms, is_planned=is_planned, lent_ms=takeover.lent_ms(now_ms))
         self.score.update(inputs, now_ms, role_changed or was_interim != takeover.is_interim)
 
     # --- Effects ---
@@ -893,6 +962,9 @@ class Replica:
             advance(self.local.commit_target)
         if self.role is not self._logged_role:  # a Save has changed it since the tick
             self._update_score(now_ms, role_changed=self._log_role_change(now_ms))
+        if self.hold.is_active:
+            has_primary = self.backup is not None or self.role == Role.PRIMARY
+            self.hold.release_if_due(self.local.promise if has_primary else None, now_ms)
         if not self.watches.is_empty:  # `_followed_ms` is too expensive for every iteration
             self.watches.send_due_replies(now_ms, self._followed_ms(now_ms))
         if self.primary and self.primary.bulk_writes.deferred:
@@ -913,6 +985,8 @@ class Replica:
 
     def prepare_exit(self, now_ms: int) -> bool:
         """Prepare for a clean stop, and return whether something must be saved before the goodbye is sent."""
+        self.hold.release(now_ms)
+        self.watches.end_all()  # otherwise their clients would wait for a timeout
         if self.lost_saves.is_incomplete:
             return False  # a renunciation would let the peer continue, although this store may have written alone
         follows_primary = self.backup is not None and now_ms - self.backup.received_ms <= FOLLOWING_MS

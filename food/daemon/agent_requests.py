@@ -37,7 +37,7 @@ REINSTALL = "the agent and the daemon are of different versions: install food ag
 PENDING_MAX = 16  # Pacemaker runs one action at a time
 # Fractions of an action's timeout:
 PROMOTE_SHARE = 0.8  # for the promotion; the rest is for writing the score or aborting cleanly
-HANDOVER_SHARE = 0.6  # for letting the peer of a two-node cluster rejoin before a demote; writes continue
+HANDOVER_SHARE = 0.6  # for letting a peer rejoin and take the role over during a demote; writes continue
 DRAIN_SHARE = 0.2  # for writes in flight when a primary is demoted
 REPLY_SHARE = 0.95  # the agent always gets a reply by then, before Pacemaker kills it
 DRAIN_MS_MAX = 2_000
@@ -174,11 +174,14 @@ class AgentRequests:
                 f"demote: {node} cannot take over yet, but the wait timed out: this node steps down as primary anyway",
             )
         demote.handover = None
-        self._step_down(demote.request, now_ms)
+        self._step_down(demote.request, now_ms, demote.step_down_ms)
         return ""
 
-    def _step_down(self, request: Request, now_ms: int) -> None:
-        self.replica.demote(now_ms, min(int(request.timeout_ms * DRAIN_SHARE), DRAIN_MS_MAX))
+    def _step_down(self, request: Request, now_ms: int, offer_until_ms: int) -> None:
+        # No promote follows a manual demote. After a parameter change, all instances stop (protocol.md, H1).
+        may_offer = not request.fields.get("by_hand") and not request.fields.get("outdated")
+        drain_ms = min(int(request.timeout_ms * DRAIN_SHARE), DRAIN_MS_MAX)
+        self.replica.demote(now_ms, drain_ms, offer_until_ms - now_ms if may_offer else 0)
 
     def _adopt(self, request: Request, now_ms: int) -> None:
         if any(isinstance(action, Release) for action in self._pending):
@@ -194,7 +197,7 @@ class AgentRequests:
         """
         self._log("notice", f"release {request.origin_text}")
         self.guardian.is_adopted = False  # the guardian deletes this node's attributes, so write no more of them
-        self._step_down(request, now_ms)
+        self._step_down(request, now_ms, now_ms + int(request.timeout_ms * HANDOVER_SHARE))
         self._pending.append(Release(request, now_ms))
 
     def on_adopted(self, name: str | None) -> None:

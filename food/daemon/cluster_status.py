@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
 from food.core.environment import Promotability
+from food.core.failover.transfer import Outlook
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.replica import Replica
 from food.daemon.food_state import NodeHealth
@@ -103,6 +104,8 @@ class ClusterStatusPoller:
         """
         node = self._health.replica.local.member.node
         self._polled_ms = now_ms
+        if status is None or "requested_ms" in status:
+            self._health.replica.transfer.on_outlook(status and _outlook(status))
         # Require two equal results: a daemon that has just started may not have answered yet.
         running = {name.lower() for name in status.get("running", ())} if status else set()
         unreachable = {name for name in _silent_non_members(self._health.replica, now_ms) if name.lower() in running}
@@ -169,7 +172,17 @@ def _promotability(status: ClusterStatus) -> Promotability:
         return Promotability.DISABLED
     if status["ban"]:
         return Promotability.BANNED
-    return Promotability.ALLOWED if status["quorum"] else Promotability.UNKNOWN
+    # A node that went on alone and was then stopped would lock its peer out.
+    return Promotability.ALLOWED if status["quorum"] and not status.get("leaving") else Promotability.UNKNOWN
+
+
+def _outlook(status: ClusterStatus) -> Outlook:
+    return Outlook(
+        status["requested_ms"],
+        is_promotable=_promotability(status) is Promotability.ALLOWED,
+        is_idle=not status["busy"] and not status["promoted"],
+        is_dependent=status["dependent"],
+    )
 
 
 def _promotion_blocker(status: ClusterStatus, node: str) -> Condition | None:

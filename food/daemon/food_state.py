@@ -13,6 +13,7 @@ from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Kind, Severity
 from food.core.raft.messages import Member, PollReply
 from food.core.replica import Replica
+from food.core.roles.transitions import RoleState
 from food.core.two_nodes.pair import SILENT_MS
 from food.daemon.compat import guardian_conditions
 from food.daemon.score_reason import explain
@@ -176,7 +177,7 @@ def core_conditions(health: NodeHealth, now_ms: int) -> list[Condition]:
     conditions = [*_role_conditions(health, now_ms)]
     if divergence.differing and not divergence.reason:  # `reason`: this node diverged, as its score's reason says
         conditions.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
-    if is_primary and replica.takeover.is_interim:
+    if replica.role_state is RoleState.INTERIM_PRIMARY or replica.transfer.is_overdue(now_ms):
         conditions.append(Code.INTERIM_PRIMARY())
     if is_primary and replica.quota.reached:
         conditions.append(Code.QUOTA_REACHED())

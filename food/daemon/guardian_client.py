@@ -150,6 +150,8 @@ class GuardianClient:
         poller = self.status_poller
         if poller.start_poll_if_due(now_ms) and self.is_adopted:
             self._pipe.request(survey=True)  # run crm_mon; unrelated to the polls between daemons
+        if self._replica.transfer.start_due_query(now_ms) and self.is_adopted:
+            self._pipe.request(survey=True, requested_ms=now_ms)
         self.health.promotion_blocker = poller.promotion_blocker or self._pending_restart_blocker()
         self.health.unreachable_nodes = poller.unreachable_nodes
         environment, promotability = self._replica.environment, poller.promotability(now_ms)

@@ -1,20 +1,22 @@
-"""Decides whether a primary should delay its demotion because its only successor is not ready.
+"""Decides whether a primary should delay its demotion or its stop, because its successor is not ready.
 
 Pacemaker considers a node ready as soon as its start action returns. But in a two-node cluster, only a primary can let
 the peer rejoin, and the peer can continue alone only once it is paired (food/core/two_nodes/pair.py). If the primary
-stepped down earlier, no node could take over. The core is only read; the caller limits the wait.
+stepped down earlier, no node could take over. food/core/failover/transfer.py takes over from there.
 """
 
 from __future__ import annotations
 
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.replica import Replica
+from food.core.roles.transitions import RoleState
 
 # A node that has just started replies within this time, because food/daemon/net/transport.py reconnects every 500 ms.
 FIRST_REPLY_MS = 1_500
 # A member polls as often as it is polled, and one reply pairs it. Counted in polls, not time, because it may be slow.
 PAIRING_ROUNDS = 4
 INTERIM_STOP_MS_MAX = 3_000  # the guardian allows for this: food/guardian/controllers/watchdog.py
+REDIRECT_MS = 100  # a former primary names its successor to clients for this long before it exits
 
 
 class Handover:
@@ -23,17 +25,28 @@ class Handover:
     def __init__(self, replica: Replica, now_ms: int) -> None:
         self._replica = replica
         self._started_ms = now_ms
+        self._redirects_until_ms = now_ms
         self._first_round_as_member: int | None = None  # the first poll round in which the peer replied as a member
 
     def delays_stop(self, now_ms: int) -> bool:
-        """Return whether an interim primary must keep running, because Pacemaker stops it without a demote."""
-        is_in_time = now_ms - self._started_ms < INTERIM_STOP_MS_MAX
-        return self._replica.takeover.is_interim and is_in_time and bool(self.awaited_node(now_ms))
+        """Let an interim primary hand its role over, and return whether the daemon must keep running for that.
+
+        Pacemaker stops an interim primary without a demote.
+        """
+        replica, remaining_ms = self._replica, self._started_ms + INTERIM_STOP_MS_MAX - now_ms
+        if remaining_ms <= 0:
+            return False
+        if replica.takeover.is_interim and self.awaited_node(now_ms):
+            return True
+        replica.offer_role_before_exit(now_ms, remaining_ms)
+        if replica.role_state is RoleState.INTERIM_OFFERING or replica.hold.is_active:
+            self._redirects_until_ms = now_ms + REDIRECT_MS
+        return now_ms < self._redirects_until_ms
 
     def awaited_node(self, now_ms: int) -> str:
         """Return the node that will soon be able to take over but cannot yet, or "" if there is no reason to wait."""
         replica, members = self._replica, self._replica.local.log.members
-        if not replica.primary or replica.primary.draining or members is None or len(members.members) > 2:
+        if not replica.primary or replica.role_state.is_leaving or members is None or len(members.members) > 2:
             return ""
         responsive = replica.peers.recent(now_ms, RESPONSIVE_MS)
         if len(members.members) == 1:

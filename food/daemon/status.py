@@ -15,6 +15,7 @@ from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
 from food.core.raft.snapshot import SnapshotProgress
 from food.core.replica import Replica
+from food.core.roles.transitions import Mandate, RoleState
 from food.core.state import growth
 from food.core.state.imports import ABORTING
 from food.core.state.machine import State
@@ -98,6 +99,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         supports_takeover=True,
         takeover_ms=environment.takeover_ms or None,
         interim=replica.takeover.is_interim or None,
+        planned=_is_planned(replica, now_ms) or None,
         loses_takeover=_loses_takeover(replica) or None,
         confirmed_at_ms=replica.primary_tracker.confirmed_at_ms,
         takeover_blocker=no_takeover.text if no_takeover else None,
@@ -118,6 +120,13 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         plaintext=transport.keys is None,
         refused=dict(transport.authenticator.recent_refusals),
     )
+
+
+def _is_planned(replica: Replica, now_ms: int) -> bool:
+    """Return whether this node is an interim primary only because of a handover, which is no reason for an alert."""
+    state = replica.role_state
+    is_handover = state.mandate is Mandate.PLANNED or state is RoleState.INTERIM_OFFERING
+    return is_handover and not replica.transfer.is_overdue(now_ms)
 
 
 def _loses_takeover(replica: Replica) -> bool:

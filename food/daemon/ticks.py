@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from food.core.raft.messages import Ack, Append, Digest, Heartbeat, Message, Poll, PollReply, SupportedVersion
+from food.core.raft.messages import Ack, Append, Digest, Goodbye, Heartbeat, Message, Poll, PollReply, SupportedVersion
 from food.core.raft.peers import POLL_INTERVAL_MS
 from food.core.replica import Replica
 from food.core.roles.primary import HEARTBEAT_MS
@@ -23,6 +23,7 @@ IDLE_AFTER_MS = 1_000
 RECENT_CONTACT_MS = 2 * HEARTBEAT_MS
 LONG_SILENCE_MS = 10_000  # a member that is silent for so long may stay away for days
 LIMIT_MS_MIN = 1_000  # a shorter watchdog_ms or isolation_ms disables idle mode
+TICKS_AFTER_GOODBYE = 2  # one of two members needs these to continue alone, and writes wait for them
 ROUTINE = frozenset({Poll, PollReply, Digest, SupportedVersion, Append, Heartbeat, Ack})
 
 
@@ -35,6 +36,7 @@ class TickScheduler:
         self._replica = replica
         self._started_ms = self._now_ms = self._checked_ms = self._tick_ms = now_ms
         self._awake_until_ms = now_ms + IDLE_AFTER_MS
+        self._immediate_ticks = 0
         self._poll_ms = self._heartbeat_ms = now_ms  # when the next ones are due; in the past if this node sends none
 
     @property
@@ -67,6 +69,8 @@ class TickScheduler:
         """Leave idle mode if a sent or received message is not routine."""
         if type(message) not in ROUTINE:
             self.wake()
+            if type(message) is Goodbye:
+                self._tick_ms, self._immediate_ticks = self._now_ms, TICKS_AFTER_GOODBYE - 1
 
     def on_sent(self, message: Message) -> None:
         if type(message) is Heartbeat:
@@ -82,6 +86,8 @@ class TickScheduler:
         self._tick_ms = self._now_ms + (IDLE_TICK_MS if self.idle else TICK_MS)
         if self._now_ms < self._poll_ms < self._tick_ms:
             self._tick_ms = self._poll_ms
+        if self._immediate_ticks:
+            self._tick_ms, self._immediate_ticks = self._now_ms, self._immediate_ticks - 1
 
     def _is_idle(self) -> bool:
         """Return whether the node may tick less often, because no election, catch-up or other change is in progress."""

@@ -47,7 +47,7 @@ def read_clone(options: argparse.Namespace, purpose: Purpose) -> tuple[Facts, Re
 
 
 def describe_interim(node: str) -> str:
-    return f"{node} is only the interim primary after a takeover, and crm_mon -A1 shows what Pacemaker waits for"
+    return f"{node} is only the interim primary, and crm_mon -A1 shows what Pacemaker waits for"
 
 
 def move(client: Client, resource: Resource, purpose: Purpose, source: str, target: str, wait_s: float) -> None:

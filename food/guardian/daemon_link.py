@@ -123,7 +123,7 @@ class DaemonLink:
             peer = escape_control_chars(str(message["look"]))
             self._reconciler.request_peer_check(request_id, peer, message.get("began"))
         elif "survey" in message:  # run crm_mon
-            self._reconciler.request_cluster_status(request_id)
+            self._reconciler.request_cluster_status(request_id, message.get("requested_ms"))
         elif "fail" in message:
             reason = str(message["fail"])
             self._files.write_reason_for_agent(reason)

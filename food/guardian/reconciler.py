@@ -23,6 +23,7 @@ from food.guardian.controllers.peer_check import PeerCheckController
 from food.guardian.controllers.score import ScoreController
 from food.guardian.controllers.stall import StallController
 from food.guardian.controllers.watchdog import Watchdog
+from food.guardian.dependencies import get_constraints
 from food.guardian.pacemaker import (
     Argv,
     Instance,
@@ -52,6 +53,7 @@ CONCURRENT_KINDS = (
     "get_node_names",
     "get_crm_mon",
     "get_fence_events",
+    "get_constraints",
     "get_default_score",
     "set_default_score",
     "get_bans",
@@ -148,6 +150,7 @@ class Reconciler:
             "get_history": JobKind(QUERIES, pacemaker.get_history, parse_history, report.on_history_read),
             "get_crm_mon": JobKind(QUERIES, get_crm_mon, parse_xml, self.cluster_status.on_result),
             "get_fence_events": JobKind(QUERIES, get_fence_events, parse_xml, self.cluster_status.on_fence_events),
+            "get_constraints": JobKind(QUERIES, get_constraints, parse_xml, self.cluster_status.on_constraints),
             # Whether a peer could replace an isolated primary:
             "get_other_score": JobKind(QUERIES, pacemaker.get_score, parse_score, score.on_peer_score),
             "get_other_ban": JobKind(QUERIES, get_crm_mon, parse_xml, score.on_peer_ban),
@@ -211,9 +214,9 @@ class Reconciler:
         if self._accept_or_reject(request_id):
             self.peer_checks.request(request_id, node, began)
 
-    def request_cluster_status(self, request_id: int) -> None:
+    def request_cluster_status(self, request_id: int, requested_ms: int | None = None) -> None:
         if self._accept_or_reject(request_id):
-            self.cluster_status.request(request_id)
+            self.cluster_status.request(request_id, requested_ms)
 
     def request_release(self, request_id: int, now: float) -> None:
         """Start detaching a daemon that systemd started from its Pacemaker resource, leaving it running.

@@ -15,7 +15,7 @@ from simulator.node import Node
 if TYPE_CHECKING:
     from simulator.simulation import Simulation
 
-DRAIN_MS = 200
+DRAIN_MS, OFFER_MS = 200, 4_000
 LATE_MS = 1_500  # the maximum delay of an action
 NONE = DesiredScore(None, Code.STARTING())
 
@@ -38,7 +38,7 @@ class Manager:
     def demote(self, node: Node) -> None:
         if node.replica and not node.frozen:
             self.sim.note(node.name, "action: demote")
-            node.replica.demote(node.now, DRAIN_MS)
+            node.replica.demote(node.now, DRAIN_MS, OFFER_MS)
             node.schedule_iteration()
         node.promoted = False
 

@@ -131,7 +131,7 @@ class Outages:
             n.disk.members == members and n.running.local.metadata.confirmed.number == members.number for n in sim.nodes
         )
 
-    def _race_to_fence(self) -> None:
+    def _race_to_fence(self, *, must_serve: bool = True) -> None:
         """Let each node that runs fence its peer, through the gate, until one is off and no device is at work."""
         sim, fencers = self._sim, Fencers(self._sim)
         running = [node.name for node in sim.nodes if node.up and node.paused_until_ms <= sim.now]
@@ -142,7 +142,7 @@ class Outages:
                     fencers.request_fencing(name, hangs_ms=self._delay_ms())
             self._wait(STEP_MS)
             fencers.advance()
-            if not self._has_put_since(sim.now - WRITE_WITHIN_MS):
+            if must_serve and not self._has_put_since(sim.now - WRITE_WITHIN_MS):
                 self._must_write("during the fencing", within_ms=0)
 
     def _delay_ms(self) -> int:

@@ -1,7 +1,7 @@
 """Random runs of the setups with a witness or the takeover (tests/support/setups.py).
 
 Half of the runs have the simulator's usual faults, under which only safety is promised. In the others, one node fails
-at a time, and the cluster must keep serving (outages.py).
+at a time, and the cluster must keep serving (outages.py). Some of these faults strike during a move (moves.py).
 """
 
 from __future__ import annotations
@@ -12,10 +12,13 @@ from random import Random
 from support.setups import TAKEOVER_MS, Setup
 
 from food.core.environment import Promotability
+from food.core.failover.transfer import Outlook
 from food.core.roles.transitions import RoleState
 from food.core.state.commands import LOG_VERSION
 from food.shared.wire.witness import NO_WITNESS, WitnessCall, WitnessReply, unpack_record
 from simulator import lost_saves, profiles
+from simulator.cluster import CLI_MS
+from simulator.moves import Move, Moves
 from simulator.node import Node
 from simulator.outages import InformedClients, Outages
 from simulator.profiles import Profile
@@ -24,7 +27,11 @@ from simulator.witness import WitnessedInvariants, Witnesses
 
 STEP_MS = 20
 SHORT_TAKEOVER_MS = 400  # the usual faults are short
-COUNTED_STATES = {RoleState.INTERIM_PRIMARY: "takeover", RoleState.LENT_BACKUP: "role lent"}
+COUNTED_STATES = {
+    RoleState.INTERIM_PRIMARY: "takeover",
+    RoleState.LENT_BACKUP: "role lent",
+    RoleState.PLANNED_PRIMARY: "handover",
+}
 CLAIM = "claim at the witness"
 PROFILES = (profiles.PAIR, profiles.CHURN, profiles.USUAL, profiles.LISTS, profiles.LAG, profiles.FLIPS)
 
@@ -41,6 +48,7 @@ class SetupRun(Simulation):
         self._witness = self.witnesses.add() if setup.has_witness else NO_WITNESS
         self._states: dict[str, RoleState] = {}
         self._banned = self._without_parameter = ""  # node names
+        self.in_standby = ""
         self.newest_log = LOG_VERSION
         for node in self.nodes:
             node.log_version = LOG_VERSION
@@ -87,10 +95,21 @@ class SetupRun(Simulation):
             self._states[node.name] = state
             if call := node.running.witness.start_due_call(node.now):
                 self.after(self._witness_delay_ms(), self._execute, node, node.incarnation, call)
+            if node.running.transfer.start_due_query(node.now):
+                self.after(CLI_MS + self._witness_delay_ms(), self._answer_query, node, node.incarnation, node.now)
+
+    def _answer_query(self, node: Node, incarnation: int, requested_ms: int) -> None:
+        if node.incarnation == incarnation and not node.frozen:
+            is_promotable = self._promotability(node) is Promotability.ALLOWED
+            is_idle = not self.manager.is_busy and not any(other.promoted for other in self.nodes)
+            fails = self.chaos and self.rng.random() < 0.1
+            node.running.transfer.on_outlook(None if fails else Outlook(requested_ms, is_promotable, is_idle))
 
     def _promotability(self, node: Node) -> Promotability:
         if node.running.promoted or node.running.desired_score.score is None:
             return Promotability.UNKNOWN  # such a daemon does not ask Pacemaker
+        if node.name == self.in_standby:
+            return Promotability.UNKNOWN
         return Promotability.BANNED if node.name == self._banned else Promotability.ALLOWED
 
     def _witness_delay_ms(self) -> int:
@@ -128,6 +147,19 @@ class OutageRun(SetupRun):
         Outages(self).run()
 
 
+class MoveRun(OutageRun):
+    """A run with one move of the primary, during which a fault strikes."""
+
+    def __init__(self, seed: int, trace: bool, setup: Setup, move: Move) -> None:
+        super().__init__(100 * seed, trace, profiles.CALM._replace(small=0.0), setup)
+        self.moves = Moves(self, move)
+
+    def _run(self) -> None:
+        self._begin()
+        self._stop_faults()
+        self.moves.run()
+
+
 def run(seed: int, setup: Setup, trace: bool = False) -> Outcome:
     rng = Random(f"variant {seed}")
     # A multiple of 100 selects none of the variants with users, quotas or small histories.
@@ -135,6 +167,8 @@ def run(seed: int, setup: Setup, trace: bool = False) -> Outcome:
         simulation = OutageRun(100 * seed, trace, profiles.CALM._replace(small=0.0), setup)
     elif rng.random() < 0.15:
         simulation = LosingSetupRun(100 * seed, trace, _calmer(lost_saves.PROFILES[-1]), setup)
+    elif setup.has_takeover and seed % 3 == 0:
+        simulation = MoveRun(seed, trace, setup, Move.draw(rng, setup.nodes))
     else:
         simulation = SetupRun(seed, trace, _calmer(rng.choice(PROFILES)), setup)
     return simulation.run()._replace(seed=seed, history=[])

@@ -102,6 +102,7 @@ class ScoreInputs(NamedTuple):
     copies: frozenset[str] = frozenset()  # the stores in `peers` that are learners with a part of this member's log
     not_voting: frozenset[str] = frozenset()  # the nodes that reply, but are not in `peers` because they do not vote
     interim_ms: int | None = None  # for how long this node has had its role without a promote (takeover.py)
+    is_planned: bool = False  # the former primary has offered it that role (transfer.py)
     lent_ms: int | None = None  # for how long an interim primary has had the role of this promoted node
 
     @property
@@ -120,6 +121,8 @@ def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
         return DesiredScore(None, Code.ROLE_LENT(), if_replaceable=True)
     if inputs.leads and inputs.yield_reason:
         return DesiredScore(None, inputs.yield_reason, if_replaceable=True)
+    if inputs.leads and not inputs.isolated and inputs.is_planned:  # a higher score could change Pacemaker's plan
+        return DesiredScore(SCORE_IN_SYNC, Code.PRIMARY())
     if inputs.leads and not inputs.isolated and inputs.interim_ms is not None:
         is_quiet = inputs.interim_ms < TAKEOVER_QUIET_MS - HOLD_MS  # the higher score is published after the hold time
         return DesiredScore(SCORE_IN_SYNC if is_quiet else SCORE_INTERIM, Code.PRIMARY())

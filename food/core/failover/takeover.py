@@ -58,7 +58,7 @@ class Takeover:
     @property
     def is_interim(self) -> bool:
         """Whether this node leads, or tries to, although Pacemaker has not promoted it."""
-        return self._role.state.mandate is Mandate.INTERIM
+        return self._role.state.is_interim
 
     @property
     def has_lent_role(self) -> bool:
@@ -140,7 +140,7 @@ class Takeover:
 
     def _is_peer_suspected(self, primary: Primary | None, now_ms: int) -> bool:
         state = self._role.state
-        if not self._limit_ms or state is RoleState.BACKUP or state.phase is Phase.DRAINING:
+        if not self._limit_ms or state is RoleState.BACKUP or state.is_leaving:
             return False
         if len(self._local.voters) > 2 or self._cluster_blocker():
             return False
@@ -187,7 +187,7 @@ class Takeover:
         flags = TakeoverFlag.INTERIM if self.is_interim else TakeoverFlag(0)
         if not self._limit_ms:
             return flags
-        flags |= TakeoverFlag.ENABLED | self._pair.fencing_flags(now_ms)
+        flags |= TakeoverFlag.ENABLED | TakeoverFlag.TRANSFER | self._pair.fencing_flags(now_ms)
         if score is not None and environment.promotability is Promotability.ALLOWED:
             flags |= TakeoverFlag.WILLING
         if state.phase is Phase.FOLLOWING and self._is_leaderless(now_ms):
@@ -233,6 +233,10 @@ class Takeover:
         if self._pair.fencing == FencingOutlook.DISABLED:  # Pacemaker would promote both nodes
             return Code.BLOCKED_FENCING_DISABLED(with_remedy=False)
         return None
+
+    @property
+    def is_in_effect(self) -> bool:
+        return bool(self._limit_ms) and not self._cluster_blocker()
 
     def blocker(self, now_ms: int) -> Condition | None:
         """Return why no backup node would take over from this primary, apart from what blocks any failover."""
@@ -281,13 +285,15 @@ class Takeover:
 
     def is_refuted(self, now_ms: int) -> bool:
         """Return whether a takeover that has promised nothing yet must end, because its primary is back."""
-        return self._role.state.phase is Phase.PRE_VOTING and self._silent_ms(now_ms) < self._limit_ms
+        return self._role.state is RoleState.INTERIM_PRE_CANDIDATE and self._silent_ms(now_ms) < self._limit_ms
 
     def accepts_pre_vote(self, reply: PollReply) -> bool:
         """Return whether a poll reply counts for this candidate.
 
         A takeover that counted a node which still hears the primary would depose a primary that works.
         """
+        if self._role.state is RoleState.PLANNED_PRE_CANDIDATE:  # it must not outbid the node that Pacemaker promotes
+            return reply.promise == self._local.promise and reply.role != Role.CANDIDATE
         is_leaderless = bool(reply.takeover & TakeoverFlag.LEADERLESS)
         if self._role.state.phase is Phase.PRE_VOTING:
             return is_leaderless and not self.must_disarm()
@@ -297,12 +303,15 @@ class Takeover:
 
     def must_give_way(self) -> bool:
         """Return whether this interim primary must step down, because Pacemaker would never promote it (O5)."""
-        local, promotability = self._local, self._local.environment.promotability
-        if promotability not in (Promotability.BANNED, Promotability.DISABLED):
-            return False
-        # Only a primary lets its peer rejoin. If a banned member stepped down before that, no node could ever lead.
-        is_needed = len(local.voters) == 1 or local.members_pending
-        return promotability is Promotability.DISABLED or not is_needed
+        promotability = self._local.environment.promotability
+        if promotability is Promotability.BANNED:
+            return not self.is_needed_for_rejoin
+        return promotability is Promotability.DISABLED
+
+    @property
+    def is_needed_for_rejoin(self) -> bool:
+        """Whether this primary has yet to readmit its peer. If it stepped down before, no other node could lead."""
+        return len(self._local.voters) == 1 or self._local.members_pending
 
     def may_yield(self, now_ms: int) -> bool:
         """Return whether a peer would take over if this interim primary stepped down."""

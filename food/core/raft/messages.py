@@ -9,6 +9,7 @@ food/daemon/net/wire.py encodes them, and protocol.md has the rules. The Raft eq
   barrier            the no-op entry that a new leader appends
   Append, Heartbeat  AppendEntries, answered by Ack
   Chunk              InstallSnapshot
+  Offer              TimeoutNow, which the receiver may decline
 """
 
 from __future__ import annotations
@@ -159,6 +160,7 @@ class TakeoverFlag(IntFlag):
     FENCING = 64  # its fencing of the other of two nodes is pending
     FENCING_DUE = 128  # that fencing has been in the gate's long wait, which may end at any moment after a rejoin
     EPOCH_ENDED = 256  # it knows that Pacemaker has ended the epoch that it has promised
+    TRANSFER = 512  # it understands Offer, Decline and ElectionNotice
 
 
 class PollReply(NamedTuple):
@@ -246,6 +248,27 @@ class Refused(NamedTuple):
     led: bool  # the sender knows that a primary leads that epoch
 
 
+# --- Transfer of the leadership: food/core/failover/transfer.py ---
+
+
+class Offer(NamedTuple):
+    """A request by the primary of `epoch` that the receiver start an election."""
+
+    epoch: Epoch
+
+
+class Decline(NamedTuple):
+    """The rejection of an Offer."""
+
+    epoch: Epoch
+
+
+class ElectionNotice(NamedTuple):
+    """A candidate's request that the primary of `epoch` hold new requests, because it is about to be superseded."""
+
+    epoch: Epoch
+
+
 # --- Replication ---
 
 
@@ -318,6 +341,9 @@ Message = (
     | Seal
     | Sealed
     | Refused
+    | Offer
+    | Decline
+    | ElectionNotice
     | Append
     | Heartbeat
     | Ack

@@ -12,9 +12,10 @@ class Phase(Enum):
     """What the node does in the protocol."""
 
     FOLLOWING = auto()
-    PRE_VOTING = auto()  # a takeover's `Candidate` polls, and has promised nothing yet
+    PRE_VOTING = auto()  # an unpromoted `Candidate` polls, and has promised nothing yet
     CAMPAIGNING = auto()  # a `Candidate` collects votes, and fetches the best log
     LEADING = auto()  # a `Primary` commits its barrier, and then serves
+    OFFERING = auto()  # the `Primary` must step down, but serves until a peer has taken its role or all have declined
     DRAINING = auto()  # the `Primary` takes no new writes, and steps down once those in flight have ended
 
 
@@ -24,6 +25,7 @@ class Mandate(Enum):
     NONE = auto()  # it waits for Pacemaker
     ARMED = auto()  # it takes over if a fault leaves the cluster without a primary (protocol.md, O2)
     INTERIM = auto()  # it is taking over, and Pacemaker considers it unpromoted (O4)
+    PLANNED = auto()  # like INTERIM, but the former primary has offered it the role (H4)
     PROMOTED = auto()
     LENT = auto()  # Pacemaker considers it promoted, but a takeover may have superseded it (O6)
 
@@ -32,13 +34,18 @@ class RoleState(Enum):
     BACKUP = Mandate.NONE, Phase.FOLLOWING
     CANDIDATE = Mandate.PROMOTED, Phase.CAMPAIGNING
     PRIMARY = Mandate.PROMOTED, Phase.LEADING
+    OFFERING = Mandate.NONE, Phase.OFFERING
     DRAINING = Mandate.NONE, Phase.DRAINING
     DEPOSED = Mandate.PROMOTED, Phase.FOLLOWING  # its monitor action fails
     ARMED_BACKUP = Mandate.ARMED, Phase.FOLLOWING
     INTERIM_PRE_CANDIDATE = Mandate.INTERIM, Phase.PRE_VOTING
     INTERIM_CANDIDATE = Mandate.INTERIM, Phase.CAMPAIGNING
     INTERIM_PRIMARY = Mandate.INTERIM, Phase.LEADING
+    INTERIM_OFFERING = Mandate.INTERIM, Phase.OFFERING
     INTERIM_DRAINING = Mandate.INTERIM, Phase.DRAINING
+    PLANNED_PRE_CANDIDATE = Mandate.PLANNED, Phase.PRE_VOTING
+    PLANNED_CANDIDATE = Mandate.PLANNED, Phase.CAMPAIGNING
+    PLANNED_PRIMARY = Mandate.PLANNED, Phase.LEADING
     LENT_BACKUP = Mandate.LENT, Phase.FOLLOWING
     LENT_CANDIDATE = Mandate.LENT, Phase.CAMPAIGNING
     LENT_PRIMARY = Mandate.LENT, Phase.LEADING  # until its barrier is committed
@@ -46,8 +53,10 @@ class RoleState(Enum):
     def __init__(self, mandate: Mandate, phase: Phase):
         self.mandate, self.phase = mandate, phase
         self.is_promoted = mandate in (Mandate.PROMOTED, Mandate.LENT)
+        self.is_interim = mandate in (Mandate.INTERIM, Mandate.PLANNED)
         self.has_candidate = phase in (Phase.PRE_VOTING, Phase.CAMPAIGNING)
-        self.has_primary = phase in (Phase.LEADING, Phase.DRAINING)
+        self.is_leaving = phase in (Phase.OFFERING, Phase.DRAINING)
+        self.has_primary = phase is Phase.LEADING or self.is_leaving
 
 
 class Event(Enum):
@@ -56,6 +65,9 @@ class Event(Enum):
     ARM = auto()  # the node has heard a primary
     DISARM = auto()  # Pacemaker has ended that primary's role (O2), or would not promote this node (O5)
     CAMPAIGN = auto()  # the node starts an election by itself
+    BEGIN_OFFERS = auto()  # instead of draining at once
+    END_OFFERS = auto()  # no peer has taken the role
+    ACCEPT_OFFER = auto()
     OPEN_EPOCH = auto()
     WIN = auto()
     STEP_DOWN = auto()  # an election or a leadership has ended
@@ -64,7 +76,7 @@ class Event(Enum):
 
 
 TRANSITIONS: dict[Event, dict[RoleState, RoleState]] = {
-    Event.PROMOTE: {  # a draining primary steps down first, because it needs a new epoch
+    Event.PROMOTE: {  # a primary that is leaving steps down first, because it needs a new epoch
         **{state: RoleState.CANDIDATE for state in RoleState if not state.has_primary},
         **{state: RoleState.PRIMARY for state in RoleState if state.phase is Phase.LEADING},
     },
@@ -75,30 +87,41 @@ TRANSITIONS: dict[Event, dict[RoleState, RoleState]] = {
         RoleState.INTERIM_PRE_CANDIDATE: RoleState.BACKUP,
         RoleState.INTERIM_CANDIDATE: RoleState.BACKUP,
         RoleState.INTERIM_PRIMARY: RoleState.INTERIM_DRAINING,
+        RoleState.PLANNED_PRE_CANDIDATE: RoleState.BACKUP,
+        RoleState.PLANNED_CANDIDATE: RoleState.BACKUP,
+        RoleState.PLANNED_PRIMARY: RoleState.INTERIM_DRAINING,
     },
+    Event.BEGIN_OFFERS: {
+        RoleState.DRAINING: RoleState.OFFERING,
+        RoleState.INTERIM_DRAINING: RoleState.INTERIM_OFFERING,
+    },
+    Event.END_OFFERS: {RoleState.OFFERING: RoleState.DRAINING, RoleState.INTERIM_OFFERING: RoleState.INTERIM_DRAINING},
+    Event.ACCEPT_OFFER: {RoleState.ARMED_BACKUP: RoleState.PLANNED_PRE_CANDIDATE},
     Event.CAMPAIGN: {
         RoleState.ARMED_BACKUP: RoleState.INTERIM_PRE_CANDIDATE,
         RoleState.LENT_BACKUP: RoleState.LENT_CANDIDATE,
         # A primary replaces its own epoch (P7).
         RoleState.PRIMARY: RoleState.CANDIDATE,
         RoleState.INTERIM_PRIMARY: RoleState.INTERIM_CANDIDATE,
+        RoleState.PLANNED_PRIMARY: RoleState.PLANNED_CANDIDATE,
         RoleState.LENT_PRIMARY: RoleState.LENT_CANDIDATE,
     },
-    Event.OPEN_EPOCH: {RoleState.INTERIM_PRE_CANDIDATE: RoleState.INTERIM_CANDIDATE},
+    Event.OPEN_EPOCH: {
+        RoleState.INTERIM_PRE_CANDIDATE: RoleState.INTERIM_CANDIDATE,
+        RoleState.PLANNED_PRE_CANDIDATE: RoleState.PLANNED_CANDIDATE,
+    },
     Event.WIN: {
         RoleState.CANDIDATE: RoleState.PRIMARY,
         RoleState.INTERIM_CANDIDATE: RoleState.INTERIM_PRIMARY,
+        RoleState.PLANNED_CANDIDATE: RoleState.PLANNED_PRIMARY,
         RoleState.LENT_CANDIDATE: RoleState.LENT_PRIMARY,
     },
     Event.STEP_DOWN: {
         RoleState.CANDIDATE: RoleState.DEPOSED,
         RoleState.PRIMARY: RoleState.DEPOSED,
-        RoleState.DRAINING: RoleState.BACKUP,
-        RoleState.INTERIM_DRAINING: RoleState.BACKUP,
+        **{state: RoleState.BACKUP for state in RoleState if state.is_leaving},
         # Pacemaker has not asked for the following, and may be unable to act. So the node will try again.
-        RoleState.INTERIM_PRE_CANDIDATE: RoleState.ARMED_BACKUP,
-        RoleState.INTERIM_CANDIDATE: RoleState.ARMED_BACKUP,
-        RoleState.INTERIM_PRIMARY: RoleState.ARMED_BACKUP,
+        **{state: RoleState.ARMED_BACKUP for state in RoleState if state.is_interim and not state.is_leaving},
         RoleState.LENT_CANDIDATE: RoleState.LENT_BACKUP,
         RoleState.LENT_PRIMARY: RoleState.LENT_BACKUP,
     },

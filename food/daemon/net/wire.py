@@ -24,7 +24,9 @@ from food.core.raft.messages import (
     Ack,
     Append,
     Chunk,
+    Decline,
     Digest,
+    ElectionNotice,
     Entry,
     Epoch,
     Fetch,
@@ -36,6 +38,7 @@ from food.core.raft.messages import (
     Member,
     Memberships,
     Message,
+    Offer,
     Poll,
     PollReply,
     Position,
@@ -300,6 +303,9 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
     (13, Digest, _decoder(Digest, _marks, _bool, later=(_bool,))),
     (14, Goodbye, _decoder(Goodbye, _text, later=(_int,))),
     (15, SupportedVersion, _decoder(SupportedVersion, _int)),
+    (16, Offer, _decoder(Offer, _epoch)),
+    (17, Decline, _decoder(Decline, _epoch)),
+    (18, ElectionNotice, _decoder(ElectionNotice, _epoch)),
 )
 _CODES = {message: code for code, message, _ in _FORMATS}
 _DECODERS = {code: decoder for code, _, decoder in _FORMATS}

@@ -220,8 +220,8 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
             status.takeover_ready,
         ),
         "interim_primary": (
-            "Whether this node is the primary although Pacemaker has not promoted it. Needs `takeover_ms`.",
-            bool(status.interim) and status.role == Role.PRIMARY if status.takeover_ms else None,
+            "Whether this node is the primary after a takeover, and is not promoted yet. Needs `takeover_ms`.",
+            bool(status.interim and not status.planned and status.role == Role.PRIMARY) if status.takeover_ms else None,
         ),
         "users_on": ("Whether authentication is enabled.", status.users_on),
         "lag_entries": ("Number of log entries by which this node lags behind.", own.lag if own else None),

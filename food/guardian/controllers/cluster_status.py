@@ -1,7 +1,8 @@
 """Poll crm_mon to learn whether Pacemaker would promote this node, and whether it is about to promote any node.
 
-The daemon uses the result only for its status (food/daemon/cluster_status.py). If a node is unclean, the poll also
-reads the fencing history. score.py and stall.py reuse `summarize_status` to find out whether a peer could be promoted.
+food/daemon/cluster_status.py evaluates the result. If a node is unclean, the poll also reads the fencing history, and
+for a handover the constraints. score.py and stall.py reuse `summarize_status` to find out whether a peer could be
+promoted.
 
 This module does no I/O; base.py explains how controllers are driven.
 """
@@ -11,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.dependencies import has_dependency
 from food.guardian.node_state import get_fencing
 from food.guardian.pacemaker import Argv, Element, Fields, Instance
 from food.shared.cluster.cluster_options import INFINITY, PROMOTED
@@ -24,7 +26,7 @@ UNPROMOTED_TARGET_ROLES = ("stopped", "unpromoted", "slave")
 
 def get_crm_mon(instance: Instance) -> Argv:
     """Return the crm_mon command line. It excludes the operation and fencing histories, which can be large and slow."""
-    return ["crm_mon", "--output-as=xml", "--exclude=all", "--include=dc,nodes,resources,bans"]
+    return ["crm_mon", "--output-as=xml", "--exclude=all", "--include=dc,options,nodes,resources,bans"]
 
 
 def get_fence_events(instance: Instance) -> Argv:
@@ -36,43 +38,65 @@ class ClusterStatusController(Controller):
         super().__init__(outbox)
         self._instance = instance
         self._is_requested = False
-        self._unfinished: tuple[ClusterStatus, list[str]] | None = None  # with its unclean nodes
+        self._requested_ms: int | None = None  # of a handover's request, until a poll begins after it
+        self._poll_requested_ms: int | None = None  # of the handover's request that the poll in progress answers
+        self._status: ClusterStatus | None = None  # crm_mon's part of the poll in progress
+        self._unclean_nodes: list[str] = []  # whose fencing history that poll still needs
         self._backoff = Backoff("asking Pacemaker whether it would promote this node", outbox)
 
-    def request(self, request_id: int) -> None:
-        """Schedule a run of crm_mon, and acknowledge the daemon's request `request_id` without waiting for it."""
+    def request(self, request_id: int, requested_ms: int | None = None) -> None:
+        """Schedule a run of crm_mon, and acknowledge the daemon's request `request_id` without waiting for it.
+
+        With `requested_ms`, a poll that has already begun does not count.
+        """
         self._is_requested = True
+        if requested_ms is not None:
+            self._requested_ms = requested_ms
         self._outbox.reply(request_id)
 
     def reset(self) -> None:
-        self._is_requested, self._unfinished = False, None
+        self._is_requested, self._requested_ms, self._status = False, None, None
 
     def jobs(self, now: float) -> Iterator[Job]:
-        if self._unfinished:
-            yield Job("get_fence_events")
-        elif self._is_requested:
+        if self._status:
+            yield Job("get_fence_events" if self._unclean_nodes else "get_constraints")
+        elif self._is_requested or self._requested_ms is not None:
             yield Job("get_crm_mon")
+
+    def on_job_started(self, job: Job, now: float) -> None:
+        if job.kind == "get_crm_mon":
+            self._poll_requested_ms, self._requested_ms = self._requested_ms, None
 
     def on_result(self, job: Job, result: JobResult, now: float) -> None:
         self._is_requested = False
-        if isinstance(result.value, list):
-            self._backoff.on_success()
-            status = summarize_status(result.value, self._instance)
-            nodes = (fields for tag, fields, _ in result.value if tag == "node")
-            if unclean := [fields.get("name", "") for fields in nodes if fields.get("unclean") == "true"]:
-                self._unfinished = status, unclean
-            else:
-                self._outbox.cluster_statuses.append(status)
-        else:
+        if not isinstance(result.value, list):
             self._backoff.on_failure(now, result.error)
             self._outbox.cluster_statuses.append(None)
+            return
+        self._backoff.on_success()
+        self._status = summarize_status(result.value, self._instance)
+        nodes = (fields for tag, fields, _ in result.value if tag == "node")
+        self._unclean_nodes = [fields.get("name", "") for fields in nodes if fields.get("unclean") == "true"]
+        self._deliver_if_complete()
 
     def on_fence_events(self, job: Job, result: JobResult, now: float) -> None:
-        if self._unfinished:
-            (status, unclean), self._unfinished = self._unfinished, None
-            if isinstance(result.value, list):
-                status["unfenced"] = _with_failed_fencing(unclean, result.value)
-            self._outbox.cluster_statuses.append(status)
+        if self._status and isinstance(result.value, list):
+            self._status["unfenced"] = _with_failed_fencing(self._unclean_nodes, result.value)
+        self._unclean_nodes = []
+        self._deliver_if_complete()
+
+    def on_constraints(self, job: Job, result: JobResult, now: float) -> None:
+        if self._status and self._poll_requested_ms is not None:
+            own_ids, elements = {self._instance.resource, self._status["clone"]} - {""}, result.value
+            self._status["requested_ms"] = self._poll_requested_ms
+            self._status["dependent"] = not isinstance(elements, list) or has_dependency(elements, own_ids)
+        self._poll_requested_ms = None
+        self._deliver_if_complete()
+
+    def _deliver_if_complete(self) -> None:
+        if self._status and not self._unclean_nodes and self._poll_requested_ms is None:
+            self._outbox.cluster_statuses.append(self._status)
+            self._status = None
 
 
 def _with_failed_fencing(nodes: list[str], history: list[Element]) -> dict[str, str]:
@@ -95,6 +119,8 @@ def _with_failed_fencing(nodes: list[str], history: list[Element]) -> dict[str, 
 def summarize_status(elements: list[Element], instance: Instance) -> ClusterStatus:
     """Extract from crm_mon's XML the facts that decide whether Pacemaker can promote `instance`."""
     dc: Fields = {}
+    options: Fields = {}
+    own_node: Fields = {}
     bans: list[Fields] = []
     promoted_resources: list[Fields] = []  # food's promoted instances, on any node
     own_resource: Fields = {}  # food's instance on this node
@@ -105,12 +131,16 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
         parent, parent_fields = ancestors[-1] if ancestors else ("", {})
         if tag == "current_dc":
             dc = fields
+        elif tag == "cluster_options":
+            options = fields
         elif tag == "ban":
             bans.append(fields)
         elif tag == "resource":
             busy = busy or "pending" in fields
         elif tag == "node" and parent == "nodes":
             busy = busy or "true" in (fields.get("unclean"), fields.get("pending"))
+            if fields.get("name", "").lower() == instance.node.lower():
+                own_node = fields
         elif tag == "node" and parent == "resource" and _plain_id(parent_fields) == instance.resource:
             # crm_mon lists each instance as a resource element, with the node that it runs on as a child.
             if parent_fields.get("role") in PROMOTED:
@@ -124,6 +154,8 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
     own_bans = [ban for ban in bans_here if ban.get("resource") in enclosing_ids]
     clone = own_ancestors.get("clone", {})
     own_ban_id = next((ban.get("id", "") for ban in own_bans if ban.get("weight") == str(-INFINITY)), "")
+    target_roles = (fields.get("target_role", "").lower() for fields in (own_resource, clone))
+    is_disabled = any(role in UNPROMOTED_TARGET_ROLES for role in target_roles)
     return {
         "clone": _plain_id(clone) if clone.get("multi_state") == "true" else "",
         "managed": all(fields.get("managed") != "false" for fields in (own_resource, *promoted_resources)),
@@ -132,9 +164,8 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
         "promoted": bool(promoted_resources),
         "ban": own_ban_id,
         "running": running,
-        "demoted_by_target_role": any(
-            fields.get("target_role", "").lower() in UNPROMOTED_TARGET_ROLES for fields in (own_resource, clone)
-        ),
+        "demoted_by_target_role": is_disabled or options.get("stop-all-resources") == "true",
+        "leaving": any(own_node.get(name) == "true" for name in ("standby", "standby_onfail", "shutdown")),
     }
 
 

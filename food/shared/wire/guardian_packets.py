@@ -47,6 +47,7 @@ class GuardianRequest(TypedDict, total=False):
     look: str  # requests a peer check of this node; sent with `began`
     began: Moment
     survey: bool  # requests a cluster status poll
+    requested_ms: int  # with `survey`, for a handover: the poll must begin after this request, and read constraints
     fail: str  # the reason
     adopt: AgentParameters
     release: bool
@@ -116,6 +117,9 @@ class ClusterStatus(TypedDict):
     ban: str  # the ID of a constraint that bans the Promoted role from this node
     running: NotRequired[list[str]]  # the nodes on which the start of an instance has completed
     demoted_by_target_role: NotRequired[bool]  # no instance may be promoted; a guardian of 0.6.0 does not send it
+    leaving: NotRequired[bool]  # this node is in standby, or is shutting down
+    requested_ms: NotRequired[int]  # echoed from the request; sent with `dependent`
+    dependent: NotRequired[bool]  # the Promoted role depends on a ticket or on another resource
     # The unclean nodes whose last fencing has failed, each with a text that changes with every attempt.
     unfenced: NotRequired[dict[str, str]]
 

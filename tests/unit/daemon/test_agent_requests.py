@@ -693,3 +693,11 @@ def test_demote_waits_for_the_handover_up_to_a_timeout(
     assert any("timed out" in line for line in primary.log) == (ends == "late")
     primary.wait_ms(HANDOVER_MS)
     assert ends == "promoted" or reply[0]["rc"] == 0
+
+
+@pytest.mark.parametrize("fields", [{}, {"by_hand": True}, {"outdated": True}])
+def test_only_a_demote_that_a_promote_can_follow_offers_the_role(primary: Node, monkeypatch, fields) -> None:
+    offers_ms = []
+    monkeypatch.setattr(primary.replica, "demote", lambda now_ms, drain_ms, offer_ms: offers_ms.append(offer_ms))
+    primary.request("demote", **fields)
+    assert offers_ms == [0 if fields else 10_000 * HANDOVER_SHARE]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from simulator.scripted import bootstrapped
 
-from food.core.raft.messages import NO_EPOCH, START, Ack, Fetch, Heartbeat, Poll
+from food.core.raft.messages import NO_EPOCH, START, Ack, Fetch, Goodbye, Heartbeat, Poll
 from food.core.raft.peers import POLL_INTERVAL_MS
 from food.core.roles.primary import HEARTBEAT_MS
 from food.daemon.ticks import (
@@ -17,6 +17,7 @@ from food.daemon.ticks import (
     LONG_SILENCE_MS,
     RECENT_CONTACT_MS,
     TICK_MS,
+    TICKS_AFTER_GOODBYE,
     TickScheduler,
 )
 
@@ -103,6 +104,15 @@ def test_non_routine_message_suspends_idle_mode():
         ticks.begin_iteration(began_ms + later_ms)
         ticks.on_tick()
         assert sleep_ms(ticks) == expected_ms
+
+
+def test_a_goodbye_is_followed_by_ticks_without_any_sleep():
+    ticks = ticked(bootstrapped(1), "n1")
+    ticks.on_message(Goodbye("1-nonce"))
+    for _ in range(TICKS_AFTER_GOODBYE):
+        assert ticks.is_due() and sleep_ms(ticks) == 0
+        ticks.on_tick()
+    assert sleep_ms(ticks) == TICK_MS
 
 
 def test_a_short_wake_ends_early_but_shortens_no_other():

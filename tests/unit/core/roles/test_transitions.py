@@ -31,9 +31,10 @@ def test_a_node_leads_only_after_it_has_won_an_election():
 
 
 def test_a_demoted_node_does_not_campaign_before_it_hears_a_primary_or_is_promoted():
+    leaving = {RoleState.OFFERING, RoleState.DRAINING, RoleState.BACKUP}
     for state in RoleState:
         demoted = TRANSITIONS[Event.DEMOTE][state]
-        assert reachable(demoted, Event.PROMOTE, Event.ARM) <= {RoleState.DRAINING, RoleState.BACKUP}
+        assert reachable(demoted, Event.PROMOTE, Event.ARM) <= leaving
 
 
 def test_an_illegal_transition_is_a_broken_invariant():

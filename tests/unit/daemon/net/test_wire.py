@@ -18,7 +18,9 @@ from food.core.raft.messages import (
     Ack,
     Append,
     Chunk,
+    Decline,
     Digest,
+    ElectionNotice,
     Entry,
     Epoch,
     Fetch,
@@ -30,6 +32,7 @@ from food.core.raft.messages import (
     Member,
     MemberList,
     Message,
+    Offer,
     Poll,
     PollReply,
     Position,
@@ -73,6 +76,9 @@ MESSAGES: list[Message] = [
     Digest((), True, True),
     Goodbye("7-nonce"),
     SupportedVersion(2),
+    Offer(E3),
+    Decline(E3),
+    ElectionNotice(E3),
 ]
 NAMES = [type(message).__name__ for message in MESSAGES]
 

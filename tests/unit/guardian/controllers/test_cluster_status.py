@@ -21,6 +21,7 @@ IDLE = ClusterStatus(
     ban=BAN,
     running=["n2"],
     demoted_by_target_role=False,
+    leaving=False,
 )
 BOTH_RUN = {"running": ["n1", "n2"]}
 
@@ -72,6 +73,9 @@ def test_recorded_output_is_parsed(name: str, survey: ClusterStatus) -> None:
         ('unique="false"', 'unique="false" target_role="Unpromoted"', {"demoted_by_target_role": True}),
         ('id="food"', 'id="food" target_role="Slave"', {"demoted_by_target_role": True}),
         ('id="food"', 'id="food" target_role="Started"', {}),
+        ("</summary>", '<cluster_options stop-all-resources="true"/></summary>', {"demoted_by_target_role": True}),
+        ('standby="false"', 'standby="true"', {"leaving": True}),
+        ('shutdown="false"', 'shutdown="true"', {"leaving": True}),
         ('id="food"', 'id="food:0"', {}),
         ('"n2"', '"N2"', {"running": ["N2"]}),
         ('role="Unpromoted"', 'role="Unpromoted" pending="Starting"', {"busy": True, "running": []}),
@@ -104,6 +108,17 @@ def test_an_unclean_node_is_unfenced_only_if_the_history_ends_with_a_failed_fenc
     once, twice = (with_unclean_node(("n3", "pending"), *[("n1", "failed")] * count)["unfenced"] for count in (1, 2))
     assert once.keys() == twice.keys() == {"n1"}
     assert once != twice
+
+
+@pytest.mark.parametrize(("status", "dependent"), [(0, False), (102, True)])
+def test_a_handover_gets_a_poll_that_began_after_its_request_and_has_the_constraints(status, dependent) -> None:
+    reconciler, job = asking()
+    reconciler.request_cluster_status(8, requested_ms=1234)
+    for tool_status, output in ((0, printed("banned")), (0, printed("banned")), (status, "<constraints/>")):
+        reconciler.on_job_done(job, tool_status, output, "", 0.1)
+        job = reconciler.next_job(0.1)
+    assert job is None
+    assert reconciler.outbox.cluster_statuses == [IDLE, IDLE | {"requested_ms": 1234, "dependent": dependent}]
 
 
 def test_another_promoted_resource_is_not_food() -> None:

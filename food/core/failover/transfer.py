@@ -1,0 +1,165 @@
+"""Transfer the leadership to a peer before a primary steps down, as with Raft's TimeoutNow (protocol.md, H1 to H5).
+
+The primary keeps serving, and offers its role to one peer at a time. That peer asks Pacemaker whether it would be
+promoted, and then starts an election. The winner is the *planned primary* until Pacemaker promotes a node.
+
+Invariant: a transfer decides only when a node tries an ordinary election, and when a primary steps down. No write
+depends on it.
+
+This module only reads the state of the role. `Replica` changes it.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from food.core.failover.takeover import Takeover
+from food.core.raft.membership import RESPONSIVE_MS
+from food.core.raft.messages import Decline, ElectionNotice, Epoch, Member, Offer, TakeoverFlag
+from food.core.raft.peers import Peers
+from food.core.raft.replica_state import ReplicaState
+from food.core.roles.backup import Backup
+from food.core.roles.primary import HEARTBEAT_MS, Primary
+from food.core.roles.transitions import RoleMachine, RoleState
+
+ACCEPT_MS = 1_400  # for a peer to ask Pacemaker; the primary serves meanwhile
+OFFER_MS = ACCEPT_MS + 400  # and for its election
+PRIMARY_HEARD_MS = 2 * HEARTBEAT_MS  # a candidate expects a short election if it has heard the primary this recently
+QUERY_INTERVAL_MS = 1_500  # at which a planned primary asks Pacemaker
+IDLE_OUTLOOKS_MAX = 2  # in a row, because Pacemaker also looks idle between two actions
+PLANNED_MS_MAX = 60_000  # after this long, operators are warned that the promote is missing
+
+
+class Outlook(NamedTuple):
+    """What one status of Pacemaker says about the Promoted role and this node."""
+
+    requested_ms: int  # the status is at least that recent
+    is_promotable: bool  # Pacemaker would promote this node, which is neither in standby nor shutting down
+    is_idle: bool = False  # Pacemaker has nothing to do, and has promoted no node
+    is_dependent: bool = False  # the role depends on a ticket or on another resource
+
+
+class ReceivedOffer(NamedTuple):
+    primary: Member
+    epoch: Epoch
+    received_ms: int
+    is_acceptable: bool | None = None  # None until Pacemaker has been asked
+
+
+class Transfer:
+    """One node's part in a transfer of the leadership: as the primary that offers it, or as its successor."""
+
+    def __init__(self, local: ReplicaState, peers: Peers, takeover: Takeover, role: RoleMachine):
+        self._local, self._peers, self._takeover, self._role = local, peers, takeover, role
+        self._offers_until_ms = 0
+        self._awaited_until_ms: dict[str, int] = {}  # by store: the peers that got an offer; 0 once they have declined
+        self._offer: ReceivedOffer | None = None
+        self._accepted_ms = 0
+        self._query_due_ms = 0
+        self._idle_outlooks = 0
+        self._is_dependent = False  # according to the last outlook
+
+    @property
+    def _is_supported(self) -> bool:
+        """Whether the takeover is in effect, and all members that have replied support a transfer (H1)."""
+        known = self._peers.known
+        replies = (known[store].reply for store in self._local.voters if store in known)
+        return self._takeover.is_in_effect and all(reply.takeover & TakeoverFlag.TRANSFER for reply in replies)
+
+    # --- The primary ---
+
+    def successors(self, primary: Primary, now_ms: int) -> list[Member]:
+        """Return the peers that could lead at once, in the order in which Pacemaker would probably choose them."""
+        if not self._is_supported or not primary.serving or self._local.members_pending:
+            return []
+        in_sync = primary.in_sync(now_ms - RESPONSIVE_MS)
+        recent = self._peers.recent(now_ms, RESPONSIVE_MS).items()
+        ranked = [(-peer.reply.score, peer.member) for store, peer in recent if store in in_sync and peer.reply.score]
+        return [member for _, member in sorted(ranked)]
+
+    def begin_offers(self, until_ms: int) -> None:
+        self._offers_until_ms, self._awaited_until_ms = until_ms, {}
+
+    def advance_offers(self, primary: Primary, now_ms: int) -> bool:
+        """Offer the role to the next peer if none is considering it. Return whether a peer may still take it."""
+        if now_ms >= self._offers_until_ms:
+            return False
+        successors = self.successors(primary, now_ms)
+        if any(now_ms < self._awaited_until_ms.get(member.store, 0) for member in successors):
+            return True
+        successor = next((member for member in successors if member.store not in self._awaited_until_ms), None)
+        if successor is None:
+            return False
+        self._awaited_until_ms[successor.store] = now_ms + OFFER_MS
+        self._local.outbox.send(successor.node, Offer(primary.epoch))
+        self._local.outbox.log("notice", f"handover: offering the role to {successor.node}")
+        return True
+
+    def stop_waiting_for(self, peer: Member) -> None:
+        """Record that a peer has declined the role, or has exited."""
+        if peer.store in self._local.voters:
+            self._awaited_until_ms[peer.store] = 0
+
+    # --- The successor ---
+
+    def on_offer(self, sender: Member, offer: Offer, now_ms: int) -> None:
+        self._offer, self._query_due_ms = ReceivedOffer(sender, offer.epoch, now_ms), now_ms
+
+    def decide_on_offer(self, backup: Backup | None, has_score: bool, now_ms: int) -> bool:
+        """Decline a pending offer, or accept it once Pacemaker's status allows that. Return whether it is accepted."""
+        offer = self._offer
+        if offer is None:
+            return False
+        is_current = backup is not None and backup.epoch == offer.epoch and now_ms - offer.received_ms < ACCEPT_MS
+        is_fit = is_current and has_score and self._role.state is RoleState.ARMED_BACKUP and self._is_supported
+        if is_fit and offer.is_acceptable is None:
+            return False
+        self._offer = None
+        if is_fit and offer.is_acceptable:
+            self._accepted_ms, self._query_due_ms = now_ms, now_ms + QUERY_INTERVAL_MS
+            self._local.outbox.log("notice", f"handover: taking the role from {offer.primary.node}")
+            return True
+        self._local.outbox.send(offer.primary.node, Decline(offer.epoch))
+        cause = "Pacemaker may not promote this node" if is_fit else "this node is not ready in time"
+        self._local.outbox.log("notice", f"handover: declined the role of {offer.primary.node}, because {cause}")
+        return False
+
+    def announce_election(self, backup: Backup | None, now_ms: int) -> bool:
+        """Ask a working primary to hold new requests during this node's election. Return whether there is one."""
+        if backup is None or now_ms - backup.received_ms > PRIMARY_HEARD_MS or not self._is_supported:
+            return False
+        self._local.outbox.send(backup.primary.node, ElectionNotice(backup.epoch))
+        return True
+
+    # --- Pacemaker's status ---
+
+    def start_due_query(self, now_ms: int) -> bool:
+        """Return whether to ask Pacemaker now. The caller passes the result to `on_outlook`."""
+        needs_outlook = self._offer is not None or self._role.state is RoleState.PLANNED_PRIMARY
+        if not needs_outlook or now_ms < self._query_due_ms:
+            return False
+        self._query_due_ms = now_ms + QUERY_INTERVAL_MS
+        return True
+
+    def on_outlook(self, outlook: Outlook | None) -> None:
+        """Record the result of a query, which is None if Pacemaker's tools have failed."""
+        if outlook is None:
+            self._offer = self._offer and self._offer._replace(is_acceptable=False)
+            return
+        # An older status may lack the change for which Pacemaker demotes the primary.
+        if self._offer and outlook.requested_ms >= self._offer.received_ms:
+            self._offer = self._offer._replace(is_acceptable=outlook.is_promotable and not outlook.is_dependent)
+        is_planned = self._role.state is RoleState.PLANNED_PRIMARY
+        self._idle_outlooks = self._idle_outlooks + 1 if is_planned and outlook.is_idle else 0
+        self._is_dependent = outlook.is_dependent
+
+    def is_unwanted(self) -> bool:
+        """Return whether this planned primary must step down, because Pacemaker is promoting no node (H5)."""
+        if self._role.state is not RoleState.PLANNED_PRIMARY or self._idle_outlooks < IDLE_OUTLOOKS_MAX:
+            return False
+        # A revoked ticket forbids writes, even if that leaves the peer without a way to rejoin.
+        return self._is_dependent or not self._takeover.is_needed_for_rejoin
+
+    def is_overdue(self, now_ms: int) -> bool:
+        """Return whether this planned primary has waited for a promote for so long that operators should know."""
+        return self._role.state is RoleState.PLANNED_PRIMARY and now_ms - self._accepted_ms >= PLANNED_MS_MAX

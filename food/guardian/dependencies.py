@@ -1,0 +1,60 @@
+"""Find out from the CIB whether food's Promoted role depends on a ticket or on another resource.
+
+Pacemaker demotes such a role without any ban, and may then promote no node. This module does no I/O.
+"""
+
+from food.guardian.pacemaker import Argv, Element, Fields, Instance
+from food.shared.cluster.cluster_options import INFINITY, is_false, score
+
+SECTIONS = ("constraints", "tags", "resources//primitive[@template]", "resources/clone/group")
+
+
+def get_constraints(instance: Instance) -> Argv:
+    return ["cibadmin", "--query", "--xpath", " | ".join(f"/cib/configuration/{section}" for section in SECTIONS)]
+
+
+def has_dependency(elements: list[Element], own_ids: set[str]) -> bool:
+    """Return whether a mandatory constraint makes one of `own_ids`, the resource and its clone, depend on anything."""
+    names = _with_aliases(elements, own_ids)
+    if any(fields.get("id") in own_ids and ancestors[-1][0] == "group" for _, fields, ancestors in elements[1:]):
+        return True  # a group is a set of constraints
+    sets: dict[str, list[tuple[Fields, list[str]]]] = {}  # by constraint: each resource set, with its members
+    for tag, fields, ancestors in elements:
+        if tag == "resource_set":
+            sets.setdefault(ancestors[-1][1].get("id", ""), []).append((fields, []))
+        elif tag == "resource_ref":
+            sets[ancestors[-2][1].get("id", "")][-1][1].append(fields.get("id", ""))
+    return any(names & _dependents(tag, fields, sets.get(fields.get("id", ""), [])) for tag, fields, _ in elements)
+
+
+def _with_aliases(elements: list[Element], own_ids: set[str]) -> set[str]:
+    """Return the IDs together with those of their template and their tags, which a constraint may name instead."""
+    own_primitives = (fields for tag, fields, _ in elements if tag == "primitive" and fields.get("id") in own_ids)
+    names = own_ids | {fields["template"] for fields in own_primitives if "template" in fields}
+    references = (ancestors for tag, fields, ancestors in elements if tag == "obj_ref" and fields.get("id") in names)
+    return names | {ancestors[-1][1].get("id", "") for ancestors in references}
+
+
+def _dependents(tag: str, fields: Fields, sets: list[tuple[Fields, list[str]]]) -> set[str]:
+    """Return the resources that an element, if it is a mandatory constraint, can stop or demote."""
+    if tag == "rsc_ticket":
+        return {fields.get("rsc", ""), *(name for _, names in sets for name in names)}
+    if tag == "rsc_colocation" and abs(score(fields.get("score"))) == INFINITY:
+        return {fields.get("rsc", ""), *_followers(sets[::-1])}  # here, each set depends on the next one
+    is_optional = fields.get("kind", "Mandatory") != "Mandatory" or fields.get("score") == "0"
+    if tag != "rsc_order" or is_optional:
+        return set()
+    # What is ordered only before the promote, such as an address, usually moves with the role.
+    if not sets and fields.get("then-action", fields.get("first-action", "start")) == "start":
+        return {fields.get("then", "")}
+    started = {name for options, names in sets if options.get("action", "start") == "start" for name in names}
+    return started & _followers(sets)
+
+
+def _followers(sets: list[tuple[Fields, list[str]]]) -> set[str]:
+    """Return the members that depend on another one: all after the first set, and those after its first member."""
+    if not sets:
+        return set()
+    (options, first_names), *others = sets
+    followers = {name for _, names in others for name in names}
+    return followers if is_false(options.get("sequential")) else followers | {*first_names[1:]}

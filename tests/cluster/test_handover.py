@@ -1,0 +1,138 @@
+"""The handover on real Pacemaker: a planned move keeps a primary, and Pacemaker's actions keep their meaning."""
+
+import contextlib
+import time
+
+import pytest
+from cluster import takeovers
+from cluster.operations import CLONE, assert_clean
+from cluster.pairs import times_logged, wait_served
+from cluster.takeovers import TAKEOVER, wait_interim, wait_takeover_ready
+from support.marks import only_long
+
+from food.conditions.catalog import Code
+
+pytestmark = pytest.mark.cluster
+
+TAKES_ROLE = "handover: taking the role"  # in food's log
+STEP_DOWN_S = 5
+HOLD = "/run/slow-hold"
+# A resource that follows the Promoted role, and must start before the promote. Its start lasts while HOLD exists.
+SLOW_AGENT = f"""
+cat >/usr/lib/ocf/resource.d/food/slow <<'END'
+#!/bin/sh
+case $1 in
+start) while test -e {HOLD}; do sleep 0.1; done; touch /run/slow;;
+stop) rm -f /run/slow;;
+monitor) test -e /run/slow || exit 7;;
+meta-data) echo '<resource-agent name="slow"><version>1.0</version><parameters/><actions/></resource-agent>';;
+esac
+END
+chmod +x /usr/lib/ocf/resource.d/food/slow
+"""
+SLOW_RESOURCE = """<primitive id="slow" class="ocf" provider="food" type="slow">
+<operations><op id="slow-start" name="start" interval="0" timeout="300s"/></operations></primitive>"""
+SLOW_CONSTRAINTS = f"""<constraints>
+<rsc_colocation id="test-with" rsc="slow" with-rsc="{CLONE}" with-rsc-role="Promoted" score="INFINITY"/>
+<rsc_order id="test-first" first="slow" then="{CLONE}" then-action="promote" kind="Optional"/></constraints>"""
+TICKET = f'<rsc_ticket id="test-ticket" rsc="{CLONE}" rsc-role="Promoted" ticket="site" loss-policy="demote"/>'
+
+
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory):
+    with takeovers.cluster_for("pair", tmp_path_factory.mktemp("handover"), TAKEOVER) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def ready(pair):
+    pair.repair()
+    wait_takeover_ready(pair)
+    yield pair
+    assert not pair.failures()
+
+
+def delete_constraints(cluster):
+    xpath = '//constraints/*[starts-with(@id,"test-") or starts-with(@id,"cli-")]'
+    cluster.operator("cibadmin", "--delete-all", "--force", "--xpath", xpath)
+
+
+@contextlib.contextmanager
+def move_with_promote_held(cluster):
+    """Move the role, and yield the former and the planned primary while another resource delays the promote."""
+    old, new = cluster.primary(), cluster.backups()[0]
+    for node in cluster.hosts:
+        cluster.sh(node, SLOW_AGENT)
+    cluster.operator("cibadmin", "--create", "--scope", "resources", "--xml-text", SLOW_RESOURCE)
+    cluster.operator("cibadmin", "--modify", "--scope", "constraints", "--xml-text", SLOW_CONSTRAINTS)
+    cluster.operator("crm_resource", "--wait")
+    cluster.sh(new, f"touch {HOLD}")
+    try:
+        cluster.operator("crm_resource", "--resource", CLONE, "--move", "--promoted", "--node", new)
+        assert wait_interim(cluster, *cluster.backups()) == new
+        yield old, new
+    finally:
+        cluster.sh(new, f"rm {HOLD}")
+        cluster.operator("crm_resource", "--wait")
+        delete_constraints(cluster)
+        cluster.operator("cibadmin", "--delete", "--xml-text", '<primitive id="slow"/>')
+
+
+def leaders(cluster):
+    return [node for node in cluster.hosts if cluster.wait_status(node)["role"] != "backup"]
+
+
+def handovers(cluster):
+    return sum(times_logged(cluster, node, TAKES_ROLE) for node in cluster.hosts)
+
+
+def test_writes_continue_while_another_resource_delays_the_promote(settled):
+    with settled.with_parameters(takeover_ms=1_000), settled.load() as load:
+        wait_takeover_ready(settled)
+        with move_with_promote_held(settled) as (_, new):
+            wait_served(settled, load)
+            epoch = settled.epoch(new)
+            assert "Promoted" not in settled.instances().values()
+            assert Code.INTERIM_PRIMARY().text not in settled.foodctl("check", node=new).out
+        settled.settle()
+        assert (settled.primary(), settled.epoch(new)) == (new, epoch) and not settled.failures()
+    assert_clean(load)
+
+
+@only_long
+def test_target_role_prevents_a_handover_and_ends_one_that_is_under_way(ready):
+    before = handovers(ready)
+    with ready.with_meta("target-role", "Unpromoted"):
+        ready.operator("crm_resource", "--wait")
+        assert not leaders(ready) and handovers(ready) == before
+    ready.settle()
+    wait_takeover_ready(ready)
+    with move_with_promote_held(ready), ready.with_meta("target-role", "Unpromoted"):
+        ready.wait(lambda: not leaders(ready), "the planned primary to step down", STEP_DOWN_S)
+        time.sleep(3)  # long enough for a takeover
+        assert not leaders(ready)
+
+
+@only_long
+def test_a_revoked_ticket_leaves_no_primary(ready):
+    before = handovers(ready)
+    ready.operator("crm_ticket", "--ticket", "site", "--grant", "--force")
+    ready.operator("cibadmin", "--create", "--scope", "constraints", "--xml-text", TICKET)
+    ready.operator("crm_ticket", "--ticket", "site", "--revoke", "--force")
+    ready.operator("crm_resource", "--wait")
+    assert not leaders(ready)
+    time.sleep(3)
+    assert not leaders(ready) and handovers(ready) == before
+    delete_constraints(ready)
+
+
+@only_long
+@pytest.mark.parametrize("was_primary", [True, False])
+def test_after_both_nodes_have_left_together_either_starts_alone(ready, was_primary):
+    first = ready.primary() if was_primary else ready.backups()[0]
+    ready.foodctl("put", "before", first, code=0)
+    ready.sh("n1", "pcs node standby --all && crm_resource --wait")
+    ready.standby(first, on=False)
+    ready.wait_alone(first)
+    assert ready.foodctl("get", "before", node=first, code=0).out == first
+    ready.sh("n1", "pcs node unstandby --all")

@@ -1,0 +1,307 @@
+"""Scripted tests of the handover (protocol.md, H1 to H5)."""
+
+from functools import cache
+from io import BytesIO
+
+import pytest
+from simulator.scripted import bootstrapped, paired
+from simulator.witness import witnessed_pair
+from unit.core.clusters import Unpickler, pickled
+
+from food.conditions.catalog import Code
+from food.core.environment import Promotability
+from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_PRIMARY
+from food.core.failover.transfer import ACCEPT_MS, OFFER_MS, PLANNED_MS_MAX, QUERY_INTERVAL_MS, Outlook
+from food.core.raft.messages import Decline, ElectionNotice, Epoch, Member, Offer, Refused, Seal, TakeoverFlag
+from food.core.requests import hold
+from food.core.requests.hold import HOLD_MS_MAX
+from food.core.roles.transitions import RoleState
+from food.daemon.handover import INTERIM_STOP_MS_MAX, Handover
+
+pytestmark = pytest.mark.quick
+
+DRAIN_MS, OFFERS_MS = 200, 10_000
+NO_TAKEOVER_MS = 2_500  # a takeover would have happened by then
+
+
+def enable(sim):
+    for node in sim.nodes:
+        node.change_environment(takeover_ms=1_000, promotability=Promotability.ALLOWED)
+    sim.run(1_500)
+    return sim
+
+
+@cache
+def _original(nodes):
+    return pickled(enable(witnessed_pair() if nodes == 2 else bootstrapped(nodes)))
+
+
+def cluster(nodes):
+    return Unpickler(BytesIO(_original(nodes))).load()
+
+
+def primaries(sim):
+    return [node.name for node in sim.nodes if node.up and node.running.primary]
+
+
+def demote(sim, offer_ms=OFFERS_MS):
+    sim.replica("n1").demote(sim.now, DRAIN_MS, offer_ms)
+    sim.run(50)
+    return sim
+
+
+def answer(sim, name, **fields):
+    """Answer the query that is due on a node, and leave its next messages in flight."""
+    transfer = sim.replica(name).transfer
+    assert transfer.start_due_query(sim.now) and not transfer.start_due_query(sim.now)
+    transfer.on_outlook(Outlook(sim.now, is_promotable=True)._replace(**fields))
+    sim.tick(name)
+
+
+def handed_over(nodes):
+    sim = demote(cluster(nodes))
+    answer(sim, "n2")
+    sim.flow()
+    assert sim.replica("n2").role_state is RoleState.PLANNED_PRIMARY
+    return sim
+
+
+def writes(sim, name):
+    sim.propose(name, value := f"{name} at {sim.now}".encode())
+    sim.flow()
+    return sim.write_status(value) == 0
+
+
+def warnings(sim, name):
+    return {condition.code for condition in sim.node(name).health.conditions(sim.now)} & {Code.INTERIM_PRIMARY}
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_the_primary_serves_until_its_successor_does_and_the_promote_only_confirms(nodes):
+    sim = demote(cluster(nodes))
+    n1, n2 = sim.replica("n1"), sim.replica("n2")
+    assert writes(sim, "n1") and (n1.pacemaker_role, n1.desired_score.score) == ("primary", SCORE_PRIMARY)
+    answer(sim, "n2")
+    sim.deliver_next("n2", "n1", ElectionNotice)
+    sim.propose("n1", b"at the old one")
+    sim.propose("n2", b"at the new one")
+    old_read, new_read = sim.read_key("n1"), sim.read_key("n2")
+    assert sim.write_status(b"at the old one") is None and sim.read_result(new_read) is None
+    sim.flow()
+    assert (sim.write_status(b"at the old one"), sim.read_result(old_read).status) == ("not_primary",) * 2
+    assert (sim.write_status(b"at the new one"), sim.read_result(new_read).status) == (0, 0)
+    assert (n1.pacemaker_role, n1.failure, n1.desired_score.score) == ("backup", None, SCORE_PRIMARY)
+    sim.run(4_000)
+    epoch, promotion = n2.local.promise, n2.local.promotion_history[-1]
+    assert (n2.pacemaker_role, n2.desired_score.score, warnings(sim, "n2")) == ("backup", SCORE_IN_SYNC, set())
+    assert (promotion.former, promotion.why) == ("n1", "demoted")
+    sim.promote("n2")
+    sim.tick()
+    assert (n2.pacemaker_role, n2.desired_score.score, n2.local.promise) == ("primary", SCORE_PRIMARY, epoch)
+    assert n2.primary_tracker.confirmed_at_ms is None
+
+
+@pytest.mark.parametrize("why", ["no parameter", "no witness", "older peer", "no time", "silent peer", "disabled"])
+def test_no_offer_is_made(why):
+    sim = enable(paired()) if why == "no witness" else cluster(2 if why == "silent peer" else 3)
+    n1 = sim.replica("n1")
+    if why == "no parameter":
+        sim.node("n1").change_environment(takeover_ms=0)
+    elif why == "disabled":
+        sim.node("n1").change_environment(promotability=Promotability.DISABLED)
+    elif why == "older peer":
+        store, peer = n1.peers.known.popitem()
+        n1.peers.known[store] = peer._replace(reply=peer.reply._replace(takeover=int(TakeoverFlag.ENABLED)))
+    elif why == "silent peer":
+        sim.now += 2_000
+    n1.demote(sim.now, DRAIN_MS, 0 if why == "no time" else OFFERS_MS)
+    assert n1.role_state is RoleState.DRAINING
+
+
+@pytest.mark.parametrize("outlook", [{"is_promotable": False}, {"is_dependent": True}, None])
+def test_if_all_peers_decline_no_node_leads_until_a_promote(outlook):
+    sim = demote(cluster(3))
+    for name in ("n2", "n3"):
+        assert writes(sim, "n1")
+        if outlook:
+            answer(sim, name, **outlook)
+        else:
+            sim.replica(name).transfer.on_outlook(None)
+        sim.run(100)
+    sim.run(50)
+    assert not primaries(sim)
+    sim.run(NO_TAKEOVER_MS)
+    assert not primaries(sim)
+
+
+def test_a_status_from_before_the_offer_decides_nothing_and_the_offer_expires():
+    sim = demote(cluster(2))
+    answer(sim, "n2", requested_ms=sim.now - 1)
+    sim.run(ACCEPT_MS - 100)
+    assert writes(sim, "n1")
+    sim.run(200)
+    assert not primaries(sim)
+
+
+def test_the_best_score_gets_the_first_offer_and_a_silent_peer_is_passed_over():
+    sim = cluster(3)
+    sim.node("n2").low_space_until_ms = sim.now + 60_000
+    sim.run(500)
+    sim.replica("n1").demote(sim.now, DRAIN_MS, OFFERS_MS)
+    sim.tick("n1")
+    sim.intercept("n1", "n3", Offer)
+    sim.run(OFFER_MS)
+    answer(sim, "n2")
+    sim.flow()
+    assert primaries(sim) == ["n2"]
+
+
+def test_the_offers_end_with_their_time_or_with_the_peers_exit():
+    timed_out, left = demote(cluster(2), offer_ms=300), demote(cluster(2))
+    left.node("n2").stop()
+    for sim, wait_ms in ((timed_out, 300), (left, 150)):
+        sim.run(wait_ms)
+        assert not primaries(sim) and len(sim.replica("n1").local.voters) == 2
+
+
+def test_a_primary_that_offers_its_role_never_goes_on_alone():
+    sim = demote(cluster(2))
+    sim.power_off("n2", "n1", "fenced")
+    sim.run(NO_TAKEOVER_MS)
+    assert not primaries(sim) and len(sim.replica("n1").local.voters) == 2
+
+
+def test_a_successor_takes_over_if_the_primary_is_lost_after_the_offer():
+    sim = demote(cluster(2))
+    sim.node("n1").crash()
+    answer(sim, "n2")
+    sim.run(NO_TAKEOVER_MS)
+    assert writes(sim, "n2")
+
+
+def test_requests_are_held_for_a_bounded_time_and_number(monkeypatch):
+    monkeypatch.setattr(hold, "HELD_MAX", 1)
+    sim = demote(cluster(3))
+    answer(sim, "n2")
+    notice = sim.intercept("n2", "n1", ElectionNotice)
+    sim.drop()
+    sim.node("n2").crash()
+    sim.deliver_late(notice)
+    sim.propose("n1", b"held")
+    sim.propose("n1", b"too many")
+    sim.run(HOLD_MS_MAX - 50)
+    sim.deliver_late(notice)
+    assert (sim.write_status(b"held"), sim.write_status(b"too many")) == (None, "busy")
+    sim.run(50)
+    assert sim.write_status(b"held") == 0
+
+
+@pytest.mark.parametrize("is_planned", [False, True])
+def test_a_refusal_that_overtakes_the_seal_does_not_make_the_primary_outbid_the_candidate(is_planned):
+    sim = handed_over(3) if is_planned else demote(cluster(3))
+    old, new = ("n2", "n1") if is_planned else ("n1", "n2")
+    if is_planned:
+        sim.run(300)
+        sim.begin_promotion(new)
+    else:
+        answer(sim, new)
+    sim.flow_until(new, old, Seal)
+    seal = sim.intercept(new, old, Seal)
+    sim.deliver_next(new, "n3", Seal)
+    sim.node(old).take((sim.node("n3").disk.member, Refused(seal.message.epoch, False)))
+    sim.run_iteration(old)
+    assert sim.replica(old).candidate is None
+    sim.run(200)
+    assert primaries(sim) == [new] and not sim.replica(old).failure
+
+
+def test_a_late_successor_does_not_outbid_the_node_that_pacemaker_promotes():
+    sim = demote(cluster(3), offer_ms=100)
+    sim.run(200)
+    sim.promote("n3", "n1", "n3")
+    answer(sim, "n2")
+    sim.flow()
+    sim.run(500)
+    assert primaries(sim) == ["n3"] and sim.replica("n3").local.promise.number == 2
+
+
+def test_messages_of_another_epoch_or_from_a_stranger_are_ignored():
+    sim = demote(cluster(2))
+    n1, peer = sim.replica("n1"), sim.node("n2").disk.member
+    n1.step(peer, Decline(Epoch(9, "other")), sim.now)
+    n1.step(peer, ElectionNotice(Epoch(9, "other")), sim.now)
+    n1.step(Member("n9", "stranger"), Decline(n1.local.promise), sim.now)
+    sim.run(200)
+    assert writes(sim, "n1")
+
+
+def test_a_promote_during_the_offers_opens_a_new_epoch():
+    sim = demote(cluster(3))
+    sim.promote("n1")
+    answer(sim, "n2")
+    sim.run(500)
+    assert primaries(sim) == ["n1"] and sim.replica("n1").local.promise.number == 2
+
+
+def report_idle(sim, *are_idle, **fields):
+    for is_idle in are_idle:
+        sim.run(QUERY_INTERVAL_MS)
+        answer(sim, "n2", is_idle=is_idle, **fields)
+    sim.run(100)
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_a_planned_primary_steps_down_if_pacemaker_stays_idle_and_no_takeover_follows(nodes):
+    sim = handed_over(nodes)
+    report_idle(sim, True, False, True)
+    assert primaries(sim) == ["n2"]
+    report_idle(sim, True)
+    assert not primaries(sim)
+    sim.run(NO_TAKEOVER_MS)
+    assert not primaries(sim)
+
+
+@pytest.mark.parametrize("is_dependent", [False, True])
+def test_a_planned_primary_that_is_alone_stays_for_its_peer_unless_a_ticket_may_be_revoked(is_dependent):
+    sim = handed_over(2)
+    sim.node("n1").stop()
+    report_idle(sim, True, True, is_dependent=is_dependent)
+    assert primaries(sim) == ([] if is_dependent else ["n2"])
+
+
+def test_a_promote_that_is_overdue_is_a_warning():
+    sim = handed_over(2)
+    sim.now += PLANNED_MS_MAX
+    assert warnings(sim, "n2") == {Code.INTERIM_PRIMARY}
+
+
+@pytest.mark.parametrize("how", ["banned", "stopped"])
+def test_an_interim_primary_that_must_give_way_offers_its_role(how):
+    sim = handed_over(2)
+    sim.run(1_500)
+    stop, began_ms = Handover(sim.replica("n2"), sim.now), sim.now
+    if how == "banned":
+        sim.node("n2").change_environment(promotability=Promotability.BANNED)
+    while not sim.is_in_flight("n2", "n1", Offer):
+        assert how == "banned" or stop.delays_stop(sim.now)
+        sim.flow()
+        sim.tick()
+    sim.flow()
+    assert writes(sim, "n2")
+    answer(sim, "n1")
+    sim.flow()
+    assert writes(sim, "n1")
+    while how == "stopped" and stop.delays_stop(sim.now):
+        sim.run(50)
+    assert sim.now - began_ms < INTERIM_STOP_MS_MAX
+
+
+def test_a_process_that_exits_answers_its_watches_and_its_held_requests():
+    sim = demote(cluster(2))
+    answer(sim, "n2")
+    n2 = sim.replica("n2")
+    sim.propose("n2", b"held")
+    n2.watch("watch", [n2.local.log.members.cluster, b"k", None, n2.local.state.revision], sim.now)
+    n2.prepare_exit(sim.now)
+    sim.run_iteration("n2")
+    assert (sim.write_status(b"held"), sim.status("watch")) == ("not_primary", "no_quorum")
