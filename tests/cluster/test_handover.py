@@ -90,8 +90,9 @@ def test_writes_continue_while_another_resource_delays_the_promote(settled):
     with settled.with_parameters(takeover_ms=1_000), settled.load() as load:
         wait_takeover_ready(settled)
         with move_with_promote_held(settled) as (_, new):
-            wait_served(settled, load)
             epoch = settled.epoch(new)
+            time.sleep(STEP_DOWN_S)  # a pending start must not look like an idle Pacemaker
+            wait_served(settled, load)
             assert "Promoted" not in settled.instances().values()
             assert Code.INTERIM_PRIMARY().text not in settled.foodctl("check", node=new).out
         settled.settle()

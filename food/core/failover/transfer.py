@@ -22,7 +22,7 @@ from food.core.roles.backup import Backup
 from food.core.roles.primary import HEARTBEAT_MS, Primary
 from food.core.roles.transitions import RoleMachine, RoleState
 
-ACCEPT_MS = 1_400  # for a peer to ask Pacemaker; the primary serves meanwhile
+ACCEPT_MS = 4_000  # for a peer to ask Pacemaker, whose tools are slow on a busy node; the primary serves meanwhile
 OFFER_MS = ACCEPT_MS + 400  # and for its election
 PRIMARY_HEARD_MS = 2 * HEARTBEAT_MS  # a candidate expects a short election if it has heard the primary this recently
 QUERY_INTERVAL_MS = 1_500  # at which a planned primary asks Pacemaker

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from food.shared.wire.guardian_packets import ClusterStatus
 
 UNPROMOTED_TARGET_ROLES = ("stopped", "unpromoted", "slave")
+CHANGING_ROLES = ("Starting", "Stopping", "Promoting", "Demoting", "Migrating")  # while that action is pending
 
 
 def get_crm_mon(instance: Instance) -> Argv:
@@ -136,7 +137,7 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
         elif tag == "ban":
             bans.append(fields)
         elif tag == "resource":
-            busy = busy or "pending" in fields
+            busy = busy or _has_pending_action(fields)
         elif tag == "node" and parent == "nodes":
             busy = busy or "true" in (fields.get("unclean"), fields.get("pending"))
             if fields.get("name", "").lower() == instance.node.lower():
@@ -145,7 +146,7 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
             # crm_mon lists each instance as a resource element, with the node that it runs on as a child.
             if parent_fields.get("role") in PROMOTED:
                 promoted_resources.append(parent_fields)
-            if "pending" not in parent_fields and parent_fields.get("failed") != "true":
+            if not _has_pending_action(parent_fields) and parent_fields.get("failed") != "true":
                 running.append(fields.get("name", ""))
             if fields.get("name", "").lower() == instance.node.lower():
                 own_resource, own_ancestors = parent_fields, dict(ancestors)
@@ -167,6 +168,11 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
         "demoted_by_target_role": is_disabled or options.get("stop-all-resources") == "true",
         "leaving": any(own_node.get(name) == "true" for name in ("standby", "standby_onfail", "shutdown")),
     }
+
+
+def _has_pending_action(resource: Fields) -> bool:
+    """Return whether an action of the resource is pending. Only a monitor or a notification shows as `pending`."""
+    return "pending" in resource or resource.get("role") in CHANGING_ROLES
 
 
 def _plain_id(fields: Fields) -> str:

@@ -61,7 +61,7 @@ def test_recorded_output_is_parsed(name: str, survey: ClusterStatus) -> None:
 @pytest.mark.parametrize(
     ("old", "new", "change"),
     [
-        ('id="fencing"', 'id="fencing" pending="Starting"', {"busy": True}),
+        ('id="fencing"', 'id="fencing" pending="Monitoring"', {"busy": True}),
         ('pending="false"', 'pending="true"', {"busy": True}),
         ('present="true"', 'present="false"', {"busy": True}),
         ('with_quorum="true"', 'with_quorum="false"', {"quorum": False}),
@@ -78,7 +78,7 @@ def test_recorded_output_is_parsed(name: str, survey: ClusterStatus) -> None:
         ('shutdown="false"', 'shutdown="true"', {"leaving": True}),
         ('id="food"', 'id="food:0"', {}),
         ('"n2"', '"N2"', {"running": ["N2"]}),
-        ('role="Unpromoted"', 'role="Unpromoted" pending="Starting"', {"busy": True, "running": []}),
+        ('role="Unpromoted"', 'role="Starting"', {"busy": True, "running": []}),
     ],
 )
 def test_each_xml_attribute_affects_the_status(old: str, new: str, change: dict[str, object]) -> None:
