@@ -226,10 +226,18 @@ class Replica:
         if self.role_state.mandate is Mandate.INTERIM:
             self.primary_tracker.on_interim_confirmed(now_ms)
         self.role_machine.apply(Event.PROMOTE)
+        self.transfer.on_promote()
+        self._await_rejoin_if_dropped(now_ms)
         if self.candidate:
             self.candidate.deadline_ms = deadline_ms
-        elif not self.primary:
+        elif self.role_state is RoleState.CANDIDATE:
             self._start_election(now_ms)
+
+    def _await_rejoin_if_dropped(self, now_ms: int) -> None:
+        """Let a promote wait, instead of failing, while an interim primary has yet to readmit this node (O6)."""
+        if self.role_state is RoleState.CANDIDATE and self.takeover.is_dropped_by_interim(now_ms):
+            self._lend_role()
+            self._step_down(None)
 
     def _start_election(self, now_ms: int) -> None:
         blocker = self.score.store_conflict(now_ms) or self.local.damage or self.divergence.reason or self._log_fault
@@ -434,7 +442,7 @@ class Replica:
         if self.hold.is_active:
             return self.hold.add(request, lambda _: self.propose(request, command, caller, boot), len(command))
         if not self.primary:
-            return self._refuse_request(request)
+            return self.refuse_request(request)
         if self.local.scrubber.damage:
             return self.local.outbox.reply(request, self.local.damage_refusal("busy"))
         is_large = len(command) >= DELAYED_COMMAND_BYTES_MIN
@@ -457,7 +465,7 @@ class Replica:
         elif self.primary:
             self.primary.read(request, op, args, now_ms, caller, boot)
         else:
-            self._refuse_request(request)
+            self.refuse_request(request)
 
     def read_stale(self, request: object, op: object, args: list[Any], caller: bytes = ROOT) -> None:
         if self.divergence.reason:
@@ -494,8 +502,8 @@ class Replica:
     def change_members(self, request: object, change: MembershipChange, now_ms: int) -> None:
         """Handle an operator's membership change; reply with the new membership once committed, or with a refusal."""
         primary = self.primary
-        if not primary or not primary.serving or primary.draining:
-            return self._refuse_request(request)
+        if not primary or not primary.serving or self.role_state.is_leaving:
+            return self.refuse_request(request)
         responsive = [peer.member for peer in self.peers.recent(now_ms, RESPONSIVE_MS).values()]
         stores = (member.store for member in responsive)
         far_behind = {store: primary.lag_entries(store) for store in stores if primary.is_far_behind(store)}
@@ -533,7 +541,7 @@ class Replica:
             self._start_reelection(self.primary, now_ms)
         return local.outbox.reply(request, Result(0, list(abandoned)))
 
-    def _refuse_request(self, request: object) -> None:
+    def refuse_request(self, request: object) -> None:
         text = f"{self.local.member.node} is not the primary"
         self.local.outbox.reply(request, Result("not_primary", {"text": text}))
 
@@ -648,7 +656,7 @@ class Replica:
             memberships=local.effective_memberships,
             renounced=self.witness.renounced_number,
             in_sync_index=self.primary.in_sync_bound.index if self.primary else 0,
-            takeover=int(self.takeover.flags(self.desired_score.score, now_ms)),
+            takeover=int(self.takeover.flags(self.desired_score.score, now_ms) | self.transfer.flags),
         )
         local.outbox.send(sender.node, self.add_health(reply))
         accepts_new_fields = poll.incarnation.endswith(ACCEPTS_NEW_FIELDS)
@@ -664,10 +672,12 @@ class Replica:
         self.pair.on_poll_reply(sender, reply, now_ms)
         self.quota.on_poll_reply(sender, reply, now_ms)
         self.takeover.on_poll_reply(sender)
+        self.transfer.on_poll_reply(reply)
         if self.backup and self.backup.primary == sender:
             self.quota.on_primary_reply(reply)
         if reply.alone and (split_brain := self.pair.split_brain()):
             self._step_down(split_brain.text)
+        self._await_rejoin_if_dropped(now_ms)
         if self.candidate and sender.store not in self.peers.not_voting and self.takeover.accepts_pre_vote(reply):
             self.candidate.on_poll_reply(sender, reply, now_ms)
 

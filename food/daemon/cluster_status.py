@@ -104,8 +104,10 @@ class ClusterStatusPoller:
         """
         node = self._health.replica.local.member.node
         self._polled_ms = now_ms
-        if status is None or "requested_ms" in status:
-            self._health.replica.transfer.on_outlook(status and _outlook(status))
+        if status is None:
+            self._health.replica.transfer.on_outlook(None)
+        elif "requested_ms" in status:
+            self._health.replica.transfer.on_outlook(_outlook(status))
         # Require two equal results: a daemon that has just started may not have answered yet.
         running = {name.lower() for name in status.get("running", ())} if status else set()
         unreachable = {name for name in _silent_non_members(self._health.replica, now_ms) if name.lower() in running}
@@ -180,7 +182,7 @@ def _outlook(status: ClusterStatus) -> Outlook:
     return Outlook(
         status["requested_ms"],
         is_promotable=_promotability(status) is Promotability.ALLOWED,
-        is_idle=not status["busy"] and not status["promoted"],
+        is_idle=status["managed"] and not status["busy"] and not status["promoted"],
         is_dependent=status["dependent"],
     )
 

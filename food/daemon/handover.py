@@ -28,7 +28,7 @@ class Handover:
         self._redirects_until_ms = now_ms
         self._first_round_as_member: int | None = None  # the first poll round in which the peer replied as a member
 
-    def delays_stop(self, now_ms: int) -> bool:
+    def advance_stop(self, now_ms: int) -> bool:
         """Let an interim primary hand its role over, and return whether the daemon must keep running for that.
 
         Pacemaker stops an interim primary without a demote.

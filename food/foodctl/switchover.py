@@ -27,7 +27,7 @@ def do_switchover(options: argparse.Namespace) -> int:
             raise Unavailable(f"there is no primary to move: {joined(reasons) or 'foodctl status says why'}")
         source = primary.node
         if primary.interim:  # the role may return to the promoted node at any moment, even if `source` was asked for
-            raise Refused(f"{describe_interim(source)}. Nothing was moved: wait until foodctl check no longer says so")
+            raise Refused(f"{describe_interim(source)}. Nothing was moved: wait until it has promoted a node")
         if (options.node or "").lower() == source.lower():
             print_result(options, f"{source} is the primary already", {"primary": source, "former": source})
             return 0

@@ -6,6 +6,8 @@ Pacemaker demotes such a role without any ban, and may then promote no node. Thi
 from food.guardian.pacemaker import Argv, Element, Fields, Instance
 from food.shared.cluster.cluster_options import INFINITY, is_false, score
 
+Sets = list[tuple[Fields, list[str]]]  # a constraint's resource sets, each with its members
+
 SECTIONS = ("constraints", "tags", "resources//primitive[@template]", "resources/clone/group")
 
 
@@ -18,13 +20,16 @@ def has_dependency(elements: list[Element], own_ids: set[str]) -> bool:
     names = _with_aliases(elements, own_ids)
     if any(fields.get("id") in own_ids and ancestors[-1][0] == "group" for _, fields, ancestors in elements[1:]):
         return True  # a group is a set of constraints
-    sets: dict[str, list[tuple[Fields, list[str]]]] = {}  # by constraint: each resource set, with its members
+    sets: dict[str, Sets] = {}  # by constraint
     for tag, fields, ancestors in elements:
         if tag == "resource_set":
             sets.setdefault(ancestors[-1][1].get("id", ""), []).append((fields, []))
         elif tag == "resource_ref":
             sets[ancestors[-2][1].get("id", "")][-1][1].append(fields.get("id", ""))
-    return any(names & _dependents(tag, fields, sets.get(fields.get("id", ""), [])) for tag, fields, _ in elements)
+    # What is ordered only before the promote, such as an address, moves with the role, unless it needs a ticket.
+    actions = ("start", "promote") if any(tag == "rsc_ticket" for tag, _, _ in elements) else ("start",)
+    dependents = (_dependents(tag, fields, sets.get(fields.get("id", ""), []), actions) for tag, fields, _ in elements)
+    return not all(map(names.isdisjoint, dependents))
 
 
 def _with_aliases(elements: list[Element], own_ids: set[str]) -> set[str]:
@@ -35,8 +40,11 @@ def _with_aliases(elements: list[Element], own_ids: set[str]) -> set[str]:
     return names | {ancestors[-1][1].get("id", "") for ancestors in references}
 
 
-def _dependents(tag: str, fields: Fields, sets: list[tuple[Fields, list[str]]]) -> set[str]:
-    """Return the resources that an element, if it is a mandatory constraint, can stop or demote."""
+def _dependents(tag: str, fields: Fields, sets: Sets, actions: tuple[str, ...]) -> set[str]:
+    """Return the resources that an element, if it is a mandatory constraint, can stop or demote.
+
+    An order counts only if it delays one of `actions`.
+    """
     if tag == "rsc_ticket":
         return {fields.get("rsc", ""), *(name for _, names in sets for name in names)}
     if tag == "rsc_colocation" and abs(score(fields.get("score"))) == INFINITY:
@@ -44,15 +52,14 @@ def _dependents(tag: str, fields: Fields, sets: list[tuple[Fields, list[str]]]) 
     is_optional = fields.get("kind", "Mandatory") != "Mandatory" or fields.get("score") == "0"
     if tag != "rsc_order" or is_optional:
         return set()
-    # What is ordered only before the promote, such as an address, usually moves with the role.
-    if not sets and fields.get("then-action", fields.get("first-action", "start")) == "start":
+    if not sets and fields.get("then-action", fields.get("first-action", "start")) in actions:
         return {fields.get("then", "")}
-    started = {name for options, names in sets if options.get("action", "start") == "start" for name in names}
-    return started & _followers(sets)
+    delayed = {name for options, names in sets if options.get("action", "start") in actions for name in names}
+    return delayed & _followers(sets)
 
 
-def _followers(sets: list[tuple[Fields, list[str]]]) -> set[str]:
-    """Return the members that depend on another one: all after the first set, and those after its first member."""
+def _followers(sets: Sets) -> set[str]:
+    """Return the members that depend on an earlier set, or on an earlier member of a sequential set."""
     if not sets:
         return set()
     (options, first_names), *others = sets

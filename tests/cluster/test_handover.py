@@ -60,7 +60,7 @@ def delete_constraints(cluster):
 @contextlib.contextmanager
 def move_with_promote_held(cluster):
     """Move the role, and yield the former and the planned primary while another resource delays the promote."""
-    old, new = cluster.primary(), cluster.backups()[0]
+    old, new = cluster.primary(), cluster.backups()[0]  # the first peer gets the first offer
     for node in cluster.hosts:
         cluster.sh(node, SLOW_AGENT)
     cluster.operator("cibadmin", "--create", "--scope", "resources", "--xml-text", SLOW_RESOURCE)
@@ -69,7 +69,7 @@ def move_with_promote_held(cluster):
     cluster.sh(new, f"touch {HOLD}")
     try:
         cluster.operator("crm_resource", "--resource", CLONE, "--move", "--promoted", "--node", new)
-        assert wait_interim(cluster, *cluster.backups()) == new
+        wait_interim(cluster, new)
         yield old, new
     finally:
         cluster.sh(new, f"rm {HOLD}")

@@ -112,7 +112,7 @@ class Moves(Outages):
                 replica.backup is None,
                 replica.hold.is_active,
                 replica.transfer._offer,
-                len(replica.transfer._awaited_until_ms),
+                len(replica.transfer._offered_ms),
             )
             for replica in replicas
         ]

@@ -187,7 +187,7 @@ class Takeover:
         flags = TakeoverFlag.INTERIM if self.is_interim else TakeoverFlag(0)
         if not self._limit_ms:
             return flags
-        flags |= TakeoverFlag.ENABLED | TakeoverFlag.TRANSFER | self._pair.fencing_flags(now_ms)
+        flags |= TakeoverFlag.ENABLED | self._pair.fencing_flags(now_ms)
         if score is not None and environment.promotability is Promotability.ALLOWED:
             flags |= TakeoverFlag.WILLING
         if state.phase is Phase.FOLLOWING and self._is_leaderless(now_ms):
@@ -336,6 +336,13 @@ class Takeover:
     def is_enabled_anywhere(self) -> bool:
         """Whether any node may take over. While an operator removes the parameter, a peer may still have it."""
         return bool(self._limit_ms) or any(peer.reply.takeover for peer in self._peers.known.values())
+
+    def is_dropped_by_interim(self, now_ms: int) -> bool:
+        """Return whether an interim primary serves alone, so that this node cannot lead before it has rejoined."""
+        replies = (peer.reply for peer in self._peers.recent(now_ms, RECENT_REPLY_MS).values())
+        return any(
+            reply.alone and reply.role == Role.PRIMARY and reply.takeover & TakeoverFlag.INTERIM for reply in replies
+        )
 
     def on_role_lent(self, *, has_served: bool) -> None:
         self._has_served = has_served

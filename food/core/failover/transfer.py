@@ -15,17 +15,20 @@ from typing import NamedTuple
 
 from food.core.failover.takeover import Takeover
 from food.core.raft.membership import RESPONSIVE_MS
-from food.core.raft.messages import Decline, ElectionNotice, Epoch, Member, Offer, TakeoverFlag
+from food.core.raft.messages import Decline, ElectionNotice, Epoch, Member, Offer, PollReply, TakeoverFlag
 from food.core.raft.peers import Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.roles.backup import Backup
 from food.core.roles.primary import HEARTBEAT_MS, Primary
 from food.core.roles.transitions import RoleMachine, RoleState
+from food.core.two_nodes.pair import SILENT_MS
+from food.shared.wire.roles import Role
 
 ACCEPT_MS = 4_000  # for a peer to ask Pacemaker, whose tools are slow on a busy node; the primary serves meanwhile
 OFFER_MS = ACCEPT_MS + 400  # and for its election
 PRIMARY_HEARD_MS = 2 * HEARTBEAT_MS  # a candidate expects a short election if it has heard the primary this recently
 QUERY_INTERVAL_MS = 1_500  # at which a planned primary asks Pacemaker
+SLOW_QUERY_INTERVAL_MS = 10_000  # while it stays only for its peer, which may be away for days
 IDLE_OUTLOOKS_MAX = 2  # in a row, because Pacemaker also looks idle between two actions
 PLANNED_MS_MAX = 60_000  # after this long, operators are warned that the promote is missing
 
@@ -35,7 +38,7 @@ class Outlook(NamedTuple):
 
     requested_ms: int  # the status is at least that recent
     is_promotable: bool  # Pacemaker would promote this node, which is neither in standby nor shutting down
-    is_idle: bool = False  # Pacemaker has nothing to do, and has promoted no node
+    is_idle: bool = False  # Pacemaker manages food, has nothing to do, and has promoted no node
     is_dependent: bool = False  # the role depends on a ticket or on another resource
 
 
@@ -52,7 +55,10 @@ class Transfer:
     def __init__(self, local: ReplicaState, peers: Peers, takeover: Takeover, role: RoleMachine):
         self._local, self._peers, self._takeover, self._role = local, peers, takeover, role
         self._offers_until_ms = 0
-        self._awaited_until_ms: dict[str, int] = {}  # by store: the peers that got an offer; 0 once they have declined
+        self._offered_ms: dict[str, int] = {}  # by store: when that peer got its offer
+        self._declined_stores: set[str] = set()
+        # Whether the last promoted primary was demoted. H5 then also applies after a takeover from its successor.
+        self._awaits_promote = False
         self._offer: ReceivedOffer | None = None
         self._accepted_ms = 0
         self._query_due_ms = 0
@@ -66,31 +72,49 @@ class Transfer:
         replies = (known[store].reply for store in self._local.voters if store in known)
         return self._takeover.is_in_effect and all(reply.takeover & TakeoverFlag.TRANSFER for reply in replies)
 
+    @property
+    def flags(self) -> TakeoverFlag:
+        """This node's part of a poll reply."""
+        if not self._local.environment.takeover_ms:  # version 0.7.0 takes any flag for the parameter
+            return TakeoverFlag(0)
+        return TakeoverFlag.TRANSFER | TakeoverFlag.AWAITS_PROMOTE if self._awaits_promote else TakeoverFlag.TRANSFER
+
+    def on_poll_reply(self, reply: PollReply) -> None:
+        if reply.role == Role.PRIMARY and reply.promise == self._local.promise:
+            self._awaits_promote = bool(reply.takeover & TakeoverFlag.AWAITS_PROMOTE)
+
+    def on_promote(self) -> None:
+        self._awaits_promote = False
+
     # --- The primary ---
 
     def successors(self, primary: Primary, now_ms: int) -> list[Member]:
         """Return the peers that could lead at once, in the order in which Pacemaker would probably choose them."""
         if not self._is_supported or not primary.serving or self._local.members_pending:
             return []
-        in_sync = primary.in_sync(now_ms - RESPONSIVE_MS)
+        in_sync = primary.in_sync(now_ms - SILENT_MS)
         recent = self._peers.recent(now_ms, RESPONSIVE_MS).items()
         ranked = [(-peer.reply.score, peer.member) for store, peer in recent if store in in_sync and peer.reply.score]
         return [member for _, member in sorted(ranked)]
 
     def begin_offers(self, until_ms: int) -> None:
-        self._offers_until_ms, self._awaited_until_ms = until_ms, {}
+        self._offers_until_ms, self._offered_ms, self._declined_stores = until_ms, {}, set()
+        self._awaits_promote = True
 
     def advance_offers(self, primary: Primary, now_ms: int) -> bool:
         """Offer the role to the next peer if none is considering it. Return whether a peer may still take it."""
         if now_ms >= self._offers_until_ms:
             return False
-        successors = self.successors(primary, now_ms)
-        if any(now_ms < self._awaited_until_ms.get(member.store, 0) for member in successors):
+        successors = [
+            member for member in self.successors(primary, now_ms) if member.store not in self._declined_stores
+        ]
+        offer_times_ms = (self._offered_ms[member.store] for member in successors if member.store in self._offered_ms)
+        if any(now_ms - offered_ms < OFFER_MS for offered_ms in offer_times_ms):
             return True
-        successor = next((member for member in successors if member.store not in self._awaited_until_ms), None)
+        successor = next((member for member in successors if member.store not in self._offered_ms), None)
         if successor is None:
             return False
-        self._awaited_until_ms[successor.store] = now_ms + OFFER_MS
+        self._offered_ms[successor.store] = now_ms
         self._local.outbox.send(successor.node, Offer(primary.epoch))
         self._local.outbox.log("notice", f"handover: offering the role to {successor.node}")
         return True
@@ -98,7 +122,7 @@ class Transfer:
     def stop_waiting_for(self, peer: Member) -> None:
         """Record that a peer has declined the role, or has exited."""
         if peer.store in self._local.voters:
-            self._awaited_until_ms[peer.store] = 0
+            self._declined_stores.add(peer.store)
 
     # --- The successor ---
 
@@ -117,6 +141,7 @@ class Transfer:
         self._offer = None
         if is_fit and offer.is_acceptable:
             self._accepted_ms, self._query_due_ms = now_ms, now_ms + QUERY_INTERVAL_MS
+            self._awaits_promote = True
             self._local.outbox.log("notice", f"handover: taking the role from {offer.primary.node}")
             return True
         self._local.outbox.send(offer.primary.node, Decline(offer.epoch))
@@ -133,29 +158,38 @@ class Transfer:
 
     # --- Pacemaker's status ---
 
+    @property
+    def _leads_until_promote(self) -> bool:
+        """Whether this node is a planned primary, or has taken over from one."""
+        state = self._role.state
+        return state is RoleState.PLANNED_PRIMARY or (state is RoleState.INTERIM_PRIMARY and self._awaits_promote)
+
     def start_due_query(self, now_ms: int) -> bool:
         """Return whether to ask Pacemaker now. The caller passes the result to `on_outlook`."""
-        needs_outlook = self._offer is not None or self._role.state is RoleState.PLANNED_PRIMARY
+        if not self._leads_until_promote:
+            self._idle_outlooks = 0
+        needs_outlook = self._offer is not None or self._leads_until_promote
         if not needs_outlook or now_ms < self._query_due_ms:
             return False
-        self._query_due_ms = now_ms + QUERY_INTERVAL_MS
+        is_settled = self._idle_outlooks >= IDLE_OUTLOOKS_MAX
+        self._query_due_ms = now_ms + (SLOW_QUERY_INTERVAL_MS if is_settled else QUERY_INTERVAL_MS)
         return True
 
     def on_outlook(self, outlook: Outlook | None) -> None:
         """Record the result of a query, which is None if Pacemaker's tools have failed."""
         if outlook is None:
-            self._offer = self._offer and self._offer._replace(is_acceptable=False)
+            if self._offer:
+                self._offer = self._offer._replace(is_acceptable=False)
             return
         # An older status may lack the change for which Pacemaker demotes the primary.
         if self._offer and outlook.requested_ms >= self._offer.received_ms:
             self._offer = self._offer._replace(is_acceptable=outlook.is_promotable and not outlook.is_dependent)
-        is_planned = self._role.state is RoleState.PLANNED_PRIMARY
-        self._idle_outlooks = self._idle_outlooks + 1 if is_planned and outlook.is_idle else 0
+        self._idle_outlooks = self._idle_outlooks + 1 if outlook.is_idle else 0
         self._is_dependent = outlook.is_dependent
 
     def is_unwanted(self) -> bool:
-        """Return whether this planned primary must step down, because Pacemaker is promoting no node (H5)."""
-        if self._role.state is not RoleState.PLANNED_PRIMARY or self._idle_outlooks < IDLE_OUTLOOKS_MAX:
+        """Return whether this interim primary must step down, because Pacemaker is promoting no node (H5)."""
+        if not self._leads_until_promote or self._idle_outlooks < IDLE_OUTLOOKS_MAX:
             return False
         # A revoked ticket forbids writes, even if that leaves the peer without a way to rejoin.
         return self._is_dependent or not self._takeover.is_needed_for_rejoin

@@ -41,6 +41,7 @@ def sets(tag, fields, *members):
         ('<rsc_order first="disk" then="food-clone" kind="Optional"/>', False),
         ('<rsc_order first="address" then="food-clone" then-action="promote"/>', False),
         ('<rsc_order first="food-clone" first-action="promote" then="address" then-action="start"/>', False),
+        ('<rsc_order first="address" then="food-clone" then-action="promote"/><rsc_ticket rsc="address"/>', True),
         (sets("rsc_order", "", "disk food-clone"), True),
         (sets("rsc_order", "", "food-clone", "address"), False),
         (sets("rsc_order", "", "address", 'food-clone;action="promote"'), False),

@@ -221,7 +221,7 @@ def test_the_parameter_can_be_removed_during_a_takeover():
 def test_an_interim_primary_that_is_stopped_first_lets_the_promoted_node_rejoin():
     sim = after_a_takeover(two)
     handover = Handover(sim.replica("n2"), sim.now)
-    while handover.delays_stop(sim.now):
+    while handover.advance_stop(sim.now):
         sim.run(50)
     sim.node("n2").stop()
     sim.run(DONE_MS)

@@ -243,10 +243,10 @@ def test_a_promote_during_the_offers_opens_a_new_epoch():
     assert primaries(sim) == ["n1"] and sim.replica("n1").local.promise.number == 2
 
 
-def report_idle(sim, *are_idle, **fields):
+def report_idle(sim, *are_idle, name="n2", **fields):
     for is_idle in are_idle:
         sim.run(QUERY_INTERVAL_MS)
-        answer(sim, "n2", is_idle=is_idle, **fields)
+        answer(sim, name, is_idle=is_idle, **fields)
     sim.run(100)
 
 
@@ -269,6 +269,36 @@ def test_a_planned_primary_that_is_alone_stays_for_its_peer_unless_a_ticket_may_
     assert primaries(sim) == ([] if is_dependent else ["n2"])
 
 
+def test_a_node_that_takes_over_from_a_planned_primary_steps_down_too():
+    sim = handed_over(3)
+    sim.node("n1").change_environment(promotability=Promotability.BANNED)
+    sim.run(500)
+    sim.node("n2").crash()
+    sim.run(NO_TAKEOVER_MS)
+    assert primaries(sim) == ["n3"]
+    report_idle(sim, True, True, name="n3")
+    assert not primaries(sim)
+
+
+@pytest.mark.parametrize("knows", [False, True])
+def test_a_promote_of_a_node_that_the_planned_primary_has_dropped_waits_for_the_rejoin(knows):
+    sim = handed_over(2)
+    sim.run(500)
+    sim.run(1_300, "n2")
+    assert len(sim.replica("n2").local.voters) == 1
+    sim.node("n1").stop()
+    sim.node("n1").start()
+    sim.run(500 if knows else 0)
+    sim.promote("n1", ms=20_000)
+    assert writes(sim, "n2") and sim.replica("n1").pacemaker_role == "primary"
+    sim.show_running("n2", "n1")
+    for _ in range(30):
+        sim.run(500)
+        if primaries(sim) == ["n1"]:
+            break
+    assert writes(sim, "n1") and not sim.replica("n1").failure
+
+
 def test_a_promote_that_is_overdue_is_a_warning():
     sim = handed_over(2)
     sim.now += PLANNED_MS_MAX
@@ -283,7 +313,7 @@ def test_an_interim_primary_that_must_give_way_offers_its_role(how):
     if how == "banned":
         sim.node("n2").change_environment(promotability=Promotability.BANNED)
     while not sim.is_in_flight("n2", "n1", Offer):
-        assert how == "banned" or stop.delays_stop(sim.now)
+        assert how == "banned" or stop.advance_stop(sim.now)
         sim.flow()
         sim.tick()
     sim.flow()
@@ -291,7 +321,7 @@ def test_an_interim_primary_that_must_give_way_offers_its_role(how):
     answer(sim, "n1")
     sim.flow()
     assert writes(sim, "n1")
-    while how == "stopped" and stop.delays_stop(sim.now):
+    while how == "stopped" and stop.advance_stop(sim.now):
         sim.run(50)
     assert sim.now - began_ms < INTERIM_STOP_MS_MAX
 
