@@ -12,6 +12,7 @@ from typing import Any
 
 from food.conditions.quota import DiskSpace
 from food.core.environment import Promotability
+from food.core.failover.transfer import Outlook
 from food.core.raft.local_metadata import LocalMetadata, LogEnd
 from food.core.raft.membership import MembershipChange
 from food.core.raft.messages import Kind, Message
@@ -27,14 +28,14 @@ from search.world import World
 Action = tuple[Any, ...]
 REMOTE = "remote"  # in place of the node on which a client runs
 TICK_MS = 50
-PROMOTE_TIMEOUT_MS, DRAIN_MS = 5_000, 200
+PROMOTE_TIMEOUT_MS, DRAIN_MS, OFFER_MS = 5_000, 200, 3_000
 PAUSE_S = 5.0
 LOST_DISKS_MAX = 2
 SHOWN_FIELDS = ("after", "matched", "commit")  # of messages, in a trace
 # After these, the cluster may need Pacemaker to get a primary (protocol.md, O1 and O2).
 DISARMING_ACTIONS = frozenset({
     "start", "stop", "promote", "demote", "change_members", "lose_disk", "lose_saves", "set_takeover", "set_witness",
-    "erase_witness", "report_false_fencing", "set_isolation",
+    "erase_witness", "report_false_fencing", "set_isolation", "offer_before_exit",
 })  # fmt: skip
 
 _ACTIONS: dict[str, tuple[Callable[..., None], bool]] = {}  # by name: the function, and whether it needs a process
@@ -381,8 +382,25 @@ def promote(node: Node) -> None:
 
 @process_action
 def demote(node: Node) -> None:
-    node.core.demote(node.now_ms, DRAIN_MS)
+    node.core.demote(node.now_ms, DRAIN_MS, OFFER_MS)
     node.tick(TICK_MS)
+
+
+@process_action
+def offer_before_exit(node: Node) -> None:
+    node.core.offer_role_before_exit(node.now_ms, OFFER_MS)
+    node.tick(TICK_MS)
+
+
+@process_action
+def answer_query(node: Node, how: str = "busy") -> None:
+    """Answer a handover's query with a Pacemaker that is "busy" or "idle", or with a "failed" tool."""
+    if (requested_ms := node.query_ms) is None:
+        return
+    node.query_ms = None
+    outlook = Outlook(requested_ms, node.core.environment.promotability is Promotability.ALLOWED, how == "idle")
+    node.core.transfer.on_outlook(None if how == "failed" else outlook)
+    node.tick(1)
 
 
 @action

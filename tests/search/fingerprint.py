@@ -152,6 +152,7 @@ def _facts(node: Node) -> NodeFacts:
             core.role_state.name if environment.takeover_ms else str(core.primary is not None),
             core.lost_saves.votes,
             core.backup is not None,
+            core.hold.is_active,
             peer is not None,
             bool(peer and core.pair.termination_cause(peer)) or core.pair.missing_peer() is not None,
             core.witness.offered_id == node.witness_parameter,

@@ -26,6 +26,8 @@ def healthy_round(nodes: Sequence[Node], passed_ms: int) -> Iterator[Action]:
         yield "tick", node.name, passed_ms
         if node.wanted_check:
             yield "check_peer", node.name, node.wanted_check
+        if node.query_ms is not None:
+            yield "answer_query", node.name
     yield from exchange(nodes)
 
 

@@ -102,6 +102,7 @@ class Node:
         self.core = Replica(self.local, self.now_ms)
         self.crash_point = ""  # "before save" or "after save": the process dies there
         self.wanted_check = ""  # the node about which the core has requested a peer check
+        self.query_ms: int | None = None  # when the core requested Pacemaker's status for a handover
         self.slow_check: PeerCheck | None = None  # it has read its facts, and has not ended
         self.last_checks: dict[str, PeerCheck] = {}  # by node
         self.witness_reply: WitnessReply | None = None  # in flight
@@ -112,6 +113,8 @@ class Node:
         self.core.tick(self.now_ms)
         self.watchers.resume()
         self.wanted_check = self.core.pair.start_due_peer_check(self.now_ms) or self.wanted_check
+        if self.core.transfer.start_due_query(self.now_ms):
+            self.query_ms = self.now_ms
         self.finish_iteration()
 
     def finish_iteration(self) -> None:

@@ -26,7 +26,7 @@ from search.world import World
 MESSAGE_TYPES = tuple(kind.__name__ for kind in get_args(Message))
 STEADY_SHARES, STEADY_ROUND_MS = (0.0, 0.3, 0.6), 400  # each walk draws one of these shares of its phases
 REVISIONS_BACK = (0, 0, 1, 2, 5)
-EAGER_READ_SHARE = 0.3
+EAGER_READ_SHARE = MOVE_SHARE = 0.3
 TICKS_MS = ((50, 100, 100, 300), (100, 300, 700, 1_100), (50, 100, 300, 700, 1_100, 3_100))
 
 
@@ -53,6 +53,10 @@ def _basic(node: Node) -> Iterator[list[Action]]:
         yield [("promote", name)]
     if node.core.promoted:
         yield [("demote", name)]
+    if node.leads and node.core.takeover.is_interim:
+        yield [("offer_before_exit", name)]
+    if node.query_ms is not None:
+        yield [("answer_query", name, how) for how in ("busy", "idle", "idle", "failed")]
     if senders := [sender for sender, queue in node.inbox.items() if queue]:
         variants = product(("lose_messages", "delay_messages"), senders, (1, QUEUE_MAX))
         yield [(how, name, sender, count) for how, sender, count in variants]
@@ -212,7 +216,7 @@ def _interruption(world: World, themes: tuple[str, ...], rng: Random) -> Action:
 def _steady_phase(world: World, rng: Random) -> Iterator[Action]:
     """Let all nodes, or all but one, work with clocks that keep pace.
 
-    This passes through every stage of an election, a takeover or a rejoin, from which later walks can continue.
+    This passes through every stage of an election, a takeover, a handover or a rejoin, from which later walks can continue.
     """
     nodes = list(world.nodes.values())
     absent = rng.choice([node for node in nodes if node.leads] * 2 + nodes + [None] * 2)
@@ -227,6 +231,8 @@ def _steady_phase(world: World, rng: Random) -> Iterator[Action]:
     if not any(node.leads for node in others) and (not world.configuration.has_takeover or rng.random() < 0.5):
         yield "promote", rng.choice(others).name
         yield from exchange(others)
+    elif world.configuration.has_takeover and rng.random() < MOVE_SHARE:
+        yield from [("demote", node.name) for node in others if node.core.promoted]
     for _ in range(rng.randint(1, 4)):
         yield from healthy_round(others, STEADY_ROUND_MS)
 
@@ -256,6 +262,7 @@ def _phase(world: World, rng: Random) -> Iterator[Action]:
         ]
         ready += [("call_witness", node.name) for node in callers if node.witness_calls or node.witness_reply]
         ready += [("check_peer", node.name, node.wanted_check) for node in checkers if node.wanted_check]
+        ready += [("answer_query", node.name) for node in checkers if node.query_ms is not None]
         ready += [("start", node.name) for node in restarted if not node.is_up]
         ready += [step for node in managed if (step := _pacemaker_action(node))]
         if not ready or random() < 0.1:
