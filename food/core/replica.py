@@ -977,7 +977,8 @@ class Replica:
             self.hold.release_if_due(self.local.promise if has_primary else None, now_ms)
         if not self.watches.is_empty:  # `_followed_ms` is too expensive for every iteration
             self.watches.send_due_replies(now_ms, self._followed_ms(now_ms))
-        if self.primary and self.primary.bulk_writes.deferred:
+        # A deferred write must not enter the hold, where it would follow later writes of its session.
+        if self.primary and self.primary.bulk_writes.deferred and not self.hold.is_active:
             for proposal in self.primary.bulk_writes.take_due():
                 self.propose(*proposal, may_defer=False)
         if self.primary:

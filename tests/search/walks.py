@@ -216,7 +216,7 @@ def _interruption(world: World, themes: tuple[str, ...], rng: Random) -> Action:
 def _steady_phase(world: World, rng: Random) -> Iterator[Action]:
     """Let all nodes, or all but one, work with clocks that keep pace.
 
-    This passes through every stage of an election, a takeover, a handover or a rejoin, from which later walks can continue.
+    This passes through every stage of an election, a takeover, a handover or a rejoin. Later walks start there.
     """
     nodes = list(world.nodes.values())
     absent = rng.choice([node for node in nodes if node.leads] * 2 + nodes + [None] * 2)

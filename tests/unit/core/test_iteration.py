@@ -183,7 +183,9 @@ def test_iteration_with_too_many_saves_fails_an_assertion(monkeypatch: pytest.Mo
     replica, shell = backup()
 
     def restless(now_ms: int) -> Ready:
-        return Ready(save=Save(promise=Epoch(1, "b")))
+        ready = Ready()
+        ready.save = Save(promise=Epoch(1, "b"))
+        return ready
 
     monkeypatch.setattr(replica, "ready", restless)
     with pytest.raises(AssertionError, match="needs too many saves"):

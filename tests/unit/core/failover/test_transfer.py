@@ -254,6 +254,7 @@ def report_idle(sim, *are_idle, name="n2", **fields):
 def test_a_planned_primary_steps_down_if_pacemaker_stays_idle_and_no_takeover_follows(nodes):
     sim = handed_over(nodes)
     report_idle(sim, True, False, True)
+    sim.replica("n2").transfer.on_outlook(None)
     assert primaries(sim) == ["n2"]
     report_idle(sim, True)
     assert not primaries(sim)
