@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
+from queue import SimpleQueue
 from typing import IO, Any, NamedTuple, TypeVar
 
 from food.client.client import Client
@@ -151,7 +152,26 @@ def open_export(client: Client, stale: bool = False, whole: bool = False) -> Ite
 
 def _save(client: Client, file: IO[bytes], stale: bool, with_users: bool) -> BackupHeader:
     with open_export(client, stale) as (export, users):
+        export = export._replace(pieces=_read_ahead(export.pieces))
         return write(export, file, warn, users if with_users else NO_USERS)
+
+
+def _read_ahead(chunks: Iterator[list[T]]) -> Iterator[list[T]]:
+    """Yield an export's chunks, and fetch the next one in a thread, so that the node works while the caller writes."""
+    fetched = SimpleQueue[list[T] | BaseException]()
+
+    def fetch() -> None:
+        try:
+            fetched.put(next(chunks, []))
+        except BaseException as error:
+            fetched.put(error)
+
+    fetch()
+    while chunk := fetched.get():
+        if isinstance(chunk, BaseException):
+            raise chunk
+        threading.Thread(target=fetch, daemon=True).start()
+        yield chunk
 
 
 def write(export: ChunkedExport, file: IO[bytes], warn: Callable[[str], None], users: Users = NO_USERS) -> BackupHeader:

@@ -136,6 +136,20 @@ def test_a_backup_outlasts_an_output_that_stalls(cluster, monkeypatch):
         assert backup.write(export, io.BytesIO(), print).keys == len(KEYS)
 
 
+def test_a_backup_fetches_one_chunk_ahead_and_reports_its_error_in_order():
+    fetching_second = threading.Event()
+
+    def chunks():
+        yield ["first"]
+        fetching_second.set()
+        raise Refused("the export has expired")
+
+    ahead = backup._read_ahead(chunks())
+    assert next(ahead) == ["first"] and fetching_second.wait(HANG_TIMEOUT_S)
+    with pytest.raises(Refused):
+        next(ahead)
+
+
 def test_a_restore_reads_a_pipe(foodctl, file):
     """A restore reads the backup twice, but a pipe can be read only once."""
     foodctl("backup", file, code=0)
