@@ -60,7 +60,7 @@ def steps(kind: type[Maintained], plan: Plan, directory: Path) -> Iterator[tuple
     rounds = range(plan.rounds)
     with kind(directory) as system, contextlib.closing(Store(system)) as store:
         store.fill(plan.keys, VALUE_BYTES)
-        yield "memory_mib", store.leader_mib()
+        yield "memory_mib", memory_mib(system.pids(only_leader=True), "VmRSS")
         yield from (("range_ms", store.range_ms(plan.keys)) for _ in rounds)
         yield from (("page_ms", store.page_ms(plan.keys)) for _ in rounds)
         for number in rounds:
@@ -81,7 +81,7 @@ def steps(kind: type[Maintained], plan: Plan, directory: Path) -> Iterator[tuple
     (directory / "restored").mkdir()
     began = time.monotonic()
     with kind(directory / "restored", backup) as system, contextlib.closing(Store(system)) as store:
-        _expect("keys after the restore", store.count(plan.keys), plan.keys)
+        expect("keys after the restore", store.count(plan.keys), plan.keys)
         yield "restore_s", time.monotonic() - began
         system.kill_follower()
         store.fill(plan.keys, MISSED_VALUE_BYTES)
@@ -111,15 +111,11 @@ class Store:
         found: int = decode(self._grpc.call(RANGE, _range(0, keys, (COUNT_ONLY, 1)))).get(COUNT, [0])[0]
         return found
 
-    def leader_mib(self) -> float:
-        lines = (Path(f"/proc/{pid}/status").read_text().splitlines() for pid in self._system.pids(only_leader=True))
-        return sum(int(line.split()[1]) for line in itertools.chain(*lines) if line.startswith("VmRSS:")) / 1024
-
     def range_ms(self, keys: int) -> float:
         before = self._cpu_time_ms()
         response = self._grpc.call(RANGE, _range(0, keys))
         spent = self._cpu_time_ms() - before
-        _expect("keys in the range", len(decode(response).get(KVS, ())), keys)
+        expect("keys in the range", len(decode(response).get(KVS, ())), keys)
         return spent
 
     def page_ms(self, keys: int) -> float:
@@ -133,8 +129,8 @@ class Store:
         responses = self._grpc.calls(RANGE, requests)
         spent = self._cpu_time_ms() - before
         for first, page in zip(firsts, map(decode, responses), strict=True):
-            _expect("keys in a page", len(page.get(KVS, ())), min(PAGE_KEYS, keys - first))
-            _expect("as a page's count", page.get(COUNT, [0])[0], keys - first)
+            expect("keys in a page", len(page.get(KVS, ())), min(PAGE_KEYS, keys - first))
+            expect("as a page's count", page.get(COUNT, [0])[0], keys - first)
         return spent / PAGES
 
     def large_put_ms(self) -> float:
@@ -174,7 +170,7 @@ class Store:
             events = 0
             while events < events_each and (ready := select.select([*by_socket], [], [], RESPONSE_TIMEOUT_S)[0]):
                 events += sum(_fields(by_socket[socket].receive(), EVENTS) for socket in ready)
-            _expect("events of a write", events, events_each)
+            expect("events of a write", events, events_each)
         return (self._cpu_time_ms() - before) / len(keys)
 
     def restart_follower_s(self) -> float:
@@ -200,6 +196,12 @@ class Store:
         return sum(time.clock_gettime(~pid << 3 | 2) for pid in self._system.pids()) * 1000
 
 
+def memory_mib(pids: list[int], field: str) -> float:
+    """Return the sum of a field of /proc/PID/status over these processes."""
+    lines = (Path(f"/proc/{pid}/status").read_text().splitlines() for pid in pids)
+    return sum(int(line.split()[1]) for line in itertools.chain(*lines) if line.startswith(f"{field}:")) / 1024
+
+
 def key_of(number: int) -> bytes:
     return b"/keys/%010d" % number
 
@@ -216,6 +218,6 @@ def _fields(responses: list[bytes], number: int) -> int:
     return sum(len(fields.get(number, ())) for fields in decoded)
 
 
-def _expect(what: str, found: int, expected: int) -> None:
+def expect(what: str, found: int, expected: int) -> None:
     if found != expected:
         raise BenchError(f"{found:,} {what}, expected {expected:,}")

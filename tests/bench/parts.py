@@ -1,8 +1,8 @@
 """Defines the parts of tests/bench/figures and their sizes. Each runs in its own process:
 
-    python -m bench.parts PART|CHECKOUT full|short DIRECTORY
+    python -m bench.parts PART full|short DIRECTORY [KEYS]
 
-With the absolute path of a CHECKOUT, it compares moves and kills with that checkout's.
+With KEYS, it runs one round of a comparison: PART is then one of COMPARED, and only food is measured.
 It works in DIRECTORY, and leaves there either result.json or, with exit code 1, error.txt.
 """
 
@@ -13,7 +13,8 @@ import platform
 import subprocess
 import sys
 import traceback
-from dataclasses import asdict
+from collections.abc import Iterator
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -34,7 +35,8 @@ POWER_LOSSES = 3
 SCATTERED_POWER_LOSSES = 5  # where chance decides: etcd's election timeout, and the heartbeat of a quorum device
 ROUNDS = 3  # of a move and a kill
 PATRONI_POWER_LOSSES = 2  # each takes more than a minute, and timers decide the pause
-COMPARED_ROUNDS = 7
+COMPARED = (*ON_LOOPBACK, "stalls", "failovers")
+KEYS, SHORT_KEYS = 100_000, 1_000
 RESULT, ERROR = "result.json", "error.txt"
 
 # Each event an odd number of times, so that its median is a gap that the picture can show.
@@ -115,30 +117,53 @@ def _etcd_pauses(short: bool, directory: Path) -> dict[str, Any]:
     return etcd_pauses.measure(dict.fromkeys(rounds, 1) if short else rounds, directory)
 
 
-def compare(checkout: str, short: bool, directory: Path) -> dict[str, Any]:
-    """Measure moves and kills on two nodes with the food of this checkout, and with that of another."""
-    from bench import recommended  # imported late, because it needs pyzmq
+def compared_figures(part: str, short: bool, keys: int, directory: Path) -> Iterator[tuple[str, float]]:
+    """Run one round of a part with the food that this process imports, and yield its samples as (label, value)."""
+    from bench import large, recommended, stalls  # imported late, because they need pyzmq
 
-    rounds = 1 if short else COMPARED_ROUNDS
-    plans = {one: recommended.Plan(setups.PAIR, 0, rounds, one) for one in (str(ROOT), checkout)}
-    return {"checkouts": {one: recommended.measure(plan, directory) for one, plan in plans.items()}}
+    if part == "small":
+        for row in _requests(_small_plan(short, directory, rounds=1, systems=tuple(tables.WAYS))):
+            yield f"{tables.WAYS[row.system]}, {throughput.format_clients(row.clients)}: {row.kind}/s", row.per_second
+    elif part == "large":
+        plan = replace(_large_plan(short), keys=keys)
+        for step, sample in large.steps(large.SYSTEMS["food"], plan, directory):
+            yield ", ".join(tables.STEPS[step]).format(**asdict(plan)), sample
+    elif part == "stalls":
+        yield from stalls.measure(keys, directory)
+    else:
+        result = recommended.measure(recommended.Plan(setups.PAIR, 0, 1 if short else ROUNDS), directory)
+        for event in ("move", "kill"):
+            yield from ((f"{event} on two nodes: write gap, ms", gap_ms) for gap_ms in result["food_ms"][event])
 
 
 def _small(short: bool, directory: Path) -> dict[str, Any]:
-    rounds, seconds, clients = (1, 0.3, (1, 8)) if short else (3, 2.0, (1, 64, 500))
-    plan = throughput.Plan(rounds, seconds, clients, (*tables.WAYS, tables.PEER), throughput.KINDS, directory)
+    plan = _small_plan(short, directory, rounds=1 if short else 3, systems=(*tables.WAYS, tables.PEER))
+    sizes = {"rounds": plan.rounds, "seconds": plan.seconds, "clients": plan.clients, "kinds": plan.kinds}
+    return {"plan": sizes, "rows": [asdict(row) for row in _requests(plan)]}
+
+
+def _small_plan(short: bool, directory: Path, rounds: int, systems: tuple[str, ...]) -> throughput.Plan:
+    seconds, clients = (0.3, (1, 8)) if short else (2.0, (1, 64, 500))
+    return throughput.Plan(rounds, seconds, clients, systems, throughput.KINDS, directory)
+
+
+def _requests(plan: throughput.Plan) -> list[throughput.Row]:
     rows = throughput.measure(plan, print)
     if failed := [row for row in rows if row.errors or not row.per_second]:
         raise BenchError(f"requests failed: {throughput.line(failed[0])}")
-    sizes = {"rounds": rounds, "seconds": seconds, "clients": clients, "kinds": plan.kinds}
-    return {"plan": sizes, "rows": [asdict(row) for row in rows]}
+    return rows
 
 
 def _large(short: bool, directory: Path) -> dict[str, Any]:
     from bench import large  # imported late, like the other parts
 
-    plan = large.Plan(1_000, 20, 100, 1) if short else large.Plan(100_000, 1_000, 10_000, 3)
-    return large.measure(plan, directory, print)
+    return large.measure(_large_plan(short), directory, print)
+
+
+def _large_plan(short: bool) -> Any:
+    from bench import large
+
+    return large.Plan(SHORT_KEYS, 20, 100, 1) if short else large.Plan(KEYS, 1_000, 10_000, 3)
 
 
 def _food(python: str) -> str:
@@ -150,9 +175,12 @@ def _debian(package: str) -> str:
     return f"{package.capitalize()} {subprocess.check_output(argv, text=True)}"
 
 
-def main(part: str, size: str, directory: str) -> int:
+def main(part: str, size: str, directory: str, keys: str | None = None) -> int:
     try:
-        result = (measure if part in PARTS else compare)(part, size == "short", Path(directory))
+        if keys is None:
+            result = measure(part, size == "short", Path(directory))
+        else:
+            result = {"samples": [*compared_figures(part, size == "short", int(keys), Path(directory))]}
     except Exception as error:
         traceback.print_exc()
         Path(directory, ERROR).write_text(f"{type(error).__name__}: {error}")

@@ -31,7 +31,6 @@ class Plan:
     setup: Setup
     power_losses: int
     rounds: int  # of a move and a kill
-    checkout: str = ""  # whose food is installed, if not this one's
 
 
 def measure(plan: Plan, directory: Path) -> dict[str, Any]:
@@ -40,7 +39,7 @@ def measure(plan: Plan, directory: Path) -> dict[str, Any]:
     `food_ms` has the write gaps by event, and `trace` the writes through the median power loss. Without the takeover,
     `doctor_s` has the doctor's estimate before each power loss.
     """
-    with started(plan.setup, directory, plan.checkout) as cluster:
+    with started(plan.setup, directory) as cluster:
         with cluster.load(writers=WRITERS, readers=READERS, rate=RATE) as load:
             events = Events(cluster, load)
             for number in range(plan.power_losses):
@@ -61,12 +60,9 @@ def measure(plan: Plan, directory: Path) -> dict[str, Any]:
 
 
 @contextlib.contextmanager
-def started(setup: Setup, directory: Path, checkout: str = "") -> Iterator[SetupCluster]:
+def started(setup: Setup, directory: Path) -> Iterator[SetupCluster]:
     """Start a lab, and create food in it with `foodctl setup`."""
-    with Lab(f"figures{os.getpid()}", setup.nodes, token_ms=setup.token_ms, install=not checkout) as lab:
-        if checkout:
-            for node in lab.nodes:
-                lab.run(node, [f"{checkout}/deploy/install"])
+    with Lab(f"figures{os.getpid()}", setup.nodes, token_ms=setup.token_ms) as lab:
         cluster = SetupCluster(lab, setup, directory)
         cluster.set_up()
         yield cluster

@@ -18,9 +18,13 @@ import urllib.request
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
-ROOT = Path(__file__).resolve().parents[2]
+from support.paths import ROOT
+
+if TYPE_CHECKING:
+    from support.daemons import Cluster
+
 GENERATOR = Path(__file__).with_name("generator.py")
 SIZE = 3
 START_TIMEOUT_S = 20.0
@@ -110,8 +114,12 @@ class Plaintext(System):
         self._cluster = Cluster(
             SIZE, port=self.port, log_level="warning", stores=self.directory, plaintext=self.plaintext
         )
+        self._configure(self._cluster)
         self._cluster.__enter__()
         self._cluster.promote("n1")
+
+    def _configure(self, cluster: Cluster) -> None:
+        """Change the nodes' settings before they start."""
 
     def _target(self) -> str:
         return self._cluster["n1"].endpoint

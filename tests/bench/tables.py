@@ -14,6 +14,7 @@ from lab import plot
 
 Result = Mapping[str, Any]
 Results = Mapping[str, Result]  # by part; one that was not measured is missing
+Samples = Mapping[str, Sequence[float]]  # by the label of their figure
 
 PAGES = {
     "deploy/handbook/reference/figures.md": (
@@ -196,13 +197,14 @@ def patroni(results: Results) -> str:
     return "\n\n".join(paragraphs + _not_measured(results, [*setups.PATRONI, setups.ETCD_PATRONI]))
 
 
-def comparison(checkouts: Results) -> str:
-    rows = [
-        [f"{event}: {checkout}", _spread(result["food_ms"][event])]
-        for event in ("move", "kill")
-        for checkout, result in checkouts.items()
-    ]
-    return _table(["Two nodes", "Write gap, ms"], rows)
+def comparison(ours: Samples, theirs: Samples) -> str:
+    """Return a table of two checkouts' figures: the median and range of each, and the ratio of the medians."""
+    rows = []
+    for label in ours:
+        our_median, their_median = statistics.median(ours[label]), statistics.median(theirs[label])
+        quotient = ratio(our_median / their_median) if their_median else ""
+        rows.append([label, _spread(ours[label], number), _spread(theirs[label], number), quotient])
+    return _table(["Figure", "This checkout", "The other", "This ÷ other"], rows)
 
 
 def small(result: Result) -> str:
@@ -376,6 +378,8 @@ def _seconds(samples_ms: Sequence[float]) -> str:
 
 def number(value: float) -> str:
     """Format a number with at least two significant digits, and without an exponent."""
+    if not value:
+        return "0"
     return f"{value:,.{0 if value >= 9.95 else 1 if value >= 0.995 else 2 if value >= 0.0995 else 3}f}"
 
 
@@ -384,9 +388,9 @@ def ratio(value: float) -> str:
     return f"{value:.2f}" if 0.1 <= value < 2 else number(value)
 
 
-def _spread(values: Sequence[float]) -> str:
-    median = f"{statistics.median(values):,.0f}"
-    return f"{median} ({min(values):,.0f} to {max(values):,.0f})" if len(values) > 1 else median
+def _spread(values: Sequence[float], format_value: Callable[[float], str] = "{:,.0f}".format) -> str:
+    median = format_value(statistics.median(values))
+    return f"{median} ({format_value(min(values))} to {format_value(max(values))})" if len(values) > 1 else median
 
 
 def _table(head: Sequence[str], rows: Iterable[Sequence[str]], text_columns: int = 1) -> str:

@@ -6,7 +6,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from bench import large, parts, patroni, setups, tables, traces
+from bench import large, parts, patroni, setups, stalls, tables, traces
 from bench.maintenance import MaintainedFood
 from bench.systems import ROOT, BenchError
 from support.marks import only_long
@@ -111,7 +111,6 @@ def test_recommended_setups_are_compared_with_etcd_and_the_doctor():
     assert rows[3].startswith("| food 2.0, three nodes | `takeover_ms=1000` | 3 / 1 / 3 | 1,700 (1,500 to 1,900) |")
     assert rows[4].endswith("two nodes | none | 3 / 1 / 3 | 9,300 (8,300 to 10,300) | 260 | 150 (140 to 190) | 9,100 |")
     assert rows[7] == "| etcd 3.5.9, three members |  | 1 / 1 / 1 | 1,300 | 1,200 | 20 |  |"
-    assert "| kill: /here | 260 |" in tables.comparison({"/here": pauses(setups.PAIR)})
 
 
 def test_a_recommended_setup_without_a_result_or_an_estimate_shows_no_figure():
@@ -297,6 +296,35 @@ def test_a_failed_repetition_keeps_the_earlier_result_and_says_so(run, tmp_path,
     assert run("--only", "small", failing="small") == (1, ["small"])
     assert "the figures of an EARLIER run" in capsys.readouterr().err
     assert tables.block("small", RESULTS) in (tmp_path / PAGE).read_text()
+
+
+def test_a_comparison_measures_both_checkouts_in_turns(command, tmp_path, capsys):
+    other, ran = tmp_path / "other", []
+    (other / "deploy").mkdir(parents=True)
+    (other / "deploy/install").touch()
+
+    def run_part(part, short, etcd, directory, checkout, keys):
+        ran.append((part, checkout, keys))
+        samples = [("pause, ms", 100 * len(ran)), ("elections", 0)]
+        (directory / parts.RESULT).write_text(json.dumps({"samples": samples}))
+
+    command.update(run_part=run_part, prepare=lambda *_: None, SCRATCH=tmp_path)
+    assert command["main"](["--compare", str(other), "--only", "stalls", "--keys", "7"]) == 0
+    assert ran == [("stalls", checkout, 7) for checkout in (ROOT, other, other, ROOT, ROOT, other)]
+    assert capsys.readouterr().out.splitlines()[-3:-1] == [
+        "| pause, ms | 400 (100 to 500) | 300 (200 to 600) | 1.33 |",
+        "| elections | 0 (0 to 0) | 0 (0 to 0) |  |",
+    ]
+    with pytest.raises(SystemExit):
+        command["main"](["--only", "stalls"])
+
+
+@only_long
+def test_every_stall_is_measured(tmp_path, monkeypatch):
+    monkeypatch.setattr(large, "SETTLE_S", 0.1)
+    found = dict(stalls.measure(1_000, tmp_path))
+    assert all(found[f"{label}: pause of a writer, ms"] > 0 for label in stalls.CASES)
+    assert any(found[f"{label}: longest loop iteration, ms"] > 0 for label in stalls.CASES)
 
 
 @only_long
