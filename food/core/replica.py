@@ -1008,9 +1008,11 @@ class Replica:
         return Goodbye(self.local.incarnation, self.witness.renounced_number)
 
     def saved(self, now_ms: int) -> None:
-        """Tell the candidate or primary that the last disk write is durable, so that it counts its own vote or log."""
+        """Tell the role that the last disk write is durable. A candidate then counts its vote, a primary its log."""
         if self.candidate:
             self.candidate.on_saved(now_ms)
             self._end_election_if_decided(self.candidate, now_ms)
         elif self.primary:
             self.primary.on_saved(now_ms)
+        elif self.backup:
+            self.backup.on_saved()

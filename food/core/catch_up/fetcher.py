@@ -102,6 +102,11 @@ class Fetcher:
             self._request_before_save(FetchChunk(self._epoch, chunk.at, chunk.number + 1), now_ms)
         return None
 
+    def on_saved(self) -> None:
+        """Finish the work on the last snapshot chunk, now that the request for the next one has left."""
+        if self._receiver:
+            self._receiver.build_pending_rows()
+
     def _request_before_save(self, request: FetchChunk, now_ms: int) -> None:
         """Request the next snapshot chunk without waiting for this loop iteration's disk write.
 

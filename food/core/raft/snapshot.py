@@ -128,19 +128,22 @@ class SnapshotReceiver:
                 raise ValueError("invalid snapshot from a peer: its first chunk is not a header")
         self._builder = StateBuilder()
         self._last_key = b""
+        self._pending_rows: list[tuple[Any, ...]] = []  # of the last chunk: validated, but not in the builder yet
+        self._pending_bytes = 0  # of their keys and values
         self._discarded_keys = 0  # keys that `discard_rows` dropped from memory; they stay staged on disk
 
     @property
     def received_keys(self) -> int:
-        return self._discarded_keys + self._builder.added
+        return self._discarded_keys + self._builder.added + len(self._pending_rows)
 
     @property
     def size(self) -> int:
         """The size of the rows held in memory, as the quota counts it."""
-        return self._builder.bytes + KEY_BYTES * self._builder.added
+        return self._builder.bytes + self._pending_bytes + KEY_BYTES * (self.received_keys - self._discarded_keys)
 
     def discard_rows(self) -> None:
         """Drop the received rows from memory, keeping only what `finish` needs to validate the snapshot."""
+        self.build_pending_rows()
         builder = self._builder
         self._discarded_keys += builder.added
         builder.rows, builder.added, builder.bytes = {}, 0, 0
@@ -152,7 +155,7 @@ class SnapshotReceiver:
         return StagedChunk(self.at, 0, [], [])
 
     def add(self, chunk: Chunk) -> StagedChunk:
-        """Decode and validate the next chunk, add it to the state being built, and return its items for the disk."""
+        """Decode and validate the next chunk, keep its items for the state, and return them for the disk."""
         assert chunk.number == self.next and chunk.at == self.at, "chunks of different snapshots never mix"
         self.next += 1
         staged = StagedChunk(self.at, chunk.number, [], [])
@@ -173,17 +176,28 @@ class SnapshotReceiver:
         return staged
 
     def _add_rows(self, rows: list[tuple[Any, ...]]) -> None:
-        """Check the order of the rows' keys and the range of their numbers, and add the rows to the state."""
-        keys, _, *numbers = zip_longest(*rows, fillvalue=0)  # checking whole columns needs no loop in Python
+        """Check the order of the rows' keys and the range of their numbers, and make the rows pending."""
+        keys, values, *numbers = zip_longest(*rows, fillvalue=0)  # checking whole columns needs no loop in Python
         unsigned = numbers[:3]  # all but the lease
         is_ascending = all(map(lt, (self._last_key, *keys), keys))
         if not is_ascending or min(map(min, unsigned)) < 0 or max(map(max, numbers)) > NUMBER_MAX:
             raise ValueError("invalid snapshot item: a key is out of order, or has a number out of range")
         self._last_key = keys[-1]
-        self._builder.add_rows(rows)
+        self.build_pending_rows()
+        self._pending_rows, self._pending_bytes = rows, sum(map(len, keys + values))
+
+    def build_pending_rows(self) -> None:
+        """Hash the last chunk's rows, and add them to the state being built.
+
+        This takes most of a chunk's time. `add` leaves it for later, so that the donor can encode the next chunk
+        meanwhile.
+        """
+        self._builder.add_rows(self._pending_rows)
+        self._pending_rows, self._pending_bytes = [], 0
 
     def finish(self) -> State:
         """Check the item counts against the header after the final chunk, and return the restored state."""
+        self.build_pending_rows()
         builder, snapshot = self._builder, self.snapshot
         if (len(builder.records), self.received_keys) != (snapshot.records, snapshot.keys):
             raise ValueError(

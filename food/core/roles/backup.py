@@ -73,6 +73,9 @@ class Backup:
         elif message.last.index > self.matched:  # published entries were lost
             self._fetcher.request(self.matched, now_ms)
 
+    def on_saved(self) -> None:
+        self._fetcher.on_saved()
+
     def on_chunk(self, chunk: Chunk, now_ms: int) -> None:
         self.received_ms = now_ms
         if self._fetcher.on_chunk(chunk, now_ms):

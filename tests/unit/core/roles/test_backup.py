@@ -195,6 +195,16 @@ def test_after_a_large_chunk_the_next_is_asked_for_before_the_save(local, backup
     assert [fetch for _, fetch in ready.fetch] == [FetchChunk(TWO, pieces[1].at, 2)] and not ready.send
 
 
+def test_the_rows_of_a_chunk_are_hashed_after_the_save_and_counted_at_once(backup, pieces) -> None:
+    for chunk in pieces[:2]:
+        backup.on_chunk(chunk, 1)
+    receiver = backup._fetcher._receiver
+    counted = receiver.received_keys, receiver.size
+    assert not receiver._builder.rows
+    backup.on_saved()
+    assert [*receiver._builder.rows] == [b"k1"] and (receiver.received_keys, receiver.size) == counted
+
+
 def test_a_chunk_that_comes_twice_or_early_is_ignored(local: ReplicaState, backup: Backup, pieces: list[Chunk]) -> None:
     for number in (0, 1, 1, 3, 2, 2):
         backup.on_chunk(pieces[number], 1)
