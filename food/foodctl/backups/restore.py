@@ -90,6 +90,12 @@ class Restore:
             left -= size
         return batches
 
+    def _read_ahead(self, keys: int) -> None:
+        """Queue this many keys for the next round, while the nodes work on the current one."""
+        while len(self._waiting) < keys:
+            if not self._read_chunk():
+                return
+
     def _read_chunk(self) -> bool:
         """Queue the backup's next chunk of keys. Return False at the end."""
         chunk = next(self._chunks, [])
@@ -109,6 +115,8 @@ class Restore:
         started_s = time.monotonic()
         for client, batch in sent.items():
             client.submit(_each_if_absent(batch) if careful else _all_if_absent(batch), started_s, self._timeout_s)
+        if self._throttle.is_alone(started_s):  # otherwise parsing would distort the latency that the round measures
+            self._read_ahead(sum(map(len, batches)))
         outcomes = self._wait(len(sent))
         now_s = time.monotonic()
         errors, revisions, own = [], [self._revision], 0
