@@ -17,7 +17,7 @@ from functools import lru_cache, partial
 from typing import Any
 
 from food.etcd_snapshot.records import varint
-from food.gateway.proto.key_values import KeyValues
+from food.gateway.proto.key_values import KeyValues, LongList
 from food.shared.wire.queries import Row
 
 Message = dict[str, Any]
@@ -393,7 +393,7 @@ def encode(schema: Schema, message: Message) -> bytes:
             parts += field.tag, _varint(value)
         elif kind is bytes:
             parts += field.tag, _varint(len(value)), value
-        elif kind is KeyValues:
+        elif kind is KeyValues or kind is LongList:
             parts += value.encoded(field.tag)
         elif name == "header":
             header = _header(**value)

@@ -6,6 +6,7 @@ import random
 from typing import Any
 
 import pytest
+from support.columns import to_columns
 from support.commands import Machine, command
 
 from food.core.state import machine as state_module
@@ -402,11 +403,10 @@ def test_columns_end_where_rows_do_and_have_the_same_fields(monkeypatch: pytest.
     for bytes_max in range(45):
         monkeypatch.setattr(state_module, "SCAN_BYTES_MAX", bytes_max)
         rows, *rest = machine.state.query("rows", [b"", None, 9, False, 0]).value
-        assert machine.state.query("columns", [b"", None, 9, 0]).value == (
-            (*map(list, zip(*rows, strict=True)),),
-            *rest,
-        )
+        assert machine.state.query("columns", [b"", None, 9, 0]).value == (to_columns(rows), *rest)
     assert len(rows) == 3
+    assert machine.state.query("columns", [b"b", None, 9, 0]).value[0] == to_columns(rows[1:])
+    assert machine.state.query("columns", [b"d", None, 9, 0]).value[0] == to_columns([])
     for invalid in ([b"", None, 0, 0], [b"", None, 1, -1], ["text", None, 1, 0]):
         assert machine.state.query("columns", invalid).status == "bad_request"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from support.columns import to_columns
 from support.commands import Machine
 from support.long import size
 
@@ -122,8 +123,8 @@ def test_historical_pages_and_counts_match_past_states(seed: int, monkeypatch: p
         while start is not None:
             rows, following, _ = machine.state.query("rows", [start, end, limit, False, revision]).value
             assert len(rows) <= limit and (following is None or following > start)
-            columns, *rest = machine.state.query("columns", [start, end, limit, revision]).value
-            assert ([*map(list, zip(*columns, strict=True))], rest) == (rows, [following, revision])
+            by_column = machine.state.query("columns", [start, end, limit, revision]).value
+            assert by_column == (to_columns(rows), following, revision)
             found, start = found + rows, following
         assert found == expected
 

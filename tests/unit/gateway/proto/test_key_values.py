@@ -2,10 +2,11 @@
 
 from random import Random
 
+from support.columns import to_columns
 from support.long import SEED
 
 from food.gateway.proto import key_values
-from food.gateway.proto.key_values import KeyValues
+from food.gateway.proto.key_values import KeyValues, LongList
 from food.gateway.proto.messages import SCHEMAS, encode, to_json
 
 RANGE = SCHEMAS["RangeResponse"]
@@ -25,6 +26,19 @@ def test_rows_are_encoded_as_messages_are():
         quick, plain = {"kvs": KeyValues(rows)}, {"kvs": [*KeyValues(rows)]}
         assert encode(RANGE, quick) == encode(RANGE, plain) and to_json(RANGE, quick) == to_json(RANGE, plain)
         assert quick == plain and quick["kvs"][1:] == plain["kvs"][1:]
+
+
+def test_pages_of_columns_are_encoded_as_their_rows_are():
+    r = Random(SEED)
+    for _ in range(100):
+        first, *later = [[some_row(r) for _ in range(r.randrange(4))] for _ in range(3)]
+        later[0].append([b"key", b"", 1, 1, 1, -(2**63)])  # a lease's ID may be negative
+        quick, plain = LongList(first), KeyValues([*first, *later[0], *later[1]])
+        for rows in later:
+            quick.encode_new_pages()
+            quick.pages.append(to_columns(rows))
+        assert len(quick) == len(plain) and encode(RANGE, {"kvs": quick}) == encode(RANGE, {"kvs": [*plain]})
+        assert to_json(RANGE, {"kvs": quick}) == to_json(RANGE, {"kvs": plain}) and len(quick) == len(plain)
 
 
 def test_rows_are_encoded_alike_when_the_cache_of_numbers_overflows(monkeypatch):

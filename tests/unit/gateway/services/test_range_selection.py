@@ -97,7 +97,7 @@ async def test_a_range_of_one_page_takes_one_query(services, state):
 
 
 @served
-async def test_a_range_continues_by_rows_once_an_older_daemon_refuses_columns(services, state):
+async def test_a_range_is_read_by_rows_once_an_older_daemon_refuses_columns(services, state):
     await fill(state, SMALL)
     query, ops = state.read, []
 
@@ -109,7 +109,16 @@ async def test_a_range_continues_by_rows_once_an_older_daemon_refuses_columns(se
 
     state.read = fail_over_to_older
     assert numbers(await read_alone(services, range_request())) == [*range(KEYS)]
-    assert ops == ["rows", "columns", "columns"] + ["rows"] * (KEYS // PAGE_KEYS - 2)
+    assert ops == ["rows", "columns", "columns"] + ["rows"] * (KEYS // PAGE_KEYS - 1)
+
+
+@served
+async def test_a_long_list_counts_against_the_memory_budget(services, state):
+    await fill(state, LARGE // 10)  # each page is too small to be counted alone
+    with mock.patch.object(kv, "charge") as charge:
+        assert numbers(await read_alone(services, range_request())) == [*range(KEYS)]
+    uncharged_bytes = (KEYS - PAGE_KEYS) * LARGE // 10 - sum(call.args[0] for call in charge.call_args_list)
+    assert abs(uncharged_bytes) <= kv.FREE_BYTES
 
 
 @served
