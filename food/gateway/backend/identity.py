@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from hashlib import blake2b
@@ -14,6 +15,7 @@ from food.gateway.proto.errors import STOPPED, UNIMPLEMENTED, refuse_if
 from food.gateway.proto.messages import Message
 
 POLL_INTERVAL_S, POLL_RETRY_S, RETRY_S = 1.0, 0.2, 0.1
+START_RETRY_S, START_POLLS_MAX = 0.02, 20  # a daemon that has just started hears from the primary in a moment
 FRESH_S = 0.2  # a status query takes longer only if the daemon is down or overloaded
 NO_SPACE = 1  # AlarmType
 ACTIVATE = 1  # AlarmAction
@@ -100,9 +102,10 @@ class Identity:
             await asyncio.sleep(0 if self.cluster else RETRY_S)
 
     async def run(self) -> None:
-        while True:
+        for polls in itertools.count():
             await self.refresh()
-            await asyncio.sleep(POLL_INTERVAL_S if is_ready(self.status) else POLL_RETRY_S)
+            retry_s = START_RETRY_S if polls < START_POLLS_MAX else POLL_RETRY_S
+            await asyncio.sleep(POLL_INTERVAL_S if is_ready(self.status) else retry_s)
 
     async def _fresh_status(self) -> NodeStatus:
         """Return the daemon's current status, or the cached one if it does not reply within FRESH_S.
