@@ -31,6 +31,14 @@ TAKEOVER_ALLOWED = {"clone": "food-clone", "managed": True, "busy": False, "quor
 TTL, LEASE_ID, PUT_LEASE, KEYS_ONLY = 1, 2, 3, 8
 COMPARE, GREATER, COMPARED_KEY, COMPARED_END, REQUEST_RANGE, REQUEST_DELETE = 1, (1, 1), 3, 64, 1, 3
 
+# A gateway with a long timeout, so that a slow case is measured instead of ending the run.
+PATIENT_GATEWAY = f"""
+import sys
+from food.gateway.__main__ import main
+from food.gateway.backend import daemons
+daemons.TIMEOUT_S = {CASE_TIMEOUT_S}
+sys.exit(main())
+"""
 # The daemon, which logs the CPU time between two calls of the function in which its loop sleeps.
 TIMED_DAEMON = """
 import os, sys, time
@@ -74,6 +82,8 @@ def measure(keys: int, directory: Path) -> Iterator[tuple[str, float]]:
 
 class TimedFood(MaintainedFood):
     """food with the takeover, whose daemons log their long iterations."""
+
+    gateway_program = ("-c", PATIENT_GATEWAY)
 
     def _configure(self, cluster: Cluster) -> None:
         self.cluster, self.iterations_log = cluster, self.directory / "iterations"

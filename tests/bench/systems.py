@@ -146,13 +146,14 @@ class GatewayGrpc(Plaintext):
 
     name, protocol = "gateway-grpc", "grpc"
     plaintext = False
+    gateway_program = ("-m", "food.gateway")
 
     def _start(self) -> None:
         from support.gateways import gateways
 
         super()._start()
         self._gateways = contextlib.ExitStack()
-        self._opened = self._gateways.enter_context(gateways(self._cluster))
+        self._opened = self._gateways.enter_context(gateways(self._cluster, program=self.gateway_program))
 
     def _target(self) -> str:
         return self._opened["n1"].endpoint
