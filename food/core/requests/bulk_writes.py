@@ -9,12 +9,12 @@ The estimates decide only who waits. iteration_budget.py bounds the real work.
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from food.core.raft.replica_state import ReplicaState
-from food.core.state.commands import InvalidCommand, decode
+from food.core.state.commands import InvalidCommand, Result, decode
 from food.core.state.machine import State
 
 BULK_OPS = ("txn", "revoke")
@@ -23,6 +23,7 @@ BULK_WORK_MIN = 16  # in units of `State.work`; a cheaper command waits only for
 # other.
 UNAPPLIED_WORK_MAX = 5_000
 RELEASED_MAX = 128  # commands at a time: those that are refused take time too, but do not fill the log
+SUPERSEDED = Result("busy", {"text": "a retry of this write has taken its place in the queue"})
 
 
 class Proposal(NamedTuple):
@@ -39,9 +40,9 @@ class BulkWrites:
 
     def __init__(self, local: ReplicaState):
         self._local = local
-        self.deferred: deque[tuple[int, Proposal]] = deque()  # each with its session, oldest first
+        self.deferred: deque[int] = deque()  # the session of each command, oldest first
         self.deferred_bytes = 0
-        self._deferred_by_session: Counter[int] = Counter()  # commands without a session count as those of session 0
+        self._deferred_by_session: dict[int, deque[Proposal]] = {}  # commands without a session are under 0
         self._unapplied: deque[tuple[int, int]] = deque()  # the index and the expected work of each entry
         self._unapplied_work = 0
 
@@ -75,9 +76,15 @@ class BulkWrites:
         # A small command that overtook an earlier one of its session would fail as out of order.
         if not is_bulk and session not in self._deferred_by_session:
             return False
-        self.deferred.append((session, Proposal(request, command, caller, boot)))
-        self.deferred_bytes += len(command)
-        self._deferred_by_session[session] += 1
+        proposal = Proposal(request, command, caller, boot)
+        proposals = self._deferred_by_session.setdefault(session, deque())
+        # Clients resend a write that waits. If all copies entered the log, a long queue would make itself longer.
+        if session and proposals and proposals[-1][1:] == proposal[1:]:
+            self._local.outbox.reply(proposals.pop().request, SUPERSEDED)
+        else:
+            self.deferred.append(session)
+            self.deferred_bytes += len(command)
+        proposals.append(proposal)
         return True
 
     def take_due(self) -> Iterator[Proposal]:
@@ -91,9 +98,9 @@ class BulkWrites:
         return [self._pop() for _ in range(len(self.deferred))]
 
     def _pop(self) -> Proposal:
-        session, proposal = self.deferred.popleft()
+        session = self.deferred.popleft()
+        proposal = self._deferred_by_session[session].popleft()
         self.deferred_bytes -= len(proposal.command)
-        self._deferred_by_session[session] -= 1
         if not self._deferred_by_session[session]:
             del self._deferred_by_session[session]
         return proposal

@@ -83,6 +83,20 @@ def test_the_commands_of_each_session_keep_their_order(sim: ScriptedSimulation, 
     assert not (queue.deferred or queue.deferred_bytes or queue._deferred_by_session)
 
 
+@pytest.mark.parametrize(("has_session", "statuses"), [(True, ["busy", "busy", 0]), (False, [0, 0, 0])])
+def test_a_retry_takes_the_place_of_its_deferred_write(
+    sim: ScriptedSimulation, has_session: bool, statuses: list[object]
+) -> None:
+    session, log = open_session(sim) if has_session else 0, sim.replica("n1").local.log
+    sim.send("n1", "txn", [], puts(0), [])
+    last_index = log.last.index
+    for attempt in "abc":
+        submit(sim, attempt, "txn", [], puts(1), [], session=session, seq=1)
+    sim.run(300)
+    assert [sim.result(attempt).status for attempt in "abc"] == statuses
+    assert log.last.index - last_index == statuses.count(0)
+
+
 def test_deferred_commands_are_bounded_and_never_executed_after_a_demote(sim: ScriptedSimulation) -> None:
     with bounded({(primary, "PENDING_MAX"): 3}):
         sim.send("n1", "txn", [], puts(0), [])
