@@ -713,7 +713,7 @@ class Replica:
             return False  # `sender` may be the only one who remembers a later start
         if not local.log.members:
             return True
-        if quorum.has_majority(local.log.voters, {local.store, *replied}):
+        if quorum.has_majority(local.voters, {local.store, *replied}):
             return True
         # Every other member may have been replaced while this node was down, so accept a majority of the nodes.
         replied_nodes = {peer.member.node for peer in replied.values()}

@@ -579,7 +579,7 @@ def members_identified_by_node(original: Any, self: Replica, sender: Member, mes
 
 @defect(Primary, "change_members")
 def two_lists_at_once(original: Any, self: Primary, *args: Any) -> str | None:
-    with patch.object(type(self._local.log), "members_index", 0):
+    with patch.object(ReplicaState, "members_pending", False):
         refused: str | None = original(self, *args)
     return refused
 

@@ -479,7 +479,7 @@ class Primary:
         if not self._reads_sent:
             return
         local = self._local
-        if self._reads_sent[0][0] > max([0, *self._acked_round.values()]) and len(local.log.voters) > 1:
+        if self._reads_sent[0][0] > max([0, *self._acked_round.values()]) and len(local.voters) > 1:
             return  # no need to count: a majority includes at least one backup
         confirmed_round = local.quorum_value({**self._acked_round, local.store: self._read_round})
         while self._reads_sent and self._reads_sent[0][0] <= confirmed_round and local.promise == self.epoch:
