@@ -42,7 +42,7 @@ def _lease_game(world: World, rng: Random) -> Iterator[Action]:
             for kind in ("lock", "renew") if rng.random() < 0.7 else ("lock",):
                 yield kind, node.name, holder
                 yield from exchange(nodes)
-    moves = [_wait, _await_expiry, _leave_behind] + [_move_role] * 2 + [_lose_primary] * 3
+    moves = [_wait, _await_expiry, _leave_behind, _move_role_and_back] + [_move_role] * 2 + [_lose_primary] * 3
     for move in (*rng.choices(moves, k=rng.choice(MOVE_COUNTS)), _outlast_hold):
         yield from _play_move(move, _requests, nodes, rng)
 
@@ -132,9 +132,26 @@ def _move_role(primary: Node, nodes: list[Node], rng: Random) -> Iterator[Action
     yield "demote", primary.name
     if primary.leads:
         yield from _requests(primary, nodes, rng)
-    yield "promote", rng.choice(nodes).name
+    yield from _promote(rng.choice(nodes), nodes)
+
+
+def _promote(node: Node, nodes: list[Node]) -> Iterator[Action]:
+    yield "promote", node.name
     yield from exchange(nodes)
     yield from healthy_round(nodes, ROUND_MS)
+
+
+def _move_role_and_back(primary: Node, nodes: list[Node], rng: Random) -> Iterator[Action]:
+    """Let another node serve for a while, and give the role back to a process that remembers its last epoch."""
+    deputy = rng.choice([node for node in nodes if node is not primary])
+    yield "demote", primary.name
+    yield from _promote(deputy, nodes)
+    for _ in range(rng.randint(1, 3)):
+        yield from healthy_round(nodes, LONG_ROUND_MS)
+        yield "renew", deputy.name, REMOTE
+        yield from _requests(deputy, nodes, rng)
+    yield "demote", deputy.name
+    yield from _promote(primary, nodes)
 
 
 def _lose_primary(primary: Node, nodes: list[Node], rng: Random) -> Iterator[Action]:

@@ -17,12 +17,12 @@ from food.core.failover.promotion_score import ScoreKeeper
 from food.core.raft.local_metadata import MembershipId
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
-from food.core.roles.backup import Backup
 from food.core.roles.transitions import TRANSITIONS, Event, RoleState
 from food.core.two_nodes.fenced_leases import FencedBoot
 from food.core.two_nodes.pair import Pair
 from food.core.two_nodes.witness import Witness
 from food.shared.wire.witness import WitnessReply
+from search.client_defects import CLIENT_DEFECTS
 
 
 def while_calling(target, name, change):
@@ -95,20 +95,6 @@ def promise_forgotten_at_restart(original, self, recovered, *args):
 
 
 @contextmanager
-def read_round_survives_epoch():
-    def inherit(original, self, local, *args):
-        original(self, local, *args)
-        self._round = getattr(local, "read_round", 0)
-
-    def remember(original, self, *args):
-        original(self, *args)
-        self._local.read_round = self._round
-
-    with replaced(Backup, "__init__", inherit), replaced(Backup, "on_heartbeat", remember):
-        yield
-
-
-@contextmanager
 def incomplete_store_renounces():
     """Let a store that has lost saves renounce as soon as it votes again, and let that override the witness."""
 
@@ -165,7 +151,7 @@ DEFECTS = {
     "T19": lambda: while_calling(Pair, "membership_without_peer", nothing_is_pending),
     "T21": lambda: patch.object(Witness, "_is_confirmed", lambda *_: True),
     "failed_comparison_counts_as_a_claim": lambda: replaced(Witness, "on_reply", failed_comparison_counts_as_a_claim),
-    "read_round_survives_epoch": read_round_survives_epoch,
+    **CLIENT_DEFECTS,
     **{name: simulated.DEFECTS[name] for name in FROM_SIMULATOR},
 }
 
@@ -220,14 +206,13 @@ TAKEOVER_DEFECTS = {
 # --- Where the tests look first for each defect, which only saves time ---
 
 _DEFECTS_BY_CONFIGURATION = {
-    "three": ("E1", "E4", "P3", "L2", "L4", "C3", "M4", "read_round_survives_epoch"),
-    "pair": FROM_SIMULATOR,
+    "three": ("E1", "E4", "P3", "L2", "L4", "C3", "M4", *CLIENT_DEFECTS.keys() - {"learner_confirms_reads"}),
+    "pair": set(FROM_SIMULATOR) - {"former_pair_not_in_quorum"},
+    "pair-and-learner": ("former_pair_not_in_quorum",),
     "witness": ("T21",),
-    "takeover-three": (
-        "interim_commits_alone",
-        "interim_needs_no_votes",
-        "full_disk_keeps_leading",
-    ),
+    "witness-and-lies": ("T14_EXEMPTION", "T17", "T18", "T19"),
+    "takeover-three": ("interim_commits_alone", "interim_needs_no_votes", "full_disk_keeps_leading"),
+    "takeover-and-learner": ("learner_confirms_reads",),
 }
 
 

@@ -1,0 +1,71 @@
+"""The seeded defects in reads, leases and watches. defects.py lists them together with the others."""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import contextmanager
+from itertools import chain
+from unittest.mock import patch
+
+from simulator.defects import replaced
+
+from food.core.requests import watches
+from food.core.roles.backup import Backup
+from food.core.roles.primary import Primary
+
+
+@contextmanager
+def read_round_survives_epoch():
+    def inherit(original, self, local, *args):
+        original(self, local, *args)
+        self._round = getattr(local, "read_round", 0)
+
+    def remember(original, self, *args):
+        original(self, *args)
+        self._local.read_round = self._round
+
+    with replaced(Backup, "__init__", inherit), replaced(Backup, "on_heartbeat", remember):
+        yield
+
+
+def oldest_round_confirms_all(original, self, now_ms):
+    if self._reads_sent:
+        oldest_round, _ = self._reads_sent[0]
+        self._reads_sent = deque((oldest_round, reads) for _, reads in self._reads_sent)
+    original(self, now_ms)
+
+
+def learner_confirms_reads(original, self, sender, ack, now_ms):
+    if sender.store not in self._local.voters:
+        self._acked_round.update(dict.fromkeys(self._local.voters, ack.round))
+    original(self, sender, ack, now_ms)
+
+
+def countdowns_survive_epoch(original, self, local, *args):
+    original(self, local, *args)
+    self.leases._countdowns = vars(local).setdefault("countdowns", {})
+
+
+def step_down_confirms_renewals(original, self):
+    for reads in (self._reads_next, *(reads for _, reads in self._reads_sent)):
+        for read in [read for read in reads if read.op == "renew"]:
+            reads.remove(read)
+            self._local.outbox.reply(read.request, self._query(read, read.since_ms))
+    original(self)
+
+
+def waiting_watch_skips_a_gap(original, self, *args):
+    for watch in chain.from_iterable(self._waiting.values()):
+        watch.after = max(watch.after, self._local.state.recent.since)
+    original(self, *args)
+
+
+CLIENT_DEFECTS = {
+    "read_round_survives_epoch": read_round_survives_epoch,
+    "oldest_round_confirms_all": lambda: replaced(Primary, "_serve_reads", oldest_round_confirms_all),
+    "learner_confirms_reads": lambda: replaced(Primary, "on_ack", learner_confirms_reads),
+    "countdowns_survive_epoch": lambda: replaced(Primary, "__init__", countdowns_survive_epoch),
+    "step_down_confirms_renewals": lambda: replaced(Primary, "step_down", step_down_confirms_renewals),
+    "waiting_watch_skips_a_gap": lambda: replaced(watches.Watches, "send_due_replies", waiting_watch_skips_a_gap),
+    "shared_scan_repeats_changes": lambda: patch.object(watches, "bisect_right", lambda *_, key: 0),
+}
