@@ -62,7 +62,7 @@ def measure(plan: Plan, directory: Path) -> dict[str, Any]:
 @contextlib.contextmanager
 def started(setup: Setup, directory: Path) -> Iterator[SetupCluster]:
     """Start a lab, and create food in it with `foodctl setup`."""
-    with Lab(f"figures{os.getpid()}", setup.nodes, token_ms=setup.token_ms) as lab:
+    with Lab(f"figures{os.getpid()}", setup.nodes, token_ms=setup.token_ms, install=True) as lab:
         cluster = SetupCluster(lab, setup, directory)
         cluster.set_up()
         yield cluster
