@@ -10,6 +10,7 @@ background      jobs that outlive the action, and Pacemaker's command-line tools
 daemon_client   requests to the daemon
 diagnosis       why the daemon is not running
 startup         starting the guardian, or adopting one that systemd started
+lingering       the gateway that outlives a stop by `foodctl restart`
 shutdown        stopping the guardian, or releasing it
 late_mount      another start once the store's file system is mounted
 restart         the restart for changed parameters that Pacemaker omits

@@ -4,6 +4,7 @@ import sys
 import time
 
 from agent.daemon_client import DaemonNotRunning, request
+from agent.lingering import end_lingering_gateway, request_lingering
 from agent.ocf import OCF_ERR_GENERIC, OCF_SUCCESS, POLL_INTERVAL_S, OcfError, timer
 from agent.processes import SIGKILL, SIGTERM, run_food, signal_holder
 from agent.run_directory import (
@@ -26,8 +27,12 @@ CLEAR_RETRY_S = 0.2
 def stop_instance() -> None:
     remove_run_file("adopting")  # a start that was killed may still have a request in flight
     kill_at = timer.deadline(GRACE_FRACTION)
+    end_lingering_gateway()
+    may_linger = request_lingering()
     if not (is_guardian_external() and release_external(kill_at)):
         terminate_processes(kill_at)
+    if not may_linger:
+        end_lingering_gateway()  # an earlier stop may have been killed just after its request
     clear_attributes()
 
 

@@ -54,7 +54,7 @@ class NodeHealth:
         self.guardian_conditions: list[Condition] = []  # about parameters, files, backups and the gateway
         self.scrub_record = scrub_record
         self._damage = damage  # returns what the scrubber has found recently, or cannot repair
-        self.is_gateway_starting = False
+        self.is_gateway_starting = self.is_port_kept = False
         self.promotion_blocker: Condition | None = None  # why Pacemaker would not promote this backup
         self.unpromoted: Condition | None = None  # set if Pacemaker promotes no node although this one is ready
         self.unfenced: tuple[str, ...] = ()  # the lost nodes that Pacemaker neither has fenced nor is fencing
@@ -80,6 +80,7 @@ class NodeHealth:
             self.cib_update_error = Code.PACEMAKER_TOOL_FAILS(detail=detail) if detail else None
         if "gateway_starting" in packet:
             self.is_gateway_starting = packet["gateway_starting"]
+            self.is_port_kept = packet.get("port_kept", False)
 
     @property
     def score_reason(self) -> Condition:

@@ -105,6 +105,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         takeover_blocker=no_takeover.text if no_takeover else None,
         takeover_blocker_code=str(no_takeover.code) if no_takeover else None,
         gateway_starting=health.is_gateway_starting,
+        port_kept=health.is_port_kept,
         unfenced=health.unfenced or None,
         size_bytes=growth.size(state),
         quota_bytes=limit.bytes,

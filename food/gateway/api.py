@@ -205,7 +205,7 @@ class Api:
         checks = partial(Method, SCHEMAS["HealthCheckRequest"], SCHEMAS["HealthCheckResponse"])  # for load balancers
         self.by_path["/grpc.health.v1.Health/Check"] = checks(partial(health.check, identity))
         self.by_path["/grpc.health.v1.Health/Watch"] = checks(
-            None, partial(health.watch, identity), server_streaming=True
+            None, partial(health.watch, identity), server_streaming=True, waits=True
         )
         for name in ("revoke", "timetolive", "leases"):  # etcd serves these under two paths
             self.by_json_path[f"kv/lease/{name}"] = self.by_json_path[f"lease/{name}"]

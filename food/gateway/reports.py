@@ -9,6 +9,9 @@ WARNING_PREFIX = "trouble: "  # shown in the food-state node attribute for as lo
 NOTICE_PREFIX = "note: "  # written to the log
 EXPIRES_PREFIX = "expires: "  # certificate expiry times as Unix timestamps, for `foodctl check`
 LISTENING = "listening"  # the notice that follows the first attempt to open each port, and its warnings
+INHERITED = "inherited the ports"  # a notice before that one, if the etcd port has stayed open through a restart
+LINGERING = "lingering"  # the last notice of a gateway that is ready to outlive its guardian
+STDERR = 2
 REASONS = ("user", "origin", "host", "revoked", "login", "handshake", "connections")
 LOG_EVERY_S = 60.0  # log rate limit per reason and cause, because anyone can trigger refusals
 

@@ -8,15 +8,17 @@ import gc
 import os
 import resource
 from contextlib import suppress
+from functools import partial
 
 from food.gateway.api import Services
-from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.daemons import Daemons, wait_for_daemon
 from food.gateway.backend.identity import Identity
 from food.gateway.listen.listeners import Listeners
-from food.gateway.reports import LISTENING, NOTICE_PREFIX, report
+from food.gateway.listen.port_handover import take_sockets
+from food.gateway.reports import LISTENING, NOTICE_PREFIX, STDERR, report
+from food.gateway.shutdown import Shutdown
 
 HEARTBEAT_INTERVAL_S = 1.0
-STDERR = 2
 # Net allocations between garbage collections. A few concurrent requests reach Python's default of 700, and the
 # collections then took 5% of the CPU time. 500 concurrent reads hold about 15,000 objects.
 GC_THRESHOLD = 30_000
@@ -32,15 +34,20 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 
 
 async def serve(args: argparse.Namespace) -> None:
-    """Run the gateway until one of its tasks fails.
+    """Run the gateway until it is told to shut down, or one of its tasks fails.
 
     The process then exits, so that clients fail over to another node.
     """
     raise_open_file_limit()
     gc.set_threshold(GC_THRESHOLD)
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(monitor_parent(os.getppid(), args.beats))
-        daemons = Daemons(args.daemons.split(","))
+        parent_monitor = tasks.create_task(monitor_parent(os.getppid(), args.beats))
+        endpoints = args.daemons.split(",")
+        # Not an option of its own, which an older gateway would refuse if this guardian started it after a downgrade.
+        run_dir = os.path.dirname(endpoints[0]) if args.beats else ""
+        if run_dir:
+            await wait_for_daemon(endpoints[0])
+        daemons = Daemons(endpoints)
         listeners, identity = Listeners(args, tasks), Identity(daemons)
         await identity.wait_for_cluster()
         keep_threads_from_preempting()
@@ -52,7 +59,8 @@ async def serve(args: argparse.Namespace) -> None:
         tasks.create_task(identity.run())
         tasks.create_task(services.watches.run())
         tasks.create_task(listeners.renew_certificates(services))
-        await listeners.open(services)
+        await listeners.open(services, partial(take_sockets, run_dir, identity) if run_dir else None)
+        tasks.create_task(Shutdown(daemons, services, listeners, run_dir).run(parent_monitor))
         if args.beats:
             report(NOTICE_PREFIX, LISTENING)
         if args.port and args.local == "open":

@@ -207,7 +207,9 @@ class DaemonLink:
             self._witness = witness
             self._daemon.send({"witness": witness})
 
-    def send_health_changes(self, conditions: list[Condition], expiries: object, is_gateway_starting: bool) -> None:
+    def send_health_changes(
+        self, conditions: list[Condition], expiries: object, is_gateway_starting: bool, is_port_kept: bool
+    ) -> None:
         """Send the daemon any changed health conditions, state of the gateway and CIB error, to show to operators."""
         if not self.addresses:
             return
@@ -221,7 +223,7 @@ class DaemonLink:
             self._daemon.send({"expiries": expiries})
         if is_gateway_starting != self._is_gateway_starting:
             self._is_gateway_starting = is_gateway_starting
-            self._daemon.send({"gateway_starting": is_gateway_starting})
+            self._daemon.send({"gateway_starting": is_gateway_starting, "port_kept": is_port_kept})
         if (text := self._reconciler.cib_update_error()[:TEXT_CHARS_MAX]) != self._cib_update_error:
             self._cib_update_error = text
             self._daemon.send({"unreported": text})

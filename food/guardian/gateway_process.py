@@ -5,6 +5,7 @@ Role, score and monitor do not depend on the gateway. If it is down, the `food-s
 
 import contextlib
 import json
+import math
 import os
 import signal
 from collections.abc import Callable, Sequence
@@ -21,6 +22,11 @@ WARNING_PREFIX = "trouble: "  # marks a non-fatal error, which the gateway repea
 NOTICE_PREFIX = "note: "  # marks a line that is only logged, and never used as an exit reason
 EXPIRES_PREFIX = "expires: "  # followed by the certificates' expiry times as JSON
 LISTENING_LINE = "note: listening"  # follows the first attempt to open each port, and its warnings
+INHERITED_LINE = "note: inherited the ports"  # precedes that line if the etcd port has stayed open through a restart
+LINGERING_LINE = "note: lingering"  # the gateway will not die with the guardian
+DRAIN_S_MAX = 2.0  # a gateway that was told to exit or to linger is killed after this long
+EXIT_S_MAX = 1.0  # how long the guardian then waits for its exit, which a hung disk may delay
+LEAVING_POLL_S = 0.01  # its standard error does not wake the guardian's loop
 WARNING_TTL_S = 70.0  # a warning that is not repeated for this long is cleared
 ERRORS_BYTES_MAX = 64 * 1024
 OOM_EARLY = 1000  # if memory runs out, the kernel kills the gateway before a daemon of any size
@@ -31,7 +37,11 @@ class GatewayProcess:
         self.pid = 0  # 0 while it does not run
         self.condition: Condition | None = None  # why the gateway is down or degraded
         self.is_starting = False  # it should run, but has not opened its ports yet
+        self.has_inherited_port = False
+        self.may_linger = False  # `foodctl restart` has asked for the guardian's stop (G1)
         self.cert_expiries: object = None
+        self._is_lingering = False
+        self._kill_at = math.inf  # finite once the running gateway was told to leave
         self._warning_until = 0.0
         self._owner = owner
         self._log = log
@@ -42,7 +52,7 @@ class GatewayProcess:
         self._last_error = ""
 
     def reconcile(self, argv: Sequence[str], now: float) -> None:
-        """Start, restart or kill the gateway so that it runs with `argv`, or not at all if `argv` is empty.
+        """Start, restart or end the gateway so that it runs with `argv`, or not at all if `argv` is empty.
 
         Call this in every loop iteration. It also kills a gateway whose heartbeats have stopped.
         """
@@ -51,9 +61,16 @@ class GatewayProcess:
             is_stalled = now > self._heartbeat_deadline
             if is_stalled:
                 self._last_error = "it stalled"
-            if is_stalled or argv != self._argv:
+            if self._is_lingering:
+                self._log("notice", f"the etcd gateway keeps its ports open for the restart, as process {self.pid}")
+                self._forget_process()
+            elif now >= self._kill_at or (is_stalled and argv != self._argv):
+                self.kill(now)
+            elif is_stalled:
                 os.kill(self.pid, signal.SIGKILL)  # it is started again after `on_exit`
                 self.is_starting = True
+            elif argv != self._argv:
+                self._dismiss(now)
             elif self._backoff.failures and now - self._started_at > RECOVERED_AFTER_S:
                 self._backoff.on_success()  # it has recovered from an earlier exit
             elif not self._backoff.failures and now > self._warning_until:
@@ -63,6 +80,29 @@ class GatewayProcess:
         elif not argv:
             self.condition, self.is_starting = None, False
 
+    def _dismiss(self, now: float) -> None:
+        """Tell the gateway to drain and exit, or to linger, unless it was told so already."""
+        if self._kill_at < math.inf:
+            return
+        if self.is_starting:  # it has no clients, and may still have the guardian's signal handlers
+            self.kill(now)
+        else:
+            os.kill(self.pid, signal.SIGUSR1 if self.may_linger else signal.SIGTERM)
+            self._kill_at, self.is_starting = now + DRAIN_S_MAX, True
+
+    def kill(self, now: float) -> None:
+        """End the gateway at once, if it runs. That does not count as its failure."""
+        if self.pid:
+            os.kill(self.pid, signal.SIGKILL)
+            self._kill_at, self.is_starting = min(now, self._kill_at), True
+
+    def is_leaving(self, now: float) -> bool:
+        """Return whether the guardian must wait for a gateway that was told to exit or to linger."""
+        return self._kill_at < math.inf and now < self._kill_at + EXIT_S_MAX
+
+    def wake_at(self, now: float) -> float:
+        return now + LEAVING_POLL_S if self.is_leaving(now) else math.inf
+
     def on_guardian_pause(self, late_s: float) -> None:
         """Extend the gateway's heartbeat deadline by the time for which the guardian itself was paused."""
         self._heartbeat_deadline += late_s
@@ -70,6 +110,7 @@ class GatewayProcess:
     def _start(self, argv: Sequence[str], now: float) -> None:
         self._argv, self._started_at, self._heartbeat_deadline, self._last_error = argv, now, now + START_S_MAX, ""
         self.is_starting, self._warning_until = True, 0.0  # the new process repeats a warning that still applies
+        self.has_inherited_port = False
         self._stderr, stderr_write_end = os.pipe()
         os.set_blocking(self._stderr, False)
         try:
@@ -85,13 +126,17 @@ class GatewayProcess:
     def on_exit(self, status: int, desired_argv: Sequence[str], now: float) -> None:
         """Handle the gateway's exit. It counts as a failure, and delays the restart, if it ran with `desired_argv`.
 
-        Otherwise the gateway was killed on purpose, because its command line has changed.
+        Otherwise, or if it was told to leave, the gateway was ended on purpose.
         """
         self._read_stderr(now)
-        os.close(self._stderr)
-        self.pid = 0
-        if desired_argv == self._argv:
+        was_dismissed = self._kill_at < math.inf
+        self._forget_process()
+        if desired_argv == self._argv and not was_dismissed:
             self._failed(describe_exit_status(status, self._last_error), now)
+
+    def _forget_process(self) -> None:
+        os.close(self._stderr)
+        self.pid, self._kill_at, self._is_lingering = 0, math.inf, False
 
     def _failed(self, why: str, now: float) -> None:
         self._backoff.on_failure(now, why)
@@ -111,6 +156,13 @@ class GatewayProcess:
                     continue
                 if line == LISTENING_LINE:
                     self.is_starting = False
+                    continue
+                if line == INHERITED_LINE:
+                    self.has_inherited_port = True
+                    self._log("notice", "the etcd gateway has taken over the former gateway's ports")
+                    continue
+                if line == LINGERING_LINE:
+                    self._is_lingering = self.may_linger
                     continue
                 if line.startswith(NOTICE_PREFIX):
                     self._log("warning", f"etcd gateway: {line.removeprefix(NOTICE_PREFIX)}")

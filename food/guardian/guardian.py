@@ -183,6 +183,8 @@ class Guardian:
             # "clearing" tells the agent not to expect a daemon yet.
             locks.write_holder(self.lock, os.getpid(), "external clearing")
             self.adoption.clear_predecessor(self.instance_id)
+        elif self.has_gateway:  # first, or a lingering gateway would take this guardian for one without a gateway
+            self.files.write_gateway_parent(os.getpid())
         with refuse_on_os_error(self.files.path):
             locks.write_holder(self.lock, os.getpid(), "external" if self.external else "")
         for condition in self.parameter_conditions:
@@ -264,13 +266,17 @@ class Guardian:
             return package_command("food.daemon")
         return [*python_command(), str(program)] if str(program).endswith(".py") else [str(program)]
 
+    @property
+    def has_gateway(self) -> bool:
+        return bool(self.parameters["etcd_port"] or self.parameters["metrics_port"])
+
     def gateway_command(self) -> list[str]:
         """Return the gateway's command line, or [] if none should run now. Any change ends the running gateway."""
         parameters = self.parameters
         peers = dict(self.daemon_link.addresses)  # comma-separated addresses by node
         own_addresses = peers.pop(self.instance.node, "")
-        is_configured = parameters["etcd_port"] or parameters["metrics_port"]
-        if not is_configured or not own_addresses or not self.daemon.pid or self.reconciler.phase != "up":
+        is_wanted = self.daemon.pid and self.reconciler.phase in ("starting", "up")  # both start at the same time
+        if not self.has_gateway or not own_addresses or not is_wanted:
             return []
         client_port = int(parameters["port"] or 0) + 2  # `port` and the next one carry the traffic between nodes
         daemons = [self.files.file("client.sock")]
@@ -299,11 +305,11 @@ class Guardian:
         """Wait for input or a timer, process the input and act on it, until the guardian may exit."""
         now = time.monotonic()
         self.act(now)
-        while not self.reconciler.may_exit(now):
+        while not self.reconciler.may_exit(now) or self.gateway.is_leaving(now):
             # A long sleep must not look like a pause of the machine.
             pause_check_at = now + self.reconciler.peer_checks.pause_threshold_s / 4
             tools_at = min(self.cli_runner.wake_at(), self.cli_runner.read_at(now))
-            wake_at = min(self.reconciler.wake_at(now), tools_at, pause_check_at)
+            wake_at = min(self.reconciler.wake_at(now), tools_at, pause_check_at, self.gateway.wake_at(now))
             timeout_ms = max(0, wake_at - now) * 1000 + 1
             self.poller.poll(timeout_ms)
             late_s = time.monotonic() - now - timeout_ms / 1000
@@ -343,6 +349,7 @@ class Guardian:
         self.daemon.read_stderr()
         self.cli_runner.read()
         if self.signals.termination_requested():
+            self.gateway.may_linger = self.signals.is_restart and not self.external
             self.stop(now)
         for pid, status in reap_children():
             self.on_child_exit(pid, status, now)
@@ -391,7 +398,9 @@ class Guardian:
         if self.reconciler.attributes.must_retry_persist(now):
             self.daemon_link.persist_attribute_names(now)
         is_gateway_starting = self.gateway.is_starting or self.reloader.is_pending
-        self.daemon_link.send_health_changes(self.conditions(), self.gateway.cert_expiries, is_gateway_starting)
+        self.daemon_link.send_health_changes(
+            self.conditions(), self.gateway.cert_expiries, is_gateway_starting, self.gateway.has_inherited_port
+        )
         if self.reconciler.phase == "up" and not self.reloader.is_pending:
             self.last_good.persist(self.parameters, now)  # as the fallback for invalid values at a later start
             self.start_check.begin_if_due(self.arguments, self.parameters, self.daemon_link.keys, now)
@@ -461,6 +470,8 @@ class Guardian:
 
     def daemon_died(self, status: int, now: float) -> None:
         self.daemon.on_exit(status)
+        if not self.stop_requested:
+            self.gateway.kill(now)  # a drain could delay the recovery
         self.daemon_link.read(now)  # the daemon's last packets carry its role and exit reason
         self.daemon.read_stderr()
         self.begin_reporting_daemon_death(describe_exit_status(status, self.daemon.last_error), now)

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 OOM_NEVER = -1000
-HANDLED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD)
+HANDLED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1, signal.SIGCHLD)
 
 
 class Owner:
@@ -23,9 +23,10 @@ class Owner:
 
 
 class SignalPipe:
-    """A self-pipe that makes SIGTERM, SIGINT and SIGCHLD wake a poll object."""
+    """A self-pipe that makes the HANDLED_SIGNALS wake a poll object."""
 
     def __init__(self, poller: select.poll) -> None:
+        self.is_restart = False  # SIGUSR1 has arrived: the agent's stop is part of `foodctl restart`
         self._descriptor, self._writing = os.pipe()
         os.set_blocking(self._descriptor, False)
         os.set_blocking(self._writing, False)
@@ -36,10 +37,11 @@ class SignalPipe:
         poller.register(self._descriptor, select.POLLIN)
 
     def termination_requested(self) -> bool:
-        """Return whether SIGTERM or SIGINT arrived since the last call."""
+        """Return whether SIGTERM, SIGINT or SIGUSR1 arrived since the last call."""
         with contextlib.suppress(BlockingIOError):
             signal_numbers = os.read(self._descriptor, 4096)
-            return signal.SIGTERM in signal_numbers or signal.SIGINT in signal_numbers
+            self.is_restart |= signal.SIGUSR1 in signal_numbers
+            return any(number != signal.SIGCHLD for number in signal_numbers)
         return False
 
 

@@ -9,6 +9,8 @@ attributes  the names of the node attributes that a stop must delete; it exists 
 failures    how often food has failed since the machine booted. Pacemaker restarts the guardian after each failure
 failed      when and why it failed last
 
+food/gateway/listen/port_handover.py lists the files that keep the etcd port open through a restart.
+
 The directory belongs to the daemon's user, and root writes here. So nothing here follows a symbolic link.
 """
 
@@ -75,6 +77,11 @@ class RunDirectory:
             with contextlib.suppress(OSError):
                 self._replace("moving", b"")  # a full /run still accepts an empty file with a timestamp
                 os.utime(self.file("moving"), (now, now), follow_symlinks=False)
+
+    def write_gateway_parent(self, pid: int) -> None:
+        """Tell the agent and a lingering gateway that the gateway of the guardian `pid` can take and pass on ports."""
+        with contextlib.suppress(OSError):  # the ports then close during a restart
+            self._replace("gateway.parent", b"%d\n" % pid)
 
     @property
     def last_failure(self) -> str:

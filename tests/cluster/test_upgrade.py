@@ -366,6 +366,30 @@ def test_a_recommended_pair_is_upgraded_under_load_and_is_healthy_with_its_old_g
         assert_clean(load)
 
 
+def test_the_etcd_port_stays_open_from_the_second_restart_on_and_returns_to_the_release(readable_path):
+    with released_cluster(2, readable_path, FIRST_WITH_GATE, "0.7.0") as cluster:
+        cluster.set_parameters(etcd_port=2379)
+        cluster.settle()
+        cluster.wait_failover_ready()
+        (node,) = cluster.backups()
+        with cluster.load(writers=2, readers=1) as load:
+            for tree, port_kept, needs_pause in (
+                (ROOT, False, True),
+                (None, True, False),
+                (readable_path / "old", None, True),
+            ):
+                if tree:
+                    install(cluster, node, *by_script(tree, readable_path))
+                done = cluster.foodctl("restart", "--yes", node, node=node, code=0, timeout_s=600)
+                print(done.err)
+                assert ("Patroni" in done.err) == needs_pause
+                assert cluster.wait_status(node).get("port_kept") is port_kept
+                cluster.wait(lambda: len(cluster.lab.pids_of(node, GATEWAY)) == 1, "a single gateway")
+                cluster.lab.run(node, ["etcdctl", COMMAND_TIMEOUT, "get", "lamp"], env=ETCDCTL_ENVIRONMENT)
+        assert_clean(load)
+        assert not cluster.failures()
+
+
 @only_release
 def test_the_playbook_upgrades_and_goes_back_to_a_version_without_the_command(readable_path):
     new = bundle.build(readable_path, bundle.SYSTEM_VERSION, platform.machine(), __version__)

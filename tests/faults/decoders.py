@@ -992,7 +992,7 @@ def _exchange(kind: type[Http1 | Http2], data: bytes) -> _FakeTransport:
     async def run() -> _FakeTransport:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: raised.append(context))
         client = _FakeTransport()
-        identity = SimpleNamespace(status=parse(None))
+        identity = SimpleNamespace(status=parse(None), serving_status=parse(None))
         calls = {"by_json_path": METHODS, "begin_call": lambda *_: None}
         calls["by_path"] = {f"/{name}": method for name, method in METHODS.items()}
         api = SimpleNamespace(**calls, metrics=None, identity=identity, request_buffers=RequestBuffers())

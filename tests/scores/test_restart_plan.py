@@ -1,19 +1,22 @@
 """Pacemaker's real scheduler acts on the ban of `foodctl restart` as intended, and the plan says what it would do."""
 
+import os
 import xml.etree.ElementTree as ET
 
 import pytest
 from scores.scheduler import Scheduler
 from support.marks import only_long
+from support.waiting import HOUR_S
 
+from agent import lingering
 from food.client.errors import Refused
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.conditions.catalog import Code
 from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.facts.scheduler import set_attribute
 from food.foodctl.pacemaker.cib import Cib
-from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, is_in_effect
-from food.foodctl.restart.plan import Plan, make_plan
+from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, is_in_effect, preference
+from food.foodctl.restart.plan import Plan, describe, make_plan
 from food.foodctl.restart.view import View
 from food.shared.wire.schema import to_wire
 
@@ -188,3 +191,45 @@ def test_parameters_that_changed_since_a_demote_cause_no_further_restart(tmp_pat
     entry.attrib |= {"operation": "demote", "operation_key": "food_demote_0"}
     entry.attrib |= {"op-force-restart": " etcd_port ", "op-restart-digest": "0" * 32, "op-secure-digest": "0" * 32}
     assert make_plan(view_of(scheduler), ["n1", "n2"]) == Plan(["n2", "n1"], "n2", [], [])
+
+
+def test_the_agent_takes_only_an_unexpired_ban_of_its_own_daemon_for_a_restart(tmp_path, monkeypatch):
+    scheduler = cluster(tmp_path, 2)
+    view, constraints = view_of(scheduler), scheduler.root.find(".//constraints")
+    monkeypatch.setenv("CIB_file", str(tmp_path / "stop.xml"))
+    monkeypatch.setenv("OCF_RESOURCE_INSTANCE", "food")
+    monkeypatch.setenv("PATH", os.environ["PATH"])  # the agent extends it
+    monkeypatch.setattr(lingering, "QUERY_S_MAX", HOUR_S)
+    monkeypatch.setattr(lingering.timer, "remaining_s", lambda: HOUR_S)
+
+    for node in scheduler.nodes:
+        state = scheduler.root.find(f".//node_state[@uname='{node}']")
+        transient = ET.SubElement(state, "transient_attributes", id=f"stop-{node}")
+        pairs = ET.SubElement(transient, "instance_attributes", id=f"stop-{node}-pairs")
+        store = ET.SubElement(pairs, "nvpair", id=f"stop-{node}-store", name="food-store", value=f"{node}, start 1")
+
+    def restarting(*bans):
+        constraints[:] = bans
+        ET.ElementTree(scheduler.root).write(tmp_path / "stop.xml")
+        return [node for node in scheduler.nodes if is_banned(node)]
+
+    def is_banned(node):
+        monkeypatch.setenv("OCF_RESKEY_CRM_meta_on_node", node)
+        return lingering.is_banned_for_restart()
+
+    current = ban(view.resource, "n2", view.ban_attributes("n2"), HOUR_S)
+    assert restarting(current) == ["n2"]
+    assert restarting(ban(view.resource, "n2", view.ban_attributes("n2"), -5)) == []
+    assert restarting(preference(view.resource, Purpose.RESTART, "n2", HOUR_S)) == []
+    store.set("value", "n2, start 2")
+    assert restarting(current) == []
+
+
+@pytest.mark.parametrize(
+    ("port_kept", "members", "needs_pause"), [(False, (), False), (None, (), True), (True, ["n1"], True)]
+)
+def test_patroni_needs_a_pause_only_where_the_port_cannot_serve(tmp_path, monkeypatch, port_kept, members, needs_pause):
+    view = view_of(cluster(tmp_path, 2), members)
+    monkeypatch.setattr(View, "has_etcd_port", True)
+    view.daemons.update({node: NodeStatus(port_kept=port_kept) for node in ("n1", "n2")})
+    assert any("patronictl pause" in line for line in describe(view, Plan(["n2", "n1"], "", []))) == needs_pause

@@ -9,8 +9,10 @@ import os
 import shutil
 import subprocess
 import sys
+import threading
 from base64 import b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -151,3 +153,34 @@ def gateways(cluster: Cluster, *options: str, **how: Any) -> Iterator[dict[str, 
     finally:
         for gateway in found.values():
             gateway.close()
+
+
+@contextlib.contextmanager
+def unfailing_writes(endpoint: str) -> Iterator[Callable[[], None]]:
+    """Write during the body as a client that keeps its connection and never retries, and assert that no write fails.
+
+    Yields a function that waits for further writes.
+    """
+    is_over, written = threading.Event(), []
+
+    def write() -> None:
+        with contextlib.closing(http.client.HTTPConnection(endpoint, timeout=HANG_TIMEOUT_S)) as connection:
+            while not is_over.wait(0.01):
+                connection.request("POST", "/v3/kv/put", to_json({"key": b"count", "value": b"%d" % len(written)}))
+                response = json.load(connection.getresponse())
+                assert "header" in response, response
+                written.append(response)
+
+    def wait_for_more() -> None:
+        goal = len(written) + 3
+        eventually("further writes", lambda: writer.result() if writer.done() else len(written) >= goal)
+
+    with ThreadPoolExecutor(1) as thread:
+        writer = thread.submit(write)
+        try:
+            wait_for_more()
+            yield wait_for_more
+            wait_for_more()
+        finally:
+            is_over.set()
+    writer.result()

@@ -39,6 +39,8 @@ from food.foodctl.restart.view import View, lasting_obstacles
 CHECK_EVERY_S = 0.3
 REPORT_EVERY_S = 10.0  # how often a wait prints its reason
 DC_TIMEOUT_S = 5.0  # a DC that has just died never replies
+# gRPC's delay between attempts to connect begins at 1 s, and grows by 60% each time, up to 120 s.
+GRPC_FIRST_DELAY_S, GRPC_DELAY_GROWTH, GRPC_DELAY_S_MAX = 1.0, 0.6, 120.0
 STEPS_PER_NODE_MAX = 6  # a switchover and a stop, which a failover or another foodctl may each undo
 
 
@@ -114,6 +116,7 @@ class RollingRestart:
         self._nodes: set[str] = set()  # where food ran whenever the cluster was ready, and so must run again
         self._old_processes: dict[str, str] = {}  # by node: the processes to replace
         self._baseline: Baseline | None = None
+        self._stopped_at: dict[str, float] = {}  # by node, until its clients have had time to reconnect
         self.restarted: list[str] = []
 
     def run(self, old_processes: dict[str, str], baseline: Baseline) -> View:
@@ -124,7 +127,7 @@ class RollingRestart:
         self._old_processes, self._baseline = old_processes, baseline
         steps: Counter[str] = Counter()
         try:
-            while pending := self._pending(view := self.wait_until_ready()):
+            while pending := self._pending(view := self._wait_for_clients(self.wait_until_ready())):
                 view.check_would_start(pending)
                 node = in_order(view, pending)[0]
                 if steps[node] == STEPS_PER_NODE_MAX:
@@ -148,6 +151,23 @@ class RollingRestart:
                 warn(f"{node} is back, and runs version {view.food.versions[node]}")
         return [node for node in self._old_processes if node not in self.restarted]
 
+    def _wait_for_clients(self, view: View) -> View:
+        """Give gRPC's clients time to return to an etcd port that a restart has closed, and return the new state.
+
+        Otherwise a client could still be waiting to reconnect to that node when the next one stops. After the last of
+        all nodes, there is no next one.
+        """
+        self._pending(view)
+        is_last = {*self.restarted} >= {*view.nodes}
+        for node in [node for node in self._stopped_at if node in self.restarted]:
+            closed_s = time.monotonic() - self._stopped_at.pop(node)
+            if view.has_etcd_port and not view.daemons[node].port_kept and not is_last:
+                pause_s = min(GRPC_FIRST_DELAY_S + GRPC_DELAY_GROWTH * closed_s, GRPC_DELAY_S_MAX)
+                warn(f"waiting {pause_s:.0f} s for etcd's clients to reconnect to {node}, whose port was closed")
+                time.sleep(pause_s)
+                view = self.wait_until_ready()
+        return view
+
     def _step(self, view: View, node: str) -> None:
         if view.needs_switchover(node):
             successor = choose_successor(view)
@@ -156,6 +176,7 @@ class RollingRestart:
             return
         assert node != view.food.primary or view.food.members == [node]
         warn(f"restarting {node}")
+        self._stopped_at[node] = time.monotonic()
         with holding(ban(self._resource, node, view.ban_attributes(node), self._wait_s)):
             self._wait(lambda: self._why_ban_is_needed(node))
 

@@ -13,7 +13,6 @@ from food.client.errors import Refused
 from food.conditions.catalog import Code
 from food.foodctl.facts import fence_devices
 from food.foodctl.facts.culprits import blame, find_culprits
-from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import Facts
 from food.foodctl.facts.scheduler import DISTURBING, Action, Scheduler
 from food.foodctl.interface import RESTART_S
@@ -161,9 +160,13 @@ def describe(view: View, plan: Plan) -> Iterator[str]:
     for node, condition in view.food.conditions:
         if node in plan.nodes and condition.code is Code.CONFIGURATION_CHANGED:
             yield f"{node}: {condition}"
-    if "etcd_port" in parameters_of(view.resource):
+    if not view.has_etcd_port:
+        return
+    if closing := [node for node in plan.nodes if view.would_close_port(node)]:
         yield (
-            "a node's etcd port is closed while it restarts. Patroni needs no preparation if that takes well under its"
-            " retry_timeout. Otherwise it would demote PostgreSQL: run `patronictl pause --wait` first, and"
+            f"the etcd port on {', '.join(closing)} does not serve while food restarts there. Unless that takes well"
+            " under Patroni's retry_timeout, it would demote PostgreSQL: run `patronictl pause --wait` first, and"
             " `patronictl resume` afterward"
         )
+    else:
+        yield "each node's etcd port stays open, unless food takes longer than a minute to start there"

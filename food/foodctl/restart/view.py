@@ -12,7 +12,7 @@ from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Trait
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
-from food.foodctl.facts.gather import from_status
+from food.foodctl.facts.gather import from_status, parameters_of
 from food.foodctl.facts.model import Facts, FoodResource
 from food.foodctl.health.status_text import describe_failover_blockers
 from food.foodctl.pacemaker import instances
@@ -58,6 +58,14 @@ class View:
     @property
     def facts_with_food(self) -> Facts:
         return replace(self.facts, foods=[self.food])
+
+    @property
+    def has_etcd_port(self) -> bool:
+        return "etcd_port" in parameters_of(self.resource)
+
+    def would_close_port(self, node: str) -> bool:
+        """Return whether a restart would interrupt the node's etcd port: its food is too old, or the only member."""
+        return self.daemons[node].port_kept is None or self.food.members == [node]
 
     def process(self, node: str) -> str:
         """Identify the daemon process that answers on a node, in the form of the node attribute food-store."""

@@ -12,10 +12,13 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
+import zmq
+
 from food.aio.channels import Done
 from food.client.channels import Settings
 from food.client.endpoints import local_run_dir
-from food.client.errors import FoodError
+from food.client.errors import FoodError, Unavailable
+from food.client.keyring import LOCAL_WAIT_MS, request_keys
 from food.client.retry import Request
 from food.client.status import NodeStatus, parse
 from food.conditions.refusals import Reason
@@ -28,10 +31,25 @@ from food.shared.wire.queries import Command, Query, ReplyT
 
 TIMEOUT_S = 7.0  # etcd's
 EXCHANGE_S = STATUS_S = 1.0
+START_POLL_S = 0.05
 RETRY_UNTIL_KNOWN = ContextVar("until_known", default=False)  # retry this task's writes until their outcome is known
 LEASE_OPS = ("grant", "renew", "txn")  # the operations that can give a client a lease
 
 Cancel = Callable[[], None]
+
+
+async def wait_for_daemon(socket_path: str) -> None:
+    """Wait until the local daemon, which starts beside the gateway, hands out the encryption keys.
+
+    Without them, `Daemons` would connect to the other nodes in plaintext, which these report as a wrong key.
+    """
+    with zmq.Context() as context:
+        while True:
+            try:
+                request_keys(context, socket_path, LOCAL_WAIT_MS)  # this blocks, but no client is served yet
+                return
+            except Unavailable:
+                await asyncio.sleep(START_POLL_S)
 
 
 class Daemons:
@@ -40,6 +58,10 @@ class Daemons:
         self.endpoints, self._own = endpoints, endpoints[0]
         self._channels = FastChannel(Settings(endpoints, None, None))
         self._boot_tokens = BootTokenReader(local_run_dir(endpoints[:1], None))
+
+    def knows_primary(self) -> bool:
+        """Return whether a node is known as the primary, and has not refused a request since."""
+        return self._channels.knows_primary
 
     def boot_token(self) -> bytes:
         """Return this node's boot token, or b"" unless the parameter fenced_leases is set."""

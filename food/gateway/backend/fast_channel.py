@@ -28,6 +28,10 @@ class FastChannel(Channels):
         self._connect_at = self._busy_until = 0.0
         self._last = self._requesters[0]  # the last requester that had a small request
 
+    @property
+    def knows_primary(self) -> bool:
+        return self._sockets.finder.target is not None
+
     async def close(self) -> None:
         self._disconnect()
         await super().close()

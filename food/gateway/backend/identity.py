@@ -51,6 +51,8 @@ class Identity:
         self._daemons = daemons
         self.status: NodeStatus = parse(None)  # empty while the daemon does not reply
         self._last_status = self.status
+        self.is_lingering = False  # the gateway outlives its daemon (port_handover.py)
+        self._stand_in: NodeStatus | None = None  # the status of another node's daemon that serves it meanwhile
         self.connectivity = Connectivity(daemons)
         self.cluster = self.node = ""
         # The last known members are kept, because the Go client discards all its endpoints if the list is empty.
@@ -59,6 +61,11 @@ class Identity:
         self.revision = 1  # the newest that this gateway knows
         self._header_ids: Message = {}
         self.health_changed = asyncio.Event()  # pulsed when readiness changes; never left set
+
+    @property
+    def serving_status(self) -> NodeStatus:
+        """The status that decides whether clients should use this gateway."""
+        return self._stand_in or self.status
 
     def header(self, revision: int = 0) -> Message:
         """Return a ResponseHeader for `revision`, or if that is 0, for the newest revision that this gateway knows.
@@ -75,13 +82,19 @@ class Identity:
         Raises ClusterChanged if the daemon now belongs to another cluster.
         """
         status = await self._daemons.status()
-        if is_ready(status) != is_ready(self.status):
+        stand_in = None
+        if self.is_lingering and not is_ready(status):
+            stand_in = next(filter(is_ready, await self._statuses_of_cluster()), None)
+        if is_ready(stand_in or status) != is_ready(self.serving_status):
             self.health_changed.set()
             self.health_changed.clear()
-        self.status = status
+        self.status, self._stand_in = status, stand_in
         self._record_status(status)
         if self.cluster:
-            await self.connectivity.on_status(status)
+            await self.connectivity.on_status(self.serving_status)
+        if stand_in:
+            self.epoch = max(self.epoch, stand_in.epoch or 0)
+            self.revision = max(self.revision, stand_in.revision or 0)
         if not status.cluster:
             return
         if status.cluster != self.cluster and self.cluster:
@@ -90,6 +103,13 @@ class Identity:
         self.epoch = max(self.epoch, status.epoch or 0)
         self.revision = max(self.revision, status.revision or 0)
         self._header_ids = {"cluster_id": etcd_id(self.cluster), "member_id": etcd_id(self.node)}
+
+    async def _statuses_of_cluster(self) -> list[NodeStatus]:
+        return [status for status in await self._daemons.statuses() if status.cluster == self.cluster]
+
+    async def newest_revision(self) -> int:
+        """Return the highest revision that any of the cluster's daemons reports."""
+        return max((status.revision or 0 for status in await self._statuses_of_cluster()), default=0)
 
     def _record_status(self, status: NodeStatus) -> None:
         if status.node is not None:
@@ -112,10 +132,11 @@ class Identity:
 
         A client that was just refused for lack of space, or has just freed some, expects the status to show that.
         """
-        with suppress(TimeoutError):
-            async with asyncio.timeout(FRESH_S):
-                return await self._daemons.status()
-        return self.status
+        if not self._stand_in:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(FRESH_S):
+                    return await self._daemons.status()
+        return self.serving_status
 
     # --- The Cluster and Maintenance services ---
 

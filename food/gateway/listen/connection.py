@@ -17,6 +17,7 @@ from food.gateway.listen.revocation import Chain, ClientTrust
 from food.gateway.memory.budget import Account
 from food.gateway.proto.responses import text
 from food.gateway.reports import Refusals
+from food.gateway.transport.drain_stages import Stage
 from food.gateway.transport.http1 import Http1
 from food.gateway.transport.peer import Peer
 
@@ -31,8 +32,8 @@ HTTP2_PREFIX, TLS_PREFIX = b"PRI ", b"\x16\x03"
 class ListenerPolicy:
     """The admission settings of one listening socket: which clients it accepts, and which API they are served.
 
-    It also tracks two sets of connections, so that they can be closed: `guests`, whose clients were refused or may use
-    only the monitoring endpoints, and `certified`, which are all TLS connections.
+    It also tracks its connections, so that they can be closed. Among them, `guests` are those whose clients were
+    refused or may use only the monitoring endpoints, and `certified` are all TLS connections.
     """
 
     api: Api
@@ -44,6 +45,7 @@ class ListenerPolicy:
     trust: ClientTrust | None = None  # set if the listener uses TLS
 
     def __post_init__(self) -> None:
+        self.connections: set[Connection] = set()
         self.guests: dict[Connection, None] = {}
         self.certified: dict[Connection, Chain] = {}  # all TLS connections
 
@@ -74,11 +76,12 @@ class Connection(asyncio.Protocol):
         self._api: Api | None = None  # None until the client is identified; no request is parsed before that
         self._first_bytes = b""
         self._protocol: Http1 | Http2 | None = None
-        self._closed = False
+        self._closed = self._is_paused = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports do not derive from this class
         policy, verdict = self._policy, cast("str | asyncio.Future[str]", "")
+        policy.connections.add(self)
         if tls := transport.get_extra_info("ssl_object"):
             self._read_certificate(tls)
         if policy.users:
@@ -143,6 +146,20 @@ class Connection(asyncio.Protocol):
         if len(guests) > GUESTS_MAX:
             next(iter(guests)).abort()
 
+    def drain(self, stage: Stage) -> None:
+        """Do what this stage of the gateway's exit requires. Call this repeatedly, because calls begin and end."""
+        if self._transport.is_closing():
+            return
+        if self._protocol:
+            self._protocol.drain_calls(stage)
+        elif stage >= Stage.CLOSING:
+            self._transport.close()
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether the connection only awaits the client's reply to the end of TLS, which an idle client never sends."""
+        return self.peer.tls and self._transport.is_closing() and not self._is_paused
+
     def abort(self) -> None:
         self._closed = True
         self._policy.guests.pop(self, None)
@@ -181,15 +198,18 @@ class Connection(asyncio.Protocol):
         return isinstance(self._protocol, Http1) and not self.peer.tls and self._protocol.on_eof()
 
     def pause_writing(self) -> None:
+        self._is_paused = True
         if self._protocol:
             self._protocol.paused(True)
 
     def resume_writing(self) -> None:
+        self._is_paused = False
         if self._protocol:
             self._protocol.paused(False)
 
     def connection_lost(self, error: Exception | None) -> None:
         self._closed = True
+        self._policy.connections.discard(self)
         self._policy.guests.pop(self, None)
         self._policy.certified.pop(self, None)
         if self._api:

@@ -9,12 +9,10 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import contextlib
-import errno
 import json
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from food.gateway.api import Api, Services
@@ -23,14 +21,13 @@ from food.gateway.listen import handshakes
 from food.gateway.listen.connection import Connection, ListenerPolicy
 from food.gateway.listen.local_users import LocalUsers, check_kernel
 from food.gateway.listen.revocation import ClientTrust, read_crl
+from food.gateway.listen.sockets import BACKLOG, bound, canonical_address, wait_readable
 from food.gateway.listen.tls import ServerContext, context, expiries
-from food.gateway.reports import EXPIRES_PREFIX, WARNING_PREFIX, report
+from food.gateway.reports import EXPIRES_PREFIX, INHERITED, NOTICE_PREFIX, WARNING_PREFIX, report
 from food.shared.net.addresses import is_loopback
 from food.shared.security.x509 import format_date
 
-IP_FREEBIND, IPV6_FREEBIND = 15, 78  # to listen on an address that this machine may get later; Python lacks the names
 LOOPBACK, LOOPBACK_V6 = "127.0.0.1", "::1"
-BACKLOG = 1_000
 HANDSHAKE_S = 8.0
 # Anyone can start a handshake, which takes 50 KiB (300 KiB without uvloop). Above the limit, the gateway pauses after
 # each accept, so that even during a flood a client has about 2 s to finish its handshake.
@@ -67,14 +64,34 @@ class Listeners:
         self._servers: list[asyncio.Server] = []  # without TLS
         self._acceptors: list[asyncio.Task[None]] = []  # with TLS
         self._handshakes: dict[socket.socket, asyncio.Task[None]] = {}  # the oldest one first
+        self._policies: list[ListenerPolicy] = []  # of the open sockets
+        self.sockets: list[socket.socket] = []
+        self._inherited: dict[tuple[str, int], socket.socket] = {}  # by address and port, until they are used
+        self._has_stopped = False
 
-    async def open(self, services: Services) -> None:
-        """Start listening on all configured addresses and ports. Raises OSError."""
+    @property
+    def connections(self) -> list[Connection]:
+        return [connection for policy in self._policies for connection in policy.connections]
+
+    @property
+    def has_handshakes(self) -> bool:
+        return bool(self._handshakes)
+
+    async def open(
+        self, services: Services, inherit: Callable[[], Awaitable[list[socket.socket]]] | None = None
+    ) -> None:
+        """Start listening on all configured addresses and ports. Raises OSError.
+
+        `inherit` returns the former gateway's sockets. It is called last, because their clients wait from then on.
+        """
         local, remote = Api(services, self._local_url(services.identity)), Api(services, self._remote_url)
         monitoring = Api(services, None)
         own = (services.identity.node.lower(), socket.gethostname().lower())
         listed = (name.lower().removesuffix(".") for name in self._args.hosts.split(","))
         hosts = {"localhost", *own, *(name.partition(".")[0] for name in own), *listed}
+        await self._renew(services)
+        inherited = await inherit() if inherit else []
+        self._keep_configured(inherited)
         for address in dict.fromkeys(self._addresses):
             loopback = is_loopback(address)
             policy = partial(
@@ -90,7 +107,23 @@ class Listeners:
                 await self._listen(address, self._port, policy(local, users=self._users))
             else:
                 self._tls_policies[address] = policy(remote, trust=self._trust)
-        await self._renew(services)
+        self._listen_with_tls()
+        while self._inherited:  # without a usable certificate, nobody would accept their clients
+            self._inherited.popitem()[1].close()
+        if any(listener in inherited and listener.getsockname()[1] == self._port for listener in self.sockets):
+            report(NOTICE_PREFIX, INHERITED)
+
+    def _keep_configured(self, inherited: list[socket.socket]) -> None:
+        """Keep the sockets that this gateway would open anyway, and close the others, which might be in its way."""
+        ports = self._port, self._args.metrics_port
+        wanted = {(canonical_address(address), port): (address, port) for address in self._addresses for port in ports}
+        for listener in inherited:
+            if place := wanted.get(listener.getsockname()[:2]):
+                listener.setblocking(False)
+                listener.set_inheritable(False)
+                self._inherited[place] = listener
+            else:
+                listener.close()
 
     async def renew_certificates(self, services: Services) -> None:
         """Reload the TLS certificates and the CRL periodically, forever.
@@ -131,9 +164,12 @@ class Listeners:
         if load_error and (not self._tls or self._load_error == load_error):
             report(WARNING_PREFIX, load_error)
         self._load_error = load_error
-        if self._tls and not self._acceptors:
+        self._listen_with_tls()
+
+    def _listen_with_tls(self) -> None:
+        if self._tls and not self._acceptors and not self._has_stopped:
             for address, policy in self._tls_policies.items():
-                if listener := self._try_bind(address, self._port):
+                if listener := self._try_bind(address, self._port, policy):
                     self._acceptors.append(self._tasks.create_task(self._accept_tls(listener, policy)))
 
     def _report_expiries(self, services: Services) -> None:
@@ -155,10 +191,14 @@ class Listeners:
         with listener:
             while True:
                 try:
-                    client, address = await asyncio.get_running_loop().sock_accept(listener)
+                    client, address = listener.accept()  # the loop's sock_accept can lose a client if it is canceled
+                except BlockingIOError:
+                    await wait_readable(listener)
+                    continue
                 except OSError:  # for example, this process has no file descriptor left
                     await asyncio.sleep(ACCEPT_PAUSE_S)
                     continue
+                client.setblocking(False)
                 self._handshakes[client] = asyncio.create_task(self._handshake(client, address, policy))
                 crowded = len(self._handshakes) > HANDSHAKES_MAX
                 if crowded:
@@ -188,44 +228,31 @@ class Listeners:
         return lambda node, _: f"http://{LOOPBACK}:{self._port}" if node == identity.node else ""
 
     async def _listen(self, address: str, port: int, policy: ListenerPolicy) -> None:
-        if listener := self._try_bind(address, port):
+        if listener := self._try_bind(address, port, policy):
             loop = asyncio.get_running_loop()
             self._servers.append(await loop.create_server(partial(Connection, policy), sock=listener, backlog=BACKLOG))
 
-    def _try_bind(self, address: str, port: int) -> socket.socket | None:
+    def _try_bind(self, address: str, port: int, policy: ListenerPolicy) -> socket.socket | None:
         try:
-            return bound(address, port)
+            listener = self._inherited.pop((address, port), None) or bound(address, port)
         except OSError:
             if address in self._optional:
                 return None
             raise
+        self.sockets.append(listener)
+        self._policies.append(policy)
+        return listener
 
-    def close(self) -> None:
+    async def stop_listening(self) -> None:
+        """Close the listening sockets. The clients that were accepted keep their connections and handshakes."""
+        self._has_stopped = True
+        loop = asyncio.get_running_loop()
+        for task in self._acceptors:
+            task.cancel()
+        if isinstance(loop, asyncio.SelectorEventLoop):  # a closed server would drop a client that it has just accepted
+            for server in self._servers:
+                loop.remove_reader(server.sockets[0].fileno())
+        await asyncio.sleep(0)
         for server in self._servers:
             server.close()
-        for task in (*self._acceptors, *self._handshakes.values()):
-            task.cancel()
-
-
-def bound(address: str, port: int) -> socket.socket:
-    """Return a non-blocking TCP socket that listens on the address and port. Raises OSError."""
-    is_ipv6 = ":" in address
-    # Nagle's algorithm delays responses by 40 ms. asyncio disables it only if the socket names its protocol.
-    listener = socket.socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
-    with contextlib.ExitStack() as stack:
-        stack.callback(listener.close)
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        # If a client's machine dies, its idle connections end after 25 s. Each connection inherits this.
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, value in ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3)):
-            listener.setsockopt(socket.IPPROTO_TCP, option, value)
-        listener.setsockopt(*((socket.IPPROTO_IPV6, IPV6_FREEBIND) if is_ipv6 else (socket.IPPROTO_IP, IP_FREEBIND)), 1)
-        try:
-            listener.bind((address, port))
-            listener.listen(BACKLOG)
-        except OSError as error:
-            remedy = "; free that port, or choose another" if error.errno == errno.EADDRINUSE else ""
-            raise OSError(f"cannot listen on {address} port {port}: {error.strerror}{remedy}") from None
-        listener.setblocking(False)
-        stack.pop_all()
-    return listener
+        await asyncio.gather(*self._acceptors, return_exceptions=True)

@@ -31,7 +31,7 @@ PATHS = ("/health", *CHECKS)
 
 
 def is_alive(identity: Identity) -> bool:
-    return identity.status.node is not None
+    return identity.serving_status.node is not None
 
 
 def _failure(identity: Identity, check: str) -> str:
@@ -42,7 +42,7 @@ def _failure(identity: Identity, check: str) -> str:
     """
     if not is_alive(identity):
         return NO_DAEMON
-    status = identity.status
+    status = identity.serving_status
     if check == CORRUPTION:
         return f"alarm activated: CORRUPT: {status.why}" if status.why_code in CORRUPTION_CODES else ""
     if check == NON_LEARNER:
@@ -58,8 +58,9 @@ def http_response(identity: Identity, path: str, query: str) -> Response:
     excluded = options.get("exclude", ())  # alarms or checks that the client wants to ignore
     if path == "/health":
         local = options.get("serializable") == ["true"]
-        failure = _failure(identity, LOCAL) if local else _failure(identity, CLUSTER) or identity.status.writes_wait
-        if lacks_space(identity.status) and "NOSPACE" not in excluded:
+        status = identity.serving_status
+        failure = _failure(identity, LOCAL) if local else _failure(identity, CLUSTER) or status.writes_wait
+        if lacks_space(status) and "NOSPACE" not in excluded:
             failure = "ALARM NOSPACE"
         found = {"health": "false", "reason": failure} if failure else {"health": "true"}
         return Response(503 if failure else 200, JSON, encode_json(found | _takeover_fields(identity.status)))

@@ -64,6 +64,11 @@ class Locks:
         self._kv, self._leases, self._watches, self._connectivity = kv, leases, watches, connectivity
         self._clean_ups: set[asyncio.Task[None]] = set()  # at most one for each call
 
+    async def wait_for_clean_ups(self, timeout_s: float) -> None:
+        """Wait until the calls that were canceled have removed their keys from the queues."""
+        if self._clean_ups:
+            await asyncio.wait(self._clean_ups, timeout=timeout_s)
+
     # --- The Lock service ---
 
     async def lock(self, request: Message) -> Message:

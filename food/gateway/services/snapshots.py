@@ -18,7 +18,7 @@ from food.etcd_snapshot.pages import HASH_BYTES
 from food.gateway.backend.caller import CALLER
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
-from food.gateway.proto.errors import INTERNAL, RESOURCE_EXHAUSTED, EtcdError, refuse_if
+from food.gateway.proto.errors import INTERNAL, RESOURCE_EXHAUSTED, STOPPED, EtcdError, refuse_if
 from food.gateway.proto.messages import Message
 from food.shared.wire import queries
 
@@ -45,6 +45,7 @@ class Snapshots:
         """
         # The daemons also authorize each chunk, but only root may occupy one of the few snapshot processes.
         await self._daemons.query_auth(queries.authorize("administer"), stale=True)
+        refuse_if(self._identity.is_lingering, STOPPED)  # the subprocess would need the local daemon, and new files
         refuse_if(len(self._running) >= CONCURRENT_MAX, TOO_MANY)
         process, timer = _SnapshotProcess(), None
         self._running.add(process)

@@ -368,6 +368,11 @@ class GrpcCalls:
             stream.begun = True
         self._streams.send(stream, DATA, 0, PREFIX.pack(0, len(message)) + message)
 
+    def interrupt(self, stream: Stream, error: EtcdError) -> None:
+        """Cancel a call, and send `error` after the responses that are already queued."""
+        stream.cancel_call()
+        self._refuse(stream, error)
+
     def _abort(self, stream: Stream, refusal: tuple[int, str] = TOO_MANY_REQUESTS) -> None:
         """End a gRPC call immediately with `refusal`, a status code and text.
 

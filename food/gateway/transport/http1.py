@@ -11,6 +11,7 @@ from food.gateway.proto.errors import TOO_MANY_REQUESTS, EtcdError
 from food.gateway.proto.headers import HEADER_BYTES_MAX, HttpError
 from food.gateway.proto.responses import JSON, Response, date, error_response, text
 from food.gateway.transport import json_api
+from food.gateway.transport.drain_stages import Stage, interruption
 from food.gateway.transport.http1_requests import Request, RequestParser
 from food.gateway.transport.peer import Peer
 
@@ -34,6 +35,9 @@ class Http1:
         self._tracked_bytes = 0  # bytes last reported to `RequestBuffers`
         self._continued = False
         self._eof_received = self._discards = False
+        self._is_draining = False  # the next response is the last
+        self._has_begun = self._has_ended = False  # the response to `_request`
+        self._keeps_alive = False  # as the headers of a streaming response have promised
         self._writable = asyncio.Event()
         self._writable.set()
 
@@ -80,6 +84,19 @@ class Http1:
         method = self._request and self._api.by_json_path.get(self._request.headers.call)
         return self._task is not None and not (method and method.waits)
 
+    def drain_calls(self, stage: Stage) -> None:
+        """Close the connection after its next response, or sooner if this stage of the gateway's exit requires it."""
+        self._is_draining = True
+        if self._task and self._request and not self._has_ended:
+            method = self._api.by_json_path.get(self._request.headers.call)
+            # No other call can begin before this one ends.
+            if error := interruption(max(stage, Stage.ACKNOWLEDGED), method):
+                cancel_and_free(self._task)
+                self._keeps_alive = False
+                json_api.interrupt(self, self._has_begun, error)
+        elif stage >= Stage.CLOSING and not self._requests.buffer and not self._requests.begun:
+            self._transport.close()
+
     def lost(self) -> None:
         self._requests.clear()
         self._track_buffered()
@@ -101,6 +118,7 @@ class Http1:
             return
         if found:
             self._request, self._continued = found[0], False
+            self._has_begun = self._has_ended = False
             self._task = asyncio.create_task(self._serve(*found))
         elif (
             (begun := self._requests.begun)
@@ -133,8 +151,8 @@ class Http1:
 
         Without a current request, the response rejects input that could not be parsed.
         """
-        request = self._request
-        keep_alive = request is not None and request.keep_alive and not response.closes
+        request, self._has_ended = self._request, True
+        keep_alive = request is not None and request.keep_alive and not response.closes and not self._is_draining
         extra = f"Content-Length: {len(response.body)}\r\n" + (response.allow and f"Allow: {response.allow}\r\n")
         body = b"" if request and request.headers.verb == "HEAD" else response.body
         self._write(_response_header(response.status, response.kind, extra, keep_alive) + body)
@@ -144,11 +162,9 @@ class Http1:
     def begin(self) -> None:
         """Send the headers of a streaming response. In HTTP/1.0, closing the connection ends the body."""
         assert self._request
-        self._write(
-            _response_header(
-                200, JSON, "" if self._request.is_http10 else "Transfer-Encoding: chunked\r\n", self._request.keep_alive
-            )
-        )
+        self._has_begun, self._keeps_alive = True, self._request.keep_alive and not self._is_draining
+        extra = "" if self._request.is_http10 else "Transfer-Encoding: chunked\r\n"
+        self._write(_response_header(200, JSON, extra, self._keeps_alive))
 
     async def wait_writable(self) -> None:
         """Do nothing: in HTTP/1, the wait after the previous chunk already ensured that the socket is writable."""
@@ -162,9 +178,10 @@ class Http1:
 
     def end(self) -> None:
         assert self._request
+        self._has_ended = True
         if not self._request.is_http10:
             self._write(b"0\r\n\r\n")
-        if not self._request.keep_alive:
+        if not self._keeps_alive:
             self._transport.close()
 
     def _write(self, data: bytes) -> None:

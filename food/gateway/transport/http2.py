@@ -19,6 +19,7 @@ from food.gateway.proto.headers import (
     check_http2_fields,
     parse_http2_headers,
 )
+from food.gateway.transport.drain_stages import Stage, interruption
 from food.gateway.transport.frames import (
     ACK,
     CONTINUATION,
@@ -33,6 +34,7 @@ from food.gateway.transport.frames import (
     GOAWAY,
     HEADERS,
     LOW_31_BITS,
+    NO_ERROR,
     NUMBER,
     PADDED,
     PING,
@@ -65,6 +67,7 @@ from food.gateway.transport.peer import Peer
 
 STREAMS_MAX = 10_000  # per connection; the Java client opens one per watch, and its calls wait if none is left
 SENT_FRAME_BYTES_MAX = 1 << 20
+DRAIN_PING = b"draining"
 OUR_SETTINGS = (SETTING_STREAMS, STREAMS_MAX), (SETTING_WINDOW, WINDOW_BYTES), (SETTING_HEADERS, HEADER_BYTES_MAX)
 
 
@@ -73,7 +76,8 @@ class Http2:
 
     def __init__(self, transport: asyncio.Transport, api: Api, peer: Peer):
         self.peer = peer
-        self._transport = transport
+        self._transport, self._api = transport, api
+        self._stage = Stage.SERVING
         self._streams = streams = Streams(transport, api.request_buffers)
         self._grpc, self._json = GrpcCalls(streams, api, peer), JsonCalls(streams, api, peer)
         self._decoder = BlockDecoder()
@@ -108,6 +112,35 @@ class Http2:
             self._transport.close()
         streams.receiving = False
         streams.flush()
+
+    def drain_calls(self, stage: Stage) -> None:
+        """Shut the connection down gracefully (RFC 9113, 6.8), as far as this stage of the gateway's exit requires.
+
+        The first GOAWAY refuses no stream, because some may be on their way. The reply to a PING shows that all have
+        arrived. The second GOAWAY then names the last one.
+        """
+        streams, before, self._stage = self._streams, self._stage, max(stage, self._stage)
+        if before is Stage.SERVING:
+            streams.write(frame(GOAWAY, 0, 0, NUMBER.pack(LOW_31_BITS) + NUMBER.pack(NO_ERROR)))
+            streams.write(frame(PING, 0, 0, DRAIN_PING))
+        if before < Stage.ACKNOWLEDGED <= self._stage:
+            streams.write(frame(GOAWAY, 0, 0, NUMBER.pack(self._last_stream_id) + NUMBER.pack(NO_ERROR)))
+        for stream in [*streams.open.values()]:
+            if not streams.is_answered(stream):
+                self._interrupt_if_due(stream)
+        streams.flush()
+        if self._stage >= Stage.CLOSING and not streams.open:
+            self._transport.close()
+
+    def _interrupt_if_due(self, stream: Stream) -> None:
+        if stream.task is None:  # its request is incomplete, so the client can safely send it elsewhere
+            if self._stage is Stage.OVERDUE:
+                self._streams.reset(stream.id, REFUSED_STREAM)
+            return
+        is_grpc = stream.headers.grpc
+        method = stream.method if is_grpc else self._api.by_json_path.get(stream.headers.call)
+        if error := interruption(self._stage, method, stream.request_event is not None and not stream.ended):
+            (self._grpc if is_grpc else self._json).interrupt(stream, error)
 
     def lost(self) -> None:
         self._streams.writable.set()  # wake finished calls that wait for the socket
@@ -201,7 +234,7 @@ class Http2:
                 return self._refuse_headers(flags, stream_id, error.args[0])
             if not self._decoder.changed:
                 self._repeatable = block, headers, timeout
-        if len(streams.open) >= STREAMS_MAX:
+        if len(streams.open) >= STREAMS_MAX or self._stage > Stage.ANNOUNCED:
             return streams.reset(stream_id, REFUSED_STREAM)
         if flags & END_STREAM and headers.length:
             return streams.reset(stream_id, PROTOCOL_ERROR)
@@ -276,6 +309,8 @@ class Http2:
             self._on_window(stream_id, NUMBER.unpack(payload)[0] & LOW_31_BITS)
         elif kind == PING and not flags & ACK:
             self._streams.write(frame(PING, ACK, 0, payload))
+        elif kind == PING and payload == DRAIN_PING and self._stage is Stage.ANNOUNCED:
+            self.drain_calls(Stage.ACKNOWLEDGED)
         elif kind == RST_STREAM:
             self._check_was_opened(stream_id)
             if stream := self._streams.open.get(stream_id):

@@ -65,6 +65,11 @@ class JsonCalls:
         streams.send_window_update(stream)
         return streams.track_buffered(stream, self._abort)
 
+    def interrupt(self, stream: Stream, error: EtcdError) -> None:
+        """Cancel a call, and send `error` after the responses that are already queued."""
+        stream.cancel_call()
+        json_api.interrupt(Reply(self._streams, stream), stream.begun, error)
+
     def _abort(self, stream: Stream, response: Response | None = None) -> None:
         if stream.begun:  # too late for an error status
             return self._streams.reset(stream.id, ENHANCE_YOUR_CALM)

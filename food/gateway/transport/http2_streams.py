@@ -136,6 +136,10 @@ class Streams:
 
     # --- Closing streams ---
 
+    def is_answered(self, stream: Stream) -> bool:
+        """Return whether the end of an open stream's response only waits for the client's flow-control window."""
+        return stream in self.blocked and bool(self.blocked[stream][-1][1] & END_STREAM)
+
     def reset(self, stream_id: int, code: int) -> None:
         self.write(frame(RST_STREAM, 0, stream_id, NUMBER.pack(code)))
         self._drop(stream_id, False)

@@ -130,6 +130,15 @@ async def _stream(
     reply.end()
 
 
+def interrupt(reply: Reply, has_begun: bool, error: EtcdError) -> None:
+    """End the response to a call that was canceled. `has_begun` says that its stream of responses has begun."""
+    if has_begun:
+        reply.write_chunk(_error_line(error))
+        reply.end()
+    else:
+        reply.send_response(error_response(error))
+
+
 def _error_line(error: EtcdError) -> bytes:
     codes = {"grpc_code": error.code, "http_code": STATUS.get(error.code, 500)}  # Patroni reads both
     return encode_json({"error": error_fields(error) | codes}) + b"\n"

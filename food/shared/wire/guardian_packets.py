@@ -140,5 +140,6 @@ class ToDaemon(TypedDict, total=False):
     complaint_codes: list[str]  # their codes, which a released guardian does not send
     unreported: str  # the error of a failed CIB update, which the food-state node attribute therefore cannot show
     gateway_starting: bool  # follows the complaints of the gateway's start
+    port_kept: bool  # sent with it: the gateway has taken over the open etcd port of its predecessor
     expiries: Any  # of the gateway's certificates
     failures: int

@@ -256,6 +256,8 @@ class NodeStatus:
 
     # The etcd gateway has not opened its ports yet, or a pending reload may restart it. Its faults are unknown.
     gateway_starting: bool = wire("gateway_starting", flag)
+    # Whether the etcd port stayed open through the last restart. None from a version that always closes it.
+    port_kept: bool | None = wire("port_kept", optional_flag, IfEmpty.OMIT)
     # The lost nodes whose fencing is neither pending nor reported, because Pacemaker has given up. Only backups know.
     unfenced: tuple[str, ...] | None = wire("unfenced", _optional_texts, IfEmpty.OMIT)
 

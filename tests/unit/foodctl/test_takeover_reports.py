@@ -35,7 +35,9 @@ def test_the_status_the_metrics_and_the_health_endpoint_agree(fields, is_ready):
     node = NodeStatus(**PRIMARY | {"takeover_ms": 1_000} | fields)
     text = describe(Status("n1:1", {"n1:1": to_wire(node)}))
     metrics = {name: value for name, (_, value) in gauges(node, []).items()}
-    health = json.loads(http_response(SimpleNamespace(status=node), "/health", "serializable=true").body)
+    health = json.loads(
+        http_response(SimpleNamespace(status=node, serving_status=node), "/health", "serializable=true").body
+    )
     if is_ready is None:
         assert "Takeover" not in text and health == {"health": "true"}
         assert not {"takeover_ready", "interim_primary"} & metrics.keys()

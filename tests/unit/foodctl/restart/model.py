@@ -49,6 +49,7 @@ class Node:
     after_restart: object = None  # the condition of the next process, which shows once its gateway has started
     gateway_points: int = 0  # how long the next process's gateway takes to start
     serves_tls: bool = False
+    keeps_port: bool = True
 
     @property
     def in_sync(self):
@@ -238,6 +239,7 @@ class Model:
                 "store": f"{name}-store",
                 "starts": node.starts,
                 "gateway_starting": node.starts > 1 and node.gateway_points > 0,
+                "port_kept": node.starts > 1 and node.keeps_port,
                 "expiries": {"etcd_cert": (2**33, 2**33)} if node.serves_tls else {},
                 "failover": failover if name == leader else {},
                 "interim": name == self.interim or None,

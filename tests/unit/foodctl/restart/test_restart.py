@@ -5,7 +5,7 @@ import random
 import pytest
 from support.foodctl import Foodctl
 from support.long import SEED, size
-from unit.foodctl.restart.model import Killed, Model
+from unit.foodctl.restart.model import POINT_S, Killed, Model
 
 from food.conditions.catalog import Code
 from food.foodctl.facts.model import food_resources
@@ -187,3 +187,19 @@ def test_an_unreachable_witness_blocks_no_restart_but_its_refusal_does(monkeypat
     restart(code=REFUSED)
     model.blocker = Code.WITNESS_UNREACHABLE
     assert_finishes(model)
+
+
+@pytest.mark.parametrize(
+    ("closing", "named", "waits_after"), [("", "", ""), ("n1 n2 n3", "", "n2 n3"), ("n3", "", "n3"), ("n1", "n1", "n1")]
+)
+def test_clients_get_time_to_return_to_a_port_that_was_closed(monkeypatch, closing, named, waits_after):
+    model, pauses = Model(monkeypatch, 3), []
+    port = '<instance_attributes id="a"><nvpair id="p" name="etcd_port" value="2379"/></instance_attributes>'
+    model.clone = model.clone.replace('type="food"/>', f'type="food">{port}</primitive>')
+    model.action_points = 15
+    for name in closing.split():
+        model.nodes[name].keeps_port = False
+    model.sleep = lambda seconds: seconds > 1 and pauses.append((model.stops[-1], seconds))
+    restart(*named.split())
+    assert [node for node, _ in pauses] == waits_after.split()
+    assert all(seconds > 0.6 * model.action_points * POINT_S for _, seconds in pauses)

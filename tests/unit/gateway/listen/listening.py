@@ -73,7 +73,7 @@ def visit(client: Callable[[int], Any], **options: Any) -> Any:
                 return visitor
             finally:
                 renewal.cancel()
-                servers.close()
+                await servers.stop_listening()
 
     async def run() -> Any:
         try:

@@ -11,7 +11,8 @@ from food.gateway.services.health import http_response
 
 
 def failing_nodes(sim, path, query=""):
-    identities = {name: SimpleNamespace(status=parse(status_of(sim, name))) for name in sim.names}
+    statuses = {name: parse(status_of(sim, name)) for name in sim.names}
+    identities = {name: SimpleNamespace(status=status, serving_status=status) for name, status in statuses.items()}
     return [name for name, identity in identities.items() if http_response(identity, path, query).status != 200]
 
 

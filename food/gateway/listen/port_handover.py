@@ -1,0 +1,173 @@
+"""Keep the ports open through `foodctl restart`: a gateway lingers, and passes its listening sockets to the next one.
+
+Rules G1 to G3 in protocol.md apply. The two gateways may be of different versions, and share these files in the run
+directory:
+
+gateway.lock    held by a lingering gateway, with its PID, so that the agent's next stop can end it
+gateway.parent  the PID of the last guardian that was to start a gateway which can take the sockets
+ports.sock      where the lingering gateway waits. It sends one JSON packet with the sockets, and disconnects once it
+                has closed its own copies
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import json
+import os
+import signal
+import socket
+from contextlib import ExitStack, suppress
+from struct import Struct
+
+from food.gateway.backend.identity import Identity
+from food.gateway.listen.listeners import Listeners
+from food.gateway.listen.sockets import wait_readable
+
+LOCK_FILE, PARENT_FILE, SOCKET_FILE, GUARDIAN_LOCK = "gateway.lock", "gateway.parent", "ports.sock", "guardian.lock"
+POLL_S = 0.05
+CATCH_UP_S_MAX = 20.0  # how long the next gateway leaves the clients to the lingering one while its own daemon lags
+REPLY_S_MAX = 3.5  # then the lingering gateway counts as stalled, as it would under a guardian
+SOCKETS_MAX = 253  # the kernel's limit for one packet
+PACKET_BYTES_MAX = 4096
+CREDENTIALS = Struct("iII")  # PID, user, group
+
+
+def _unix_socket() -> socket.socket:
+    return socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+
+
+def _peer_pid(connection: socket.socket) -> int:
+    """Return the PID of the process at the other end, or 0 if it runs as another user."""
+    pid, uid, _ = CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))
+    return int(pid) if uid == os.geteuid() else 0
+
+
+def _read_pid(path: str) -> bytes:
+    """Return the first word of a file, or b"" if it is empty. Raises OSError."""
+    with open(path, "rb") as file:
+        return b"".join(file.read().split()[:1])
+
+
+class Lingering:
+    """The side of the gateway that outlives its guardian."""
+
+    def __init__(self, run_dir: str):
+        """Take the lock, which is held until the process exits, and listen for the next gateway. Raises OSError."""
+        self._run_dir = run_dir
+        with ExitStack() as on_error:
+            lock = os.open(f"{run_dir}/{LOCK_FILE}", os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o644)
+            on_error.callback(os.close, lock)
+            fcntl.flock(lock, fcntl.LOCK_EX)  # the guardian kills a gateway that waits here for long
+            os.ftruncate(lock, 0)
+            os.write(lock, b"%d\n" % os.getpid())
+            self._server = on_error.enter_context(_unix_socket())
+            with suppress(FileNotFoundError):
+                os.unlink(f"{run_dir}/{SOCKET_FILE}")
+            self._server.bind(f"{run_dir}/{SOCKET_FILE}")
+            os.chmod(f"{run_dir}/{SOCKET_FILE}", 0o600)
+            self._server.listen()
+            on_error.pop_all()
+        self._lock_file = os.fstat(lock)
+
+    async def serve_until_replaced(self, listeners: Listeners, identity: Identity, must_end: asyncio.Event) -> bool:
+        """Wait for the next gateway, and close the listeners. Return whether that gateway has taken their sockets.
+
+        The wait also ends if `must_end` is set, or if no such gateway will come.
+        """
+        with self._server, ExitStack() as connections:
+            is_replaced = False
+            while not is_replaced and not must_end.is_set() and self._expects_successor():
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(POLL_S):
+                        await wait_readable(self._server)
+                with suppress(OSError):  # nobody has connected, or that process is gone
+                    connection, _ = self._server.accept()
+                    is_replaced = self._send_sockets(connection, connections, listeners, identity)
+            await listeners.stop_listening()
+        return is_replaced
+
+    def _expects_successor(self) -> bool:
+        """Return False if another guardian has started whose gateway would not take the sockets, or none at all.
+
+        That is also the answer without the lock file, because no stop could then find this process.
+        """
+        try:
+            guardian = _read_pid(f"{self._run_dir}/{GUARDIAN_LOCK}")  # first, because a guardian writes it last
+            if guardian and guardian != _read_pid(f"{self._run_dir}/{PARENT_FILE}"):
+                return False
+            return os.path.samestat(os.stat(f"{self._run_dir}/{LOCK_FILE}"), self._lock_file)
+        except OSError:
+            return False
+
+    def _send_sockets(
+        self, connection: socket.socket, connections: ExitStack, listeners: Listeners, identity: Identity
+    ) -> bool:
+        """Send the sockets if the guardian's own child asks for them, and leave its connection to `connections`."""
+        with ExitStack() as refusal:
+            refusal.enter_context(connection)
+            if not (pid := _peer_pid(connection)):
+                return False
+            with open(f"/proc/{pid}/stat", "rb") as file:
+                parent = file.read().rpartition(b")")[2].split()[1]
+            if parent != _read_pid(f"{self._run_dir}/{PARENT_FILE}"):
+                return False
+            packet = json.dumps({"cluster": identity.cluster, "revision": identity.revision}).encode()
+            socket.send_fds(connection, [packet], [listener.fileno() for listener in listeners.sockets])
+            connections.push(refusal.pop_all())
+        return True
+
+
+def _has_predecessor(run_dir: str) -> bool:
+    try:
+        with open(f"{run_dir}/{LOCK_FILE}", "rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
+
+
+async def take_sockets(run_dir: str, identity: Identity) -> list[socket.socket]:
+    """Return the listening sockets of a lingering gateway, or [] if there is none.
+
+    This first waits for the local daemon, because until it has caught up, that gateway serves the clients better.
+    """
+    clock = asyncio.get_running_loop().time
+    deadline, revision = clock() + CATCH_UP_S_MAX, None
+    while _has_predecessor(run_dir) and clock() < deadline:
+        await identity.refresh()
+        if identity.status.reaches_primary:
+            revision = await identity.newest_revision() if revision is None else revision
+            if (identity.status.revision or 0) >= revision:
+                break
+        await asyncio.sleep(POLL_S)
+    with _unix_socket() as connection:
+        try:
+            connection.connect(f"{run_dir}/{SOCKET_FILE}")
+        except OSError:
+            return []
+        pid = _peer_pid(connection)
+        return await _receive_sockets(connection, pid, identity) if pid else []
+
+
+async def _receive_sockets(connection: socket.socket, pid: int, identity: Identity) -> list[socket.socket]:
+    """Receive the sockets of the lingering gateway `pid`, and wait until it has closed its copies.
+
+    If it has stalled, kill it, because it would block the ports.
+    """
+    stall = asyncio.get_running_loop().call_later(REPLY_S_MAX, _kill, pid)
+    sockets: list[socket.socket] = []
+    with suppress(ConnectionError):  # it has just stopped lingering
+        await wait_readable(connection)
+        packet, descriptors, _, _ = socket.recv_fds(connection, PACKET_BYTES_MAX, SOCKETS_MAX)
+        sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
+        if packet and (seen := json.loads(packet))["cluster"] == identity.cluster:
+            identity.revision = max(identity.revision, seen["revision"])  # so that no read at this port goes back
+        await wait_readable(connection)
+    stall.cancel()
+    return sockets
+
+
+def _kill(pid: int) -> None:
+    with suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGKILL)

@@ -1,0 +1,103 @@
+"""Which stops leave the etcd gateway running. tests/scores/test_restart_plan.py has the query of the CIB."""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+from support.agent_node import PYTHON, launcher
+from support.gateways import Endpoint
+from support.marks import only_long
+from support.older_versions import checkout
+from support.paths import ROOT
+from support.real_node import ADDRESS
+from support.waiting import HOUR_S, eventually
+
+PORT = 23_797
+GATEWAY = Endpoint(f"{ADDRESS}:{PORT}")
+ALWAYS_CLOSES_PORT = "60c5c856"  # 0.7.0
+
+
+def wait_listening(node):
+    """Wait until the daemon knows that its gateway listens, and return whether that has kept the port open."""
+    eventually("a gateway", lambda: GATEWAY.ready() and not node.report()["gateway_starting"])
+    return node.report().get("port_kept")
+
+
+def stop_for_restart(node):
+    ban = node.cli.directory / "output.cibadmin"
+    ban.write_text('<date_expression id="food-clone-restart-rule-end" operation="lt" end="2999-01-01 00:00:00Z"/>')
+    assert node("stop") == 0
+    ban.unlink()
+
+
+@pytest.fixture
+def served(real):
+    real.environment["OCF_RESKEY_etcd_port"] = str(PORT)
+    real.set_constants({"gateway_process.DRAIN_S_MAX": HOUR_S})
+    real.up()
+    assert wait_listening(real) is False
+    return real
+
+
+def test_only_the_stop_of_a_restart_leaves_the_gateway_running(served):
+    old = served.gateway()
+    stop_for_restart(served)
+    assert served.running("food.gateway") == [old] == [served.pid("gateway.lock")] and not served.pid("guardian.lock")
+    assert GATEWAY.get("/version")[0] == 200 and served("monitor") == 7
+    held = [os.path.realpath(link) for link in (f"/proc/{old}/cwd", *Path(f"/proc/{old}/fd").iterdir())]
+    assert [path for path in held if path.startswith(str(served.directory))] == [str(served.run_dir / "gateway.lock")]
+    served.up()
+    assert wait_listening(served) is True
+    eventually("the former gateway has exited", lambda: old not in served.running("food.gateway"))
+
+    watch = GATEWAY.watch(key=b"lamp")
+    next(watch)
+    assert served("stop") == 0
+    assert not served.running("food.gateway") and [one["error"]["code"] for one in watch] == [14]
+
+
+@pytest.mark.parametrize("is_stalled", [False, pytest.param(True, marks=only_long)])
+def test_the_next_stop_ends_a_lingering_gateway(served, is_stalled):
+    stop_for_restart(served)
+    if is_stalled:
+        served.kill("gateway.lock", signal.SIGSTOP)
+    assert served.running("food.gateway")
+    stop_for_restart(served)
+    assert not served.running("food.gateway")
+
+
+@only_long
+def test_a_stalled_gateway_does_not_outlive_a_stop(real):
+    real.environment["OCF_RESKEY_etcd_port"] = str(PORT)
+    real.up()
+    wait_listening(real)
+    os.kill(real.gateway(), signal.SIGSTOP)
+    stop_for_restart(real)
+    assert not real.running("food.gateway")
+
+
+@only_long
+def test_a_start_without_an_etcd_port_ends_a_lingering_gateway(served):
+    stop_for_restart(served)
+    served.up(OCF_RESKEY_etcd_port="")
+    eventually("no gateway", lambda: not served.running("food.gateway"))
+
+
+@only_long
+def test_a_release_that_always_closes_the_port_can_follow_and_precede_this_version(served):
+    tree = checkout(ALWAYS_CLOSES_PORT, served.directory / "old", "food", "agent")
+    stop_for_restart(served)
+    new_agent, served.program = served.program, [*PYTHON, str(tree / "agent/food")]
+    (served.directory / "food").write_text(launcher("food.guardian", {}).replace(repr(str(ROOT)), repr(str(tree))))
+    served.up()
+    assert wait_listening(served) is None
+    assert not served.pid("gateway.lock") and served.running(f"{tree}'); from food.gateway")
+
+    served.program = new_agent
+    served.set_constants({})
+    stop_for_restart(served)
+    eventually("no gateway", lambda: not served.running("food.gateway"))
+    assert "crash reporter takes over" not in served.log
+    served.up()
+    assert wait_listening(served) is False
