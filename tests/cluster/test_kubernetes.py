@@ -245,14 +245,16 @@ def foodctl_restart(plane: ControlPlane, load: Load, node: str) -> None:
 
 @pytest.mark.parametrize("event", [move, kill_daemon, kill_gateway, foodctl_restart])
 def test_an_event_at_the_primary_loses_nothing_and_restarts_no_workload(plane: ControlPlane, event, figures) -> None:
-    """An API server uses only food on its own node, so a leader keeps its lease for certain only on other nodes."""
+    """An API server uses only food on its own node, so a crash of that may cost the leaders there their lease."""
     load, leaders, node = Load(plane, event.__name__.replace("_", "-")), plane.leaders("n1"), plane.cluster.primary()
-    interrupted = {move: [], foodctl_restart: plane.nodes}.get(event, [node])
+    interrupted = [node] if event in (kill_daemon, kill_gateway) else []
     with load.checked(*plane.nodes, interrupted=interrupted), Pods(plane).always_served(), load.writing(*plane.apis):
         event(plane, load, node)
         plane.cluster.repair()
         wait_renewed(plane, "n1", time.time() + LEASE_S)  # by then, a leader that has lost its lease has exited
     assert {(name, at) for name, at in leaders.items() if at not in interrupted} <= plane.leaders("n1").items()
+    if not interrupted:
+        assert all(write.acknowledged for node in plane.nodes for write in load.writers[node].writes)
     figures(f"Kubernetes, {event.__name__}: longest pause in writes", load.longest_pause_s(*plane.nodes), "s")
 
 
