@@ -135,6 +135,7 @@ class Replica:
         self._drain_ms = self._drain_until_ms = 0
         self._caught_up_ms = now_ms - LONG_MS  # when this backup last held all that the primary had
         self._refused_stores: set[str] = set()  # stores refused in this iteration: one refusal each is enough
+        self._has_just_saved = False  # the next call of `ready` continues a loop iteration
         self._deferred_final_chunk: tuple[Member, Chunk] | None = None  # of a snapshot; installed last in `ready`
 
     @property
@@ -960,6 +961,14 @@ class Replica:
 
     # --- Effects ---
 
+    @property
+    def has_due_writes(self) -> bool:
+        """Whether the next loop iteration would release deferred bulk writes, so that the loop must not sleep."""
+        if not self.primary or not self.primary.bulk_writes.deferred:
+            return False
+        # A deferred write must not enter the hold, where it would follow later writes of its session.
+        return not self.hold.is_active and not self.primary.bulk_writes.is_log_full()
+
     def ready(self, now_ms: int) -> Ready:
         """Finish this loop iteration's work, and return the pending disk writes, messages and replies.
 
@@ -977,10 +986,11 @@ class Replica:
             self.hold.release_if_due(self.local.promise if has_primary else None, now_ms)
         if not self.watches.is_empty:  # `_followed_ms` is too expensive for every iteration
             self.watches.send_due_replies(now_ms, self._followed_ms(now_ms))
-        # A deferred write must not enter the hold, where it would follow later writes of its session.
-        if self.primary and self.primary.bulk_writes.deferred and not self.hold.is_active:
+        # A sole member commits with each save. If that released more writes, the iteration would not end.
+        if self.primary and self.primary.bulk_writes.deferred and not self._has_just_saved and self.has_due_writes:
             for proposal in self.primary.bulk_writes.take_due():
                 self.propose(*proposal, may_defer=False)
+        self._has_just_saved = False
         if self.primary:
             self.primary.publish(now_ms)
             self.donor.send_throttle.record_iteration(now_ms)
@@ -1009,6 +1019,7 @@ class Replica:
 
     def saved(self, now_ms: int) -> None:
         """Tell the role that the last disk write is durable. A candidate then counts its vote, a primary its log."""
+        self._has_just_saved = True
         if self.candidate:
             self.candidate.on_saved(now_ms)
             self._end_election_if_decided(self.candidate, now_ms)

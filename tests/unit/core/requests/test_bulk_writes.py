@@ -13,6 +13,7 @@ from simulator.scripted import ScriptedSimulation
 from support.commands import Machine, command
 from unit.core.clusters import bootstrapped
 
+from food.core.iteration import SAVES_MAX
 from food.core.raft import iteration_budget
 from food.core.raft.messages import Ack, Append
 from food.core.requests import bulk_writes
@@ -95,6 +96,19 @@ def test_a_retry_takes_the_place_of_its_deferred_write(
     sim.run(300)
     assert [sim.result(attempt).status for attempt in "abc"] == statuses
     assert log.last.index - last_index == statuses.count(0)
+
+
+def test_a_sole_member_releases_deferred_commands_once_per_iteration() -> None:
+    """It applies each command right after the save. If that is cheaper than expected, the log has room again."""
+    with bounded({(bulk_writes, "UNAPPLIED_WORK_MAX"): 10}):
+        sim = bootstrapped(1, log_version=2)
+        sim.replies.clear()
+        for number in range(2 * SAVES_MAX):
+            submit(sim, number, "txn", [["version", "=", 1, b"absent"]], puts(0), [])
+        sim.run_iteration("n1")
+        while sim.replica("n1").has_due_writes:
+            sim.run_iteration("n1")
+    assert [(name, result.status) for name, result in sim.replies] == [(name, 0) for name in range(2 * SAVES_MAX)]
 
 
 def test_deferred_commands_are_bounded_and_never_executed_after_a_demote(sim: ScriptedSimulation) -> None:
