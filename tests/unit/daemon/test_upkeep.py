@@ -12,6 +12,8 @@ from food.core.raft.messages import Ack, Heartbeat
 from food.daemon import clock
 from food.daemon.daemon import UPKEEP_MS, Daemon
 from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.keepalive import REPEAT_MS
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 
 PORT = 19_930
 NODES = {f"n{number}": f"127.0.2.{10 + number}" for number in (1, 2, 3)}
@@ -115,3 +117,28 @@ def test_only_iterations_that_change_nothing_skip_the_upkeep(cluster):
     with patch.object(first._scrubber, "step", step_of_a_repair):
         cluster.run_until(lambda: first._scrubber.is_busy, step_ms=3)
         cluster.run_until(lambda: not first._scrubber.is_busy)
+
+
+def test_a_primary_repeats_no_heartbeat_while_it_rescues_its_data(cluster, monkeypatch):
+    """It will never serve again, so its heartbeats would only delay the takeover."""
+    daemon = cluster[0]
+    cluster.promote(daemon)
+    monkeypatch.setattr("food.daemon.daemon.monotonic_ms", lambda: cluster.now_ms)
+
+    def work_for_long():
+        cluster.now_ms += REPEAT_MS
+        daemon._store.database.feed_watchdog()
+
+    def loop():
+        work_for_long()
+        raise StoreCorrupt("a save has failed")
+
+    def rescue(error):
+        work_for_long()
+        return StoreBroken(str(error))
+
+    monkeypatch.setattr(daemon, "_loop", loop)
+    monkeypatch.setattr(daemon._scrubber, "rescue_after_failed_save", rescue)
+    with patch.object(daemon._transport, "publish") as publish, pytest.raises((StoreBroken, StoreCorrupt)):
+        daemon.run()
+    assert publish.call_count == 1
