@@ -206,13 +206,13 @@ TAKEOVER_DEFECTS = {
 # --- Where the tests look first for each defect, which only saves time ---
 
 _DEFECTS_BY_CONFIGURATION = {
-    "three": ("E1", "E4", "P3", "L2", "L4", "C3", "M4", *CLIENT_DEFECTS.keys() - {"learner_confirms_reads"}),
+    "three": ("E1", "E4", "P3", "L2", "L4", "C3", *CLIENT_DEFECTS.keys() - {"learner_confirms_reads"}),
     "pair": set(FROM_SIMULATOR) - {"former_pair_not_in_quorum"},
     "pair-and-learner": ("former_pair_not_in_quorum",),
     "witness": ("T21",),
-    "witness-and-lies": ("T14_EXEMPTION", "T17", "T18", "T19"),
+    "witness-and-lies": ("T17", "T17_ID", "T18", "T19"),
     "takeover-three": ("interim_commits_alone", "interim_needs_no_votes", "full_disk_keeps_leading"),
-    "takeover-and-learner": ("learner_confirms_reads",),
+    "takeover-and-learner": ("M4", "learner_confirms_reads"),
 }
 
 

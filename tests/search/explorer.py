@@ -15,6 +15,7 @@ from search.archive import Archive
 from search.client_games import client_game
 from search.configurations import Configuration
 from search.end_games import end_game, has_disagreement, is_pair
+from search.fault_games import fault_game
 from search.fingerprint import Fingerprint, Fingerprinter
 from search.healthy import new_world
 from search.runs import Failure, Origin, Run
@@ -33,6 +34,7 @@ END_GAMES_MIN = 2  # for each durable state
 STEPS_PER_FURTHER_END_GAME = 60
 STEPS_PER_THEMED_END_GAME = 60  # themes multiply the states, which get their end games at a later visit if need be
 STEPS_PER_REPAIR, STEPS_PER_CLIENT_GAME, STEPS_PER_TAKEOVER_GAME = 500, 200, 500
+STEPS_PER_FAULT_GAME = 200
 HEALTHY_GAME_SHARE = 0.7  # of client games and takeover games, which begin in the healthy cluster
 GC_THRESHOLDS = (50_000, 50, 1_000)  # the archive only grows, and scanning it often would take most of the time
 
@@ -45,6 +47,7 @@ class Explorer:
         self.step_count = self.end_game_step_count = self.state_count = 0
         self._rng = Random(f"{configuration.name} {seed}")
         self._game_rng = Random(f"{configuration.name} {seed} games")  # so a change of those leaves the walks alone
+        self._fault_rng = Random(f"{configuration.name} {seed} faults")
         self._archives = defaultdict[tuple[str, ...], Archive](Archive)  # by the themes that their traces may use
         self._end_game_counts: dict[object, int] = {}  # by durable state; it has all that were seen
         self._tried_losses: set[object] = set()
@@ -78,6 +81,8 @@ class Explorer:
                 run.perform(("repair_everything", "n1"))
         if self.configuration.has_takeover and self._take_turn("takeover", STEPS_PER_TAKEOVER_GAME):
             self._play(self._this_or_healthy(run), takeover_game, self._game_rng)
+        if self.configuration.rare_themes and self._take_turn("faults", STEPS_PER_FAULT_GAME):
+            self._play(Run(self.configuration, self._start), fault_game, self._fault_rng)
 
     def _take_turn(self, name: str, period_steps: int) -> bool:
         """Return whether something that happens once in so many steps is due, and if so, count it."""

@@ -173,7 +173,7 @@ def walk(world: World, themes: tuple[str, ...], rng: Random) -> Iterator[Action]
     steady_share = rng.choice(STEADY_SHARES)
     while True:
         for _ in range(rng.choice((0, 1, 1, 2, 3))):
-            yield _interruption(world, themes if rng.random() < theme_share else (), rng)
+            yield interruption(world, themes if rng.random() < theme_share else (), rng)
         theme_share = 0.25
         if rng.random() < steady_share:
             yield from _steady_phase(world, rng)
@@ -204,7 +204,7 @@ def sample_interruptions(world: World, themes: tuple[str, ...], rng: Random, cou
     return [rng.choice(kind) for kind in rng.sample(kinds, min(count, len(kinds)))]
 
 
-def _interruption(world: World, themes: tuple[str, ...], rng: Random) -> Action:
+def interruption(world: World, themes: tuple[str, ...], rng: Random) -> Action:
     nodes = world.nodes.values()
     kinds = []
     if themes:
