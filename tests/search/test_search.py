@@ -64,7 +64,7 @@ def test_the_search_finds_no_harm(name):
 
 
 def test_the_command_prints_the_same_shrunk_trace_for_any_hash_seed_and_only_the_defect_makes_it_fail():
-    arguments = "--defect", "alone_without_proof", "--configuration", "pair", "--steps", "5000"
+    arguments = "--defect", "alone_without_proof", "--configuration", "pair", "--steps", "5000", "--seed", "6"
     one, other = (explore(*arguments, hash_seed=hash_seed) for hash_seed in ("1", "2"))
     assert (one.returncode, other.returncode) == (1, 1), one.stdout + one.stderr
     assert one.stdout.partition("FOUND")[2] == other.stdout.partition("FOUND")[2]
