@@ -266,8 +266,8 @@ def test_a_mass_deletion_under_a_thousand_watches_changes_neither_epoch_nor_memb
 
     before = terms()
     argv = [packages.PYTHON, str(SUPPORT / "watched_deletion.py"), f"/run/food/{RESOURCE}/client.sock"]
-    with ready.load(rate=20) as load:
-        ready.lab.run(ready.primary(), argv, timeout_s=300)
+    ready.lab.run(ready.primary(), argv, timeout_s=300)
+    with ready.load() as load:  # only afterwards, because it takes every revision for one of its own writes
         wait_served(ready, load)
     assert terms() == before
     assert_clean(load)
