@@ -26,6 +26,9 @@ SEED_STEP = 1_000_001  # more than a run uses, and one step in the rotation of t
 UNLIMITED = 10_000  # rounds or faults
 SHOWN_LINES = 40  # of a failed run, whose tool ends with the failing case
 
+# Not all_faults: one seed of it takes many minutes, and one_fault_per_call injects the same kinds of faults.
+DISK_CHECKS = "--check one_fault_per_call --check power_losses --check set_aside --check flipped_bits"
+
 
 class Tool(NamedTuple):
     name: str
@@ -62,7 +65,7 @@ TOOLS = (  # those that can overrun most come first
         needs_lab=True,
     ),
     Tool("seeded-tests", 4, seeded_tests),
-    Tool("disk-faults", 1, script("tests/faults/disk-faults --from {seed} --seeds 1")),
+    Tool("disk-faults", 1, script(f"tests/faults/disk-faults --from {{seed}} --seeds 1 {DISK_CHECKS}")),
     Tool("failpoints", 1, script("tests/faults/failpoints --seed {seed} --minutes {minutes}")),
     Tool("fuzz", 1, fuzzer),
     Tool("simulate", 3, script("tests/simulator/simulate --from {seed} --minutes {minutes}")),
