@@ -19,6 +19,7 @@ class Action(Enum):
     START_NODES = auto()
     RETURN_DISKS = auto()
     MOVE_ROLE = auto()
+    SET_UP = auto()  # repairs the fence gate, and needs a cluster that serves
     RESTORE_FILES = auto()  # a step of bringing back the stores of all nodes
     FORCE_QUORUM = auto()
     CONFIRM_FENCING = auto()
@@ -37,6 +38,7 @@ PATTERNS = {
     Action.START_NODES: rf"\b[Ss]tart (?:food (?:on|there)|them|it\b|the (?:other|missing|cluster there)|{NODE_NAME})",
     Action.RETURN_DISKS: r"\b[Pp]ut the old (?:data directory|disk) back",
     Action.MOVE_ROLE: r"move the role away",
+    Action.SET_UP: rf"{FOODCTL} setup",
     Action.RESTORE_FILES: rf"pcs resource (?:disable {NAME} && crm_resource --wait|enable {NAME})"
     r"|(?<=`)cd [^`]*/OLD[^`]*",
     Action.FORCE_QUORUM: rf"pcs quorum (?:unblock|expected-votes \d+){FLAGS}",

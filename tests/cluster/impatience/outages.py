@@ -20,6 +20,7 @@ from food.foodctl.interface import REFUSED, UNAVAILABLE
 
 REMEDIES_MAX = 8  # in a row, without reaching the goal
 DIAGNOSIS_S = 60.0
+WHILE_SERVING = Action.RUN, Action.MOVE_ROLE, Action.SET_UP  # the remedies that restore redundancy
 # Without a terminal, pcs takes a confirmation only as a flag.
 CONFIRMATIONS = {"member survive": "--yes", "quorum unblock": "--force", "stonith confirm": "--force"}
 # These commands report the outage through their exit code.
@@ -165,13 +166,26 @@ class OutageRound:
             if not steps:
                 machines.replaced.clear()  # the new stores are members now
                 machines.mark_joined()
+                if self.outage.renamed:
+                    self._repair_gate()
                 return
             followed.update(steps)
-            for action, text, _ in steps:
-                command = "foodctl switchover" if action is Action.MOVE_ROLE else text
-                self.followed.append(command.removeprefix("foodctl "))
-                self._run(command)
+            for step in steps:
+                self._apply(step)
         raise Violated("advice", f"food is not healthy after {REMEDIES_MAX} remedies: {self.followed}")
+
+    def _apply(self, remedy: Remedy) -> None:
+        commands = {Action.MOVE_ROLE: "foodctl switchover", Action.SET_UP: f"{remedy.text} --yes"}
+        command = commands.get(remedy.action, remedy.text)
+        self.followed.append(command.removeprefix("foodctl "))
+        self._run(command)
+
+    def _repair_gate(self) -> None:
+        """Run `foodctl setup` if the doctor asks for it. After a rename, the fence gate still lists the old names."""
+        findings = read_findings(self.machines, self.console)[1]
+        texts = (finding.line() for finding in findings if finding.name == "fence-gate-broken")
+        for remedy in {one for text in texts for one in advice.remedies(text) if one.action is Action.SET_UP}:
+            self._apply(remedy)
 
     def _await_health_or_advice(self, followed: set[Remedy]) -> list[Remedy]:
         """Return the steps of the first new remedy that a condition names, or none once food is healthy."""
@@ -180,7 +194,7 @@ class OutageRound:
         def settled() -> bool:
             status = read_status(self.machines, self.console)
             for _, text in status.conditions:
-                named = [one for one in advice.remedies(text) if one.action in (Action.RUN, Action.MOVE_ROLE)]
+                named = [one for one in advice.remedies(text) if one.action in WHILE_SERVING]
                 if not {*named} <= followed:
                     self.timeline.log(f"advice: {text}")
                     steps.extend(named)
