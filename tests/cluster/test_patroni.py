@@ -32,6 +32,7 @@ from support.paths import ROOT
 
 from food.foodctl.interface import REFUSED
 from food.gateway.services.auth.tokens import STEP_S, TOKEN_S
+from food.gateway.shutdown import LINGER_S_MAX
 
 pytestmark = pytest.mark.cluster
 
@@ -538,24 +539,16 @@ def test_patroni_keeps_its_leader_through_a_failover_of_food_and_keeps_its_token
 
 
 @only_release
-def test_only_a_paused_patroni_outlasts_a_slow_restart_of_food(postgres: Postgres) -> None:
+def test_patroni_outlasts_a_slow_restart_of_food_without_a_pause(postgres: Postgres) -> None:
     cluster, leader = postgres.cluster, postgres.wait_in_sync()
-    log, patronictl = postgres.log(leader), ("patronictl", "-c", CONFIG)
-
-    def restart_slowly() -> None:
-        """Restart food on the leader's node, with a start that Pacemaker delays beyond Patroni's ttl."""
-        with cluster.with_property("transition-delay", f"{postgres.timeouts['ttl'] + 2}s"):
-            cluster.operator("foodctl", "restart", "--yes", leader)
-
-    cluster.operator(*patronictl, "pause", "--wait")
-    restart_slowly()
-    cluster.operator(*patronictl, "resume", "--wait")
+    log, delay_s = postgres.log(leader), postgres.timeouts["ttl"] + 2
+    assert delay_s < LINGER_S_MAX
+    with cluster.with_property("transition-delay", f"{delay_s}s"):  # it delays the start beyond Patroni's ttl
+        cluster.operator("foodctl", "restart", "--yes", leader)
     rounds = log.read_text().count(RENEWED)
     cluster.wait(lambda: log.read_text().count(RENEWED) > rounds, "a renewal of the lease")
     assert postgres.wait_in_sync() == leader and postgres.page(leader, "patroni")["timeline"] == 1
     assert "demot" not in log.read_text().lower()
-    restart_slowly()
-    assert "demot" in log.read_text().lower()
 
 
 @only_long
