@@ -48,7 +48,7 @@ def awaits_fencing(cib: Cib, node: str) -> bool:
 
 def instance(cib: Cib, resource: Resource, node: str) -> Instance:
     operations = _operations(cib, resource, node)
-    if not operations or not is_online(cib, node):
+    if not operations or not is_online(cib, node) or _is_starting(cib, resource, node):
         return Instance.STOPPED
     action, result = operations[-1].get("operation"), operations[-1].get("rc-code")
     if result == OCF_RUNNING_PROMOTED or (action, result) == ("promote", OCF_SUCCESS):
@@ -117,12 +117,23 @@ def _is_set(value: str | None) -> bool:
     return value == "online" or is_true(value) or score(value) > 0
 
 
+def _is_starting(cib: Cib, resource: Resource, node: str) -> bool:
+    """Return whether a start is pending.
+
+    Its record replaces that of the stop, so the latest finished operation may be a monitor of the previous instance.
+    """
+    return any((op.get("operation"), op.get("call-id")) == ("start", "-1") for op in _history(cib, resource, node))
+
+
+def _history(cib: Cib, resource: Resource, node: str) -> list[Element]:
+    histories = _node_state(cib, node).iterfind("lrm/lrm_resources/lrm_resource")
+    return [op for history in histories if resource_id(history) == resource.id for op in history]
+
+
 def _operations(cib: Cib, resource: Resource, node: str) -> list[Element]:
     """Return the resource's finished operations on the node from the CIB's history, oldest first.
 
     Pending operations, which have the call ID -1, are left out.
     """
-    histories = _node_state(cib, node).iterfind("lrm/lrm_resources/lrm_resource")
-    own = (history for history in histories if resource_id(history) == resource.id)
-    finished = (op for history in own for op in history if op.get("call-id", "").isdecimal())
+    finished = (op for op in _history(cib, resource, node) if op.get("call-id", "").isdecimal())
     return sorted(finished, key=lambda op: int(op.get("call-id", "")))

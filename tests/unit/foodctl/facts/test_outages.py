@@ -230,6 +230,16 @@ def test_the_ports_of_a_silent_node_are_blamed_only_if_pacemaker_runs_food_there
     assert (blocked in causes.of_silent_members(facts, food)) == (state in ("promoted", "unpromoted"))
 
 
+def test_the_ports_are_not_blamed_while_a_start_is_pending() -> None:
+    facts = cluster("promoted", "unpromoted", silent=["n2"])
+    history = facts.cib.root.findall("status/node_state[@uname='n2']//lrm_resource")[0]
+    history[:] = [  # the start has replaced the record of the stop, but not that of the earlier monitor
+        Element("lrm_rsc_op", {"operation": "monitor", "rc-code": "0", "call-id": "9"}),
+        Element("lrm_rsc_op", {"operation": "start", "rc-code": "193", "call-id": "-1"}),
+    ]
+    assert [one.code for one in causes.of_silent_members(facts, facts.foods[0])] == [Code.INSTANCE_STOPPED]
+
+
 def test_the_quorum_is_unblocked_only_after_the_other_node_is_known_to_be_off() -> None:
     text = run_checks(cluster("stopped", "unseen", quorum=False))[0].text
     assert text.index("start") < text.index("n2 is off") < text.index("pcs quorum unblock")
