@@ -3,6 +3,7 @@
 import dataclasses
 import os
 import subprocess
+from contextlib import suppress
 from xml.etree import ElementTree
 
 import pytest
@@ -20,6 +21,7 @@ from food.foodctl.facts import fence_delays
 from food.foodctl.facts.model import FoodResource
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, UNAVAILABLE, USAGE
 from food.foodctl.pacemaker import cli
+from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.setup import command, draft, witness
 
 DEVICE = initial_files.FENCE_DEVICE
@@ -96,6 +98,30 @@ def test_a_concurrent_change_is_not_overwritten(cluster, monkeypatch, moment):
     monkeypatch.setattr(cli, "run", lambda *argv, **more: (interfere(argv[1].strip("-")), run(*argv, **more))[1])
     result = cluster.setup().json()
     assert delays(cluster) == ("40s", "n1:1s") and result["failover_s"] > 40 and len(questions) == 2
+
+
+@pytest.mark.parametrize("lead", [-1, pytest.param(1, marks=only_long)])
+def test_a_patch_reaches_a_node_that_has_counted_other_updates(cluster, monkeypatch, tmp_path, lead):
+    """Each node has its own copy of the CIB, and cibadmin reports only what the local one did with a patch."""
+    root, peer, run = new_cib(), tmp_path / "peer.xml", cli.run
+    root.set("num_updates", "5")
+    cluster.load(root)
+    root = cluster.cib.root
+    root.set("num_updates", str(int(root.get("num_updates")) + lead))
+    ElementTree.ElementTree(root).write(peer)
+
+    def on_two_nodes(*argv, **more):
+        if argv[1] == "--patch":
+            with suppress(cli.CliFailed):
+                run(*argv, CIB_file=str(peer))
+        return run(*argv, CIB_file=str(peer)) if "--node=n2" in argv else run(*argv, **more)
+
+    monkeypatch.setattr(cli, "run", on_two_nodes)
+    change = draft.Draft(cluster.cib, str(tmp_path))
+    change.run("crm_attribute --name priority-fencing-delay --update 40s")
+    assert change.commit()
+    for cib in (cluster.cib, Cib(ElementTree.parse(peer).getroot())):
+        assert cib.option(fence_delays.PRIORITY_DELAY) == "40s"
 
 
 @only_long

@@ -20,6 +20,7 @@ SCRATCH_PREFIX = "/run/foodctl-setup-"  # followed by the process ID
 CRM_EX_OLD = 103  # the patch was made for an older version of the CIB
 FILES_DIFFER = 1  # crm_diff's exit code
 PATCH_ATTEMPTS_MAX = 50  # each fails only if the status section changes between two calls of cibadmin
+PEER_TIMEOUT_S = 5.0  # a node that has just died never replies
 
 
 @contextmanager
@@ -73,13 +74,34 @@ class Draft:
             live = read_cib()
             if _premises(live) != _premises(self._base):
                 return False
-            try:
-                cli.run("cibadmin", "--patch", "--xml-file", self._write("patch", _patch(live.root, changes)))
+            if self._send_patch(live.root, changes):
+                for node in sorted(_online_nodes(live) - live.remote_nodes()):
+                    self._ensure_patched(node, changes)
                 return True
-            except Unavailable as error:
-                if not isinstance(error, cli.CliFailed) or error.status != CRM_EX_OLD:
-                    raise OutcomeUnknown(f"{error}; the plan may have been applied: run the command again") from None
         raise Unavailable("nothing was changed: the cluster's status changes all the time. Run the command again later")
+
+    def _send_patch(self, version: Element, changes: list[Element]) -> bool:
+        """Send all nodes a patch for this version of the CIB. Return whether the local node has applied it."""
+        try:
+            cli.run("cibadmin", "--patch", "--xml-file", self._write("patch", _patch(version, changes)))
+        except Unavailable as error:
+            if isinstance(error, cli.CliFailed) and error.status == CRM_EX_OLD:
+                return False
+            raise OutcomeUnknown(f"{error}; the plan may have been applied: run the command again") from None
+        return True
+
+    def _ensure_patched(self, node: str, changes: list[Element]) -> None:
+        """Repeat the patch for a node that has rejected it. The nodes that have applied it reject the repetition.
+
+        Each node compares a patch with its own `num_updates`, which can differ between nodes after one has joined.
+        cibadmin reports only the local result, and a DC that has missed a patch keeps acting on the old configuration.
+        """
+        for _ in range(PATCH_ATTEMPTS_MAX):
+            version = _read_version(node)
+            if version is None or _epochs(version) != _epochs(self._base.root):
+                return
+            self._send_patch(version, changes)
+        raise OutcomeUnknown(f"the plan was applied here, but not on {node}: restart Pacemaker on that node")
 
     def _configuration(self, cib: Cib) -> Element:
         """Return the CIB without its status, and with the base's root attributes, which every write updates."""
@@ -95,8 +117,27 @@ class Draft:
 
 def _premises(cib: Cib) -> tuple[list[str | None], set[str]]:
     """Return the configuration's version, the quorum and the online nodes. A node can fail while the question waits."""
-    online = {node for node in cib.names.values() if instances.is_online(cib, node)}
-    return [cib.root.get(name) for name in ("admin_epoch", "epoch", "have-quorum")], online
+    return [*_epochs(cib.root), cib.root.get("have-quorum")], _online_nodes(cib)
+
+
+def _epochs(root: Element) -> list[str | None]:
+    return [root.get("admin_epoch"), root.get("epoch")]
+
+
+def _online_nodes(cib: Cib) -> set[str]:
+    return {node for node in cib.names.values() if instances.is_online(cib, node)}
+
+
+def _read_version(node: str) -> Element | None:
+    """Return the root element of a node's own CIB, or None if it does not answer.
+
+    A node that has failed gets the newest CIB when it joins again.
+    """
+    query = ("cibadmin", "--query", f"--node={node}", "--xpath=/cib", "--no-children")
+    try:
+        return ElementTree.fromstring(cli.run(*query, timeout_s=PEER_TIMEOUT_S))
+    except (Unavailable, ElementTree.ParseError):
+        return None
 
 
 def _patch(live: Element, changes: list[Element]) -> Element:
