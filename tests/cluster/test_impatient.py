@@ -18,7 +18,6 @@ from support.setups import PAIR, TAKEOVER_PAIR, TAKEOVER_THREE, Setup
 SHORT_RUN = 0, 1  # one round of everyday commands, and one lost quorum
 WITH_POWER_LOSS = 4, 1  # likewise; with seed 0, the commands of round 4 are followed by the loss of a node
 EVERY_OUTAGE = range(8)
-WITHOUT_RENAME = range(7)  # after a rename, `foodctl setup` does not yet finish the fence gate's repair in time
 
 
 @pytest.mark.cluster
@@ -27,7 +26,7 @@ WITHOUT_RENAME = range(7)  # after a rename, `foodctl setup` does not yet finish
     [
         pytest.param(
             TAKEOVER_PAIR,
-            size(WITH_POWER_LOSS, WITH_POWER_LOSS, WITHOUT_RENAME),
+            size(WITH_POWER_LOSS, WITH_POWER_LOSS, EVERY_OUTAGE),
             marks=only_long,
             id=TAKEOVER_PAIR.name,
         ),
