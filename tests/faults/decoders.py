@@ -45,7 +45,20 @@ from food.client.status import Status, parse
 from food.core.catch_up.fetcher import Fetcher
 from food.core.environment import Environment
 from food.core.raft.log import pack_members, unpack_members
-from food.core.raft.messages import Chunk, Entry, Epoch, Kind, Member, MemberList, Message, PollReply, Position
+from food.core.raft.messages import (
+    Chunk,
+    Decline,
+    ElectionNotice,
+    Entry,
+    Epoch,
+    Kind,
+    Member,
+    MemberList,
+    Message,
+    Offer,
+    PollReply,
+    Position,
+)
 from food.core.raft.promotions import Promotion, pack_promotion, with_promotion_from
 from food.core.raft.replica_state import LogTooNew, ReplicaState
 from food.core.raft.snapshot import SnapshotSender
@@ -184,8 +197,9 @@ class Recording(Simulation):
 
 @cache
 def recorded() -> list[bytes]:
-    sent: Counter[type] = Counter()
-    frames: list[bytes] = []
+    handover = [kind(Epoch(2, "n1.1")) for kind in (Offer, Decline, ElectionNotice)]  # these runs have no takeover
+    sent = Counter(map(type, handover))
+    frames = [wire.encode("c", Member("n1", "n1.1"), message) for message in handover]
     for seed in range(OLD_LOGS, OLD_LOGS + SIMULATIONS_MAX):
         simulation = Recording(seed, sent)
         simulation.run()
