@@ -2,6 +2,9 @@
 
 While an iteration makes progress, the node repeats its last heartbeat or acknowledgment. To a peer, that is a duplicate
 from the network: it promises and confirms nothing new. A node that hangs repeats nothing.
+
+The exception is a single long call into SQLite, such as a VACUUM. A thread then repeats the message, while the loop's
+thread waits and uses no socket (food/daemon/storage/defragmenter.py).
 """
 
 from __future__ import annotations
