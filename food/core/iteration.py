@@ -63,6 +63,7 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> None:
             shell.publish(message)
         for node, fetch in ready.fetch:
             shell.send(node, fetch)
+            replica.on_chunk_requested()
         if ready.save is None:
             break
         shell.save(ready.save)

@@ -1025,5 +1025,8 @@ class Replica:
             self._end_election_if_decided(self.candidate, now_ms)
         elif self.primary:
             self.primary.on_saved(now_ms)
-        elif self.backup:
-            self.backup.on_saved()
+
+    def on_chunk_requested(self) -> None:
+        """Continue with the last snapshot chunk, now that the donor is at work on the next one."""
+        if self.backup:
+            self.backup.on_chunk_requested()

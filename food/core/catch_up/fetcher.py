@@ -102,7 +102,7 @@ class Fetcher:
             self._request_before_save(FetchChunk(self._epoch, chunk.at, chunk.number + 1), now_ms)
         return None
 
-    def on_saved(self) -> None:
+    def on_chunk_requested(self) -> None:
         """Finish the work on the last snapshot chunk, now that the request for the next one has left."""
         if self._receiver:
             self._receiver.build_pending_rows()

@@ -16,6 +16,7 @@ from food.core.state.machine import Changes, Result
 from food.core.state.recent_changes import UnsavedHistory
 
 STAGE_CHUNKS = 4  # snapshot chunks per transaction, unless something else needs a save earlier
+STAGE_BYTES = 512 * 1024  # a larger chunk is saved at once, while the donor encodes the next one
 
 # error: an assumption that safety rests on is violated. warning: service or redundancy is reduced.
 # notice: a normal change of state. debug: a step of a promotion or a catch-up, never of a write or a read.
@@ -54,7 +55,7 @@ class Save:
             self.promise
             or self.history
             or self.changes
-            or len(self.staged) >= STAGE_CHUNKS
+            or (self.staged and (len(self.staged) >= STAGE_CHUNKS or self.staged[-1].size_bytes >= STAGE_BYTES))
             or self.snapshot
             or self.metadata_rows
             or self.truncate_from is not None

@@ -44,6 +44,7 @@ class StagedChunk(NamedTuple):
     number: int
     records: list[tuple[int, bytes]]
     rows: list[tuple[Any, ...]]  # the arguments of `Row.of`
+    size_bytes: int = 0  # as it was sent
 
 
 class SnapshotProgress(NamedTuple):
@@ -158,7 +159,7 @@ class SnapshotReceiver:
         """Decode and validate the next chunk, keep its items for the state, and return them for the disk."""
         assert chunk.number == self.next and chunk.at == self.at, "chunks of different snapshots never mix"
         self.next += 1
-        staged = StagedChunk(self.at, chunk.number, [], [])
+        staged = StagedChunk(self.at, chunk.number, [], [], len(chunk.data))
         for item in unpack_all(chunk.data, ITEM_PARTS_MAX):
             if type(item) is list and tuple(map(type, item)) in ROW_TYPES:  # `match` takes three times as long
                 staged.rows.append(tuple(item))

@@ -73,8 +73,8 @@ class Backup:
         elif message.last.index > self.matched:  # published entries were lost
             self._fetcher.request(self.matched, now_ms)
 
-    def on_saved(self) -> None:
-        self._fetcher.on_saved()
+    def on_chunk_requested(self) -> None:
+        self._fetcher.on_chunk_requested()
 
     def on_chunk(self, chunk: Chunk, now_ms: int) -> None:
         self.received_ms = now_ms

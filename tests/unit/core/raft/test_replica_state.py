@@ -17,7 +17,7 @@ from food.core.raft import iteration_budget, replica_state
 from food.core.raft.log import ENTRY_BYTES, Log, pack_members
 from food.core.raft.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.raft.peers import Peers
-from food.core.raft.ready import STAGE_CHUNKS, Save
+from food.core.raft.ready import STAGE_BYTES, STAGE_CHUNKS, Save
 from food.core.raft.replica_state import Recovered, ReplicaState
 from food.core.raft.snapshot import SnapshotHeader, StagedChunk
 from food.core.state.machine import State
@@ -186,6 +186,11 @@ def test_a_snapshot_drops_a_suffix_of_another_epoch(local: ReplicaState) -> None
 def test_a_snapshot_only_above_the_commit_index(local: ReplicaState) -> None:
     with pytest.raises(AssertionError, match="not above commit"):
         install(local, Position(ONE, 2))
+
+
+def test_a_large_chunk_is_saved_at_once(local: ReplicaState) -> None:
+    local.stage(StagedChunk(Position(TWO, 9), 0, [], [], STAGE_BYTES))
+    assert len(saved(local).staged) == 1
 
 
 def test_staging_changes_nothing_else(local: ReplicaState) -> None:

@@ -201,7 +201,7 @@ def test_the_rows_of_a_chunk_are_hashed_after_the_save_and_counted_at_once(backu
     receiver = backup._fetcher._receiver
     counted = receiver.received_keys, receiver.size
     assert not receiver._builder.rows
-    backup.on_saved()
+    backup.on_chunk_requested()
     assert [*receiver._builder.rows] == [b"k1"] and (receiver.received_keys, receiver.size) == counted
 
 
