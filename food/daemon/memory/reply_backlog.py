@@ -59,6 +59,7 @@ class ReplyBacklog:
     def __init__(self, bytes_max: int):
         self.bytes_max = bytes_max
         self.bytes = 0  # total held for all clients
+        self.discarding: set[object] = set()  # sockets on which the rest of a dropped request has yet to be read
         self._readers: dict[tuple[object, bytes], ClientBacklog] = {}  # by socket and routing id
         self._backlogged: set[ClientBacklog] = set()  # those with marks
         self._all_recounted_s = 0.0

@@ -471,12 +471,15 @@ class Transport:
         twice. However, a ZeroMQ descriptor is edge-triggered, and any call on the socket may consume the signal. So
         every socket used since the last call is checked before sleeping.
         """
-        unchecked = self._maybe_readable = {*filter(_readable, self._maybe_readable)}
+        if unchecked := self._maybe_readable:
+            unchecked = self._maybe_readable = {*filter(_readable, unchecked)}
         ready: set[zmq.Socket[bytes] | int] = {*unchecked}
         for descriptor, _ in self._poll(0 if ready else wait_s):
-            ready.add(source := self._epoll_sources.get(descriptor, descriptor))
-            if not isinstance(source, int):
-                unchecked.add(source)
+            if (socket := self._epoll_sources.get(descriptor)) is None:
+                ready.add(descriptor)
+            else:
+                ready.add(socket)
+                unchecked.add(socket)
         if self.authenticator.zap in ready or not ready.isdisjoint(self.authenticator.listeners):
             return ready - self.authenticator.handle(ready)
         return ready
@@ -641,23 +644,29 @@ def receive(
     A message whose route is too long is dropped and yielded as [b""]; ZeroMQ has all its parts in memory before it
     delivers the first. If `backlog` is given, each client's descriptor and current request frame are recorded in it.
 
-    `getsockopt` costs more than receiving a part. `is_router` saves a call: a routing ID is never the last part.
+    `getsockopt` costs more than receiving a part. `is_router` saves a call: a routing ID is never the last part. And a
+    socket that is found empty has no further part either.
     """
     size = 0
     # The last iteration may not have finished discarding a client's message. Those of others are discarded at once.
-    if backlog is not None and _getsockopt(socket, _RCVMORE) and not _discard_parts(socket):
-        return
+    if backlog is not None and socket in backlog.discarding:
+        if not _discard_parts(socket):
+            return
+        backlog.discarding.remove(socket)
     for received in range(BATCH_MAX):
-        # Receiving from an empty socket raises an exception, which costs as much as several polls. So poll after each
-        # of the first messages.
-        if 0 < received < POLLED_MAX and not _getsockopt(socket, _EVENTS) & _READABLE:
-            break
         try:
             frames = [_receive_part(socket, _NOBLOCK)]
         except zmq.Again:
             break
         if backlog is None:
-            reader, has_more = None, is_router or _getsockopt(socket, _RCVMORE)
+            if is_router:
+                frames.append(_receive_part(socket, _NOBLOCK))
+            if not received and not _getsockopt(socket, _EVENTS) & _READABLE:
+                if maybe_readable:
+                    maybe_readable.discard(socket)  # before the yield, because a reply on this socket adds it again
+                yield frames
+                return
+            reader, has_more = None, _getsockopt(socket, _RCVMORE)
         else:
             # The first part is the routing id, which libzmq 4.3.4 may give without its connection's properties.
             second, reader = _receive_part(socket, _NOBLOCK, False), backlog.reader(socket, frames[0])
@@ -666,8 +675,11 @@ def receive(
             has_more = second.more
         while has_more:
             if len(frames) > ROUTE_PARTS_MAX or len(frames[-1]) > ROUTE_PART_BYTES_MAX:
-                while not _discard_parts(socket) and backlog is None:
-                    pass  # ZeroMQ aborts if we close a connection in the middle of a message, as we do with peers'
+                # ZeroMQ aborts if we close a connection in the middle of a message, as we do with peers'.
+                while not _discard_parts(socket):
+                    if backlog is not None:
+                        backlog.discarding.add(socket)
+                        break
                 yield [b""]
                 return
             frames.append(_receive_part(socket, _NOBLOCK))
@@ -680,6 +692,10 @@ def receive(
         size += len(frames[-1])
         if size >= BATCH_BYTES_MAX:
             return
+        # Receiving from an empty socket raises an exception, which costs as much as several polls. So poll after each
+        # of the first messages.
+        if received + 1 < POLLED_MAX and not _getsockopt(socket, _EVENTS) & _READABLE:
+            break
     else:
         return
     if maybe_readable:

@@ -464,3 +464,21 @@ def test_polling_spins_only_under_load_and_without_cpu_contention(run_dir, monke
         assert spins([0.000_3] * 500) == 1
         yield_s = 0.000_05
         assert spins([0.000_3] * 1_000)
+
+
+@pytest.mark.parametrize("parts", [2, 20, 3 * BATCH_MAX])
+def test_parts_of_one_message_are_never_taken_for_messages(sockets: tuple[Transport, Transport], parts: int) -> None:
+    one, two = sockets
+    with zmq.Context() as context, client(context, f"tcp://{one.endpoint}") as asking:
+        dealer = next(dealer for dealer, _ in two._dealers.values())
+        for sender, receiver in ((asking, one.clients), (dealer, one.peers), (two._publisher, one.published)):
+            backlog = one.reply_backlog if receiver is one.clients else None
+            taken: list[list[bytes]] = []
+            for count, message in enumerate(([b"part"] * parts, [b"next"]), 1):
+                sender.send_multipart(message)
+                while len(taken) < count:
+                    assert arrives(one, receiver)
+                    taken += one.receive(receiver, backlog)
+            routing_ids = int(receiver is not one.published)
+            assert taken[0][routing_ids:] == [b"part"] * 2 if parts == 2 else taken[0] == [b""]
+            assert taken[1][routing_ids:] == [b"next"]
