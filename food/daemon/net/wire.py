@@ -99,6 +99,22 @@ def decode(frame: bytes) -> Envelope:
     raise InvalidFrame("the received data is not a message between food's daemons")
 
 
+class FrameEncoder:
+    """Encodes messages with the same results as `encode`, but faster for those that confirm reads (`FrameDecoder`)."""
+
+    def __init__(self) -> None:
+        self._known: object = None  # all that `_prefix` depends on
+        self._prefix = b""  # the last such frame without its last byte
+
+    def encode(self, cluster: str, sender: Member, message: Message) -> bytes:
+        if (type(message) is not Ack and type(message) is not Heartbeat) or (read_round := message[-1]) <= 0xFF:
+            return encode(cluster, sender, message)
+        known = cluster, sender, message[:-1], read_round >> 8
+        if known != self._known:
+            self._known, self._prefix = known, encode(cluster, sender, message)[:-1]
+        return self._prefix + (read_round & 0xFF).to_bytes()
+
+
 class FrameDecoder:
     """Decodes peers' frames with the same results as `decode`, but faster for those that confirm reads.
 

@@ -41,7 +41,7 @@ from food.core.raft.messages import (
     Sealed,
     SupportedVersion,
 )
-from food.daemon.net.wire import WIRE_VERSION, FrameDecoder, decode, encode, pack_runs, unpack_runs
+from food.daemon.net.wire import WIRE_VERSION, FrameDecoder, FrameEncoder, decode, encode, pack_runs, unpack_runs
 from food.shared.wire.codec import InvalidFrame, pack, unpack
 from food.shared.wire.unpack import NUMBER_MAX
 
@@ -266,3 +266,18 @@ def test_consecutive_read_rounds_are_decoded_only_once(monkeypatch: pytest.Monke
     decoder.decode(encode("c", ME, Ack(E3, 8, 1_000)))
     monkeypatch.delattr("food.daemon.net.wire.decode")
     assert decoder.decode(encode("c", ME, Ack(E3, 8, 1_001))) == ("c", ME, Ack(E3, 8, 1_001))
+
+
+def test_frame_encoder_gives_the_same_frames_as_encode() -> None:
+    random, encoder = Random(SEED), FrameEncoder()
+    rounds = [
+        bound + step for bound in (2, 0x80, 0x100, 0x200, 2**16, 2**32, NUMBER_MAX - 1) for step in (-2, -1, 0, 1)
+    ]
+    for first, second in zip(rounds, rounds[1:] + rounds[:1], strict=True):
+        for build in (lambda number: Heartbeat(E3, P8, 7, number), lambda number: Ack(E3, 8, number)):
+            later = build(second)
+            others = [later, later._replace(epoch=E2), Heartbeat(E3, P8, 8, second), random.choice(MESSAGES)]
+            variants = [("d", ME, later), ("c", Member("n2", "b"), later), *(("c", ME, other) for other in others)]
+            for variant in variants:
+                for envelope in (("c", ME, build(first)), variant):
+                    assert encoder.encode(*envelope) == encode(*envelope)
