@@ -170,7 +170,7 @@ class Replica:
         """The role that peers and clients see. A primary counts as a candidate until its barrier is committed."""
         if self.primary and self.primary.serving:
             return Role.PRIMARY
-        return Role.BACKUP if self.role_state.phase is Phase.FOLLOWING else Role.CANDIDATE
+        return Role.BACKUP if self.role_machine.state.phase is Phase.FOLLOWING else Role.CANDIDATE
 
     @property
     def deposed(self) -> bool:

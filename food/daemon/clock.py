@@ -24,6 +24,7 @@ class Clock:
     def read(self) -> int:
         """Advance the clock by the elapsed time, but at most ITERATION_MS_MAX, and return it in milliseconds."""
         real_ms = monotonic_ms()
-        self.now_ms += min(real_ms - self.real_ms, ITERATION_MS_MAX)
+        elapsed_ms = real_ms - self.real_ms
+        self.now_ms += elapsed_ms if elapsed_ms < ITERATION_MS_MAX else ITERATION_MS_MAX
         self.real_ms = real_ms
         return self.now_ms

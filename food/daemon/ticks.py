@@ -42,10 +42,12 @@ class TickScheduler:
     @property
     def sleep_s(self) -> float:
         """How long the loop may sleep after this iteration, in seconds."""
-        wake_ms = min(self._tick_ms, self._checked_ms + IDLE_CHECK_MS_MAX)
+        wake_ms = self._checked_ms + IDLE_CHECK_MS_MAX
+        if self._tick_ms < wake_ms:  # every iteration gets here, and `min` and `max` are slow
+            wake_ms = self._tick_ms
         if self._now_ms < self._heartbeat_ms < wake_ms:
             wake_ms = self._heartbeat_ms
-        return max(0, wake_ms - self._now_ms) / 1000
+        return (wake_ms - self._now_ms) / 1000 if wake_ms > self._now_ms else 0
 
     def begin_iteration(self, now_ms: int) -> None:
         self._now_ms = now_ms

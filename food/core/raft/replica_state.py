@@ -222,7 +222,7 @@ class ReplicaState:
 
     def quorum_value(self, values: Mapping[str, int]) -> int:
         """Return the greatest value, such as a matched index, that a quorum of stores has reached."""
-        reached = quorum.majority_value(self.voters, values)
+        reached = quorum.majority_value(self.log.voters, values)
         for store in self.extra_quorum_stores:
             reached = min(reached, values.get(store, 0))
         return reached

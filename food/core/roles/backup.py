@@ -34,7 +34,8 @@ class Backup:
     @property
     def lag_entries(self) -> int:
         """The number of entries in the primary's log that this backup is not yet known to hold."""
-        return max(0, self.primary_last.index - self.matched)
+        lag = self.primary_last.index - self.matched
+        return lag if lag > 0 else 0
 
     def is_in_sync(self, responsive: Mapping[str, Peer]) -> bool:
         """Return whether this backup has reached the index that the primary's poll reply names (catch_up/in_sync.py).

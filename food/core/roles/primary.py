@@ -96,6 +96,7 @@ class Primary:
         self._matched: dict[str, int] = {}
         self._acked_round: dict[str, int] = {}
         self._last_ack_ms: dict[str, int] = {}
+        self._newest_acked_round = 0  # by any store
         self._ahead_stores: set[str] = set()  # their Acks went beyond this log, which is logged once
         self._started_ms = now_ms
         self._last_heartbeat_ms = now_ms - HEARTBEAT_MS
@@ -452,6 +453,8 @@ class Primary:
         self._matched[store] = max(self._matched.get(store, 0), ack.matched)
         self._acked_round[store] = max(self._acked_round.get(store, 0), ack.round)
         self._last_ack_ms[store] = now_ms
+        if ack.round > self._newest_acked_round:
+            self._newest_acked_round = ack.round
         if self._local.commit < self._local.log.last.index:
             self.maybe_commit()
         return self._serve_reads(now_ms)
@@ -479,7 +482,7 @@ class Primary:
         if not self._reads_sent:
             return
         local = self._local
-        if self._reads_sent[0][0] > max([0, *self._acked_round.values()]) and len(local.voters) > 1:
+        if self._reads_sent[0][0] > self._newest_acked_round and len(local.log.voters) > 1:
             return  # no need to count: a majority includes at least one backup
         confirmed_round = local.quorum_value({**self._acked_round, local.store: self._read_round})
         while self._reads_sent and self._reads_sent[0][0] <= confirmed_round and local.promise == self.epoch:
