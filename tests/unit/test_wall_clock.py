@@ -54,9 +54,13 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("report.py", "time.strftime"),
         ("connectivity.py", "asyncio.get_running_loop().time"),
         ("locks.py", "asyncio.get_running_loop().time"),
+        ("drain.py", "asyncio.get_running_loop().time"),
+        ("port_handover.py", "asyncio.get_running_loop().time"),
         ("budget.py", "task.get_loop().time"),
         ("responses.py", "time.time"),  # HTTP's header Date
-        ("temporary_constraints.py", "time.time"),  # the expiry of a constraint, like the next two
+        ("temporary_constraints.py", "time.time"),  # the expiry of a constraint, like the next four
+        ("lingering.py", "time.gmtime"),
+        ("lingering.py", "time.strftime"),
         ("temporary_constraints.py", "time.gmtime"),
         ("temporary_constraints.py", "time.strftime"),
         ("gather.py", "time.time"),  # for `foodctl doctor`

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import msgpack
 import pytest
@@ -229,3 +230,14 @@ def test_the_next_chunk_of_a_snapshot_may_be_asked_for_before_the_save() -> None
     replica.local.record_divergence(1, "n2")
     finish_iteration(replica, shell, 1)
     assert shell.take() == ["send FetchChunk", "save"]
+
+
+def test_a_backup_hashes_its_last_chunk_once_the_next_is_requested_even_without_a_save() -> None:
+    sim = bootstrapped(3)
+    replica = sim.replica("n2")
+    receiver = replica.backup._fetcher._receiver = Mock()
+    for _ in range(2):
+        replica.local.outbox.ready.fetch.append(("n1", FetchChunk(replica.local.promise, replica.local.log.last, 1)))
+        finish_iteration(replica, sim.node("n2"), sim.now)
+        replica.backup._fetcher._receiver = None  # as after a chunk that was rejected
+    receiver.build_pending_rows.assert_called_once()

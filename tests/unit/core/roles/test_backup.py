@@ -195,7 +195,7 @@ def test_after_a_large_chunk_the_next_is_asked_for_before_the_save(local, backup
     assert [fetch for _, fetch in ready.fetch] == [FetchChunk(TWO, pieces[1].at, 2)] and not ready.send
 
 
-def test_the_rows_of_a_chunk_are_hashed_after_the_save_and_counted_at_once(backup, pieces) -> None:
+def test_the_rows_of_a_chunk_are_hashed_after_the_next_request_and_counted_at_once(backup, pieces) -> None:
     for chunk in pieces[:2]:
         backup.on_chunk(chunk, 1)
     receiver = backup._fetcher._receiver
