@@ -317,8 +317,12 @@ class Takeover:
         """Return whether a peer would take over if this interim primary stepped down."""
         if now_ms < self._next_yield_ms or self._cluster_blocker():
             return False
+        replies = [peer.reply for peer in self._recent_voters(now_ms).values()]
+        # A peer may have lost its score since an older reply. This node would then win again, and not yield for long.
+        if not any(reply.promise == self._local.promise and reply.takeover & TakeoverFlag.WILLING for reply in replies):
+            return False
         # Version 0.7.0 lacks this flag, and would mistake the step-down for a demote.
-        return all(peer.reply.takeover & TakeoverFlag.ARMED for peer in self._recent_voters(now_ms).values())
+        return all(reply.takeover & TakeoverFlag.ARMED for reply in replies)
 
     def on_yield(self) -> None:
         self._next_yield_ms = self._now_ms + YIELD_INTERVAL_MS

@@ -587,3 +587,11 @@ def test_no_monitor_fails_while_a_primary_without_the_parameter_replaces_its_epo
         sim.deliver(sim.wire[0]) if sim.wire else sim.tick()
         assert agent.monitor(sim.now) == (OCF_RUNNING_PROMOTED, "")
     assert primaries(sim) == ["n1"] and sim.replica("n1").local.promise.number == 3
+
+
+def test_an_interim_primary_does_not_yield_on_a_reply_from_before_its_election():
+    sim = after_a_takeover(three)
+    n2 = sim.replica("n2")
+    assert not n2.takeover.may_yield(sim.now)
+    sim.run(500, "n2", "n3")
+    assert n2.takeover.may_yield(sim.now)
