@@ -113,8 +113,6 @@ class Node:
         self.core.tick(self.now_ms)
         self.watchers.resume()
         self.wanted_check = self.core.pair.start_due_peer_check(self.now_ms) or self.wanted_check
-        if self.core.transfer.start_due_query(self.now_ms):
-            self.query_ms = self.now_ms
         self.finish_iteration()
 
     def finish_iteration(self) -> None:
@@ -129,6 +127,8 @@ class Node:
             raise LostWrite(f"{self.name} reports that a primary lacks committed entries")
         if call := self.core.witness.start_due_call(self.now_ms):
             self.witness_calls = [*self.witness_calls, (call, self.process)][-CALLS_MAX:]
+        if self.core.transfer.start_due_query(self.now_ms):
+            self.query_ms = self.now_ms
         if self.local.commit != self._read_index:
             self._read_index = self.local.commit
             self.world.on_stale_read(self, self.local.query(*READ_ALL))
