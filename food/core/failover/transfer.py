@@ -105,13 +105,12 @@ class Transfer:
         """Offer the role to the next peer if none is considering it. Return whether a peer may still take it."""
         if now_ms >= self._offers_until_ms:
             return False
-        successors = [
-            member for member in self.successors(primary, now_ms) if member.store not in self._declined_stores
-        ]
-        offer_times_ms = (self._offered_ms[member.store] for member in successors if member.store in self._offered_ms)
-        if any(now_ms - offered_ms < OFFER_MS for offered_ms in offer_times_ms):
+        # A peer that has an offer need not stay in sync: it may be busy for a moment, and a candidate catches up.
+        awaited_stores = self._peers.recent(now_ms, RESPONSIVE_MS).keys() - self._declined_stores
+        if any(store in awaited_stores and now_ms - at_ms < OFFER_MS for store, at_ms in self._offered_ms.items()):
             return True
-        successor = next((member for member in successors if member.store not in self._offered_ms), None)
+        used_stores = {*self._offered_ms, *self._declined_stores}
+        successor = next((one for one in self.successors(primary, now_ms) if one.store not in used_stores), None)
         if successor is None:
             return False
         self._offered_ms[successor.store] = now_ms

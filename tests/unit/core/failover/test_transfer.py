@@ -156,6 +156,16 @@ def test_the_best_score_gets_the_first_offer_and_a_silent_peer_is_passed_over():
     assert primaries(sim) == ["n2"]
 
 
+def test_a_peer_that_is_busy_for_a_moment_keeps_its_offer():
+    sim = demote(cluster(3))
+    sim.run(800, "n1", "n3")
+    assert primaries(sim) == ["n1"] and not sim.replica("n3").transfer.start_due_query(sim.now)
+    sim.run(100)
+    answer(sim, "n2")
+    sim.flow()
+    assert primaries(sim) == ["n2"]
+
+
 def test_the_offers_end_with_their_time_or_with_the_peers_exit():
     timed_out, left = demote(cluster(2), offer_ms=300), demote(cluster(2))
     left.node("n2").stop()
