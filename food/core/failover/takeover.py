@@ -28,7 +28,9 @@ STALL_MS = 2 * POLL_INTERVAL_MS  # even an idle node ticks more often than this
 STAGGER_MS = 300  # between the attempts of two backup nodes, and between two attempts of one
 CAUGHT_UP_MS = 2 * HEARTBEAT_MS  # a node takes its role back only if it had the whole log this recently
 LENT_MS_MAX = 30_000  # then a node that could not take its role back counts as failed
-YIELD_INTERVAL_MS = 30_000  # if no peer takes the role, a primary that cannot write must at least serve reads
+# If no peer takes the role, a primary that cannot write must at least serve reads. It tries again soon at first,
+# because a peer may have lost its score only for a moment.
+YIELD_INTERVAL_MS_MIN, YIELD_INTERVAL_MS_MAX, YIELD_INTERVAL_FACTOR = 2_000, 30_000, 4
 # Each election gives every lease its full TTL again (K2). So a node that this many takeovers have superseded backs off:
 # each further one doubles the time for which it leaves its lent role to the interim primary.
 FALSE_ALARMS_MAX = 3
@@ -48,6 +50,7 @@ class Takeover:
         self._promise, self._promised_ms = local.promise, now_ms
         self.has_just_heard_primary = False  # between the last two ticks
         self._next_attempt_ms = self._next_yield_ms = now_ms
+        self._yield_interval_ms = YIELD_INTERVAL_MS_MIN
         self._possible_since_ms: int | None = None  # since when only the turn of better peers delays an attempt
         self._running_since_ms = now_ms  # since this node last stalled
         self._lent_at_ms = self._take_back_at_ms = now_ms  # these apply only while the role is lent
@@ -318,14 +321,17 @@ class Takeover:
         if now_ms < self._next_yield_ms or self._cluster_blocker():
             return False
         replies = [peer.reply for peer in self._recent_voters(now_ms).values()]
-        # A peer may have lost its score since an older reply. This node would then win again, and not yield for long.
+        # A peer may have lost its score since an older reply. This node would then only win again.
         if not any(reply.promise == self._local.promise and reply.takeover & TakeoverFlag.WILLING for reply in replies):
             return False
         # Version 0.7.0 lacks this flag, and would mistake the step-down for a demote.
         return all(reply.takeover & TakeoverFlag.ARMED for reply in replies)
 
     def on_yield(self) -> None:
-        self._next_yield_ms = self._now_ms + YIELD_INTERVAL_MS
+        if self._now_ms - self._next_yield_ms >= YIELD_INTERVAL_MS_MAX:
+            self._yield_interval_ms = YIELD_INTERVAL_MS_MIN
+        self._next_yield_ms = self._now_ms + self._yield_interval_ms
+        self._yield_interval_ms = min(self._yield_interval_ms * YIELD_INTERVAL_FACTOR, YIELD_INTERVAL_MS_MAX)
 
     def on_step_down(self) -> None:
         self._next_attempt_ms, self._possible_since_ms = self._now_ms + STAGGER_MS, None

@@ -1,6 +1,6 @@
 """Scripted tests of the takeover (protocol.md, O1 to O9)."""
 
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from simulator.scripted import bootstrapped, paired
@@ -15,7 +15,14 @@ from food.core.failover.promotion_score import (
     SCORE_PRIMARY,
     TAKEOVER_QUIET_MS,
 )
-from food.core.failover.takeover import CALM_MS, FALSE_ALARMS_MAX, LENT_MS_MAX, TAKE_BACK_DELAY_MS
+from food.core.failover.takeover import (
+    CALM_MS,
+    FALSE_ALARMS_MAX,
+    LENT_MS_MAX,
+    TAKE_BACK_DELAY_MS,
+    YIELD_INTERVAL_MS_MAX,
+    YIELD_INTERVAL_MS_MIN,
+)
 from food.core.raft.messages import Append, FetchReply, PollReply, Seal, Sealed
 from food.core.replica import REELECTION_TIMEOUT_MS
 from food.core.roles.primary import HEARTBEAT_MS
@@ -477,8 +484,18 @@ def test_a_primary_whose_role_nobody_takes_does_not_keep_stepping_down():
     sim.node("n1").crash()
     sim.replica("n3").takeover.advance_turn = lambda *_: False
     set_disk_full(sim, "n2")
-    sim.run(4 * DONE_MS)
-    assert primaries(sim) == ["n2"] and sim.replica("n2").local.promise.number == 3
+    sim.run(YIELD_INTERVAL_MS_MAX)
+    assert primaries(sim) == ["n2"] and sim.replica("n2").local.promise.number == 5  # after 0, 2 and 10 s
+
+
+def test_a_primary_without_disk_space_yields_again_soon_if_its_peer_missed_the_first_turn():
+    sim = after_a_takeover(three)
+    sim.node("n1").crash()
+    with patch.object(sim.replica("n3").takeover, "advance_turn", lambda *_: False):
+        set_disk_full(sim, "n2")
+        step_until(sim, lambda: primaries(sim) == ["n2"] and sim.replica("n2").local.promise.number == 3)
+    sim.run(YIELD_INTERVAL_MS_MIN + DONE_MS)
+    assert primaries(sim) == ["n3"]
 
 
 def test_a_promote_of_a_node_without_disk_space_succeeds_although_a_takeover_is_faster():
