@@ -11,27 +11,30 @@ from random import Random
 
 from search.actions import Action
 from search.end_games import SILENCE_MS, fail_over
-from search.healthy import ROUND_MS, SLOW_ROUND_MS, healthy_round
+from search.healthy import ROUND_MS, SLOW_ROUND_MS, exchange, healthy_round
 from search.node import Node
 from search.walks import interruption
 from search.world import World
 
-REJOIN_SHARE = 0.35
+REJOIN_SHARE, QUICK_RESTART_SHARE = 0.35, 0.2
 BRIEF_STEPS_MAX, REJOIN_STEPS_MAX = 30, 90
 
 
 def fault_game(world: World, rng: Random) -> Iterator[Action]:
-    """Fail over and back, each time after a few interruptions of one theme. The heir may have just rejoined."""
+    """Fail over and back, each time after a few interruptions of one theme. The heir may have just restarted."""
     configuration, nodes = world.configuration, list(world.nodes.values())
     themes = [theme for theme in configuration.usual_themes + configuration.rare_themes if theme != "clients"]
     theme = rng.choice(themes)
     victim, heir = nodes[0], rng.choice(nodes[1 : configuration.member_count])
-    if rng.random() < REJOIN_SHARE:
+    if (opening := rng.random()) < REJOIN_SHARE:
         yield "stop", heir.name
         for _ in range(2):
             yield from healthy_round(nodes, SLOW_ROUND_MS)
         yield "start", heir.name
         yield from _run(nodes, rng.randint(1, REJOIN_STEPS_MAX))
+    elif opening > 1 - QUICK_RESTART_SHARE:  # its peer hears of the end and of the next start at the same time
+        yield from [("stop", heir.name), ("start", heir.name)]
+        yield from exchange(nodes)
     for _ in range(rng.choice((0, 0, 1, 2, 3))):
         yield interruption(world, (theme,), rng)
         if rng.random() < 0.5:
