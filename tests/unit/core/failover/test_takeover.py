@@ -488,6 +488,17 @@ def test_a_primary_whose_role_nobody_takes_does_not_keep_stepping_down():
     assert primaries(sim) == ["n2"] and sim.replica("n2").local.promise.number == 5  # after 0, 2 and 10 s
 
 
+def test_the_wait_between_two_yields_is_short_again_after_a_calm_time():
+    sim = after_a_takeover(three)
+    takeover = sim.replica("n2").takeover
+    takeover.on_yield()
+    sim.run(YIELD_INTERVAL_MS_MIN + YIELD_INTERVAL_MS_MAX, "n2", "n3")
+    takeover.on_yield()
+    assert not takeover.may_yield(sim.now)
+    sim.run(YIELD_INTERVAL_MS_MIN, "n2", "n3")
+    assert takeover.may_yield(sim.now)
+
+
 def test_a_primary_without_disk_space_yields_again_soon_if_its_peer_missed_the_first_turn():
     sim = after_a_takeover(three)
     sim.node("n1").crash()
