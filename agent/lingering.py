@@ -7,7 +7,7 @@ import time
 
 from agent.background import pacemaker_cli
 from agent.ocf import POLL_INTERVAL_S, crm_meta, is_manual_run, resource_name, timer
-from agent.processes import SIGKILL, SIGTERM, SIGUSR1, signal_holder
+from agent.processes import SIGKILL, SIGTERM, signal_holder
 from agent.run_directory import GATEWAY_LOCK, GUARDIAN_LOCK, is_daemon_running, lock_holder, read_run_file
 
 QUERY_S_MAX = 3.0
@@ -25,6 +25,8 @@ def request_lingering() -> bool:
         return False
     if not has_gateway or is_manual_run() or not is_daemon_running() or not is_banned_for_restart():
         return False
+    from signal import SIGUSR1  # slow to import, but this signal's number depends on the architecture
+
     signal_holder(GUARDIAN_LOCK, guardian, SIGUSR1)
     return True
 

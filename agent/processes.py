@@ -17,7 +17,7 @@ from agent.ocf import (
 from agent.run_directory import DAEMON_LOCK, GUARDIAN_LOCK, RESTART_LOCK, TEXT_BYTES_MAX, lock_holder, run_path
 
 FOOD_COMMAND = os.environ.get("FOOD_COMMAND", "/usr/local/bin/food")  # only tests set the variable
-SIGKILL, SIGUSR1, SIGTERM = 9, 10, 15  # the module `signal` is slow to import
+SIGKILL, SIGTERM = 9, 15  # the module `signal` is slow to import
 
 
 def spawn_food(*arguments: str) -> tuple[int, int]:
