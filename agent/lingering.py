@@ -16,7 +16,10 @@ LINGERING_FRACTION = 0.15  # of the action's remaining time, for each of those w
 
 
 def request_lingering() -> bool:
-    """If this stop is part of `foodctl restart`, tell the guardian to exit without its gateway, and return True."""
+    """Tell the guardian to exit and leave its gateway running, and return whether it was told so.
+
+    Only a stop that is part of `foodctl restart` does this.
+    """
     guardian = lock_holder(GUARDIAN_LOCK)
     try:
         # The guardian of an older version does not write this file, and would die of the signal.

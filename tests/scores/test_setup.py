@@ -102,7 +102,7 @@ def test_a_concurrent_change_is_not_overwritten(cluster, monkeypatch, moment):
 
 @pytest.mark.parametrize("lead", [-1, pytest.param(1, marks=only_long)])
 def test_a_patch_reaches_a_node_that_has_counted_other_updates(cluster, monkeypatch, tmp_path, lead):
-    """Each node has its own copy of the CIB, and cibadmin reports only what the local one did with a patch."""
+    # Each node has its own copy of the CIB, and cibadmin reports only what the local one did with a patch.
     root, peer, run = new_cib(), tmp_path / "peer.xml", cli.run
     root.set("num_updates", "5")
     cluster.load(root)

@@ -43,14 +43,14 @@ class Save:
 
     @property
     def is_lone_command(self) -> bool:
-        """Whether this only appends one command to the log."""
+        """Whether the only change to save is one command that is appended to the log."""
         if len(self.entries) != 1 or self.staged or self.promotions:
             return False
         return self.entries[0].kind == COMMAND and not self.has_more_than_entries
 
     @property
     def has_more_than_entries(self) -> bool:
-        """Whether this needs a transaction even without its entries."""
+        """Whether there are changes besides log entries, which need a transaction to be saved."""
         return bool(
             self.promise
             or self.history

@@ -1,4 +1,4 @@
-"""With the takeover, a node survives one long iteration, but is replaced if all its iterations are long."""
+"""Test that the takeover spares a node with one long iteration, but replaces one whose iterations are all long."""
 
 import contextlib
 from pathlib import Path

@@ -150,7 +150,7 @@ def test_a_stopped_gateway_ends_its_watches_and_takes_its_waiters_out_of_a_locks
 
 @only_long
 def test_the_last_response_over_tls_is_sent_before_the_exit(guardians, tmp_path, monkeypatch):
-    """In a slow loop, the gateway sees the end of the call in the very iteration that queues the response."""
+    # In a slow loop, the gateway sees the end of the call in the very iteration that queues the response.
     monkeypatch.setattr(sys, "executable", SYSTEM_PYTHON)  # newer versions of uvloop than Debian's send at once
     issue(tmp_path, guardians.node.address)
     options = "--local=certificate", *tls_options(tmp_path)

@@ -40,7 +40,7 @@ def test_a_message_is_repeated_only_in_the_role_that_sent_it(message: Any, node:
 
 @pytest.mark.parametrize("step_ms", [10, 250, 900])
 def test_repetitions_cover_at_most_three_seconds_of_any_minute(step_ms: int) -> None:
-    """Each iteration takes 2 s, and shows progress every `step_ms`."""
+    # Each iteration takes 2 s, and shows progress every `step_ms`.
     keepalive, node = Keepalive(), replica(primary=EPOCH)
     keepalive.last_sent = HEARTBEAT
     times_ms = range(0, 3 * WINDOW_MS, step_ms)

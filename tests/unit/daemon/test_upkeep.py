@@ -120,7 +120,7 @@ def test_only_iterations_that_change_nothing_skip_the_upkeep(cluster):
 
 
 def test_a_primary_repeats_no_heartbeat_while_it_rescues_its_data(cluster, monkeypatch):
-    """It will never serve again, so its heartbeats would only delay the takeover."""
+    # It will never serve again, so its heartbeats would only delay the takeover.
     daemon = cluster[0]
     cluster.promote(daemon)
     monkeypatch.setattr("food.daemon.daemon.monotonic_ms", lambda: cluster.now_ms)

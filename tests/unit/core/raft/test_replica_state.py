@@ -359,7 +359,7 @@ def test_transactions_of_many_keys_are_flushed_early(local: ReplicaState, monkey
 
 
 def test_skipping_the_flush_check_and_the_renewal_of_budgets_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The oracle is a twin that does both in every iteration."""
+    # The oracle is a twin that does both in every iteration.
     monkeypatch.setattr(replica_state, "FLUSH_ENTRIES", 5)
     monkeypatch.setattr(replica_state, "FLUSH_BYTES", 8 * ENTRY_BYTES)
     monkeypatch.setattr(memory_scrubber, "REMOVED_WORK_MAX", 1)

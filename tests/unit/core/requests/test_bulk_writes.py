@@ -99,7 +99,7 @@ def test_a_retry_takes_the_place_of_its_deferred_write(
 
 
 def test_a_sole_member_releases_deferred_commands_once_per_iteration() -> None:
-    """It applies each command right after the save. If that is cheaper than expected, the log has room again."""
+    # It applies each command right after the save. If that is cheaper than expected, the log has room again.
     with bounded({(bulk_writes, "UNAPPLIED_WORK_MAX"): 10}):
         sim = bootstrapped(1, log_version=2)
         sim.replies.clear()
@@ -141,7 +141,7 @@ def test_leases_that_end_together_are_revoked_as_fast_as_that_is_applied(sim: Sc
 
 
 def test_the_budget_of_a_backup_rises_only_while_it_falls_behind(sim: ScriptedSimulation) -> None:
-    """n3 gets one iteration for each 12 writes. With a fixed budget of 5, its log would grow without end."""
+    # n3 gets one iteration for each 12 writes. With a fixed budget of 5, its log would grow without end.
     slow, applied = sim.replica("n3").local, []
     for _ in range(30):
         for _ in range(12):

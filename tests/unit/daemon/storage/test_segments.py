@@ -108,7 +108,7 @@ def test_a_flush_sweeps_little_unless_the_disk_is_nearly_full(tmp_path: Path) ->
 
 @pytest.mark.parametrize("cause", ["large write", "defragmentation"])
 def test_a_flush_sweeps_a_bounded_number_of_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
-    """Both causes allow megabytes, which can be very many small rows."""
+    # Both causes allow megabytes, which can be very many small rows.
     for name, value in {
         "SWEEP_ROWS_MAX": 50,
         "SEGMENT_ROWS_MAX": 10,
