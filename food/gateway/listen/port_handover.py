@@ -93,8 +93,11 @@ class Lingering:
         That is also the answer without the lock file, because no stop could then find this process.
         """
         try:
-            guardian = _read_pid(f"{self._run_dir}/{GUARDIAN_LOCK}")  # first, because a guardian writes it last
-            if guardian and guardian != _read_pid(f"{self._run_dir}/{PARENT_FILE}"):
+            # A new guardian empties its lock file, writes the parent file, and then writes the lock file. It may do
+            # so between two of these reads.
+            names = GUARDIAN_LOCK, PARENT_FILE, GUARDIAN_LOCK
+            guardian, parent, guardian_again = (_read_pid(f"{self._run_dir}/{name}") for name in names)
+            if guardian and guardian == guardian_again != parent:
                 return False
             return os.path.samestat(os.stat(f"{self._run_dir}/{LOCK_FILE}"), self._lock_file)
         except OSError:

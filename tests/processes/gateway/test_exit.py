@@ -5,6 +5,7 @@ tests/processes/agent/test_lingering.py has the real agent and guardian.
 
 import contextlib
 import http.client
+import itertools
 import os
 import signal
 import socket
@@ -22,6 +23,7 @@ from support.marks import only_long
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 from support.wheel import SYSTEM_PYTHON
 
+from food.gateway.listen import port_handover
 from food.gateway.proto.errors import STOPPED
 from food.guardian import locks
 from food.guardian.gateway_process import INHERITED_LINE, LINGERING_LINE, LISTENING_LINE
@@ -191,6 +193,17 @@ def test_the_sockets_go_to_no_other_process_and_another_kind_of_guardian_ends_th
     assert gateway.ready() and (run_dir / "ports.sock").stat().st_mode & 0o777 == 0o600
     (run_dir / "guardian.lock").write_text(f"{os.getpid() + 1}\n")
     guardians.assert_exits(gateway)
+
+
+def test_a_guardian_that_starts_between_two_reads_of_its_files_does_not_end_the_gateway(tmp_path, monkeypatch):
+    # The files of the former guardian, then those of the next one in the order in which it writes them.
+    states = [(b"1", b"1"), (b"", b"1"), (b"", b"2"), (b"2", b"2")]
+    (tmp_path / "gateway.lock").touch()
+    lingering = object.__new__(port_handover.Lingering)
+    lingering._run_dir, lingering._lock_file = str(tmp_path), os.stat(tmp_path / "gateway.lock")
+    for seen in map(iter, itertools.combinations_with_replacement(states, 3)):
+        monkeypatch.setattr(port_handover, "_read_pid", lambda path, seen=seen: next(seen)[path.endswith("parent")])
+        assert lingering._expects_successor()
 
 
 @only_long
