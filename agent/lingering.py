@@ -1,18 +1,28 @@
-"""Leave the etcd gateway running for a stop that `foodctl restart` has asked for, and end it at any other stop.
+"""Leave the etcd gateway running for a stop that `foodctl restart` has asked for, and end it if no start follows.
 
 These are rules G1 and G2 in protocol.md. Nothing here may fail a stop.
 """
 
+import os
 import time
 
 from agent.background import pacemaker_cli
-from agent.ocf import POLL_INTERVAL_S, crm_meta, is_manual_run, resource_name, timer
+from agent.ocf import OCF_NOT_RUNNING, POLL_INTERVAL_S, crm_meta, is_manual_run, resource_name, timer
 from agent.processes import SIGKILL, SIGTERM, signal_holder
-from agent.run_directory import GATEWAY_LOCK, GUARDIAN_LOCK, is_daemon_running, lock_holder, read_run_file
+from agent.run_directory import (
+    GATEWAY_LOCK,
+    GUARDIAN_LOCK,
+    RUN_DIRECTORY,
+    is_daemon_running,
+    is_guardian_running,
+    lock_holder,
+    read_run_file,
+)
 
 QUERY_S_MAX = 3.0
 GATEWAY_DRAIN_S, GATEWAY_EXIT_S = 2.0, 1.0
 LINGERING_FRACTION = 0.15  # of the action's remaining time, for each of those waits
+START_CHECK_INTERVAL_S, START_CHECK_S_MAX = 0.5, 10.0
 
 
 def request_lingering() -> bool:
@@ -39,13 +49,67 @@ def is_banned_for_restart() -> bool:
 
     food/foodctl/pacemaker/temporary_constraints.py creates it.
     """
+    timeout_s = min(QUERY_S_MAX, LINGERING_FRACTION * timer.remaining_s())
+    found = pacemaker_cli("cibadmin", "--query", "--xpath", restart_ban_xpath(), timeout_s=timeout_s) or ""
+    return found.partition(' end="')[2].partition('"')[0] > time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime())
+
+
+def restart_ban_xpath() -> str:
+    """Return the XPath of the expiry of a ban by `foodctl restart` whose attribute matches this node's."""
     attribute = f"{resource_name()}-store"
     daemon = f"//node_state[@uname='{crm_meta('on_node')}']//nvpair[@name='{attribute}']/@value"
     rule = f"rule[expression[@attribute='{attribute}']/@value = {daemon}]"
-    xpath = f"//rsc_location[@id = concat(@rsc, '-restart')]/{rule}/date_expression"
-    timeout_s = min(QUERY_S_MAX, LINGERING_FRACTION * timer.remaining_s())
-    found = pacemaker_cli("cibadmin", "--query", "--xpath", xpath, timeout_s=timeout_s) or ""
-    return found.partition(' end="')[2].partition('"')[0] > time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime())
+    return f"//rsc_location[@id = concat(@rsc, '-restart')]/{rule}/date_expression"
+
+
+def end_gateway_unless_start_follows() -> None:
+    """Wait for the next guardian, and end the lingering gateway as soon as Pacemaker no longer plans to start one.
+
+    After a disable, a standby or a shutdown, Pacemaker does not stop the instance again. Run this in the background.
+    """
+    gateway = lock_holder(GATEWAY_LOCK)
+
+    def is_waiting() -> bool:
+        return gateway is not None and lock_holder(GATEWAY_LOCK) == gateway and not is_guardian_running()
+
+    while is_waiting():
+        time.sleep(START_CHECK_INTERVAL_S)
+        if is_waiting() and not may_start_follow() and is_waiting():
+            timer.reset()
+            end_lingering_gateway()
+            return
+
+
+def may_start_follow() -> bool:
+    """Return whether Pacemaker may still start food on this node. A slow tool counts as yes, a failed one as no."""
+    name, node = resource_name(), crm_meta("on_node")
+    # The scheduler plans the start only once the CIB shows the stop, and the ban has lapsed with its attribute.
+    last_operation = f"//node_state[@uname='{node}']//lrm_rsc_op[@id='{name}_last_0']"
+    active = f"{last_operation}[not(@operation='stop' and @rc-code=0)][@rc-code!={OCF_NOT_RUNNING}]"
+    xpath = f"{active} | {restart_ban_xpath()}"
+    found = pacemaker_cli("cibadmin", "--query", "--xpath", xpath, timeout_s=START_CHECK_S_MAX)
+    return found is None or "<lrm_rsc_op" in found or "<date_expression" in found or has_planned_action(name, node)
+
+
+def has_planned_action(name: str, node: str) -> bool:
+    """Return whether the scheduler plans any action of the resource on the node, or is too slow to tell.
+
+    If the start has begun, only the monitor that follows it is still planned.
+    """
+    from tempfile import TemporaryDirectory
+    from xml.etree import ElementTree
+
+    try:
+        # The graph and crm_simulate's copy of the CIB contain passwords.
+        with TemporaryDirectory(prefix=f".{name}.plan.", dir=RUN_DIRECTORY) as directory:
+            os.environ["CIB_shadow_dir"] = directory  # noqa: SIM112  # the name is Pacemaker's
+            simulation = ("crm_simulate", "--live-check", "--quiet", "--save-graph", f"{directory}/graph")
+            if pacemaker_cli(*simulation, timeout_s=START_CHECK_S_MAX) is None:
+                return True
+            actions = ElementTree.parse(f"{directory}/graph").findall(f".//rsc_op[@on_node='{node}']/primitive")
+    except (OSError, ElementTree.ParseError):
+        return False
+    return any(action.get("id", "").partition(":")[0] == name for action in actions)
 
 
 def end_lingering_gateway() -> None:

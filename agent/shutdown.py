@@ -3,8 +3,9 @@
 import sys
 import time
 
+from agent.background import run_detached
 from agent.daemon_client import DaemonNotRunning, request
-from agent.lingering import end_lingering_gateway, request_lingering
+from agent.lingering import end_gateway_unless_start_follows, end_lingering_gateway, request_lingering
 from agent.ocf import OCF_ERR_GENERIC, OCF_SUCCESS, POLL_INTERVAL_S, OcfError, timer
 from agent.processes import SIGKILL, SIGTERM, run_food, signal_holder
 from agent.run_directory import (
@@ -31,7 +32,7 @@ def stop_instance() -> None:
     may_linger = request_lingering()
     if not (is_guardian_external() and release_external(kill_at)):
         terminate_processes(kill_at)
-    if not may_linger:
+    if not (may_linger and run_detached(end_gateway_unless_start_follows)):
         end_lingering_gateway()  # an earlier stop may have been killed just after its request
     clear_attributes()
 

@@ -7,19 +7,23 @@ from subprocess import PIPE
 
 import pytest
 from cluster import takeovers
+from cluster.operations import FOOD_LOG
 from cluster.upgrading import daemons
 from lab.clone import COMMAND_S
 from support.certificates import issue
 from support.gateways import COMMAND_TIMEOUT, ETCDCTL_ENVIRONMENT
 from support.marks import only_long
 
+from food.gateway.shutdown import LINGER_S_MAX
+
 pytestmark = [pytest.mark.cluster, only_long]
 
-GATEWAY, PROCESSES = r"food\.gateway", r"food\.(gateway|daemon|scrubber)|food --i[d] "
+GATEWAY, PROCESSES = r"food\.gateway", r"food\.(gateway|daemon|scrubber)|food --i[d] |food sto[p]"
 TLS = {"etcd_ca": "/etc/ca.pem", "etcd_cert": "/etc/node.pem", "etcd_key": "/etc/node.key"}
 ETCDCTL = ["etcdctl", COMMAND_TIMEOUT, "--endpoints=https://127.0.0.1:2379", "--user=root:secret"]
 ETCDCTL += ["--cacert=/etc/ca.pem", "--cert=/etc/client.pem", "--key=/etc/client.key"]
 TTL_S = 10
+TRANSITION_DELAY_S = 8
 SLOW_START = f"""<op_defaults><meta_attributes id="slow">
     <rule id="slow-rule" score="INFINITY"><op_expression id="slow-op" name="start"/></rule>
     <nvpair id="slow-delay" name="start-delay" value="{TTL_S}s"/>
@@ -124,6 +128,47 @@ def test_a_client_of_one_node_keeps_its_watch_lease_and_lock_through_a_restart(p
         for one in clients:
             one.assert_undisturbed()
     assert all(pair.daemon(node) != pid and pair.wait_status(node)["port_kept"] for node, pid in before.items())
+    assert not pair.failures()
+
+
+@contextlib.contextmanager
+def between_stop_and_start(cluster, node):
+    """Restart food on a backup node. Run the body after foodctl was killed, while Pacemaker delays the start."""
+    argv, gateway = ["foodctl", "restart", "--yes", node], cluster.lab.pids_of(node, GATEWAY)
+    with cluster.with_property("transition-delay", f"{TRANSITION_DELAY_S}s", "0s"):
+        with cluster.lab.popen(node, argv) as process:
+            cluster.wait(lambda: not cluster.runs(node), "the stop")
+            process.kill()
+        time.sleep(2)  # the agent has asked Pacemaker several times by then
+        assert cluster.lab.pids_of(node, GATEWAY) == gateway and not cluster.runs(node)
+        yield
+
+
+def test_no_process_is_left_if_the_start_of_a_restart_is_called_off(pair):
+    def wait_nothing_runs():
+        began = time.monotonic()
+        pair.wait(lambda: not pair.lab.pids_of(node, PROCESSES), "no process of food", LINGER_S_MAX / 3)
+        print(f"no process after {time.monotonic() - began:.1f} s")
+        assert pair.lab.path(node, FOOD_LOG).read_text().endswith("guardian exiting\n")  # no start has followed
+
+    def wait_ready():
+        wait_served(pair)
+        takeovers.wait_takeover_ready(pair)
+        return pair.backups()[0]
+
+    with between_stop_and_start(pair, node := wait_ready()):
+        pair.standby(node)
+        wait_nothing_runs()
+    pair.standby(node, on=False)
+    with between_stop_and_start(pair, node := wait_ready()), pair.with_meta("target-role", "Stopped"):
+        wait_nothing_runs()
+    with between_stop_and_start(pair, node := wait_ready()):
+        pair.lab.signal(node, "^pacemakerd", "TERM")
+        wait_nothing_runs()
+        pair.wait(lambda: not pair.lab.pids_of(node, "^pacemakerd"), "the end of Pacemaker")
+        pair.start_pacemaker(node)
+        pair.lab.wait_online()
+    wait_ready()
     assert not pair.failures()
 
 

@@ -2,6 +2,7 @@
 
 import os
 import xml.etree.ElementTree as ET
+from unittest.mock import patch
 
 import pytest
 from scores.scheduler import Scheduler
@@ -223,6 +224,41 @@ def test_the_agent_takes_only_an_unexpired_ban_of_its_own_daemon_for_a_restart(t
     assert restarting(preference(view.resource, Purpose.RESTART, "n2", HOUR_S)) == []
     store.set("value", "n2, start 2")
     assert restarting(current) == []
+
+
+@pytest.mark.parametrize(
+    ("state", "may_start"),
+    [
+        ("stopped", True),
+        ("standby", False),
+        *(pytest.param(state, True, marks=only_long) for state in ("stopping", "still banned", "starting")),
+        *(pytest.param(state, False, marks=only_long) for state in ("disabled", "shutting down", "no cluster")),
+    ],
+)
+def test_the_agent_knows_whether_a_start_may_follow_its_stop(tmp_path, monkeypatch, state, may_start):
+    scheduler = cluster(tmp_path, 2)
+    if state != "stopping":
+        scheduler.standby("n2")
+        assert scheduler.plan().steps == ("stop n2",)
+        scheduler.standby("n2", on=state == "standby")
+    (last,) = scheduler.root.iterfind(".//node_state[@uname='n2']//lrm_rsc_op[@id='food_last_0']")
+    if operation := {"stopping": "stop", "starting": "start"}.get(state):
+        last.attrib |= {"operation": operation, "call-id": "-1", "rc-code": "193", "op-status": "-1"}
+    if state == "still banned":
+        view = view_of(scheduler)
+        scheduler.root.find(".//constraints").append(ban(view.resource, "n2", view.ban_attributes("n2"), HOUR_S))
+        pairs = scheduler.root.find(".//node_state[@uname='n2']/transient_attributes/instance_attributes")
+        ET.SubElement(pairs, "nvpair", id="late", name="food-store", value="n2, start 1")
+    if state == "shutting down":
+        set_attribute(scheduler.root, "n2", "shutdown", "1")
+    scheduler.disable(on=state == "disabled")
+    if state != "no cluster":
+        ET.ElementTree(scheduler.root).write(tmp_path / "stop.xml")
+    environment = {"OCF_RESOURCE_INSTANCE": "food", "OCF_RESKEY_CRM_meta_on_node": "n2"}
+    monkeypatch.setattr(lingering, "RUN_DIRECTORY", str(tmp_path))
+    monkeypatch.setattr(lingering, "START_CHECK_S_MAX", HOUR_S)
+    with patch.dict(os.environ, environment, CIB_file=str(tmp_path / "stop.xml")):
+        assert lingering.may_start_follow() is may_start
 
 
 @pytest.mark.parametrize(

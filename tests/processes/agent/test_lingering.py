@@ -6,12 +6,15 @@ from pathlib import Path
 
 import pytest
 from support.agent_node import PYTHON, launcher
+from support.fake_cli import write_atomically
 from support.gateways import Endpoint
 from support.marks import only_long
 from support.older_versions import checkout
 from support.paths import ROOT
 from support.real_node import ADDRESS
 from support.waiting import HOUR_S, eventually
+
+from food.gateway.shutdown import LINGER_S_MAX
 
 PORT = 23_797
 GATEWAY = Endpoint(f"{ADDRESS}:{PORT}")
@@ -25,10 +28,10 @@ def wait_listening(node):
 
 
 def stop_for_restart(node):
-    ban = node.cli.directory / "output.cibadmin"
-    ban.write_text('<date_expression id="food-clone-restart-rule-end" operation="lt" end="2999-01-01 00:00:00Z"/>')
+    cib = node.cli.directory / "output.cibadmin"
+    write_atomically(cib, '<date_expression id="food-clone-restart-end" operation="lt" end="2999-01-01 00:00:00Z"/>')
     assert node("stop") == 0
-    ban.unlink()
+    write_atomically(cib, '<lrm_rsc_op id="food_last_0" operation="start" rc-code="193"/>')
 
 
 @pytest.fixture
@@ -65,6 +68,16 @@ def test_the_next_stop_ends_a_lingering_gateway(served, is_stalled):
     assert served.running("food.gateway")
     stop_for_restart(served)
     assert not served.running("food.gateway")
+
+
+def test_no_process_is_left_once_pacemaker_plans_no_start(served):
+    (served.cli.bin / "crm_simulate").symlink_to("cibadmin")  # which saves no graph
+    stop_for_restart(served)
+    eventually("two checks", lambda: len(served.cli.calls("cibadmin", "lrm_rsc_op", "date_expression")) >= 2)
+    assert GATEWAY.get("/version")[0] == 200
+    (served.cli.directory / "output.cibadmin").unlink()
+    eventually("no process", lambda: not served.processes(), LINGER_S_MAX / 3)  # before its own limit ends it
+    assert not [*served.run_dir.parent.glob(".food.plan.*")]
 
 
 @only_long
