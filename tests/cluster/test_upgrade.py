@@ -324,7 +324,7 @@ def test_the_takeover_takes_effect_only_once_all_nodes_are_upgraded(readable_pat
         assert_clean(load)
 
 
-def test_a_recommended_pair_is_upgraded_under_load_and_is_healthy_with_its_old_gate(readable_path):
+def test_a_recommended_pair_is_upgraded_under_load_works_with_its_old_gate_and_goes_back(readable_path):
     with released_cluster(2, readable_path, FIRST_WITH_GATE, "0.7.0") as cluster:
         lab = cluster.lab
 
@@ -336,33 +336,43 @@ def test_a_recommended_pair_is_upgraded_under_load_and_is_healthy_with_its_old_g
             wait_takeover_ready(cluster)
             cluster.wait(lambda: not any(cluster.foodctl("check", node=node).code for node in cluster.hosts), "FOOD OK")
 
-        install(cluster, layout.CLIENT, *by_script(readable_path / "old", readable_path))
-        witness.start(lab)
-        witness.add_cluster(lab, "upgraded")
-        set_up(cluster, f"witness={witness.FILE}", TAKEOVER)
-        old_code, _ = doctor()
-        with cluster.load(writers=2, readers=1) as load:
+        def change_version(tree, version):
             for node in (*cluster.backups(), cluster.primary()):
-                install(cluster, node, *by_script(ROOT, readable_path))
+                install(cluster, node, *by_script(tree, readable_path))
                 wait_ok()
                 restart(cluster, node)
                 wait_ok()
-            assert runs_everywhere(cluster, __version__) and not cluster.failures()
-            code, findings = doctor()
-            assert code == old_code
-            assert {name: one["level"] for name, one in findings.items()} == {"old-fence-gate": "note"}
+                cluster.lab.run(node, ["etcdctl", COMMAND_TIMEOUT, "get", "lamp"], env=ETCDCTL_ENVIRONMENT)
+                assert ("port_kept" in cluster.wait_status(node)) == (tree == ROOT)
+            assert runs_everywhere(cluster, version) and not cluster.failures()
 
+        def fence_backup_node():
             primary, (backup,) = cluster.primary(), cluster.backups()
             lab.cut(backup)
-            cluster.wait(lambda: cluster.on() == [primary], "a fencing through the old gate")
+            cluster.wait(lambda: cluster.on() == [primary], "a fencing through the gate")
             wait_served(cluster, load)
             cluster.repair()
             wait_ok()
 
+        install(cluster, layout.CLIENT, *by_script(readable_path / "old", readable_path))
+        witness.start(lab)
+        witness.add_cluster(lab, "upgraded")
+        set_up(cluster, f"witness={witness.FILE}", TAKEOVER, "etcd_port=2379")
+        old_code, _ = doctor()
+        with cluster.load(writers=2, readers=1) as load:
+            change_version(ROOT, __version__)
+            code, findings = doctor()
+            assert code == old_code
+            assert {name: one["level"] for name, one in findings.items()} == {"old-fence-gate": "note"}
+            fence_backup_node()
+
             before = daemons(cluster)
-            cluster.sh(primary, findings["old-fence-gate"]["command"] + " --yes")
+            cluster.sh(cluster.primary(), findings["old-fence-gate"]["command"] + " --yes")
             wait_ok()
             assert doctor() == (old_code, {}) and daemons(cluster) == before
+
+            change_version(readable_path / "old", "0.7.0")
+            fence_backup_node()  # with the newer version's settings of the gate
         assert_clean(load)
 
 
