@@ -679,7 +679,8 @@ class Replica:
         if reply.alone and (split_brain := self.pair.split_brain()):
             self._step_down(split_brain.text)
         self._await_rejoin_if_dropped(now_ms)
-        if self.candidate and sender.store not in self.peers.not_voting and self.takeover.accepts_pre_vote(reply):
+        votes = sender.store not in self.peers.not_voting
+        if self.candidate and votes and self.takeover.accepts_pre_vote(sender, reply):
             self.candidate.on_poll_reply(sender, reply, now_ms)
 
     def _on_digest(self, sender: Member, digest: Digest, now_ms: int) -> None:

@@ -193,7 +193,8 @@ class Takeover:
         flags |= TakeoverFlag.ENABLED | self._pair.fencing_flags(now_ms)
         if score is not None and environment.promotability is Promotability.ALLOWED:
             flags |= TakeoverFlag.WILLING
-        if state.phase is Phase.FOLLOWING and self._is_leaderless(now_ms):
+        may_give_pre_vote = state.phase is Phase.FOLLOWING or state is RoleState.INTERIM_PRE_CANDIDATE
+        if may_give_pre_vote and self._is_leaderless(now_ms):
             flags |= TakeoverFlag.LEADERLESS
         if state.mandate is not Mandate.NONE:
             flags |= TakeoverFlag.ARMED
@@ -290,7 +291,7 @@ class Takeover:
         """Return whether a takeover that has promised nothing yet must end, because its primary is back."""
         return self._role.state is RoleState.INTERIM_PRE_CANDIDATE and self._silent_ms(now_ms) < self._limit_ms
 
-    def accepts_pre_vote(self, reply: PollReply) -> bool:
+    def accepts_pre_vote(self, sender: Member, reply: PollReply) -> bool:
         """Return whether a poll reply counts for this candidate.
 
         A takeover that counted a node which still hears the primary would depose a primary that works.
@@ -299,7 +300,9 @@ class Takeover:
             return reply.promise == self._local.promise and reply.role != Role.CANDIDATE
         is_leaderless = bool(reply.takeover & TakeoverFlag.LEADERLESS)
         if self._role.state.phase is Phase.PRE_VOTING:
-            return is_leaderless and not self.must_disarm()
+            # Of two takeovers that began at the same moment, exactly one must go on, or both could keep failing.
+            must_leave_it_to_sender = reply.role == Role.CANDIDATE and sender.node < self._local.member.node
+            return is_leaderless and not must_leave_it_to_sender and not self.must_disarm()
         if self.has_lent_role and self._now_ms < self._take_back_at_ms:
             return is_leaderless
         return True

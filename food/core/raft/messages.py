@@ -153,7 +153,7 @@ class TakeoverFlag(IntFlag):
 
     ENABLED = 1  # its parameter takeover_ms is set
     WILLING = 2  # it has a promotion score, and Pacemaker would promote it
-    LEADERLESS = 4  # it is a backup node that has heard no primary for half of takeover_ms
+    LEADERLESS = 4  # it follows, or only polls for a takeover, and has heard no primary for half of takeover_ms
     INTERIM = 8  # it leads, or tries to, without a promote
     ARMED = 16  # if it has stopped leading or campaigning, a fault was the cause, and not Pacemaker
     NO_SPACE = 32  # as the primary, it would refuse writes

@@ -22,6 +22,7 @@ from food.core.failover.takeover import (
     TAKE_BACK_DELAY_MS,
     YIELD_INTERVAL_MS_MAX,
     YIELD_INTERVAL_MS_MIN,
+    Takeover,
 )
 from food.core.raft.messages import Append, FetchReply, PollReply, Seal, Sealed
 from food.core.replica import REELECTION_TIMEOUT_MS
@@ -117,6 +118,18 @@ def test_the_best_log_tries_first():
     sim.node("n1").crash()
     sim.run(DONE_MS)
     assert primaries(sim) == ["n3"] and sim.replica("n3").local.promise.number == 2
+
+
+def test_one_of_two_simultaneous_takeovers_wins_the_next_epoch():
+    sim = three()
+    sim.node("n1").crash()
+    with patch.object(Takeover, "_turn_ms", lambda *_: 0):
+        step_until(sim, lambda: sim.replica("n2").takeover.is_near(sim.now - TAKEOVER_MS // 2 + 100))
+        while not all(sim.replica(name).takeover.is_interim for name in backups(sim)):
+            sim.drop()
+            sim.tick()
+    sim.run(HEARTBEAT_MS)
+    assert primaries(sim) == ["n2"] and sim.replica("n3").local.promise.number == 2
 
 
 def test_a_node_that_would_not_take_over_is_not_waited_for():
