@@ -168,8 +168,8 @@ def _set_options(socket: zmq.Socket[bytes], keys: ClientKeys | None, *, is_local
     # The kernel of a paused node still accepts connections, so handshakes need a timeout too. It must be long: after a
     # failover all clients connect at once, and if each gave up before being served, none would ever get in.
     socket.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
-    socket.setsockopt(zmq.RECONNECT_IVL, 50)
-    socket.setsockopt(zmq.RECONNECT_IVL_MAX, 100 if is_local else 1000)  # a local attempt needs no network
+    socket.setsockopt(zmq.RECONNECT_IVL, 20 if is_local else 50)  # a local attempt needs no network
+    socket.setsockopt(zmq.RECONNECT_IVL_MAX, 40 if is_local else 1000)
     enable_keepalive(socket, DEAD_MS)
     if keys:
         encrypt_connection(socket, keys)

@@ -18,6 +18,7 @@ from food.shared.wire.roles import Role
 
 POLL_INTERVAL_MS = 250
 STARTUP_POLL_INTERVAL_MS = 50  # until a majority has replied, so that startup does not wait for the next regular poll
+STARTUP_ROUNDS = 6  # these polls also wait for the other voters, one of which may be the primary
 ROUNDS_KEPT_MAX = 512  # replies to older polls are ignored: 25 s even at the startup interval
 
 
@@ -71,14 +72,17 @@ class Peers:
     def _enough_answered(self) -> bool:
         """Whether enough peers have replied to polls to end the fast polling at startup.
 
-        That takes a majority, or all bootstrap nodes in a new cluster. In a two-member cluster, the peer must also
-        have sent its process ID.
+        That takes a majority, and all voters during the first rounds, or all bootstrap nodes in a new cluster. In a
+        two-member cluster, the peer must also have sent its process ID.
         """
         if self._local.log.members is None:
             return len(self.known) >= len(self._local.bootstrap.nodes) - 1
         if self.awaits_peer_process_id:
             return False
-        return quorum.has_majority(self._local.voters, {self._local.store, *self.known})
+        answered = {self._local.store, *self.known}
+        if self.round < STARTUP_ROUNDS:
+            return answered.issuperset(self._local.voters)
+        return quorum.has_majority(self._local.voters, answered)
 
     @property
     def awaits_peer_process_id(self) -> bool:

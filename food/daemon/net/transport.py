@@ -102,8 +102,8 @@ _SOCKET_OPTIONS = {
     zmq.LINGER: 0,
     zmq.CONNECT_TIMEOUT: 1000,
     zmq.HANDSHAKE_IVL: HANDSHAKE_MS,  # the kernel accepts connections for a stopped process, which never responds
-    zmq.RECONNECT_IVL: 50,
-    zmq.RECONNECT_IVL_MAX: 100,  # a restarted node hears no reply until its peers have connected to it again
+    zmq.RECONNECT_IVL: 20,
+    zmq.RECONNECT_IVL_MAX: 40,  # a restarted node hears no reply until its peers have connected to it again
 }
 
 ClientSocket: TypeAlias = "zmq.Socket[bytes] | sockets.socket"

@@ -13,7 +13,7 @@ from unit.core.messages import poll_reply
 from food.conditions.catalog import Code
 from food.core.environment import Environment
 from food.core.raft.messages import Member, Poll, PollReply
-from food.core.raft.peers import POLL_INTERVAL_MS, STARTUP_POLL_INTERVAL_MS, Peers
+from food.core.raft.peers import POLL_INTERVAL_MS, STARTUP_POLL_INTERVAL_MS, STARTUP_ROUNDS, Peers
 from food.core.raft.replica_state import ReplicaState
 
 ME, OTHER = Member("n1", "a"), Member("n2", "b")
@@ -58,6 +58,16 @@ def test_polls_are_frequent_until_a_majority_has_answered(peers: Peers) -> None:
     assert not peers._local.take_ready(0).send
     peers.tick(1_000 + STARTUP_POLL_INTERVAL_MS)
     assert peers._local.take_ready(0).send == [("n2", Poll(peers._local.incarnation, 2))]
+
+
+def test_the_first_polls_also_wait_for_the_last_voter() -> None:
+    sim = bootstrapped(3)
+    sim.node("n2").crash()
+    sim.node("n3").crash()
+    sim.node("n3").start()
+    peers = sim.replica("n3").peers
+    sim.run(STARTUP_ROUNDS * STARTUP_POLL_INTERVAL_MS + POLL_INTERVAL_MS // 2)
+    assert len(peers.known) == 1 and peers.round == STARTUP_ROUNDS
 
 
 def test_polls_never_stop(peers: Peers) -> None:
