@@ -113,8 +113,8 @@ class Disk:
         since = unsaved.since
         if self.history:
             last = self.history[-1]
-            since = max(last.since, self.marks[-1] or 0, last.changes[-1][0] if last.changes else 0)
-        changes = [(revision, key, before and bytes(before)) for revision, key, _, before in unsaved.changes]
+            since = max(last.since, self.marks[-1] or 0, last.changes[0][0] if last.changes else 0)
+        changes = [(revision, key, before and bytes(before)) for revision, key, _, before in unsaved.changes[::-1]]
         self.history.append(SavedHistory(since, changes, unsaved.jumps))
         self.marks.append(unsaved.revision)
         while len(self.history) > 1 and self.history[1].since <= unsaved.since:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
 from operator import attrgetter, itemgetter
 from struct import Struct
@@ -53,7 +53,7 @@ class SavedHistory(NamedTuple):
     """A part of the history, loaded from disk. With the later parts, it has every change after `since`."""
 
     since: int
-    changes: Sequence[tuple[int, bytes, bytes | None]]  # revision, key, the row before; oldest first
+    changes: Iterable[tuple[int, bytes, bytes | None]]  # revision, key, the row before; newest first
     jumps: list[RevisionJump]
 
 
@@ -234,11 +234,11 @@ class RecentChanges:
         assert not self.size and not self.jumps, "this history has begun already"
         blocks, jumps = list[Block](), list[RevisionJump]()
         since, size, has_enough = None, 0, False
-        earlier_rows: dict[bytes, Row | None] = {}
+        earlier_rows: dict[bytes, Row | None] = dict(rows)  # copying is faster than two lookups for each change
         for part in parts:
             since = part.since
             jumps += part.jumps
-            for block in self._rebuild_blocks(part, rows, earlier_rows):
+            for block in self._rebuild_blocks(part, earlier_rows):
                 size += block.bytes
                 if has_enough := size + self._block_bytes > self.bytes_max or block.last < compacted:
                     since = max(since, block.last)
@@ -254,18 +254,16 @@ class RecentChanges:
         for jump in sorted({*jumps}):
             self.record_jump(*jump)
 
-    def _rebuild_blocks(
-        self, part: SavedHistory, rows: Mapping[bytes, Row], earlier_rows: dict[bytes, Row | None]
-    ) -> Iterator[Block]:
+    def _rebuild_blocks(self, part: SavedHistory, earlier_rows: dict[bytes, Row | None]) -> Iterator[Block]:
         """Convert a part of the history read from disk into in-memory blocks of changes, and yield them newest first.
 
-        The disk stores only each change's previous row, so the new row is found by walking backwards from the current
-        `rows`. `earlier_rows` tracks that walk across calls: it maps each key seen so far to its row before those
-        changes. Raise ValueError if a row does not match its change.
+        The disk stores only each change's previous row, so the new row is found by undoing the changes in
+        `earlier_rows`, which must hold the rows after the part's newest change. Raise ValueError if a row does not
+        match its change.
         """
         changes, size, block_bytes = list[PlainChange](), 0, self._block_bytes
-        for revision, key, packed_before in reversed(part.changes):  # hot loop at startup: avoid Python-level calls
-            row = earlier_rows[key] if key in earlier_rows else rows.get(key)
+        for revision, key, packed_before in part.changes:  # hot loop at startup: avoid Python-level calls
+            row = earlier_rows.get(key)
             # A put leaves a row of its revision, and a deletion needs a previous row.
             is_consistent = REVISION_OF_ROW(row)[0] == revision if row else packed_before
             if not is_consistent:

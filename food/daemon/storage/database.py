@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sqlite3
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from pathlib import Path
 from typing import Any
@@ -31,6 +31,7 @@ READ_BYTES = 1024 * 1024  # bytes read from a file between two watchdog heartbea
 # A checkpoint copies the write-ahead log into the database. It runs between saves, so its two fsyncs delay no reply.
 CHECKPOINT_BYTES = 8 * 1024 * 1024
 CHECKPOINT_LOW_SPACE_BYTES = 1024 * 1024  # earlier while the disk is nearly full: the log's space is reused sooner
+CACHE_KIB, SCAN_CACHE_KIB = 16 * 1024, 256
 WAL_KEPT_BYTES_MAX = 2 * CHECKPOINT_BYTES
 REMOVED = "was moved, deleted or replaced while food ran: stop food before you move its files"
 
@@ -117,7 +118,7 @@ class Database:
             )
         self.execute("PRAGMA wal_autocheckpoint=0")
         self.execute(f"PRAGMA journal_size_limit={WAL_KEPT_BYTES_MAX}")
-        self.execute("PRAGMA cache_size=-16384")
+        self.execute(f"PRAGMA cache_size=-{CACHE_KIB}")
         # Debian's SQLite overwrites deleted rows with zeros: dropping 1 GiB took 16 s, and takes 0.5 s without it.
         self.execute("PRAGMA secure_delete=OFF")
         try:
@@ -171,6 +172,13 @@ class Database:
         """Make SQLite read its pages again, because it would write a bit that has flipped in its cache to the disk."""
         with contextlib.suppress(sqlite3.Error):
             self.execute("PRAGMA shrink_memory")
+
+    @contextlib.contextmanager
+    def scanning(self) -> Iterator[None]:
+        """Use a small cache during the body, which reads whole tables. Reusing pages is faster than allocating them."""
+        self.execute(f"PRAGMA cache_size=-{SCAN_CACHE_KIB}")
+        yield
+        self.execute(f"PRAGMA cache_size=-{CACHE_KIB}")
 
     # --- The write-ahead log ---
 

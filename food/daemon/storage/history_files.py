@@ -316,6 +316,8 @@ def _packed(values: list[object]) -> memoryview:
 def _unpacked(since: int, data: bytes) -> SavedHistory:
     unpacker = msgpack.Unpacker(max_buffer_size=READ_BYTES_MAX, max_array_len=0, max_map_len=0)
     unpacker.feed(memoryview(data)[HEADER.size :])
-    triples = [*zip(unpacker, unpacker, unpacker, strict=True)]
-    jumps = [RevisionJump(start, end) for start, _, end in filterfalse(KEY, triples) if type(end) is int]
-    return SavedHistory(since, [*filter(KEY, triples)], jumps)
+    values = [*unpacker]
+    columns = values[-3::-3], values[-2::-3], values[-1::-3]  # newest first; `zip` then needs no list of tuples
+    keyless = filterfalse(KEY, zip(*columns, strict=True))
+    jumps = [RevisionJump(start, end) for start, _, end in keyless if type(end) is int]
+    return SavedHistory(since, filter(KEY, zip(*columns, strict=True)), jumps)

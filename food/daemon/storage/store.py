@@ -232,7 +232,8 @@ class Store:
         self._format = FORMAT
         if type(store := self._get_meta("store")) is not str:
             raise ValueError("the store ID saved in the database is invalid: it must be a string")
-        recovered = self._recover(Member(node, store), starts)
+        with self._db.scanning():
+            recovered = self._recover(Member(node, store), starts)
         self._put_meta("format", self._format)  # only known after the memberships were read
         return recovered
 

@@ -150,11 +150,11 @@ def saved_parts(recent: RecentChanges, revision: int, bytes_max: int) -> list[Sa
     parts, since = [], recent.since
     while True:
         unsaved = recent.take_unsaved(revision, bytes_max)
-        changes = [(at, key, before and bytes(before)) for at, key, _, before in unsaved.changes]
+        changes = [(at, key, before and bytes(before)) for at, key, _, before in reversed(unsaved.changes)]
         parts.insert(0, SavedHistory(since, changes, unsaved.jumps))
         if unsaved.revision is not None:
             return parts
-        since = changes[-1][0]
+        since = changes[0][0]
 
 
 @pytest.mark.parametrize("bytes_max", [20_000, 10**6])
