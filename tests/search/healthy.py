@@ -16,7 +16,8 @@ ROUND_MS, SLOW_ROUND_MS = 130, 300
 FAST_ROUNDS = 20  # then time passes faster
 RECOVERY_ROUNDS_MAX = 400  # two minutes, because a score can be held back for one
 SETUP_ROUNDS = 30
-SETTLE_ROUNDS = 4
+# A primary renews a renounced membership only just after an Ack (T19), which no slow round allows.
+SETTLE_ROUNDS_MS = (SLOW_ROUND_MS,) * 3 + (ROUND_MS,) * 3
 EXCHANGES_MAX = 12  # in one round, of requests and replies
 
 
@@ -132,8 +133,8 @@ def _recovery_problem(world: World, written_revision: int) -> str:
 def _settles(world: World) -> bool:
     """Run a few rounds, and return whether all nodes kept following one promoted primary, with a usable witness."""
     nodes = world.nodes.values()
-    for _ in range(SETTLE_ROUNDS):
-        _run_round(world, SLOW_ROUND_MS)
+    for passed_ms in SETTLE_ROUNDS_MS:
+        _run_round(world, passed_ms)
         if not all(node.leads if node.core.promoted else node.core.backup for node in nodes):
             return False
     members, *others = set(world.memberships())

@@ -105,6 +105,16 @@ def test_a_process_on_a_new_disk_ignores_a_reply_to_a_process_on_the_old_one():
     assert replay(new_world(ALL_CONFIGURATIONS["three"]), actions) is None
 
 
+def test_a_takeover_is_expected_only_after_a_renounced_membership_was_renewed():
+    actions = [
+        *[("stop", "n2"), ("start", "n2"), ("check_peer", "n2", "n1"), ("report_false_fencing", "n1")],
+        *[("check_peer", "n2", "n1"), ("receive", "n1", "n2", 16, ()), ("repair_everything", "n1")],
+    ]
+    world = new_world(ALL_CONFIGURATIONS["takeover-two"])
+    assert replay(world, actions) is None and world.expects_takeover
+    assert replay(world, [("expect_takeover", "n1")]) is None
+
+
 def test_a_configuration_sets_further_parameters_of_the_core():
     world = World(ALL_CONFIGURATIONS["three"]._replace(parameters=(("isolation_ms", 1_234),)))
     perform(world, ("start", "n2"))
