@@ -40,7 +40,7 @@ DEFECT_SEEDS: dict[str, DefectSeed] = {
     "rolled_back_store_votes": DefectSeed(8, None, "Violation: liveness: not every node is a member within "),
     "seal_quorum_below_majority": DefectSeed(2, None, "Violation: a majority durably promised an epoch before "),
     "older_epochs_followed": DefectSeed(0, None, "AssertionError: "),
-    "only_starts_compared": DefectSeed(2, "churn", "Violation: liveness: not every node is a member within "),
+    "only_starts_compared": DefectSeed(4, "churn", "Violation: liveness: not every node is a member within "),
     "bootstrap_with_a_node_missing": DefectSeed(3, None, "Violation: liveness: not every client is served within "),
     "bootstrap_despite_existing_log": DefectSeed(17, None, "Violation: leader completeness: a new primary has every"),
     "promise_prevents_bootstrap": DefectSeed(2, None, "Violation: liveness: not every client is served within "),
@@ -48,7 +48,7 @@ DEFECT_SEEDS: dict[str, DefectSeed] = {
     "old_epochs_entries_counted": DefectSeed(0, None, "Violation: a primary counts replicas only for entries o"),
     "served_before_the_barrier": DefectSeed(1, None, "Violation: nothing is served before the barrier is comm"),
     "read_before_the_barrier": DefectSeed(1, None, "Violation: nothing is served before the barrier is comm"),
-    "matched_not_reset": DefectSeed(1, None, "Violation: an Ack covers only entries in the primary's "),
+    "matched_not_reset": DefectSeed(3, None, "Violation: an Ack covers only entries in the primary's "),
     "unmatched_entries_committed": DefectSeed(3, None, "Violation: commit <= matched"),
     "every_append_cuts_the_tail": DefectSeed(0, None, "Violation: a committed entry is never truncated"),
     "previous_position_not_compared": DefectSeed(
