@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import itertools
 import re
 import shlex
 import subprocess
 
 import pytest
+from cluster import takeovers
 from cluster.operations import Cluster
-from cluster.page_reader import PROMPT, Reader, code_blocks
+from cluster.page_reader import PROMPT, Reader, assert_shown, code_blocks
 from lab import Lab
 from support.marks import only_long
 from support.paths import ROOT
@@ -21,10 +21,9 @@ LAB = "tutorial-tests"  # not the page's default name, which a developer's own l
 
 
 def normalize(output: str) -> str:
-    """Remove what differs between runs: node names, times, column widths, and how Pacemaker words a failed action."""
+    """Remove what differs between runs: node names, times and column widths."""
     output = re.sub(r"\bn\d\b", "NODE", output)
     output = re.sub(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d", "…", output)
-    output = re.sub(r"(?m)^.*food.asyncmon.*(Simulated failure).*$", r"\1", output)
     output = re.sub(r", at \S+ Revision", ", at ADDRESS. Revision", output)  # a socket's path if n1 is the primary
     output = re.sub(r"NODE (not yet|\d+ s ago)", "NODE AGE", output)  # of the scrubber's last check
     output = re.sub(r"read_s=\S+", "read_s=0", output)
@@ -32,20 +31,32 @@ def normalize(output: str) -> str:
 
 
 class TutorialReader(Reader):
-    """A reader that accepts any node names in the output, because Pacemaker chooses each new primary."""
+    """A reader that accepts any node names in the output, because Pacemaker chooses the first primary."""
 
-    def here(self, text: str) -> str:
-        command, newline, output = text.partition("\n")
-        return super().here(command) + newline + normalize(output)
+    def compare(self, host: str, code: str) -> None:
+        for step in code.removeprefix(PROMPT).split(f"\n{PROMPT}"):
+            self._settle_unless_a_node_is_off()
+            command, _, printed = step.partition("\n")
+            assert_shown(normalize(printed).splitlines(), self.run(host, command))
 
     def run(self, host: str, code: str) -> str:
+        if code.startswith("deploy/lab"):
+            self._settle_unless_a_node_is_off()
+            return type_on_this_machine(code)
         return normalize(super().run(host, f"exec 2>&1; {code}"))  # pcs prints its progress to stderr
 
+    def hosts(self, before: str) -> list[str]:
+        return ["n1"]
 
-def type_on_this_machine(heading: str, stdin: str = "") -> str:
-    """Run the `deploy/lab` commands of a section, and return the output of the last one."""
-    blocks = code_blocks((ROOT / PAGE).read_text(), heading)
-    commands = [shlex.split(line) for _, _, code in blocks for line in code.splitlines()]
+    def _settle_unless_a_node_is_off(self) -> None:
+        if self.cluster.on() == list(self.cluster.hosts):
+            self.cluster.settle()
+            takeovers.wait_takeover_ready(self.cluster)
+
+
+def type_on_this_machine(code: str, stdin: str = "") -> str:
+    """Run lines of `deploy/lab` commands, and return the output of the last one."""
+    commands = [shlex.split(line) for line in code.splitlines()]
     assert commands and all(argv[0] == "deploy/lab" for argv in commands)
     for program, *arguments in commands:
         argv = [program, "--name", LAB, *arguments]
@@ -57,19 +68,23 @@ def type_on_this_machine(heading: str, stdin: str = "") -> str:
 def test_the_tutorial_leads_through_two_failovers() -> None:
     page = (ROOT / PAGE).read_text()
     headings = re.findall(r"^## (.*)$", page, re.M)
-    code = {heading: "".join(block[2] for block in code_blocks(page, heading)) for heading in headings}
+    code = {heading: "\n".join(block[2] for block in code_blocks(page, heading)) for heading in headings}
     start, clean_up = (heading for heading in headings if code[heading].startswith("deploy/lab"))
-    sections = headings[headings.index(start) + 1 : headings.index(clean_up)]
-    checked = sum(code[heading].count(PROMPT) for heading in sections)
+    create, write, move, power_off, power_on = headings[headings.index(start) + 1 : headings.index(clean_up)]
+    checked = sum(code[heading].count(PROMPT) for heading in (create, write, move, power_off, power_on))
     assert checked == page.count(f"\n{PROMPT}"), "the page has commands for a node while there is no cluster"
     try:
-        assert type_on_this_machine(start, stdin="uname -n\n") == "n1\n"
+        assert type_on_this_machine(code[start], stdin="uname -n\n") == "n1\n"
         cluster = Cluster(Lab.attach(LAB))
-        reader, primaries = TutorialReader(cluster, ROOT), []
-        for heading in filter(code.get, sections):
-            reader.follow(PAGE, heading)
-            primaries.append(cluster.primary())
-        assert sum(before != after for before, after in itertools.pairwise(primaries)) == 2
+        reader = TutorialReader(cluster, ROOT)
+        reader.follow(PAGE, create)
+        reader.follow(PAGE, write)
+        first_primary = cluster.primary()
+        reader.follow(PAGE, move)
+        assert cluster.primary() != first_primary
+        reader.follow(PAGE, power_off)
+        assert cluster.wait_primary_not("n2") == "n1"
+        reader.follow(PAGE, power_on)
         assert not cluster.failures()
     finally:
-        type_on_this_machine(clean_up)
+        type_on_this_machine(code[clean_up])
