@@ -1,4 +1,4 @@
-"""Measures how long etcd's writes pause when its leader is moved, killed or lost. A part of tests/bench/figures.
+"""Measures how long etcd's writes pause when its leader is moved, killed, restarted or lost, for tests/bench/figures.
 
 Three members with default timeouts run on the lab's nodes, so that a lost node falls silent as it does for food.
 """
@@ -133,7 +133,10 @@ class Members:
                 if event == "power_off":
                     time.sleep(traces.BEFORE_S)
                 began = time.monotonic()
-                self._cause(event, leader, ids[successor])
+                if event == "restart":
+                    self._restart_in_turn(successor, leader)  # the client knows only the follower, so that one stays
+                else:
+                    self._cause(event, leader, ids[successor])
                 wait_acknowledged(time.monotonic())
                 until = traces.watch(began) if event == "power_off" else time.monotonic()
             finally:
@@ -142,11 +145,18 @@ class Members:
             self.boot(leader)
         elif event == "kill":
             self._restart(leader)
-        else:
+        elif event == "move":
             self._check_leader(successor)
         trace = traces.trace(times(), traces.longest_gap(times(), began), until)
         print(f"etcd, {event}: writes paused for {trace['gap_ms']} ms")
         return trace
+
+    def _restart_in_turn(self, *nodes: str) -> None:
+        """Stop and start these members cleanly, one after the other. A leader that stops transfers its role."""
+        for node in nodes:
+            self._processes[node].terminate()
+            self._restart(node)
+            self._wait_leader()
 
     def _cause(self, event: str, leader: str, successor_id: int) -> None:
         if event == "move":

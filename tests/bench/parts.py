@@ -22,26 +22,22 @@ from bench import setups, tables, throughput
 from bench.systems import ROOT, BenchError, EtcdGrpc
 from lab import packages
 
-IN_LAB = ("three-nodes", "two-nodes")
 ON_LOOPBACK = ("small", "large")
 RECOMMENDED = (*setups.PAUSES, setups.ETCD_PAUSES)
 PATRONI = (*setups.PATRONI, setups.ETCD_PATRONI)
 # The parts run in this order. The README's come first, and of those the most important.
-PARTS = tuple(dict.fromkeys((*tables.README_PARTS, *RECOMMENDED, *IN_LAB)))
+PARTS = tuple(dict.fromkeys((*tables.README_PARTS, *RECOMMENDED)))
 SELECTIONS = {"readme": tables.README_PARTS, "recommended": RECOMMENDED, "patroni": PATRONI}
 NEED_ETCD = (*ON_LOOPBACK, setups.ETCD_PAUSES, setups.ETCD_PATRONI)
 # Odd numbers, so that the median is a pause that the plot can show.
 POWER_LOSSES = 3
 SCATTERED_POWER_LOSSES = 5  # where chance decides: etcd's election timeout, and the heartbeat of a quorum device
-ROUNDS = 3  # of a move and a kill
+ROUNDS = 3  # of a move, a kill and a rolling restart
 PATRONI_POWER_LOSSES = 2  # each takes more than a minute, and timers decide the pause
 COMPARED = (*ON_LOOPBACK, "stalls", "failovers")
 KEYS, SHORT_KEYS = 100_000, 1_000
 RESULT, ERROR = "result.json", "error.txt"
 
-# Each event an odd number of times, so that its median is a gap that the picture can show.
-THREE_NODES = (*("move", "kill") * 2, "stop", "links_cut", *("move", "kill", "power_off") * 3, "all_off")
-TWO_NODES = (*("move", "kill") * 5, *("power_off",) * 3, "backup_off", "fence_race")  # the last changes settings
 VERSIONS = """
 import importlib.metadata, platform, food, msgpack, zmq
 found = f"Python {platform.python_version()}, pyzmq {zmq.__version__}, msgpack {'.'.join(map(str, msgpack.version))}"
@@ -52,9 +48,7 @@ print(f"food {food.__version__} with {found} and uvloop {importlib.metadata.vers
 def measure(part: str, short: bool, directory: Path) -> dict[str, Any]:
     machine = throughput.machine(directory)
     software = _software(part)
-    if part in IN_LAB:
-        found = _write_gaps(part, short, directory)
-    elif part in setups.PAUSES:
+    if part in setups.PAUSES:
         found = _recommended(part, short, directory)
     elif part in PATRONI:
         found = _patroni(part, short, directory)
@@ -78,22 +72,13 @@ def _software(part: str) -> str:
     return "; ".join(found)
 
 
-def _write_gaps(part: str, short: bool, directory: Path) -> dict[str, Any]:
-    from bench import write_gaps  # it needs pyzmq, which tests/bench/figures looks for after importing this module
-
-    nodes, events = (3, THREE_NODES) if part == "three-nodes" else (2, TWO_NODES)
-    if short:  # each event once, and timeouts for a machine that is busy
-        return write_gaps.measure(write_gaps.Plan(nodes, tuple(dict.fromkeys(events)), 3_000, 10.0), directory)
-    return write_gaps.measure(write_gaps.Plan(nodes, events, 500, 5.0), directory)
-
-
 def _recommended(part: str, short: bool, directory: Path) -> dict[str, Any]:
     from bench import recommended  # imported late, because it needs pyzmq
 
     setup = setups.PAUSES[part]
     losses, rounds = POWER_LOSSES, ROUNDS
     if setup.has_quorum_device:
-        losses, rounds = SCATTERED_POWER_LOSSES, 0  # it takes no part in a move or a kill
+        losses, rounds = SCATTERED_POWER_LOSSES, 0  # it matters only for a power loss
     if short:
         losses, rounds = 1, min(rounds, 1)
     return recommended.measure(recommended.Plan(setup, losses, rounds), directory)
@@ -113,7 +98,7 @@ def _patroni(part: str, short: bool, directory: Path) -> dict[str, Any]:
 def _etcd_pauses(short: bool, directory: Path) -> dict[str, Any]:
     from bench import etcd_pauses
 
-    rounds = {"move": ROUNDS, "kill": ROUNDS, "power_off": SCATTERED_POWER_LOSSES}
+    rounds = {"move": ROUNDS, "kill": ROUNDS, "restart": ROUNDS, "power_off": SCATTERED_POWER_LOSSES}
     return etcd_pauses.measure(dict.fromkeys(rounds, 1) if short else rounds, directory)
 
 
@@ -132,12 +117,14 @@ def compared_figures(part: str, short: bool, keys: int, directory: Path) -> Iter
         yield from stalls.measure(keys, directory)
     else:
         result = recommended.measure(recommended.Plan(setups.PAIR, 0, 1 if short else ROUNDS), directory)
-        for event in ("move", "kill"):
+        for event in ("move", "kill", "restart"):
             yield from ((f"{event} on two nodes: write gap, ms", gap_ms) for gap_ms in result["food_ms"][event])
 
 
 def _small(short: bool, directory: Path) -> dict[str, Any]:
-    plan = _small_plan(short, directory, rounds=1 if short else 3, systems=(*tables.WAYS, tables.PEER))
+    plan = _small_plan(
+        short, directory, rounds=1 if short else 3, systems=(*tables.WAYS, tables.PEER, *tables.PAIR_WAYS)
+    )
     sizes = {"rounds": plan.rounds, "seconds": plan.seconds, "clients": plan.clients, "kinds": plan.kinds}
     return {"plan": sizes, "rows": [asdict(row) for row in _requests(plan)]}
 

@@ -23,6 +23,7 @@ from support.history import write_gap
 
 WRITERS, READERS, RATE = 2, 1, 100
 QUIET_S = 0.5  # before an event, so that the tools that waited for the cluster have exited
+RESTART_TIMEOUT_S = 300.0
 HEARTBEAT_S = 8.0  # from corosync-qdevice to qnetd, with the default quorum.device.timeout
 
 
@@ -30,7 +31,7 @@ HEARTBEAT_S = 8.0  # from corosync-qdevice to qnetd, with the default quorum.dev
 class Plan:
     setup: Setup
     power_losses: int
-    rounds: int  # of a move and a kill
+    rounds: int  # of a move, a kill and a rolling restart
 
 
 def measure(plan: Plan, directory: Path) -> dict[str, Any]:
@@ -47,6 +48,7 @@ def measure(plan: Plan, directory: Path) -> dict[str, Any]:
             for _ in range(plan.rounds):
                 events.move()
                 events.kill()
+                events.restart()
         verdict = check_loads(load)
         if verdict.problems or verdict.lost or verdict.duplicated or verdict.stale:
             raise BenchError(f"the load's check failed: {verdict.problems}; its history is {load.path}")
@@ -159,6 +161,18 @@ class Events:
             self._lab.signal_pids(old, "KILL", pid)
         self._record_gap("kill", began)
         self._cluster.wait_restarted(old, pid)
+
+    def restart(self) -> None:
+        """Restart food on one node after the other, as in an upgrade."""
+        cluster = self._cluster
+        cluster.wait_ready()
+        pids = {node: cluster.daemon(node) for node in cluster.hosts}
+        time.sleep(QUIET_S)
+        began = time.monotonic()
+        cluster.foodctl("restart", "--yes", code=0, timeout_s=RESTART_TIMEOUT_S)
+        self._record_gap("restart", began)
+        if spared := [node for node, pid in pids.items() if cluster.daemon(node) == pid]:
+            raise BenchError(f"foodctl restart has not restarted the daemon on {', '.join(spared)}")
 
     def power_loss(self, victim: str, heartbeat_share: float) -> None:
         cluster = self._cluster

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Compares calls per second of food's gateway and etcd 3.5, with many concurrent calls on one connection, as in Go.
 
-Prints the table of deploy/handbook/reference/figures.md. etcd is taken from PATH. The systems take turns in each round.
+Each cell of its table shows the ratio to etcd and food's calls per second. "update" is the transaction with which
+Kubernetes updates an object. etcd is taken from PATH. The systems take turns in each round.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Starts the benchmarked systems, each as three servers on loopback: food, food behind its gateway, and etcd.
+"""Starts the benchmarked systems, each as two or three servers on loopback: food, food behind its gateway, and etcd.
 
 `with EtcdGrpc(directory) as system:` returns when it serves; `system.load(...)` is the command line of its generator.
 Servers die with this process, however it terminates.
@@ -107,12 +107,13 @@ class Plaintext(System):
     name = protocol = "plaintext"
     subnet = 1
     plaintext = True
+    members = 3
 
     def _start(self) -> None:
         from support.daemons import Cluster  # needs pyzmq, which the program looks for first
 
         self._cluster = Cluster(
-            SIZE, port=self.port, log_level="warning", stores=self.directory, plaintext=self.plaintext
+            self.members, port=self.port, log_level="warning", stores=self.directory, plaintext=self.plaintext
         )
         self._configure(self._cluster)
         self._cluster.__enter__()
@@ -162,6 +163,16 @@ class GatewayGrpc(Plaintext):
         if hasattr(self, "_gateways"):
             self._gateways.close()
         super()._stop()
+
+
+class FoodPair(Food):
+    """Two members. They have no witness, which takes no part in a request."""
+
+    name, members = "food-pair", 2
+
+
+class GatewayPair(GatewayGrpc):
+    name, members = "gateway-pair", 2
 
 
 class EtcdGrpc(System):
@@ -216,7 +227,9 @@ class EtcdGrpc(System):
             return {}
 
 
-SYSTEMS: dict[str, type[System]] = {system.name: system for system in (Food, Plaintext, GatewayGrpc, EtcdGrpc)}
+SYSTEMS: dict[str, type[System]] = {
+    system.name: system for system in (Food, Plaintext, GatewayGrpc, FoodPair, GatewayPair, EtcdGrpc)
+}
 
 
 def free_ports(addresses: Sequence[str], count: int = 3) -> int:

@@ -17,29 +17,25 @@ Results = Mapping[str, Result]  # by part; one that was not measured is missing
 Samples = Mapping[str, Sequence[float]]  # by the label of their figure
 
 PAGES = {
-    "deploy/handbook/reference/figures.md": (
-        "machine", "recommended", "three-nodes", "two-nodes", "patroni", "small", "large",
-    ),
+    "deploy/handbook/reference/figures.md": ("machine", "recommended", "patroni", "small", "large"),
     "README.md": ("headline",),
-}  # fmt: skip
-END = "<!-- end of figures -->"
-
-EVENTS = {
-    "move": "an operator moves the primary",
-    "kill": "the primary's daemon is killed",
-    "stop": "the primary's daemon hangs",
-    "links_cut": "food's links to the primary are cut",
-    "power_off": "the primary's node loses power",
-    "backup_off": "the backup node loses power",
-    "fence_race": "all links are cut, and each node tries to fence the other",
-    "all_off": "all nodes lose power and boot again",
 }
-# Goals for three nodes, in ms above Pacemaker alone, or in total for events that have no such baseline.
-GOALS_MS = {"move": 200, "kill": 200, "stop": 2_500, "links_cut": 2_500, "power_off": 1_500, "all_off": 2_000}
+END = "<!-- end of figures -->"
 
 # In the order in which they are measured: the most important first, in case the run is cut short.
 README_PARTS = (setups.ETCD_PAUSES, *setups.README_PAUSES, "small", "large", setups.ETCD_PATRONI, *setups.PATRONI)
-PAUSE_COLUMNS = {"power_off": "Node loses power", "kill": "Daemon is killed", "move": "Planned move"}
+PAUSE_COLUMNS = {
+    "power_off": "Node loses power",
+    "kill": "Daemon is killed",
+    "move": "Planned move",
+    "restart": "Rolling restart",
+}
+TOPICS = {  # by the prefix of their parts
+    "recommended": "failovers",
+    "patroni": "failovers of Patroni",
+    "small": "small requests",
+    "large": "large requests",
+}
 OPTIONS = "Options of `foodctl setup`"
 POWER_LOSS_PICTURE = "power-loss.svg"
 POWER_LOSS_TITLE = "Acknowledged writes when the primary's node loses power"
@@ -47,6 +43,7 @@ NOT_MEASURED = "Not measured: run `tests/bench/figures --only {}`."
 
 PEER = "etcd-grpc"
 WAYS = {"food": "food's client", "gateway-grpc": "food's gateway", "plaintext": "food, raw sockets"}
+PAIR_WAYS = {"food-pair": "food's client", "gateway-pair": "food's gateway"}
 COLOURS = {"food": plot.BLUE, "gateway-grpc": plot.OCHRE, "plaintext": plot.LIGHT_BLUE}
 
 STEPS = {  # of large.py; the plan fills the braces
@@ -82,7 +79,7 @@ def block(name: str, results: Results) -> str:
         return (recommended if name == "recommended" else patroni)(results)
     if name not in results:
         return NOT_MEASURED.format(name)
-    return {"small": small, "large": large}.get(name, write_gaps)(results[name])
+    return {"small": small, "large": large}[name](results[name])
 
 
 def machine(results: Results) -> str:
@@ -105,9 +102,15 @@ def machine(results: Results) -> str:
 
 
 def _for_parts(parts: Sequence[str], results: Results) -> str:
+    """Return a phrase that names the page's tables to which these parts contribute, or "" for all parts."""
     if len(parts) == len(results):
         return ""
-    return f" for {', '.join(f'`{part}`' for part in parts)}"
+    topics = []
+    for prefix, topic in TOPICS.items():
+        measured = {part for part in results if part.startswith(prefix)}
+        if measured & {*parts}:
+            topics.append(topic if measured <= {*parts} else f"some {topic}")
+    return f" for {', '.join(topics)}"
 
 
 def _version(result: Result, program: str) -> str:
@@ -127,25 +130,6 @@ def _grouped(results: Results, describe: Callable[[Result], str]) -> dict[str, l
     return groups
 
 
-def write_gaps(result: Result) -> str:
-    with_goals = result["plan"]["nodes"] > 2
-    rows = []
-    for event in (event for event in EVENTS if event in result["food_ms"]):
-        ours, alone = result["food_ms"][event], result["pacemaker_ms"].get(event)
-        gap, floor = statistics.median(ours), statistics.median(alone or [0])
-        row = [f"`{event}`: {EVENTS[event]}", str(len(ours)), _spread(ours)]
-        row += [_spread(alone), ratio(gap / floor)] if alone else ["", ""]
-        if with_goals:
-            goal = GOALS_MS[event]
-            row.append(f"{'Pacemaker + ' if alone else ''}{goal:,}: {'met' if gap <= floor + goal else 'missed'}")
-        rows.append(row)
-    head = ["Event", "Samples", "Write gap, ms", "Pacemaker alone, ms", "Ratio", *["Goal, ms"] * with_goals]
-    return (
-        f"{_table(head, rows)}\n\nCorosync's token timeout was {result['plan']['token_ms']:,} ms. "
-        f"Of {result['acknowledged']:,} acknowledged writes, none was lost or duplicated, and no read was stale."
-    )
-
-
 def _stores(results: Results, food: Mapping[str, setups.Setup], etcd: str) -> list[tuple[str, str, Result]]:
     """Return the label, the options and the result of each of these parts that has a result. etcd is the last."""
     rows = []
@@ -162,6 +146,12 @@ def _gaps_ms(result: Result) -> Mapping[str, Sequence[int]]:
     return result.get("food_ms") or result["etcd_ms"]
 
 
+def _pause_columns(stores: Sequence[tuple[str, str, Result]]) -> dict[str, str]:
+    """Return the headings of the events that any of these results has."""
+    measured = {event for _, _, result in stores for event in _gaps_ms(result)}
+    return {event: heading for event, heading in PAUSE_COLUMNS.items() if event in measured}
+
+
 def _not_measured(results: Results, parts: Iterable[str]) -> list[str]:
     missing = [part for part in parts if part not in results]
     return [NOT_MEASURED.format(" --only ".join(missing))] if missing else []
@@ -169,15 +159,16 @@ def _not_measured(results: Results, parts: Iterable[str]) -> list[str]:
 
 def recommended(results: Results) -> str:
     """Return the table of the write gaps with default timeouts, and a line about the parts that have no result."""
-    rows, acknowledged = [], 0
-    for label, options, result in _stores(results, setups.PAUSES, setups.ETCD_PAUSES):
+    stores = _stores(results, setups.PAUSES, setups.ETCD_PAUSES)
+    rows, columns, acknowledged = [], _pause_columns(stores), 0
+    for label, options, result in stores:
         gaps_ms, estimates_s = _gaps_ms(result), result.get("doctor_s")
-        cells = [_spread(gaps_ms[event]) if event in gaps_ms else "" for event in PAUSE_COLUMNS]
+        cells = [_spread(gaps_ms[event]) if event in gaps_ms else "" for event in columns]
         doctor = f"{statistics.median(estimates_s) * 1000:,.0f}" if estimates_s and all(estimates_s) else ""
         samples = " / ".join(str(len(gaps_ms[event])) for event in PAUSE_COLUMNS if event in gaps_ms)
         rows.append([label, options, samples, *cells, doctor])
         acknowledged += result.get("acknowledged", 0)
-    head = ["Write gap, ms", OPTIONS, "Samples", *PAUSE_COLUMNS.values(), "Doctor's estimate"]
+    head = ["Write gap, ms", OPTIONS, "Samples", *columns.values(), "Doctor's estimate"]
     paragraphs = [_table(head, rows, text_columns=2)] if rows else []
     if acknowledged:
         paragraphs.append(
@@ -208,19 +199,29 @@ def comparison(ours: Samples, theirs: Samples) -> str:
 
 
 def small(result: Result) -> str:
+    paragraphs = [_small_table(result, "Three nodes", WAYS)]
+    if _has_pair(result):
+        paragraphs.append(_small_table(result, "Two nodes", PAIR_WAYS))
+    plan = result["plan"]
+    return "\n\n".join([*paragraphs, f"Medians of {plan['rounds']} rounds of {plan['seconds']:g} s each."])
+
+
+def _small_table(result: Result, title: str, ways: Mapping[str, str]) -> str:
     rows = []
     for kind, clients in _stages(result):
         row = [f"{kind}, {format_clients(clients)}"]
-        for system in (PEER, *WAYS):
+        for system in (PEER, *ways):
             rate, p99 = (
                 statistics.median(_of(result, system, kind, clients, name)) for name in ("per_second", "p99_ms")
             )
             share = "" if system == PEER else f"**{ratio(_beside_etcd(result, system, kind, clients))}** · "
             row.append(f"{share}{rate:,.0f} ({number(p99)} ms)")
         rows.append(row)
-    plan = result["plan"]
-    note = f"Medians of {plan['rounds']} rounds of {plan['seconds']:g} s each."
-    return f"{_table(['Load', 'etcd', *WAYS.values()], rows)}\n\n{note}"
+    return _table([title, "etcd", *ways.values()], rows)
+
+
+def _has_pair(result: Result) -> bool:
+    return any(row["system"] in PAIR_WAYS for row in result["rows"])
 
 
 def _stages(result: Result) -> list[tuple[str, int]]:
@@ -323,12 +324,13 @@ def headline(results: Results) -> str:
 def _headline_pauses(results: Results) -> Iterator[str]:
     if _power_loss_strips(results):
         yield f"![{POWER_LOSS_TITLE}, on food and on etcd](deploy/handbook/images/{POWER_LOSS_PICTURE})"
-    rows = [
-        [label, options, *(_seconds(_gaps_ms(result)[event]) for event in PAUSE_COLUMNS)]
-        for label, options, result in _stores(results, setups.README_PAUSES, setups.ETCD_PAUSES)
-    ]
+    stores = _stores(results, setups.README_PAUSES, setups.ETCD_PAUSES)
+    rows, columns = [], _pause_columns(stores)
+    for label, options, result in stores:
+        gaps_ms = _gaps_ms(result)
+        rows.append([label, options, *(_seconds(gaps_ms[event]) if event in gaps_ms else "" for event in columns)])
     if rows:
-        yield _table(["Pause in writes", OPTIONS, *PAUSE_COLUMNS.values()], rows, text_columns=2)
+        yield _table(["Pause in writes", OPTIONS, *columns.values()], rows, text_columns=2)
 
 
 def _headline_patroni(results: Results) -> Iterator[str]:
@@ -348,24 +350,32 @@ def _headline_patroni(results: Results) -> Iterator[str]:
 def _headline_ratios(results: Results) -> Iterator[str]:
     rows = []
     if found := results.get("small"):
-        counts = found["plan"]["clients"]
-        for kind in found["plan"]["kinds"]:
-            own, gateway = (
-                " / ".join(ratio(_beside_etcd(found, system, kind, clients)) for clients in counts)
-                for system in ("food", "gateway-grpc")
-            )
-            label = f"{kind} per second with {' / '.join(map(str, counts))} clients; higher is better"
-            rows.append([label, _versions(found), f"food's own client {own}; etcd's clients {gateway}"])
+        if _has_pair(found):
+            rows += _headline_rates(found, "two nodes", PAIR_WAYS)
+        rows += _headline_rates(found, "three nodes", ("food", "gateway-grpc"))
     if found := results.get("large"):
-        shares = (_medians(found, step) for step in ("range_ms", "backup_s", "restore_s"))
-        label = f"cost of a range read / backup / restore of {found['plan']['keys']:,} keys; lower is better"
-        rows.append([label, _versions(found), " / ".join(ratio(ours / theirs) for ours, theirs in shares)])
+        shares = (_medians(found, step) for step in ("range_ms", "backup_s", "restore_s", "start_s"))
+        label = f"three nodes: cost of a range read / backup / restore / restart with {found['plan']['keys']:,} keys"
+        cell = " / ".join(ratio(ours / theirs) for ours, theirs in shares)
+        rows.append([f"{label}; lower is better", _versions(found), cell])
     if not rows:
         return
+    title = "Speed beside etcd's three members"
     if len({versions for _, versions, _ in rows}) == 1:
-        yield _table(["Speed of three members", rows[0][1]], [[label, cell] for label, _, cell in rows], text_columns=2)
+        yield _table([title, rows[0][1]], [[label, cell] for label, _, cell in rows], text_columns=2)
     else:
-        yield _table(["Speed of three members", "Versions", "Ratio"], rows, text_columns=3)
+        yield _table([title, "Versions", "Ratio"], rows, text_columns=3)
+
+
+def _headline_rates(result: Result, nodes: str, systems: Iterable[str]) -> Iterator[list[str]]:
+    """Yield a row for each kind of request. `systems` are those with food's own client and with the gateway."""
+    counts = result["plan"]["clients"]
+    for kind in result["plan"]["kinds"]:
+        own, gateway = (
+            " / ".join(ratio(_beside_etcd(result, system, kind, clients)) for clients in counts) for system in systems
+        )
+        label = f"{nodes}: {kind} per second with {' / '.join(map(str, counts))} clients; higher is better"
+        yield [label, _versions(result), f"food's own client {own}; etcd's clients {gateway}"]
 
 
 def _versions(result: Result) -> str:

@@ -1,4 +1,4 @@
-"""Measures writes and reads per second of food and etcd, three servers each on one disk, for tests/bench/figures.
+"""Measures writes and reads per second of food and etcd, with all servers on one disk, for tests/bench/figures.
 
 In each round the systems run one after another, never two at once, in an order that rotates from round to round.
 Everything is on loopback, so the load and all servers share the processors.
@@ -98,7 +98,7 @@ def stage(running: System, number: int, kind: str, clients: int, seconds: float)
 def line(row: Row) -> str:
     errors = f"  {row.errors} ERRORS" if row.errors else ""
     return (
-        f"{row.system:<6} {row.kind:<6} {row.clients:>5} clients {row.per_second:>9,.0f}/s"
+        f"{row.system:<12} {row.kind:<6} {row.clients:>5} clients {row.per_second:>9,.0f}/s"
         f"   p50 {row.p50_ms:>7.2f} ms   p99 {row.p99_ms:>7.2f} ms   load's own {row.own_cpu_us:>5.0f} us{errors}"
     )
 

@@ -16,19 +16,10 @@ PAGE = "deploy/handbook/reference/figures.md"
 IMAGES = "deploy/handbook/images"
 
 
-def gaps(nodes):
-    return {
-        "plan": {"nodes": nodes, "token_ms": 500},
-        "food_ms": {"kill": [659], "move": [300, 190, 250], "stop": [1770], "power_off": [2250]},
-        "pacemaker_ms": {"kill": [321], "move": [100, 140, 125], "power_off": [2400]},
-        "acknowledged": 78912,
-        "picture": f"<svg>{nodes}</svg>",
-    }
-
-
 def rates():
     """Return throughput rows whose ratio of medians is 1.5, while the median of the rounds' ratios is 2."""
     speeds = {"food": (100, 300, 150), "gateway-grpc": (25, 50, 200), "plaintext": (1500,) * 3}
+    speeds |= {"food-pair": (150, 300, 1200), "gateway-pair": (40, 80, 320)}
     rows = [
         {
             "round": number,
@@ -59,10 +50,10 @@ def trace(gap_s, lost_at=500.0):
 def pauses(setup):
     has_takeover = setups.TAKEOVER in setup.options
     power_off = [1500, 1700, 1900] if has_takeover else [8300, 9300, 10300]
-    moves_and_kills = {} if setup.has_quorum_device else {"move": [140, 150, 190], "kill": [260]}
+    others = {} if setup.has_quorum_device else {"move": [140, 150, 190], "kill": [260], "restart": [180]}
     return {
         "options": list(setup.options),
-        "food_ms": {"power_off": power_off, **moves_and_kills},
+        "food_ms": {"power_off": power_off, **others},
         "doctor_s": [] if has_takeover else [8.6, 9.6],
         "acknowledged": 1000,
         "trace": trace(power_off[1] / 1000),
@@ -70,12 +61,13 @@ def pauses(setup):
 
 
 FOUND = {
-    "three-nodes": gaps(3),
-    "two-nodes": gaps(2),
     "small": rates(),
     "large": costs(),
     **{part: pauses(setup) for part, setup in setups.PAUSES.items()},
-    setups.ETCD_PAUSES: {"etcd_ms": {"move": [20], "kill": [1200], "power_off": [1300]}, "trace": trace(1.3)},
+    setups.ETCD_PAUSES: {
+        "etcd_ms": {"move": [20], "kill": [1200], "restart": [60], "power_off": [1300]},
+        "trace": trace(1.3),
+    },
     **{part: {"options": one.options, "pause_ms": [15_200], "committed": 9} for part, one in setups.PATRONI.items()},
     setups.ETCD_PATRONI: {"pause_ms": [34_400, 34_600, 36_000], "committed": 9},
 }
@@ -95,48 +87,39 @@ def empty(page):
     return "".join(f"prose\n<!-- figures: {name} -->\n{tables.END}\n" for name in tables.PAGES[page])
 
 
-def test_write_gaps_are_compared_with_pacemaker_and_their_goal():
-    assert tables.block("three-nodes", RESULTS).splitlines()[2:6] == [
-        "| `move`: an operator moves the primary | 3 | 250 (190 to 300) | 125 (100 to 140) | 2.0 |"
-        " Pacemaker + 200: met |",
-        "| `kill`: the primary's daemon is killed | 1 | 659 | 321 | 2.1 | Pacemaker + 200: missed |",
-        "| `stop`: the primary's daemon hangs | 1 | 1,770 |  |  | 2,500: met |",
-        "| `power_off`: the primary's node loses power | 1 | 2,250 | 2,400 | 0.94 | Pacemaker + 1,500: met |",
-    ]
-    assert "goal" not in tables.block("two-nodes", RESULTS)
-
-
 def test_recommended_setups_are_compared_with_etcd_and_the_doctor():
     rows = tables.block("recommended", RESULTS).splitlines()
-    assert rows[3].startswith("| food 2.0, three nodes | `takeover_ms=1000` | 3 / 1 / 3 | 1,700 (1,500 to 1,900) |")
-    assert rows[4].endswith("two nodes | none | 3 / 1 / 3 | 9,300 (8,300 to 10,300) | 260 | 150 (140 to 190) | 9,100 |")
-    assert rows[7] == "| etcd 3.5.9, three members |  | 1 / 1 / 1 | 1,300 | 1,200 | 20 |  |"
+    assert rows[3].startswith("| food 2.0, three nodes | `takeover_ms=1000` | 3 / 1 / 3 / 1 | 1,700 (1,500 to 1,900)")
+    assert rows[4].endswith("none | 3 / 1 / 3 / 1 | 9,300 (8,300 to 10,300) | 260 | 150 (140 to 190) | 180 | 9,100 |")
+    assert rows[7] == "| etcd 3.5.9, three members |  | 1 / 1 / 1 / 1 | 1,300 | 1,200 | 20 | 60 |  |"
 
 
 def test_a_recommended_setup_without_a_result_or_an_estimate_shows_no_figure():
     pair = {"recommended-two-nodes": RESULTS["recommended-two-nodes"] | {"doctor_s": [8.6, None]}}
     text = tables.block("recommended", pair)
-    assert "| 150 (140 to 190) |  |" in text and "--only recommended-etcd" in text and "three nodes" not in text
+    assert "| 180 |  |" in text and "--only recommended-etcd" in text and "three nodes" not in text
 
 
 def test_each_row_of_the_readme_names_its_version_and_options():
     old = {part: RESULTS[part] | {"software": "food 1.0; etcd 3.5.1"} for part in ("recommended-two-nodes", "large")}
     text = tables.block("headline", RESULTS | old)
     for row in (
-        "| food 2.0, two nodes and a witness | `witness=FILE takeover_ms=1000` | 1.7 s | 0.26 s | 0.15 s |",
-        "| food 1.0, two nodes | none | 9.3 s | 0.26 s | 0.15 s |",
-        "| etcd 3.5.9, three members |  | 1.3 s | 1.2 s | 0.020 s |",
+        "| food 2.0, two nodes and a witness | `witness=FILE takeover_ms=1000` | 1.7 s | 0.26 s | 0.15 s | 0.18 s |",
+        "| food 1.0, two nodes | none | 9.3 s | 0.26 s | 0.15 s | 0.18 s |",
+        "| etcd 3.5.9, three members |  | 1.3 s | 1.2 s | 0.020 s | 0.060 s |",
         "takeover_ms=1000 etcd_port=2379 fenced_leases=/service/` | 15 s |",
         "| etcd 3.5.9, three members |  | 35 s |",
         "| food 2.0 ÷ etcd 3.5.9 | food's own client 2.0; etcd's clients 0.50 |",
-        "| food 1.0 ÷ etcd 3.5.1 | 220 / 220 / 220 |",
+        "| two nodes: writes per second with 64 clients; higher is better | food 2.0 ÷ etcd 3.5.9 |"
+        " food's own client 3.0; etcd's clients 0.80 |",
+        "| food 1.0 ÷ etcd 3.5.1 | 220 / 220 / 220 / 220 |",
     ):
         assert row in text
 
 
 @pytest.mark.parametrize("count", range(len(tables.README_PARTS) + 1))
 def test_the_readme_shows_only_what_an_interrupted_run_has_measured(count):
-    results = only(*tables.README_PARTS[:count], "two-nodes")
+    results = only(*tables.README_PARTS[:count], "recommended-three-nodes")
     text = tables.block("headline", results)
     assert (tables.POWER_LOSS_PICTURE in text) == (tables.POWER_LOSS_PICTURE in tables.pictures(results)) == (count > 1)
     assert text.count("| food 2.0, ") == len(results.keys() & {*setups.README_PAUSES, *setups.PATRONI})
@@ -171,12 +154,6 @@ def test_patroni_gets_the_guides_configuration_which_sets_no_timeouts():
     assert not any(f"{name}:" in text for name in ("ttl", "loop_wait", "retry_timeout"))
 
 
-def test_every_event_that_is_measured_has_a_row_and_a_median_that_occurred():
-    assert {*parts.THREE_NODES, *parts.TWO_NODES} == set(tables.EVENTS)
-    assert set(parts.THREE_NODES) == set(tables.GOALS_MS)
-    assert all(events.count(event) % 2 for events in (parts.THREE_NODES, parts.TWO_NODES) for event in events)
-
-
 def test_ratios_to_etcd_are_taken_within_each_round():
     row = "| writes, 64 clients | 100 (7.2 ms) | **2.0** · 150 (7.2 ms) |"
     row += " **0.50** · 50 (7.2 ms) | **15** · 1,500 (7.2 ms) |"
@@ -186,16 +163,17 @@ def test_ratios_to_etcd_are_taken_within_each_round():
 
 
 def test_results_of_different_machines_say_so():
-    old = {"two-nodes": RESULTS["two-nodes"] | {"software": "food 1.0; Pacemaker 2"}}
+    old = {"patroni-takeover": RESULTS["patroni-takeover"] | {"software": "food 1.0; Pacemaker 2"}}
     assert tables.machine(old | only("small", "large")).splitlines() == [
         "- **Hardware**: 2 cores (Some CPU), 24 GiB of memory, and a disk that syncs 4 KiB in 0.16 ms.",
-        "- food 1.0 for `two-nodes`.",
+        "- food 1.0 for failovers of Patroni.",
         "- Pacemaker 2.",
-        "- food 2.0 with Python 3 for `small`, `large`.",
+        "- food 2.0 with Python 3 for small requests, large requests.",
         "- etcd 3.5.9.",
     ]
     mixed = RESULTS | {"large": RESULTS["large"] | {"machine": MACHINE | {"processors": 8}}}
-    assert "- **Hardware** for `large`: 8 cores" in tables.machine(mixed)
+    assert "- **Hardware** for large requests: 8 cores" in tables.machine(mixed)
+    assert "- food 1.0 for some failovers of Patroni." in tables.machine(RESULTS | old)
 
 
 @pytest.mark.parametrize(
@@ -268,16 +246,15 @@ def run(command, tmp_path):
 
 @only_long
 def test_a_part_that_fails_loses_no_other_and_can_be_repeated(run, tmp_path, capsys):
-    assert run(failing="two-nodes") == (1, list(parts.PARTS))
+    assert run(failing="small") == (1, list(parts.PARTS))
     said = capsys.readouterr()
-    assert "two-nodes FAILED: no leader" in said.err and "no figures for it. Repeat it: --only two-nodes" in said.err
+    assert "small FAILED: no leader" in said.err and "no figures for it. Repeat it: --only small" in said.err
     assert "BUSY MACHINE: other programs used 1.5 cores" in said.out
     page = (tmp_path / PAGE).read_text()
-    assert "Not measured: run `tests/bench/figures --only two-nodes`" in page and tables.block("large", RESULTS) in page
+    assert "Not measured: run `tests/bench/figures --only small`" in page and tables.block("large", RESULTS) in page
     assert run("--write") == (1, [])
 
-    assert run("--only", "two-nodes") == (0, ["two-nodes"])
-    assert (tmp_path / IMAGES / "demo.svg").read_text() == "<svg>3</svg>"
+    assert run("--only", "small") == (0, ["small"])
     for page in tables.PAGES:
         assert (tmp_path / page).read_text() == tables.filled(page, empty(page), RESULTS)
     assert run("--write") == (0, [])
