@@ -1,6 +1,7 @@
-"""A table of faults, each with and without takeover_ms. No fault may leave a cluster worse off with the parameter.
+"""A table of faults, each with and without takeover_ms.
 
-With `-rP`, pytest prints the table.
+The parameter must not cause a lost write, a failed action, or a cluster without a writer. Whether one node gets fenced
+may differ. With `-rP`, pytest prints the table.
 """
 
 import contextlib
