@@ -8,6 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from support.fake_cluster import FakeCluster
@@ -415,7 +416,7 @@ def test_command_line_runs_a_load_and_checks_its_history(
         load.stop = load.writers[0].turn > 20
 
     monkeypatch.setattr(Load, "record", record_and_stop)
-    with FakeCluster() as cluster:
+    with FakeCluster() as cluster, patch("signal.signal"):  # the load's handlers would keep Ctrl-C from ending pytest
         endpoints = ",".join(cluster.endpoints)
         assert main(["--endpoints", endpoints, "--seconds", "3600", "--out", path, "--writers", "1"]) == 0
     report = json.loads(capsys.readouterr().out)
