@@ -29,7 +29,6 @@ from food.guardian import locks
 
 PLAIN = {
     "daemon-commit-after-die",
-    "daemon-promise-before-die",
     "guardian-delete-score-after-die",
     "agent-promoting-before-late",
     "daemon-acknowledge-after-both",
@@ -39,6 +38,7 @@ PLAIN = {
 }
 # These represent their kinds in the long run. Any other kind is represented by its last failpoint.
 LONG = {
+    "daemon-promise-before-die",
     "daemon-cut-tail-after-die",
     "daemon-stage-before-die",
     "daemon-publish-before-die",

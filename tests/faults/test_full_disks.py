@@ -20,6 +20,7 @@ from faults.single_node import (
     refused,
 )
 from support.agent_node import RECURRING
+from support.marks import only_long
 from support.real_node import RealNode
 from support.waiting import eventually
 
@@ -111,6 +112,7 @@ def test_disk_filled_by_others_stops_the_daemon_with_a_reason_and_loses_no_write
         assert node("stop") == OK
 
 
+@only_long
 def test_a_full_run_directory_is_named_and_prevents_no_stop(node: RealNode) -> None:
     run = node.run_dir.parent
     with mounted(run, "size=64k"):

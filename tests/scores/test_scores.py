@@ -368,12 +368,10 @@ PLAIN_RUN = {
     "deposed: the score goes at once",
     "a learner is not chosen",
     "the primary's state differs: quarantined",
-    "dies in maintenance",
     "dies as its node goes on standby",
     "two: a backup's node loses its power",
     "two: the preferred node loses its power, and gets the role back once it is a member",
     "two: the primary's daemon dies",
-    "two: cut",
 }
 
 

@@ -28,7 +28,7 @@ from search.traces import describe, replay, shrink
 from search.walks import THEMES, walk
 from search.world import World
 
-VARIANTS = ("takeover-and-learner", "witness-and-lies")  # of takeover-two, which has their faults too
+VARIANTS = ("takeover-and-learner", "witness-and-lies", "three")  # of the takeover's setups, which have their faults
 
 
 def explore(*arguments, hash_seed="random"):

@@ -21,7 +21,9 @@ SEEDS_MAX = 200
 
 
 @pytest.mark.parametrize(
-    "setup", [TAKEOVER_PAIR, TAKEOVER_THREE, pytest.param(WITNESSED_PAIR, marks=only_long)], ids=lambda one: one.name
+    "setup",
+    [TAKEOVER_PAIR, *(pytest.param(setup, marks=only_long) for setup in (TAKEOVER_THREE, WITNESSED_PAIR))],
+    ids=lambda one: one.name,
 )
 def test_random_runs_lose_no_write_and_keep_serving(setup):
     counts = Counter()

@@ -159,6 +159,7 @@ def test_a_stopped_primary_neither_acknowledges_nor_serves_old_reads(cluster: Cl
             assert writer.get(b"key") == Row(b"new", new)
 
 
+@only_long
 def test_isolated_primary_neither_acknowledges_nor_serves_stale_reads() -> None:
     """The isolated primary does not know yet that it has been replaced."""
     with serving(3, PORT, [str(Path(__file__).with_name("partitioned_daemon.py"))]) as cluster:

@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from support.agent_node import launcher
 from support.certificates import issue
+from support.daemons import serving
 from support.gateways import COMMAND_TIMEOUT, ETCDCTL_ENVIRONMENT, Gateway, etcd_program, tls_options, unfailing_writes
 from support.marks import only_long
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
@@ -100,6 +101,13 @@ class Guardians:
 def guardians(cluster):
     with contextlib.ExitStack() as stack:
         yield Guardians(cluster["n2"], stack)
+
+
+@pytest.fixture
+def lone_guardians():
+    """Provide guardians beside a sole member, for tests that need no other node."""
+    with serving(1, PORT) as cluster, contextlib.ExitStack() as stack:
+        yield Guardians(cluster["n1"], stack)
 
 
 def test_clients_notice_nothing_while_the_daemon_and_the_gateway_are_replaced(guardians, tmp_path):
@@ -186,13 +194,13 @@ def test_a_stop_does_not_wait_for_calls_that_wait_for_a_primary(guardians):
         assert connection.recv(12) == b"HTTP/1.1 503"
 
 
-def test_the_sockets_go_to_no_other_process_and_another_kind_of_guardian_ends_the_gateway(guardians):
-    gateway, run_dir = guardians.linger(guardians.listening()), guardians.node.run_dir
+def test_the_sockets_go_to_no_other_process_and_another_kind_of_guardian_ends_the_gateway(lone_guardians):
+    gateway, run_dir = lone_guardians.linger(lone_guardians.listening()), lone_guardians.node.run_dir
     grandchild = ["sh", "-c", '"$@"; true', "-", sys.executable, "-c", ASK_FOR_SOCKETS, run_dir / "ports.sock"]
     assert subprocess.check_output(grandchild) == b"0\n"
     assert gateway.ready() and (run_dir / "ports.sock").stat().st_mode & 0o777 == 0o600
     (run_dir / "guardian.lock").write_text(f"{os.getpid() + 1}\n")
-    guardians.assert_exits(gateway)
+    lone_guardians.assert_exits(gateway)
 
 
 def test_a_guardian_that_starts_between_two_reads_of_its_files_does_not_end_the_gateway(tmp_path, monkeypatch):
@@ -217,11 +225,11 @@ def test_a_gateway_does_not_linger_without_its_lock_file(guardians):
     guardians.assert_exits(gateway)
 
 
-def test_a_gateway_lingers_only_for_a_limited_time(guardians):
-    gateway = guardians.listening({"shutdown.LINGER_S_MAX": HOUR_S + 0.5})  # it drains DRAIN_S_MAX before that
+def test_a_gateway_lingers_only_for_a_limited_time(lone_guardians):
+    gateway = lone_guardians.listening({"shutdown.LINGER_S_MAX": HOUR_S + 0.5})  # it drains DRAIN_S_MAX before that
     gateway.process.send_signal(signal.SIGUSR1)
-    guardians.assert_exits(gateway)
-    assert LINGERING_LINE in guardians.lines(gateway)
+    lone_guardians.assert_exits(gateway)
+    assert LINGERING_LINE in lone_guardians.lines(gateway)
 
 
 @only_long
