@@ -96,6 +96,9 @@ def repair_everything(any_node: Node) -> None:
 def _may_need_operator(world: World) -> bool:
     """Return whether so much is lost that the cluster may need `foodctl member survive` (guarantee 1, M11)."""
     memberships = set(world.memberships())
+    # A pending change needs both members of the membership before it (T6), even if no node knows that one as committed.
+    pending_logs = (node.local.log for node in world.nodes.values() if node.local.members_pending)
+    memberships.update(filter(None, (log.members_at(log.members_index - 1) for log in pending_logs)))
     if incomplete_count := sum(node.core.lost_saves.is_incomplete for node in world.nodes.values()):
         return incomplete_count > 1 or any(len(members.members) <= 2 for members in memberships)
     return any(len(members.members) == 2 and world.has_lost_store(members) for members in memberships)
