@@ -343,7 +343,7 @@ def test_a_recommended_pair_is_upgraded_under_load_works_with_its_old_gate_and_g
                 restart(cluster, node)
                 wait_ok()
                 cluster.lab.run(node, ["etcdctl", COMMAND_TIMEOUT, "get", "lamp"], env=ETCDCTL_ENVIRONMENT)
-                assert ("port_kept" in cluster.wait_status(node)) == (tree == ROOT)
+                assert (cluster.wait_status(node).get("port_kept") is not None) == (tree == ROOT)
             assert runs_everywhere(cluster, version) and not cluster.failures()
 
         def fence_backup_node():
@@ -357,7 +357,7 @@ def test_a_recommended_pair_is_upgraded_under_load_works_with_its_old_gate_and_g
         install(cluster, layout.CLIENT, *by_script(readable_path / "old", readable_path))
         witness.start(lab)
         witness.add_cluster(lab, "upgraded")
-        set_up(cluster, f"witness={witness.FILE}", TAKEOVER, "etcd_port=2379")
+        set_up(cluster, "--allow-restart", f"witness={witness.FILE}", TAKEOVER, "etcd_port=2379")
         old_code, _ = doctor()
         with cluster.load(writers=2, readers=1) as load:
             change_version(ROOT, __version__)
