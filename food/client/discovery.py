@@ -122,6 +122,11 @@ class PrimaryFinder:
     def endpoints(self) -> list[str]:
         return [*self.configured, *self.learned]
 
+    @property
+    def is_seeking(self) -> bool:
+        """Whether the nodes were probed, and no primary has replied since."""
+        return self._seeking_since is not None
+
     def probes(self, now: float) -> list[str]:
         """Return the endpoints to probe now: all of them if a primary is needed and a probe is due, else none."""
         if not self.needs_primary or now < self._next_probe:

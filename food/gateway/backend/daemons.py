@@ -60,7 +60,7 @@ class Daemons:
         self._boot_tokens = BootTokenReader(local_run_dir(endpoints[:1], None))
 
     def knows_primary(self) -> bool:
-        """Return whether a node is known as the primary, and has not refused a request since."""
+        """Return whether a node is known as the primary, and has neither refused a request nor exited since."""
         return self._channels.knows_primary
 
     def boot_token(self) -> bytes:

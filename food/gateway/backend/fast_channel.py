@@ -30,7 +30,10 @@ class FastChannel(Channels):
 
     @property
     def knows_primary(self) -> bool:
-        return self._sockets.finder.target is not None
+        finder = self._sockets.finder
+        # A daemon that has exited refuses nothing, and the other nodes still name it as the primary for a while.
+        is_doubtful = finder.target == self._own or finder.epoch < 0
+        return finder.target is not None and not (is_doubtful and finder.is_seeking)
 
     async def close(self) -> None:
         self._disconnect()

@@ -182,10 +182,16 @@ def test_the_last_response_over_tls_is_sent_before_the_exit(guardians, tmp_path,
 
 
 @only_long
-def test_a_stop_does_not_wait_for_calls_that_wait_for_a_primary(guardians):
+@pytest.mark.parametrize("was_primary", [False, True])
+def test_a_stop_does_not_wait_for_calls_that_wait_for_a_primary(guardians, was_primary):
+    primary = guardians.node.cluster["n1"]
+    if was_primary:
+        guardians.node = primary
     gateway = guardians.listening()
     gateway.ok("kv/put", key=b"lamp")
-    assert guardians.node.cluster["n1"].request("demote")["rc"] == 0
+    assert primary.request("demote")["rc"] == 0
+    if was_primary:
+        primary.kill(signal.SIGTERM)
     with contextlib.closing(socket.create_connection((gateway.address, gateway.port))) as connection:
         connection.sendall(b'POST /v3/lease/keepalive HTTP/1.1\r\nContent-Length: 9\r\n\r\n{"ID": 1}')  # it waits 300 s
         gateway.get("/version")  # the gateway has accepted the earlier connection, too
