@@ -12,7 +12,7 @@ import signal
 
 from food.gateway.api import Services
 from food.gateway.backend.daemons import Daemons
-from food.gateway.listen.drain import HANDOVER_GRACE_S, STOP_GRACE_S, drain
+from food.gateway.listen.drain import HANDOVER_GRACE_S, STOP_GRACE_S, announce_in_turns, drain
 from food.gateway.listen.listeners import Listeners
 from food.gateway.listen.port_handover import Lingering
 from food.gateway.reports import LINGERING, NOTICE_PREFIX, STDERR, report
@@ -44,6 +44,7 @@ class Shutdown:
         if not self._must_end.is_set() and (lingering := self._leave_guardian(parent_monitor)):
             if await lingering.serve_until_replaced(self._listeners, self._services.identity, self._must_end):
                 grace_s = HANDOVER_GRACE_S
+                await announce_in_turns(self._listeners, self._must_end)
         else:
             await self._listeners.stop_listening()
         _exit_within(DRAIN_S_MAX)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 
+from food.gateway.listen.connection import Connection
 from food.gateway.listen.listeners import Listeners
 from food.gateway.transport.drain_stages import Stage
 
@@ -13,6 +15,24 @@ LIMIT_S = 1.5  # for the calls; the guardian kills the gateway after 2 s
 # be waiting to promote another node.
 STOP_GRACE_S, HANDOVER_GRACE_S = 0.25, 1.0
 POLL_S = 0.02
+TURN_S, TURNS_MAX = 0.1, 100
+
+
+async def announce_in_turns(listeners: Listeners, must_end: asyncio.Event) -> None:
+    """Send the clients to the next gateway a few at a time, until all are told or `must_end` is set (rule G3).
+
+    A Kubernetes API server has about a hundred connections. If all began their TLS handshakes and watches at once, a
+    busy node would leave some of them waiting for seconds.
+    """
+    announced: set[Connection] = set()
+    for turns_left in range(TURNS_MAX, 0, -1):
+        waiting = [connection for connection in listeners.connections if connection not in announced]
+        if not waiting or must_end.is_set():
+            return
+        for connection in waiting[: math.ceil(len(waiting) / turns_left)]:
+            connection.drain(Stage.ANNOUNCED)
+            announced.add(connection)
+        await asyncio.sleep(TURN_S)
 
 
 async def drain(listeners: Listeners, grace_s: float, knows_primary: Callable[[], bool]) -> None:
