@@ -159,6 +159,9 @@ class Code(Enum):
     FENCE_RACE_UNSAFE = Entry(Kind.FENCING, WARNING, _DETAIL, "see foodctl doctor",
         doc="The fence gate or the quorum device's heuristic is missing or misconfigured.",
         traits=Trait.FENCING_FAULT | Trait.HAS_FINDING)
+    QUORUM_NEEDS_PEER = Entry(Kind.FENCING, WARNING, _DETAIL, "see foodctl doctor",
+        doc="The quorum device is down or misconfigured.",
+        traits=Trait.FENCING_FAULT | Trait.HAS_FINDING)
     FENCING_UNCHECKED = Entry(Kind.FENCING, WARNING, "food cannot check the fence devices", "run foodctl doctor here",
         doc="Python or one of Pacemaker's tools keeps failing.",
         traits=Trait.FENCING_FAULT)
@@ -528,6 +531,9 @@ class Code(Enum):
     BLOCKED_FENCE_RACE = Entry(Kind.FAILOVER, WARNING, "a node that is only cut off could fence the one that serves",
         doc="See `fence_race_unsafe`.",
         traits=Trait.ALLOWS_TAKEOVER | Trait.FENCING_FAULT | Trait.HAS_FINDING)
+    BLOCKED_QUORUM = Entry(Kind.FAILOVER, WARNING, "the other node would lose its quorum",
+        doc="See `quorum_needs_peer`.",
+        traits=Trait.FENCING_FAULT | Trait.HAS_FINDING)
     BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING,
         "{node} could not take over alone, because {peer} has not confirmed the member list yet{cause}",
         doc="This is normal for a second after a start. If it persists, upgrade the peer.",

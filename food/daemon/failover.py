@@ -109,6 +109,8 @@ class FailoverAssessment:
             return None  # a majority continues without a backup, whether or not that is fenced
         node, codes = self.name(lost), self._reported_codes(lost)
         of_others = [self._reported_codes(member) for member in self._members.members if member != lost]
+        if any(Code.QUORUM_NEEDS_PEER in other for other in of_others):  # without quorum, it could not fence
+            return Code.BLOCKED_QUORUM()
         if Code.GATE_WITHOUT_DEVICE in codes:
             return Code.BLOCKED_GATE_WITHOUT_DEVICE(node=node)
         if Code.FENCING_WOULD_FAIL in codes or all(Code.PEER_UNKNOWN_TO_DEVICES in other for other in of_others):

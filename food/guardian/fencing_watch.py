@@ -1,7 +1,7 @@
-"""Report faults of the cluster's fence devices and fencing levels as health conditions.
+"""Report faults of the cluster's fence devices, fencing levels and quorum device as health conditions.
 
 Invariant: the guardian does not interpret that configuration. A child process runs the doctor's own checks
-(food/foodctl/doctor/fencing_health.py), so `foodctl check` agrees with the doctor. That process is expensive, so two
+(food/foodctl/doctor/fencing_health.py), so `foodctl check` agrees with the doctor. That process is expensive, so
 cheap queries first show whether anything has changed. The conditions never affect the promotion score.
 """
 
@@ -31,6 +31,7 @@ CIB_PATHS = (
 CIB_FIELDS = ("admin_epoch", "epoch", "id", "rc-code", "value")  # each change of the configuration raises the epoch
 QUERY_CIB = ["cibadmin", "--query", "--no-children", "--xpath", " | ".join(CIB_PATHS)]
 QUERY_COROSYNC = ["corosync-cmapctl", "quorum.", "nodelist.", "totem."]
+QUERY_VOTES = ["corosync-quorumtool", "-l", "-i"]  # the members, and whether a quorum device gives each its vote
 
 
 class FencingWatch:
@@ -81,6 +82,16 @@ class FencingWatch:
 
     def _on_corosync(self, output: str, now: float) -> None:
         self._inputs.append(output)
+        if "quorum.device.model" in output:
+            self._run(QUERY_VOTES, self._on_votes)
+        else:
+            self._check_if_changed(now)
+
+    def _on_votes(self, output: str, now: float) -> None:
+        self._inputs.append(output)
+        self._check_if_changed(now)
+
+    def _check_if_changed(self, now: float) -> None:
         if self._inputs != self._checked_inputs or now >= self._expires_at:
             argv = [*package_command("food.foodctl.doctor"), self._instance.resource, *self._members]
             self._run(argv, self._on_result)

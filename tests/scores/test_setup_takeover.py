@@ -20,9 +20,10 @@ from food.conditions.catalog import Code
 from food.foodctl.doctor import fencing_health
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.checks.suggestions import suggestions
+from food.foodctl.doctor.estimate.failover_time import MARGIN_S
 from food.foodctl.doctor.estimate.pause import longest_pause_s
 from food.foodctl.doctor.finding import DANGER, NOTE
-from food.foodctl.facts import drill_times, fence_delays, fence_gate, gather, scheduler
+from food.foodctl.facts import drill_times, fence_delays, fence_gate, gather, sbd_config, scheduler
 from food.foodctl.facts.fence_times import POWER_OFF_S
 from food.foodctl.facts.model import FoodResource
 from food.foodctl.interface import REFUSED, UNAVAILABLE
@@ -76,7 +77,8 @@ def levels_of(cluster, node):
 
 
 def facts_of(cluster):
-    return scheduler.add_forecast(dataclasses.replace(cluster.facts(), foods=[running(cluster, cluster.resource())]))
+    facts = dataclasses.replace(cluster.facts(), foods=[running(cluster, cluster.resource())])
+    return scheduler.add_forecast(gather.add_votes(facts))
 
 
 def doctor(cluster):
@@ -331,6 +333,46 @@ def test_whatever_defeats_the_heuristic_is_reported_until_the_remedy_is_followed
     for key in re.findall(r"remove (\w+)", remedy):
         del cluster.quorum[f"device.heuristics.{key}"]
     assert not [*fencing_health.conditions(facts_of(cluster))]
+
+
+def load_watchdog_pair(cluster):
+    """Load two nodes without a fence device, with the settings of hardened-systems.md."""
+    root = new_cib(**{"have-watchdog": "true", "stonith-watchdog-timeout": "70s", "stonith-timeout": "84s"})
+    root.find(".//resources").clear()
+    cluster.load(root)
+    heuristics = {"mode": "sync", "exec_food": f"{fence_gate.PROGRAM} heuristic food 10"}
+    cluster.quorum = {"device.model": "net"} | {f"device.heuristics.{key}": value for key, value in heuristics.items()}
+
+
+def test_a_pair_with_only_watchdogs_is_led_to_a_quorum_device(cluster):
+    load_watchdog_pair(cluster)
+    with_device, cluster.quorum = cluster.quorum, {"two_node": "1"}
+    error = cluster.setup("--yes", WITNESS, TAKEOVER, code=REFUSED).json()["error"]
+    assert sbd_config.GUIDE in error and "stonith-watchdog-timeout" not in error
+    cluster.quorum = with_device
+    cluster.setup("--yes", WITNESS, TAKEOVER)
+    assert GATE not in cluster.path.read_text() and not doctor(cluster)
+    assert cluster.cib.option("fence-reaction") == "panic"
+    assert int(cluster.resource().parameters["failover_s"]) > DETECTION_S + 10 + 70 + MARGIN_S
+
+
+@pytest.mark.parametrize(
+    "quorum, votes, name, is_reported_here",
+    [
+        ({"two_node": "1"}, "0 1 Qdevice", "two-node-and-device", True),
+        ({"device.timeout": "60000"}, "0 1 Qdevice", "short-sync-timeout", True),
+        ({}, "1 1 A,NV,NMW n1 (local)\n2 1 A,V,NMW n2\n0 0 Qdevice (votes 1)", "quorum-device-silent", True),
+        ({}, "1 1 A,V,NMW n1 (local)\n2 1 NR n2\n0 1 Qdevice", "quorum-device-silent", False),
+        ({}, "1 1 A,V,NMW n1 (local)\n2 1 NA,NV,NMW n2\n0 1 Qdevice", "quorum-device-silent", False),
+    ],
+    ids=["two_node", "late vote", "no vote", "peer without the device", "peer without a vote"],
+)
+def test_setup_refuses_whatever_would_reset_the_surviving_node(cluster, quorum, votes, name, is_reported_here):
+    load_watchdog_pair(cluster)
+    cluster.quorum, cluster.votes = cluster.quorum | quorum, votes
+    assert f"({name})" in cluster.setup("--yes", WITNESS, TAKEOVER, code=REFUSED).json()["error"]
+    codes = [one.code for one in fencing_health.conditions(gather.add_votes(cluster.facts()))]
+    assert codes == [Code.QUORUM_NEEDS_PEER] * is_reported_here
 
 
 def test_only_a_peer_can_report_that_no_device_lists_a_node(cluster):

@@ -33,6 +33,7 @@ class FileCluster:
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.path, self.nodes, self.has_pcs = directory / "live.xml", ["n1", "n2"], True
         self.quorum: dict[str, str] = {}
+        self.votes = "0 1 Qdevice"  # corosync-quorumtool's table
         self.msgwait_s: dict[str, float] = {}
         self._monkeypatch = monkeypatch
         agent = directory / "agent"
@@ -100,7 +101,7 @@ class FileCluster:
         return result
 
     def _run(self, *argv: str, **options: object) -> str:
-        return "0 1 Qdevice" if argv[0] == "corosync-quorumtool" else cli.run(*argv, **options)
+        return self.votes if argv[0] == "corosync-quorumtool" else cli.run(*argv, **options)
 
 
 def settings(root: Element) -> set[tuple[str, ...]]:

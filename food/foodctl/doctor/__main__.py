@@ -16,6 +16,6 @@ def main() -> int:
     name, *members = sys.argv[1:]
     facts = gather.read_cluster()
     facts = replace(facts, foods=[FoodResource(one, {}, members) for one in food_resources(facts.cib, name)])
-    facts = gather.add_device_facts(scheduler.add_locations(facts))
+    facts = gather.add_device_facts(gather.add_votes(scheduler.add_locations(facts)))
     print(json.dumps([(str(one.code), one.text) for one in fencing_health.conditions(facts)]))
     return 0

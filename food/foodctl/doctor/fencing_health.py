@@ -1,7 +1,8 @@
 """Turn the doctor's dangers about the fencing into a node's health conditions, for `check` and `status`.
 
-Invariant: a node has a condition if the doctor finds that its fencing would fail or hit another node, or that the
-witness would not decide a fence race after a takeover. This module has no rules of its own.
+Invariant: a node has a condition if the doctor finds that its fencing would fail or hit another node, that the
+witness would not decide a fence race after a takeover, or that it would lose its quorum with its peer. This module has
+no rules of its own.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from food.conditions.catalog import Code, Condition
-from food.foodctl.doctor.checks import fencing, fencing_failures, takeover
+from food.foodctl.doctor.checks import fencing, fencing_failures, quorum, takeover
 from food.foodctl.doctor.finding import DANGER, Finding
 from food.foodctl.facts import fence_devices
 from food.foodctl.facts.model import Facts
@@ -29,6 +30,8 @@ def conditions(facts: Facts) -> Iterator[Condition]:
     of_foods = (finding for food in facts.foods for finding in takeover.examine(facts, food))
     if detail := _first_danger([*of_foods, *takeover.examine_gates(facts)]):
         yield Code.FENCE_RACE_UNSAFE(detail=detail)
+    if detail := _first_danger(quorum.examine_device(replace(facts, voteless_peers=()))):  # a peer reports its own
+        yield Code.QUORUM_NEEDS_PEER(detail=detail)
 
 
 def _why_unfenceable(facts: Facts, node: str) -> str:

@@ -25,7 +25,7 @@ from food.foodctl.facts import drill_times, fence_agents, fence_delays, fence_de
 from food.foodctl.facts.fence_times import POWER_OFF_S
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
-from food.foodctl.facts.sbd_config import sync_timeout_s
+from food.foodctl.facts.sbd_config import GUIDE, sync_timeout_s
 from food.foodctl.pacemaker.cib import Resource, score, seconds
 
 PARAMETER = "takeover_ms"
@@ -122,6 +122,8 @@ def obstacle(facts: Facts, resource: Resource, silence_ms: int) -> str:
 
 def _obstacle_to_levels(facts: Facts) -> str:
     if fence_devices.trusts_watchdog(facts.cib):
+        if fence_devices.has_diskless_sbd(facts.cib):  # that property may be the only fencing
+            return f"two nodes whose sbd has no disk need a quorum device. Add one first ({GUIDE})"
         name = facts.cib.options.name_in_effect("stonith-watchdog-timeout")
         return f"with {name}, Pacemaker could take the fence gate for a successful fencing. Unset that property"
     for node in facts.nodes:
@@ -248,6 +250,12 @@ def longest_wait_s(facts: Facts, node: str) -> float:
 
 
 # --- With a quorum device ---
+
+
+def heuristic_window_s(facts: Facts) -> int:
+    """Return how long food's heuristic delays the vote if a node may not continue alone, or 0 without one."""
+    commands = (value.split() for key, value in facts.corosync.items() if key.startswith(f"{HEURISTICS}.exec_"))
+    return max((score(words[-1]) for words in commands if words[:2] == [PROGRAM, "heuristic"]), default=0)
 
 
 def heuristic_remedy(facts: Facts, resource: Resource, silence_ms: int) -> str:

@@ -70,10 +70,19 @@ def _is_settling(facts: Facts, food: FoodResource) -> bool:
 def add_surroundings(facts: Facts) -> Facts:
     """Add the facts that come from the scheduler, the fencer, the quorum device, sbd and corosync.conf."""
     facts = scheduler.add_forecast(facts)
-    votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
     with suppress(UnreadableFile):
         facts = dataclasses.replace(facts, corosync_conf=read_text(COROSYNC_CONF, CONFIG_BYTES_MAX, strict=False))
-    return add_device_facts(dataclasses.replace(facts, device_votes=votes))
+    return add_device_facts(add_votes(facts))
+
+
+def add_votes(facts: Facts) -> Facts:
+    """Add which nodes get the quorum device's vote."""
+    if not facts.has_quorum_device:
+        return dataclasses.replace(facts, device_votes=False)
+    output = run("corosync-quorumtool", "-s", accepted=(0, 2))  # 2: no quorum
+    names = (facts.cib.names.get(node_id, f"node {node_id}") for node_id in voteless_node_ids(output))
+    peers = [name for name in names if name != facts.local]
+    return dataclasses.replace(facts, device_votes=device_votes(output), voteless_peers=peers)
 
 
 def add_device_facts(facts: Facts) -> Facts:
@@ -177,6 +186,11 @@ def hidden_failures(cib: Cib, resource: Resource) -> list[tuple[str, str]] | Non
 def device_votes(output: str) -> bool:
     """Return whether corosync-quorumtool's output shows a vote from the quorum device, which it lists as node 0."""
     return re.search(r"^\s*(?:0x)?0+\s+[1-9]\d*\s+Qdevice", output, re.M) is not None
+
+
+def voteless_node_ids(output: str) -> list[str]:
+    """Return the nodes whose flags in corosync-quorumtool's output say "not registered" or "no vote"."""
+    return re.findall(r"^\s*(\d+)\s+\d+\s+(?:NR|N?A,NV,N?MW) ", output, re.M)
 
 
 def ask_fencer(facts: Facts) -> Iterator[tuple[str, frozenset[str]]]:

@@ -149,6 +149,7 @@ class Facts:
     now: float
     version: str  # of the food that is installed here
     device_votes: bool | None = None  # whether a quorum device gives this node its vote; None if that was not queried
+    voteless_peers: Sequence[str] = ()  # the other nodes in this partition that a quorum device gives no vote
     # By node: which devices this node's fencer would use against it. Needed for devices without a host list.
     fencer: Mapping[str, frozenset[str]] = field(default_factory=dict)
     being_fenced: Sequence[str] = ()  # the lost nodes whose fencing has begun, and has not failed

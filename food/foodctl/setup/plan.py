@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from food.client.defaults import default_timeout_s, default_ttl_s
-from food.foodctl.doctor.checks import fenced_leases
+from food.foodctl.doctor.checks import fenced_leases, quorum
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.estimate import failover_time
 from food.foodctl.doctor.estimate.pause import NoEstimate
@@ -90,6 +90,12 @@ def transition_delay(facts: Facts, request: Request) -> Iterator[Change]:
         commands = Commands(facts.cib, has_pcs=False)  # pcs refuses milliseconds
         text = f"Delay every recovery by {TRANSITION_DELAY}, which saves about 1 s after the loss of a node"
         yield Change(text, commands.option("transition-delay", TRANSITION_DELAY), whole_cluster=True)
+
+
+def fence_reaction(facts: Facts, request: Request) -> Iterator[Change]:
+    for finding in quorum.examine_device(facts):
+        if finding.name == "no-fence-panic":
+            yield Change("Let a node reset itself when it learns of its fencing", finding.command, whole_cluster=True)
 
 
 def failover_s(facts: Facts, request: Request) -> Iterator[Change]:

@@ -21,6 +21,7 @@ SETTINGS: tuple[Step, ...] = (
     fencing_delay.delays,
     fencing_delay.timeouts,
     plan.transition_delay,
+    plan.fence_reaction,
 )
 
 

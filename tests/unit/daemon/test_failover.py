@@ -65,7 +65,8 @@ def test_a_useless_fence_device_blocks_each_failover_that_needs_it(size, node, b
 
 
 @pytest.mark.parametrize(
-    ("problem", "nodes"), [(Code.PEER_UNKNOWN_TO_DEVICES, {"n1"}), (Code.FENCE_RACE_UNSAFE, {"n1", "n2"})]
+    ("problem", "nodes"),
+    [(Code.PEER_UNKNOWN_TO_DEVICES, {"n1"}), (Code.QUORUM_NEEDS_PEER, {"n1"}), (Code.FENCE_RACE_UNSAFE, {"n1", "n2"})],
 )
 def test_a_fault_of_the_fencing_that_only_the_backup_reports_blocks_the_primarys_failover(problem, nodes) -> None:
     sim = paired()

@@ -33,6 +33,7 @@ class Node:
 def node(tmp_path, monkeypatch):
     monkeypatch.setattr(fencing_watch, "QUERY_CIB", ["cat", f"{tmp_path}/cib"])
     monkeypatch.setattr(fencing_watch, "QUERY_COROSYNC", ["cat", f"{tmp_path}/corosync"])
+    monkeypatch.setattr(fencing_watch, "QUERY_VOTES", ["cat", f"{tmp_path}/votes"])
     monkeypatch.setattr(fencing_watch, "package_command", lambda _: ["sh", "-c", f"cat {tmp_path}/result"])
     node = Node(tmp_path)
     assert node.poll(cib='<cib epoch="1" num_updates="1"/>', corosync="", result="[]") == []
@@ -51,6 +52,12 @@ def node(tmp_path, monkeypatch):
 def test_the_checks_run_only_after_a_change_or_once_their_result_has_expired(node, change):
     assert node.poll(cib='<cib epoch="1" num_updates="2"/>', result=FAULT) == []
     assert node.poll(**change) == [Code.FENCE_RACE_UNSAFE]
+
+
+def test_the_votes_count_as_a_change_only_with_a_quorum_device(node):
+    assert node.poll(votes="A,V,NMW", result=FAULT) == []
+    assert node.poll(corosync="quorum.device.model (str) = net", result="[]") == node.poll(result=FAULT) == []
+    assert node.poll(votes="A,NV,NMW") == [Code.FENCE_RACE_UNSAFE]
 
 
 def test_a_repair_is_noticed_sooner_than_a_fault(node):

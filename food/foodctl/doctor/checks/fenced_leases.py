@@ -12,7 +12,14 @@ from food.foodctl.facts.model import Facts, FoodResource
 
 PARAMETER = "fenced_leases"
 # The findings which say that fencing can report success while the node runs.
-UNVERIFIED_FENCING = ("node-left-running", "method-cycle", "missing-as-off", "fence-device-lied", "watchdog-trusted")
+UNVERIFIED_FENCING = (
+    "node-left-running",
+    "method-cycle",
+    "missing-as-off",
+    "fence-device-lied",
+    "watchdog-trusted",
+    "no-fence-panic",
+)
 NO_EFFECT = f"{PARAMETER} has no effect, because {{name}} does not have exactly two members"
 
 

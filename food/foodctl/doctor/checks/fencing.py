@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from food.foodctl.doctor.checks import false_fencing
 from food.foodctl.doctor.finding import DANGER, LOSS, NOTE, Finding
-from food.foodctl.facts import fence_agents, fence_devices
+from food.foodctl.facts import fence_agents, fence_devices, sbd_config
 from food.foodctl.facts.locations import has_witnesses, locations, removal_command
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Resource, is_false
@@ -108,6 +108,12 @@ def _no_device_finding(facts: Facts, node: str, pair: bool) -> Finding:
         return finding(
             f"no fencing level of {node} has only devices that can turn it off",
             "Repair a level, or add one with all devices that it takes to turn the node off, such as both power feeds",
+        )
+    if facts.sbd.config and not facts.sbd.config.disks and not fence_devices.trusts_watchdog(facts.cib):
+        guide = sbd_config.GUIDE if len(facts.nodes) == 2 else "handbook/guides/third-machine.md#set-up-the-cluster"
+        return finding(
+            f"no fence device can turn {node} off, and Pacemaker does not rely on sbd's watchdog",
+            f"Add a device, or enable watchdog fencing ({guide})",
         )
     return finding(
         f"no fence device can turn {node} off",

@@ -29,15 +29,7 @@ def examine(facts: Facts) -> Iterator[Finding]:
             yield Finding(DANGER, "quorum-ignored", text, "Unset it", facts.commands.option("no-quorum-policy", ""))
     yield from _long_delay(facts)
     if facts.has_quorum_device:
-        if not facts.device_votes:
-            harm = "there is no failover" if has_two_nodes else "the cluster survives the loss of fewer nodes"
-            yield Finding(
-                DANGER if has_two_nodes else WARNING,
-                "quorum-device-silent",
-                f"the quorum device gives {facts.local} no vote, so {harm}",
-                "Check that corosync-qnetd runs on its host and can be reached, and run on every node",
-                "systemctl enable --now corosync-qdevice",
-            )
+        yield from examine_device(facts)
     elif has_two_nodes and fence_devices.has_diskless_sbd(facts.cib):
         yield sbd_quorum.watchdog_only(facts)
     elif has_two_nodes:
@@ -51,6 +43,36 @@ def examine(facts: Facts) -> Iterator[Finding]:
         command = facts.commands.option("stonith-watchdog-timeout", "")
         level, harm = false_fencing.harm(facts)
         yield Finding(level, "watchdog-trusted", f"{text}, {harm}", "Unset it", command)
+
+
+def examine_device(facts: Facts) -> Iterator[Finding]:
+    """Yield the reasons why a quorum device, if there is one, would not keep the quorum after the loss of a node."""
+    if not facts.has_quorum_device:
+        return
+    has_two_nodes = len(facts.nodes) == 2
+    resets_without_quorum = has_two_nodes and fence_devices.has_diskless_sbd(facts.cib)
+    if facts.corosync.get("quorum.two_node") == "1":  # only a reload gets this far
+        harm = ", and sbd resets a node that loses its peer" if resets_without_quorum else ""
+        yield Finding(
+            DANGER,
+            "two-node-and-device",
+            f"Corosync has both two_node and a quorum device, so it will not start again{harm}",
+            "Remove two_node from corosync.conf on every node, and run `corosync-cfgtool -R` on one node",
+        )
+    if voteless := ", ".join(facts.voteless_peers if facts.device_votes else [facts.local, *facts.voteless_peers]):
+        harm = "there is no failover" if has_two_nodes else "the cluster survives the loss of fewer nodes"
+        if resets_without_quorum:
+            harm = "the loss of one node can reset the other"
+        yield Finding(
+            DANGER if has_two_nodes else WARNING,
+            "quorum-device-silent",
+            f"the quorum device gives {voteless} no vote, so {harm}",
+            "Check that corosync-qnetd runs on its host and can be reached, and run on every node",
+            "systemctl enable --now corosync-qdevice",
+        )
+    if resets_without_quorum:
+        yield from sbd_quorum.examine_vote_wait(facts)
+        yield from sbd_quorum.examine_reaction(facts)
 
 
 def _depends_on_ignoring_quorum(facts: Facts) -> bool:

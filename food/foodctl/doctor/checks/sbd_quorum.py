@@ -12,19 +12,61 @@ from collections.abc import Iterator
 
 from food.foodctl.doctor.checks import false_fencing
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.facts import fence_devices
+from food.foodctl.facts import drill_times, fence_devices, fence_gate
 from food.foodctl.facts.model import Facts
-from food.foodctl.facts.sbd_config import SYNC_TIMEOUT_MS, describe_mismatch, sync_timeout_s
+from food.foodctl.facts.sbd_config import GUIDE, SYNC_TIMEOUT_MS, describe_mismatch, sync_timeout_s
 from food.foodctl.pacemaker.cib import seconds
 from food.foodctl.pacemaker.commands import join_commands
 
 SYNC_MARGIN_S = 5  # by which a recommended watchdog timeout exceeds sync_timeout, as in crmsh
 WATCHDOG_S = SYNC_TIMEOUT_MS // 1000 + SYNC_MARGIN_S
-GUIDE = "handbook/guides/hardened-systems.md"
 
 
 def watchdog_only(facts: Facts) -> Finding:
     """Return the finding for two nodes whose sbd has neither a disk nor a quorum device."""
+    edit = "add the device to corosync.conf, and remove two_node, auto_tie_breaker and wait_for_all"
+    return Finding(
+        DANGER,
+        "watchdog-only",
+        "sbd has only a watchdog, so when one of the two nodes dies, the other one may reset itself",
+        f"Give sbd a shared disk, or add a quorum device on a third machine ({GUIDE}). Adding the device to the running"
+        f" cluster can reset both nodes, so finish each of these steps on both before the next: {_steps(facts, edit)}",
+    )
+
+
+def examine_vote_wait(facts: Facts) -> Iterator[Finding]:
+    """Yield a finding if Corosync stops waiting for the quorum device before a surviving node can have its vote."""
+    needed_s = max(drill_times.longest_vote_wait_s(facts), fence_gate.heuristic_window_s(facts))
+    if (sync_s := sync_timeout_s(facts.corosync)) <= needed_s:
+        edit = "remove `timeout` and `sync_timeout` from the section `device` of corosync.conf"
+        yield Finding(
+            DANGER,
+            "short-sync-timeout",
+            f"the quorum device may need {needed_s:.0f} s to vote, but its sync_timeout is {sync_s} s, so a node that"
+            " loses its peer can lose its quorum, and reset itself",
+            "Changing that in the running cluster can reset both nodes, so finish each of these steps on both before"
+            f" the next: {_steps(facts, edit)}",
+        )
+
+
+def examine_reaction(facts: Facts) -> Iterator[Finding]:
+    """Yield a finding if a node that regains its quorum during its fencing would never be reset.
+
+    Pacemaker reports the fencing all the same. The node's own Pacemaker then exits without stopping any resource, and
+    systemd starts it again before the watchdog runs out.
+    """
+    if fence_devices.trusts_watchdog(facts.cib) and facts.cib.option("fence-reaction").lower() != "panic":
+        yield Finding(
+            WARNING,
+            "no-fence-panic",
+            "a node whose link returns during its watchdog fencing counts as fenced, but its resources keep running",
+            "Let it reset itself when it learns of its fencing",
+            facts.commands.option("fence-reaction", "panic"),
+        )
+
+
+def _steps(facts: Facts, edit: str) -> str:
+    """Return the steps that give two nodes a quorum device with its default timeouts. `edit` changes corosync.conf."""
     steps = [f"`{command}`" for command in _longer_fencing_commands(facts, WATCHDOG_S)]
     steps.append("`systemctl stop pacemaker`")
     if facts.corosync.get("quorum.two_node") == "1":  # or the node that stops its Corosync last is reset
@@ -32,16 +74,10 @@ def watchdog_only(facts: Facts) -> Finding:
     steps += [
         "`systemctl stop corosync`",
         _watchdog_step(WATCHDOG_S),
-        "add the device to corosync.conf, and remove two_node, auto_tie_breaker and wait_for_all",
+        edit,
         "`systemctl enable corosync-qdevice && systemctl start --no-block corosync-qdevice pacemaker`",
     ]
-    return Finding(
-        DANGER,
-        "watchdog-only",
-        "sbd has only a watchdog, so when one of the two nodes dies, the other one may reset itself",
-        f"Give sbd a shared disk, or add a quorum device on a third machine ({GUIDE}). Adding the device to the running"
-        f" cluster can reset both nodes, so finish each of these steps on both before the next: {_numbered(steps)}",
-    )
+    return _numbered(steps)
 
 
 def examine_diskless(facts: Facts, watchdog_s: int) -> Iterator[Finding]:

@@ -197,6 +197,7 @@ def _settings(facts: Facts) -> Settings:
         totem.consensus_ms / 1000,
         facts.quorum_device_timeout_s,
         seconds(facts.cib.option("transition-delay")),
+        fence_gate.heuristic_window_s(facts),
     )
 
 

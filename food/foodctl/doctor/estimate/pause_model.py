@@ -40,6 +40,7 @@ class Settings(NamedTuple):
     consensus_s: float
     quorum_device_timeout_s: float = 0.0  # 0 without a quorum device
     transition_delay_s: float = 0.0
+    heuristic_s: float = 0.0  # for which the quorum device's heuristic waits for a takeover
 
 
 def takeover_terms(silence_s: float) -> dict[str, float]:
@@ -51,12 +52,14 @@ def pause_terms(settings: Settings, fencing: Fencing, *, longest: bool = False) 
     """Return the seconds that each phase of a failover adds to the time without writes, by the phase's name.
 
     The phases are in chronological order. Those that add nothing are left out. The times are medians. With `longest`,
-    the node is lost just after the timers were reset.
+    the node is lost just after the timers were reset, and no takeover ends the heuristic early.
     """
     token_s = settings.token_s if longest else TOKEN_LEFT * settings.token_s
     device_factor = QUORUM_DEVICE_FACTOR_MAX if longest else QUORUM_DEVICE_FACTOR
     # qnetd's timer runs alongside Corosync's two. Corosync announces the new membership only after the vote.
     vote_s = device_factor * settings.quorum_device_timeout_s - token_s - settings.consensus_s
+    if longest:
+        vote_s = max(vote_s, settings.heuristic_s)
     terms = {
         "token": token_s,
         "consensus": settings.consensus_s,

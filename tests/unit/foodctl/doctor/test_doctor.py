@@ -232,10 +232,10 @@ def test_quorum_of_two_nodes(quorum: dict[str, str], found: str) -> None:
     assert names(case(TWO, **quorum)) == found
 
 
-@pytest.mark.parametrize("name", ["no delay", "sbd without a disk"])
-def test_quorum_device_decides_which_node_survives(name: str) -> None:
+@pytest.mark.parametrize(("name", "found"), [("no delay", ""), ("sbd without a disk", "warning no-fence-panic")])
+def test_quorum_device_decides_which_node_survives(name: str, found: str) -> None:
     facts = case(name, **{"two_node": "0", "device.model": "net"})
-    assert names(dataclasses.replace(facts, device_votes=True)) == ""
+    assert names(dataclasses.replace(facts, device_votes=True)) == found
 
 
 def test_the_vote_of_a_quorum_device_is_read() -> None:

@@ -67,7 +67,8 @@ def test_delays_are_removed_if_quorum_decides() -> None:
     assert commands(cluster("60", "n1 n2 n3")) == {}
     assert commands(cluster("60", "n1 n2 n3", pcmk_delay_max="30")) == {"long-fencing-delay": [remove]}
     facts = cluster("60", pcmk_delay_max="30")
-    facts = dataclasses.replace(facts, corosync={**facts.corosync, "quorum.device.model": "net"}, device_votes=True)
+    corosync = {**facts.corosync, "quorum.two_node": "0", "quorum.device.model": "net"}
+    facts = dataclasses.replace(facts, corosync=corosync, device_votes=True)
     assert commands(facts) == {"long-fencing-delay": ["pcs property set priority-fencing-delay=", remove]}
 
 

@@ -13,7 +13,7 @@ from food.client.errors import Unavailable
 from food.foodctl.doctor.checks import quorum
 from food.foodctl.doctor.checks.host import sbd
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.facts import gather, sbd_config
+from food.foodctl.facts import fence_gate, gather, sbd_config
 from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.pacemaker.cib import Cib
 
@@ -32,6 +32,8 @@ class Node:
     watchdog_s: int = 5
     fenced_after_s: int = 10  # stonith-watchdog-timeout
     sync_ms: int | None = None  # None without a quorum device, 0 for the default
+    device_timeout_ms: int = 0  # 0 for the default
+    heuristic_s: int = 0  # 0 without one
     two_node: bool = False
     disk_watchdog_s: int = 0  # 0 without a disk
     start_delay: str = "yes"
@@ -48,6 +50,10 @@ class Node:
         keys = {"nodelist.local_node_pos": "0", "nodelist.node.0.name": "n1", "nodelist.node.1.name": "n2"}
         keys |= {"quorum.two_node": "1"} if self.two_node else {}
         keys |= {"quorum.device.model": "net"} if self.sync_ms is not None else {}
+        keys |= {"runtime.config.totem.token": "3000", "runtime.config.totem.consensus": "3600"}
+        keys |= {"quorum.device.timeout": str(self.device_timeout_ms)} if self.device_timeout_ms else {}
+        if self.heuristic_s:
+            keys[f"{fence_gate.HEURISTICS}.exec_food"] = f"{fence_gate.PROGRAM} heuristic food {self.heuristic_s}"
         return keys | ({"quorum.device.sync_timeout": str(self.sync_ms)} if self.sync_ms else {})
 
     def run(self, tool: str, *_: str, **__: object) -> str:
@@ -90,7 +96,7 @@ class Node:
                 is_running = False
             elif "corosync.conf" in step:
                 assert not is_running
-                self.sync_ms = 0
+                self.sync_ms = self.device_timeout_ms = 0
             assert not 0 < self.fenced_after_s < self.watchdog_s
 
     @property
@@ -119,6 +125,25 @@ def test_timeouts_that_do_not_suit_the_quorum_device_are_a_danger(sync_ms: int) 
             assert finding.level == DANGER
             node.follow(finding)
             assert node.is_sound and not node.finding("sbd-sync-timeout"), node
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_short"),
+    [
+        ({"sync_ms": 0, "heuristic_s": fence_gate.WINDOW_S_MAX}, False),
+        ({"sync_ms": 5_000}, True),
+        ({"sync_ms": 7_000}, False),
+        ({"sync_ms": 7_000, "heuristic_s": 10}, True),
+        ({"sync_ms": 0, "device_timeout_ms": 60_000}, True),
+    ],
+)
+def test_corosync_must_wait_as_long_as_the_vote_can_take(settings: dict[str, int], is_short: bool) -> None:
+    for node in diskless_nodes(**settings):
+        finding = node.finding("short-sync-timeout")
+        assert bool(finding) == is_short
+        if finding:
+            node.follow(finding)
+            assert node.is_sound and not node.finding("short-sync-timeout"), node
 
 
 def test_the_disks_header_and_sbds_options_take_precedence() -> None:
