@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 from cluster.operations import Cluster, Load, assert_clean
 from machines.emulator import SLOWDOWN
+from machines.third_host import ThirdHost
 from machines.vm_lab import VmLab
 
 from food.client.discovery import PROBE_EVERY_S
@@ -18,12 +19,14 @@ FENCING = r"pacemaker-(schedulerd|controld).*(will be fenced|Requesting fencing|
 FENCED = r"pacemaker-controld.*Peer \S+ was terminated .*: OK"
 FAILED_ACTION = r"pacemaker-(schedulerd.*Unexpected result|controld.*Result of .* for food .*: (?i:error|timed out))"
 PROMOTED = r"pacemaker-controld.*Result of promote operation for food .*: (?i:ok)"
+PANIC = "(sleep 0.3; echo c >/proc/sysrq-trigger) >/dev/null 2>&1 &"
 LINES_SHOWN = 150
 DOCTOR_S = 600
 
 
 class Machines(Cluster):
     lab: VmLab
+    third: ThirdHost  # only in a setup that has one
 
     def __init__(self, lab: VmLab) -> None:
         super().__init__(lab)

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
 from cluster import recipes
+from cluster.page_reader import PROMPT, code_blocks
+from lab import layout
 from machines.scenarios import Machines
+from machines.third_host import QNETD, WITNESS, ThirdHost
 from machines.vm_lab import VmLab
+from support.paths import ROOT
 
 SHARED_DISK = "/dev/vdc"
 # Corosync's default is 3 s and sbd's 5 s. An emulator that shares its processor can stall for that long.
@@ -22,6 +27,7 @@ SLOW_OPERATIONS = (
     "op stop timeout=180s op promote timeout=180s op demote timeout=180s"
     " op monitor interval=10s role=Promoted timeout=120s op monitor interval=11s role=Unpromoted timeout=120s"
 )
+RELAX_TIMEOUTS = f"pcs resource update food watchdog_ms=30000 op start timeout=180s {SLOW_OPERATIONS}"
 
 
 def start_cluster(lab: VmLab, *services: str) -> None:
@@ -82,16 +88,54 @@ def two_with_a_shared_disk(directory: Path) -> Iterator[Machines]:
 @contextlib.contextmanager
 def two_with_only_watchdogs(directory: Path) -> Iterator[Machines]:
     """Yield a cluster that the handbook advises against. A quorum server runs on the client host, but is not used."""
-    with VmLab(directory, 2) as lab:
-        files = f"lock_file={directory}/qnetd.pid,local_socket_file={directory}/qnetd.sock"
-        with lab.popen_client(["corosync-qnetd", "-f", "-s", "off", "-S", files]) as server:
-            try:
-                configure_sbd(lab)
-                start_cluster(lab, "sbd")
-                timeout = f"crm_attribute --name stonith-watchdog-timeout --update {2 * WATCHDOG_S}s"
-                yield with_food(lab, timeout, *clone_with(f"{RELAXED_TIMEOUTS} {SLOW_OPERATIONS}"))
-            finally:
-                server.kill()
+    with VmLab(directory, 2) as lab, ThirdHost(lab) as third:
+        third.start(QNETD)
+        configure_sbd(lab)
+        start_cluster(lab, "sbd")
+        timeout = f"crm_attribute --name stonith-watchdog-timeout --update {2 * WATCHDOG_S}s"
+        yield with_food(lab, timeout, *clone_with(f"{RELAXED_TIMEOUTS} {SLOW_OPERATIONS}"))
+
+
+def commands_of(page: str, heading: str) -> list[str]:
+    text = (ROOT / "deploy/handbook/guides" / page).read_text().replace("witness.example", layout.CLIENT_ADDRESS)
+    return [code for _, _, code in code_blocks(text, heading)]
+
+
+def follow_watchdog_guide(lab: VmLab, third: ThirdHost) -> None:
+    """Type the guide's commands on a running pair without fencing. The packages are installed already."""
+    on_third, stop, start, enable = commands_of("hardened-systems.md", "Fence two servers with only their watchdogs")
+    (section,) = (code for code in commands_of("third-machine.md", "Add a witness") if code.startswith("quorum {"))
+    third.start(on_third.removeprefix("apt install "))
+    for node in lab.nodes:
+        lab.sh(node, stop)
+    for node in lab.nodes:
+        text = re.sub(r"(?ms)^quorum \{.*?^\}", section, lab.sh(node, f"cat {layout.COROSYNC_CONF}"))
+        lab.sh(node, f"cat >{layout.COROSYNC_CONF}", input=text)
+    for node in lab.nodes:
+        lab.sh(node, start)
+    lab.wait_online()
+    lab.sh("n1", enable)
+
+
+def follow_setup_guide(lab: VmLab, third: ThirdHost) -> None:
+    """Add the witness, and run `foodctl setup` as setup.md does."""
+    third.start(WITNESS)
+    key, install = third.add_cluster("shop1"), commands_of("setup.md", "Start the witness")[-1]
+    for node in lab.nodes:
+        lab.sh(node, f"cat >shop1.witness; {install}", input=key)
+    (shown,) = commands_of("setup.md", "Run foodctl setup")
+    print(lab.sh("n1", f"{shown.splitlines()[0].removeprefix(PROMPT)} --yes"))
+
+
+@contextlib.contextmanager
+def two_with_watchdogs_and_a_third_host(directory: Path) -> Iterator[Machines]:
+    with VmLab(directory, 2) as lab, ThirdHost(lab) as third:
+        start_cluster(lab)
+        follow_watchdog_guide(lab, third)
+        follow_setup_guide(lab, third)
+        cluster = with_food(lab, RELAX_TIMEOUTS)
+        cluster.third = third
+        yield cluster
 
 
 @contextlib.contextmanager

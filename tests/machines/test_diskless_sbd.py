@@ -89,7 +89,9 @@ def test_the_doctors_remedy_lets_a_node_survive_the_loss_of_the_primary(cluster,
         assert lab.sh("n1", "systemctl show sbd --property=TimeoutStartUSec --value").strip() == "1min 30s"
         set_start_timeout(lab, "very-slow-machine", 600)
         follow(lab, found["watchdog-only"]["remedy"])
-    assert not findings(lab, "n1")
+    found = findings(lab, "n1")
+    assert found.keys() == {"no-fence-panic"}
+    lab.sh("n1", found["no-fence-panic"]["command"])
     assert not lab.journal_matches(RESET, began)
 
     primary, backup = cluster.roles()

@@ -4,14 +4,13 @@ import time
 
 import pytest
 from machines import pausing
-from machines.scenarios import FENCED, FENCING, RESET, RESET_OR_SHUTDOWN
+from machines.scenarios import FENCED, FENCING, PANIC, RESET, RESET_OR_SHUTDOWN
 from machines.setups import two_with_power_fencing
 
 from food.daemon.ticks import LONG_SILENCE_MS
 
 SETUP = two_with_power_fencing
 ROLES = ["primary", "backup"]
-PANIC = "(sleep 0.3; echo c >/proc/sysrq-trigger) >/dev/null 2>&1 &"
 STORE = "/var/lib/food"
 LOAD_S = 40
 SUM = "awk '{sum += $1} END {print sum}'"

@@ -95,6 +95,13 @@ class VmLab(Lab):
     def start(self, *nodes: str) -> None:
         self._qmp(nodes, "system_reset", "cont")
 
+    def shut_down(self, *nodes: str) -> None:
+        began = time.monotonic()
+        for node in nodes:
+            self.run(node, ["systemctl", "poweroff"], check=False)  # the ssh connection may close first
+        for node in nodes:
+            self.wait_for_journal("emulator: SHUTDOWN", began, node)
+
     def reset(self, *nodes: str) -> None:
         self._qmp(nodes, "stop", "system_reset", "cont")
 
@@ -110,6 +117,15 @@ class VmLab(Lab):
 
     def heal(self, *nodes: str) -> None:
         self.partition(*nodes or self.nodes, isolated="off")
+
+    def unplug(self, *nodes: str) -> None:
+        """Cut these nodes off from all other hosts, including the clients."""
+        for node in nodes:
+            image.run(*self._enter, "ip", "link", "set", node, "nomaster")
+
+    def plug_in(self, *nodes: str) -> None:
+        for node in nodes:
+            image.run(*self._enter, "ip", "link", "set", node, "master", network.BRIDGE)
 
     # --- Waiting ---
 

@@ -1,0 +1,238 @@
+"""Two servers with only their watchdogs, a third host with the witness and a quorum device, and the takeover.
+
+The cluster is set up with the guides' own commands. Only food's operations and its daemon's watchdog get more time.
+All figures are in the machines' time.
+"""
+
+import contextlib
+import json
+import time
+
+import pytest
+from cluster import drills
+from machines.emulator import SLOWDOWN
+from machines.scenarios import DOCTOR_S, FENCED, FENCING, PANIC, PROMOTED, RESET
+from machines.setups import two_with_watchdogs_and_a_third_host
+from machines.third_host import QNETD
+from support.history import write_gap_ms
+
+from food.conditions.catalog import Code
+from food.foodctl.interface import REFUSED
+
+SETUP = two_with_watchdogs_and_a_third_host
+FENCING_BEGINS = r"pacemaker-fenced.*Waiting .* to self-fence"
+VOTE_BEGINS = r"corosync.*waiting for quorum device"
+QUORUM_LOST = r"pacemaker-controld.*Quorum lost"
+BOTH_ARE_MEMBERS = r"corosync.*QUORUM.* Members\[2\]"
+DEVICE_STARTED = "Started corosync-qdevice"
+VOTE_S = 15  # for qnetd to hear from a node, or to drop it
+RESET_S = 60  # by then, sbd has reset a node that has lost its quorum
+BUSY_LOOPS = 6
+
+
+def sleep(seconds):
+    time.sleep(SLOWDOWN * seconds)
+
+
+def longest_gap_s(load, since):
+    return write_gap_ms(load.history(), since, SLOWDOWN, time.monotonic() - since) / 1000 / SLOWDOWN
+
+
+def nodes_reset(cluster, since):
+    return {line.node for line in cluster.lab.journal_matches(RESET, since)}
+
+
+def make_n2_primary(cluster):
+    """Give the primary role to the node that qnetd would not choose without the heuristic."""
+    if cluster.primary() != "n2":
+        cluster.operator("foodctl", "switchover", "n2")
+        cluster.settle()
+
+
+@contextlib.contextmanager
+def losing(cluster, figure, lost):
+    """Write while the body causes a fault, and yield the time before it.
+
+    Assert that writes resume before `lost` is fenced, and that its peer neither loses its quorum nor is reset.
+    """
+    lab, (survivor,) = cluster.lab, {*cluster.hosts} - {lost}
+    with cluster.writing(writers=1, rate=5) as load:
+        began = time.monotonic()
+        yield began
+        fenced = lab.wait_for_journal(FENCED, began, survivor).at
+        cluster.wait_written(load, fenced)
+        figure("until the report of the fencing", (fenced - began) / SLOWDOWN)
+        assert load.acknowledged(lab.wait_for_journal(FENCING_BEGINS, began, survivor).at, fenced)
+        figure("until the reset", (lab.wait_for_journal(RESET, began, lost).at - began) / SLOWDOWN)
+    figure("longest write gap", longest_gap_s(load, began))
+    for promoted in lab.journal_matches(PROMOTED, began, survivor)[:1]:
+        figure("until the promotion", (promoted.at - began) / SLOWDOWN)
+    assert nodes_reset(cluster, began) == {lost}
+    assert not lab.journal_matches(QUORUM_LOST, began, survivor)
+
+
+def wait_self_fenced(cluster, node, since):
+    """Wait until a node that is cut off has rebooted and asked for the vote. Its reset must precede the report."""
+    reset = cluster.lab.wait_for_journal(RESET, since, node).at
+    assert reset < cluster.lab.wait_for_journal(FENCED, since).at
+    cluster.lab.wait_for_journal(DEVICE_STARTED, reset, node)
+    sleep(VOTE_S)
+
+
+def test_the_guides_leave_nothing_to_report_or_to_change(cluster, figure):
+    report = cluster.foodctl("doctor", "--timeout=60", "--output=json", node="n2", code=0, timeout_s=DOCTOR_S).json()
+    assert report["findings"] == []
+    for estimate in report["pause"]["estimates"]:
+        figure(f"the doctor's estimate for {estimate['node']}", estimate["seconds"])
+        figure("without a takeover", estimate["without_takeover"]["seconds"])
+    assert not cluster.foodctl("--output=json", "setup", "--dry-run", code=0, timeout_s=DOCTOR_S).json()["changes"]
+
+
+def test_the_primary_loses_power(cluster, figure):
+    primary = cluster.primary()
+    with losing(cluster, figure, primary):
+        cluster.lab.reset(primary)
+
+
+def test_the_backups_kernel_hangs(cluster, figure):
+    _, backup = cluster.roles()
+    with losing(cluster, figure, backup) as began:
+        cluster.lab.sh(backup, PANIC)
+        cluster.lab.wait_for_journal("emulator: WATCHDOG", began, backup)
+
+
+@pytest.mark.parametrize("busy_loops", [0, BUSY_LOOPS], ids=["idle", "overloaded"])
+def test_the_link_is_cut(cluster, figure, busy_loops):
+    make_n2_primary(cluster)
+    for _ in range(busy_loops):
+        cluster.lab.sh("n2", f"timeout {RESET_S} sh -c 'while :; do :; done' >/dev/null 2>&1 &")
+    asked = time.monotonic()
+    cluster.lab.run("n2", ["fence_food_gate", "heuristic", "food", "10"], check=False)
+    figure("a run of the heuristic", (time.monotonic() - asked) / SLOWDOWN)
+    with losing(cluster, figure, "n1") as began:
+        cluster.lab.partition("n1", "n2")
+        wait_self_fenced(cluster, "n1", began)
+        cluster.lab.heal()
+
+
+def test_the_primary_is_cut_off_from_everything(cluster, figure):
+    primary = cluster.primary()
+    with losing(cluster, figure, primary) as began:
+        cluster.lab.unplug(primary)
+        wait_self_fenced(cluster, primary, began)
+        cluster.lab.plug_in(primary)
+
+
+def test_the_link_returns_before_the_reset(cluster, figure):
+    primary, backup = cluster.roles()
+    with losing(cluster, figure, backup) as began:
+        cluster.lab.partition(primary, backup)
+        cluster.lab.wait_for_journal(FENCING_BEGINS, began, primary)
+        cluster.lab.heal()
+
+
+def test_the_link_returns_before_the_vote(cluster, figure):
+    """Pacemaker's daemons have lost each other by then, and still must not fence each other."""
+    lab, (primary, backup) = cluster.lab, cluster.roles()
+    with cluster.writing(writers=1, rate=5) as load:
+        began = time.monotonic()
+        lab.partition(primary, backup)
+        lab.wait_for_journal(VOTE_BEGINS, began, backup)
+        lab.heal()
+        lab.wait_for_journal(BOTH_ARE_MEMBERS, began, primary)
+        sleep(VOTE_S)
+        if lab.journal_matches(FENCING, began):
+            lab.wait_for_journal(RESET, lab.wait_for_journal(FENCING, began).at)
+    figure("longest write gap", longest_gap_s(load, began))
+    assert primary not in nodes_reset(cluster, began)
+
+
+def test_the_primarys_link_flaps(cluster, figure):
+    lab, (primary, backup) = cluster.lab, cluster.roles()
+    with losing(cluster, figure, primary) as began:
+        lab.unplug(primary)
+        lab.wait_for_journal(FENCING_BEGINS, began, backup)
+        lab.plug_in(primary)
+        lab.wait_for_journal(BOTH_ARE_MEMBERS, began, backup)
+        sleep(5)
+        lab.unplug(primary)
+        sleep(VOTE_S)
+        lab.plug_in(primary)
+
+
+@pytest.mark.parametrize("down", ["qnetd", "host"])
+def test_nothing_stops_without_the_third_host(cluster, figure, down):
+    with cluster.writing(writers=1, rate=5) as load:
+        began = time.monotonic()
+        cluster.third.stop(QNETD) if down == "qnetd" else cluster.third.power_off()
+        for node in cluster.hosts:
+            cluster.wait_state(node, Code.QUORUM_NEEDS_PEER, detail=f"the quorum device gives {node} no vote")
+        figure("until both nodes warn", (time.monotonic() - began) / SLOWDOWN)
+        assert "no vote" in cluster.foodctl("check", code=1).out
+        assert not json.loads(cluster.foodctl("--output=json", "status").out)["failover"]["ready"]
+        if down == "qnetd":
+            refusal = cluster.foodctl("setup", "--yes", code=REFUSED, timeout_s=DOCTOR_S)
+            assert "quorum-device-silent" in refusal.err
+        cluster.wait(lambda: time.monotonic() > began + SLOWDOWN * RESET_S, "the time of a reset")
+        cluster.third.start(QNETD) if down == "qnetd" else cluster.third.power_on()
+    figure("longest write gap", longest_gap_s(load, began))
+    cluster.assert_undisturbed(began)
+    assert not nodes_reset(cluster, began) and not cluster.lab.journal_matches(QUORUM_LOST, began)
+
+
+def test_the_last_server_resets_itself_without_the_third_host(cluster, figure):
+    lab, (last, other) = cluster.lab, cluster.roles()
+    with cluster.writing(writers=1, rate=1) as load:
+        began = time.monotonic()
+        lab.shut_down(other)
+        cluster.wait_written(load, time.monotonic())
+        assert not lab.journal_matches(QUORUM_LOST, began, last)
+        began = time.monotonic()
+        cluster.third.power_off()
+        figure("until the reset", (lab.wait_for_journal(RESET, began, last).at - began) / SLOWDOWN)
+        cluster.third.power_on()
+        lab.start(other)
+
+
+def test_both_reset_without_their_switch_and_one_serves_after_a_power_cut(cluster, figure):
+    lab, (primary, backup) = cluster.lab, cluster.roles()
+    with cluster.writing(writers=1, rate=1) as load:
+        began = time.monotonic()
+        lab.unplug(primary, backup)
+        for node in cluster.hosts:
+            figure(f"until the reset of {node}", (lab.wait_for_journal(RESET, began, node).at - began) / SLOWDOWN)
+        lab.kill(primary, backup)
+        cluster.third.power_off()
+        lab.plug_in(primary, backup)
+        began = time.monotonic()
+        cluster.third.power_on()
+        lab.start(backup)
+        figure("from the start until a write", (cluster.wait_written(load, began) - began) / SLOWDOWN)
+        lab.start(primary)
+
+
+def test_a_paused_primary_counts_as_fenced_and_loses_no_write(cluster, figure):
+    lab, (paused, other) = cluster.lab, cluster.roles()
+    with cluster.writing(writers=1, rate=5) as load:
+        began = time.monotonic()
+        lab.machines[paused].qmp("stop")
+        fenced = lab.wait_for_journal(FENCED, began, other).at
+        lab.wait_for_journal(PROMOTED, fenced, other)
+        assert load.acknowledged(began, fenced) and not nodes_reset(cluster, began)
+        figure("until the report of the fencing", (fenced - began) / SLOWDOWN)
+        lab.machines[paused].qmp("cont")
+        sleep(RESET_S)
+    figure("longest write gap", longest_gap_s(load, began))
+    assert other not in nodes_reset(cluster, began)
+
+
+def test_a_drill_passes(cluster, figure):
+    node = cluster.primary()
+    with losing(cluster, figure, node) as began, drills.start(cluster, node) as drill:
+        figure("until the freeze", (drills.wait_frozen(cluster, node, drill) - began) / SLOWDOWN)
+        cluster.lab.wait_for_journal(RESET, began, node)
+        drills.finish(drill)
+    code, fields = drills.result(cluster, node)
+    assert (code, fields["passed"]) == (0, True), fields
+    for name in ("pause_s", "off_s", "reported_s"):
+        figure(f"the drill's {name}", fields[name])
