@@ -119,7 +119,8 @@ class Identity:
         """Wait until the local daemon belongs to a cluster."""
         while not self.cluster:
             await self.refresh()
-            await asyncio.sleep(0 if self.cluster else RETRY_S)
+            if not self.cluster:  # a daemon that has not replied is probably about to finish its start
+                await asyncio.sleep(START_RETRY_S if self.status.node is None else RETRY_S)
 
     async def run(self) -> None:
         for polls in itertools.count():
