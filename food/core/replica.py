@@ -596,7 +596,7 @@ class Replica:
         if isinstance(message, Offer):
             self.transfer.on_offer(sender, message, now_ms)
         elif isinstance(message, Decline):
-            self.transfer.stop_waiting_for(sender)
+            self.transfer.on_decline(sender, message)
         else:
             self.hold.begin(message.epoch, now_ms)
 

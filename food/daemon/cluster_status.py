@@ -184,6 +184,7 @@ def _outlook(status: ClusterStatus) -> Outlook:
         is_promotable=_promotability(status) is Promotability.ALLOWED,
         is_idle=status["managed"] and not status["busy"] and not status["promoted"],
         is_dependent=status["dependent"],
+        is_disabled=_promotability(status) is Promotability.DISABLED,
     )
 
 

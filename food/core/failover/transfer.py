@@ -40,6 +40,7 @@ class Outlook(NamedTuple):
     is_promotable: bool  # Pacemaker would promote this node, which is neither in standby nor shutting down
     is_idle: bool = False  # Pacemaker manages food, has nothing to do, and has promoted no node
     is_dependent: bool = False  # the role depends on a ticket or on another resource
+    is_disabled: bool = False  # Pacemaker may promote no node, for example because of the target role
 
 
 class ReceivedOffer(NamedTuple):
@@ -47,6 +48,7 @@ class ReceivedOffer(NamedTuple):
     epoch: Epoch
     received_ms: int
     is_acceptable: bool | None = None  # None until Pacemaker has been asked
+    is_forbidden: bool = False  # no node may accept it
 
 
 class Transfer:
@@ -118,6 +120,12 @@ class Transfer:
         self._local.outbox.log("notice", f"handover: offering the role to {successor.node}")
         return True
 
+    def on_decline(self, peer: Member, decline: Decline) -> None:
+        """Stop waiting for the peer, and for all others if they would decline for the same reason."""
+        self.stop_waiting_for(peer)
+        if decline.is_final and peer.store in self._local.voters:
+            self._declined_stores.update(self._local.voters)
+
     def stop_waiting_for(self, peer: Member) -> None:
         """Record that a peer has declined the role, or has exited."""
         if peer.store in self._local.voters:
@@ -143,7 +151,7 @@ class Transfer:
             self._awaits_promote = True
             self._local.outbox.log("notice", f"handover: taking the role from {offer.primary.node}")
             return True
-        self._local.outbox.send(offer.primary.node, Decline(offer.epoch))
+        self._local.outbox.send(offer.primary.node, Decline(offer.epoch, offer.is_forbidden))
         cause = "Pacemaker may not promote this node" if is_fit else "this node is not ready in time"
         self._local.outbox.log("notice", f"handover: declined the role of {offer.primary.node}, because {cause}")
         return False
@@ -182,7 +190,9 @@ class Transfer:
             return
         # An older status may lack the change for which Pacemaker demotes the primary.
         if self._offer and outlook.requested_ms >= self._offer.received_ms:
-            self._offer = self._offer._replace(is_acceptable=outlook.is_promotable and not outlook.is_dependent)
+            is_forbidden = outlook.is_dependent or outlook.is_disabled
+            is_acceptable = outlook.is_promotable and not is_forbidden
+            self._offer = self._offer._replace(is_acceptable=is_acceptable, is_forbidden=is_forbidden)
         self._idle_outlooks = self._idle_outlooks + 1 if outlook.is_idle else 0
         self._is_dependent = outlook.is_dependent
 

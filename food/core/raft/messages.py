@@ -262,6 +262,7 @@ class Decline(NamedTuple):
     """The rejection of an Offer."""
 
     epoch: Epoch
+    is_final: bool = False  # the reason applies to every node
 
 
 class ElectionNotice(NamedTuple):

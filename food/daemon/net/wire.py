@@ -320,7 +320,7 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
     (14, Goodbye, _decoder(Goodbye, _text, later=(_int,))),
     (15, SupportedVersion, _decoder(SupportedVersion, _int)),
     (16, Offer, _decoder(Offer, _epoch)),
-    (17, Decline, _decoder(Decline, _epoch)),
+    (17, Decline, _decoder(Decline, _epoch, later=(_bool,))),
     (18, ElectionNotice, _decoder(ElectionNotice, _epoch)),
 )
 _CODES = {message: code for code, message, _ in _FORMATS}

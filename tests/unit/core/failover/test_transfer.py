@@ -118,7 +118,7 @@ def test_no_offer_is_made(why):
     assert n1.role_state is RoleState.DRAINING
 
 
-@pytest.mark.parametrize("outlook", [{"is_promotable": False}, {"is_dependent": True}, None])
+@pytest.mark.parametrize("outlook", [{"is_promotable": False}, None])
 def test_if_all_peers_decline_no_node_leads_until_a_promote(outlook):
     sim = demote(cluster(3))
     for name in ("n2", "n3"):
@@ -130,6 +130,16 @@ def test_if_all_peers_decline_no_node_leads_until_a_promote(outlook):
         sim.run(100)
     sim.run(50)
     assert not primaries(sim)
+    sim.run(NO_TAKEOVER_MS)
+    assert not primaries(sim)
+
+
+@pytest.mark.parametrize("reason", ["is_dependent", "is_disabled"])
+def test_a_reason_that_applies_to_every_node_ends_the_offers_at_the_first_peer(reason):
+    sim = demote(cluster(3))
+    answer(sim, "n2", **{reason: True})
+    sim.run(150)
+    assert not primaries(sim) and not sim.replica("n3").transfer.start_due_query(sim.now)
     sim.run(NO_TAKEOVER_MS)
     assert not primaries(sim)
 

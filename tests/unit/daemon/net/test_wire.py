@@ -77,7 +77,7 @@ MESSAGES: list[Message] = [
     Goodbye("7-nonce"),
     SupportedVersion(2),
     Offer(E3),
-    Decline(E3),
+    Decline(E3, is_final=True),
     ElectionNotice(E3),
 ]
 NAMES = [type(message).__name__ for message in MESSAGES]
