@@ -11,7 +11,7 @@ from food.core.raft.membership import RESPONSIVE_MS
 from food.core.replica import Replica
 from food.core.roles.transitions import RoleState
 
-# A node that has just started replies within this time, because food/daemon/net/transport.py reconnects every 500 ms.
+# A node that has just started replies within this time, because food/daemon/net/transport.py keeps reconnecting.
 FIRST_REPLY_MS = 1_500
 # A member polls as often as it is polled, and one reply pairs it. Counted in polls, not time, because it may be slow.
 PAIRING_ROUNDS = 4
