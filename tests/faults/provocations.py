@@ -189,7 +189,7 @@ def _force_log_truncation(clone: Clone, point: Point, at: int) -> Provoked:
     """Force a log truncation: the primary saves unreplicated entries and dies, and another node takes over."""
     assert clone.primary
     node = clone.primary
-    arm(node.directory, (BY_NAME["daemon-lose-append-before-skip"], 1), (BY_NAME["daemon-commit-after-die"], 1))
+    arm(node.directory, (BY_NAME["daemon-lose-append-before-skip"], 1), (BY_NAME["daemon-whole-save-after-die"], 1))
     eventually("an unreplicated log tail", lambda: node.hit)
     node("demote")
     clone.promote_best(without=node)
