@@ -67,7 +67,7 @@ def _configuration_for(setup: Setup) -> Configuration:
 
 _SHARED = {name: _configuration_for(setup) for name, setup in SETUPS.items()}
 _VARIANTS = (
-    _SHARED["takeover-two"]._replace(name="takeover-and-learner", share=2, node_count=3),
+    _SHARED["takeover-two"]._replace(name="takeover-and-learner", share=2, node_count=3, usual_themes=("members",)),
     _SHARED["witness"]._replace(name="witness-and-lies", fencing_lies=True, rare_themes=("witnesses", "disks")),
     Configuration(
         "pair-and-learner",
