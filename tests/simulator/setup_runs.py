@@ -18,6 +18,7 @@ from food.core.state.commands import LOG_VERSION
 from food.shared.wire.witness import NO_WITNESS, WitnessCall, WitnessReply, unpack_record
 from simulator import lost_saves, profiles
 from simulator.cluster import CLI_MS
+from simulator.disk import Disk
 from simulator.moves import Move, Moves
 from simulator.node import Node
 from simulator.outages import InformedClients, Outages
@@ -144,7 +145,15 @@ class SetupRun(Simulation):
 
 
 class LosingSetupRun(SetupRun, lost_saves.LosingSaves):
-    pass
+    """A run that loses saves, but not beside a claim. The claimant may have written alone, so it needs an operator."""
+
+    def _may_lose(self, node: Node, checkpoint: Disk) -> bool:
+        members = node.disk.members
+        return super()._may_lose(node, checkpoint) and not (members.witness and self.witnesses.claimant(members))
+
+    def _execute(self, node: Node, incarnation: int, call: WitnessCall) -> None:
+        if node.incarnation == incarnation or not lost_saves.is_incomplete(node):
+            super()._execute(node, incarnation, call)
 
 
 class OutageRun(SetupRun):
