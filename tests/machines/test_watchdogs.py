@@ -244,6 +244,9 @@ def test_a_paused_primary_counts_as_fenced_and_loses_no_write(cluster, figure):
         figure("until the report of the fencing", (fenced - began) / SLOWDOWN)
         lab.machines[paused].qmp("cont")
         sleep(RESET_S)
+        cluster.wait_state(other, Code.FALSE_FENCING_REPORT, node=paused, restart="")
+        cluster.wait_failover_ready()
+        cluster.foodctl("restart", "--yes", node=other, code=0, timeout_s=DOCTOR_S)  # or the warning stays for an hour
     figure("longest write gap", longest_gap_s(load, began))
     assert other not in nodes_reset(cluster, began)
 
