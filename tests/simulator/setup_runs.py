@@ -145,13 +145,17 @@ class SetupRun(Simulation):
 
 
 class LosingSetupRun(SetupRun, lost_saves.LosingSaves):
-    """A run that loses saves, but not beside a claim. The claimant may have written alone, so it needs an operator."""
+    """A run that loses saves, except while the witness holds a claim.
+
+    A claimant that has lost saves may have written alone, so food waits for an operator.
+    """
 
     def _may_lose(self, node: Node, checkpoint: Disk) -> bool:
         members = node.disk.members
         return super()._may_lose(node, checkpoint) and not (members.witness and self.witnesses.claimant(members))
 
     def _execute(self, node: Node, incarnation: int, call: WitnessCall) -> None:
+        # A call that was still in flight could otherwise record a claim after the saves were lost.
         if node.incarnation == incarnation or not lost_saves.is_incomplete(node):
             super()._execute(node, incarnation, call)
 
