@@ -96,9 +96,13 @@ def test_writers_that_never_stop_kill_no_daemon(nodes, memory_mib, value_bytes):
         time.sleep(0.2)  # guards against too light a load
         return evaluate_status(food.status())
 
+    def is_full():
+        primary = food.status().primary  # None if a busy primary has not replied in time
+        return primary and primary.usage.full
+
     budget, killed, peak = MemoryBudget.of(memory_mib * MIB), [], 0
     cluster = Cluster(nodes, PORT, limited(memory_mib))
-    with ThreadPoolExecutor(WRITERS) as threads, cluster, client(cluster) as food:
+    with cluster, client(cluster) as food, ThreadPoolExecutor(WRITERS) as threads:
         cluster.promote("n1")
         writers = Writers(cluster, value_bytes)
         writers.pause_at = budget.quota * 8 // 10 // writers.batch_bytes + 1
@@ -118,7 +122,7 @@ def test_writers_that_never_stop_kill_no_daemon(nodes, memory_mib, value_bytes):
                 node.start()
             killed.clear()
             until("all are in sync", lambda: check().perfdata.get("in_sync") == nodes)
-            until("it is critical", lambda: check().level == CRITICAL and food.status().primary.usage.full)
+            until("it is critical", lambda: is_full() and check().level == CRITICAL)
             full = len(writers.acknowledged)
             assert full == budget.quota // writers.batch_bytes == food.count() // writers.keys
             writers.pause_at = writers.begun + WRITERS
