@@ -309,19 +309,23 @@ class Faults:
 
         def recovered() -> bool:
             with contextlib.suppress(LabError):
-                needs_operator = self.operator_helps and time.monotonic() - began > SELF_RECOVERY_S
-                return self._repair(needs_operator) and until()
+                return self._repair(time.monotonic() - began) and until()
             return False
 
         self.cluster.wait(recovered, what, RECOVER_S)
 
-    def _repair(self, needs_operator: bool) -> bool:
+    def _repair(self, elapsed_s: float) -> bool:
         """Take the recovery steps that an operator would take now. Return whether nothing is left to do."""
+        needs_operator = self.operator_helps and elapsed_s > SELF_RECOVERY_S
         on = self.cluster.on()
         off = [node for node in self.lab.nodes if node not in on]
         view = self._view(on) if off or needs_operator else None
         # If there is a quorum, a node must not start before the others have fenced it.
         fenced = named(view, online="false", unclean="false")
+        # If Pacemaker fences a node that has just won the DC election, the survivor may hold no new election.
+        # It then keeps showing that node as pending.
+        if elapsed_s > STUCK_S:
+            fenced += named(view, pending="true", unclean="false")
         if back := [node for node in off if not self._may_have_quorum(on) or node in fenced]:
             self.before_boot()
             self.lab.start(*back)
