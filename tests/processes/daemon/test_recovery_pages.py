@@ -67,7 +67,7 @@ def type_command(node: Node, command: str) -> str:
     match command.split():
         case ["pcs", "node", "standby", name, "--wait"] | ["pcs", "cluster", "stop", name]:
             node.cluster[name].kill(signal.SIGTERM)
-        case ["pcs", "node", "unstandby", name, *_] | ["pcs", "cluster", "start", "#", "on", name]:
+        case ["pcs", "node", "unstandby", name, *_] | ["pcs", "cluster", "start", *_, name]:
             node.cluster[name].data_dir.mkdir(exist_ok=True)
             node.cluster[name].start()
         case ["foodctl", *words]:
@@ -316,7 +316,7 @@ def test_older_version_restores_the_backup_of_a_store_that_it_refuses(tmp_path: 
         eventually("it refuses the store", lambda: not n1.alive)
 
         type_command(n1, re.findall("`(mv .*?)`", section("restore.md", "Restore into an older version")[3])[0])
-        type_command(n1, "pcs cluster start  # on n1")
+        type_command(n1, "pcs cluster start n1")
         cluster.promote("n1")
         restore = [sys.executable, "-m", "food.foodctl", "--endpoints", n1.socket_path, "restore", backup]
         subprocess.run(restore, cwd=older, check=True)
