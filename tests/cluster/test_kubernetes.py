@@ -306,11 +306,15 @@ def test_a_power_loss_restarts_nothing_on_the_survivor(plane: ControlPlane, lost
     survivor = plane.other(node)
     pods.spread()
     move_primary(plane, node)
+    # The address leaves a node again until the probe's delayed result has reached the CIB.
+    query = ["cibadmin", "--query", f"--xpath=//node_state[@uname='{node}']//nvpair[@name='kubernetes-api']"]
+    plane.wait(lambda: 'value="200"' in plane.lab.run(node, query, check=False).stdout, f"the probe of {node}")
     move_address(plane, node)
     wait_takeover_ready(plane.cluster)
     user, kept = pods.user(survivor), pods.ready(WEB, on=survivor).items()
     with load.checked(survivor), user.running():
         with waiter_gets_its_turn(plane, survivor), load.writing(survivor, VIP):
+            assert vip_holders(plane.cluster) == [node]
             began = time.time()
             plane.lab.kill(node)
         plane.wait(lambda: len(pods.ready(WEB, on=survivor)) == 2, "the replacement of the lost pod")
