@@ -324,8 +324,10 @@ class Faults:
         fenced = named(view, online="false", unclean="false")
         # If Pacemaker fences a node that has just won the DC election, the survivor may hold no new election.
         # It then keeps showing that node as pending.
-        if elapsed_s > STUCK_S:
-            fenced += named(view, pending="true", unclean="false")
+        if needs_operator and elapsed_s > STUCK_S:
+            pending = [node for node in named(view, pending="true", unclean="false") if node in off]
+            self.notes += [f"{node} {POWER_CYCLED}" for node in pending]
+            fenced += pending
         if back := [node for node in off if not self._may_have_quorum(on) or node in fenced]:
             self.before_boot()
             self.lab.start(*back)
