@@ -163,7 +163,7 @@ class Code(Enum):
         doc="The quorum device is down or misconfigured.",
         traits=Trait.FENCING_FAULT | Trait.HAS_FINDING)
     FENCING_UNCHECKED = Entry(Kind.FENCING, WARNING, "food cannot check the fence devices", "run foodctl doctor here",
-        doc="Python or one of Pacemaker's tools keeps failing.",
+        doc="Python or one of Pacemaker's tools hangs or keeps failing.",
         traits=Trait.FENCING_FAULT)
     GATE_WITHOUT_DEVICE = Entry(Kind.FENCING, WARNING,
         "Pacemaker cannot fence {node}, because no fence device is in a level behind the fence gate",

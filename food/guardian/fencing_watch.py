@@ -22,6 +22,7 @@ FAULT_EVERY_S = 3.0  # while a fault is reported, because `foodctl setup` waits 
 RESULT_AGE_S_MAX = 600.0
 FAULT_AGE_S_MAX = 25.0
 FAILURES_MAX = 3  # of the checks in a row, until that is a condition itself
+ROUND_S_MAX = 45.0  # a round that takes longer causes the same condition at once
 
 CIB_PATHS = (
     "/cib",
@@ -53,8 +54,13 @@ class FencingWatch:
         return [*self._faults, Code.FENCING_UNCHECKED()] if self._failures >= FAILURES_MAX else self._faults
 
     def begin_if_due(self, other_members: list[str], parameters: Mapping[str, Value], now: float) -> None:
+        """Begin the next round if it is due, or record that the running one is overdue."""
         interval_s = FAULT_EVERY_S if self._faults else EVERY_S
-        if now >= self._polled_at + interval_s and not self._task.is_running:
+        if self._task.is_running:
+            # Otherwise, a starved or hung command would leave `check` at OK for minutes after a fault.
+            if now >= self._polled_at + ROUND_S_MAX:
+                self._failures, self._expires_at = FAILURES_MAX, now
+        elif now >= self._polled_at + interval_s:
             self._polled_at = now
             self._members = sorted({self._instance.node, *other_members})
             self._inputs = [self._members, dict(parameters)]

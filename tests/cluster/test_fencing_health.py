@@ -1,6 +1,7 @@
 """Tests that `check` and `status` notice broken fencing on a recommended pair. test_stonith_sweep.py has more cases."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 from xml.etree import ElementTree
 
 import pytest
@@ -16,6 +17,7 @@ NOTICE_S = 40
 SETUP = "foodctl setup --yes"
 SET_ACTION = "pcs stonith update fencing pcmk_reboot_action="
 SPARE = "pcs stonith create spare fence_lab pcmk_host_list=n1,n2"
+SUSPEND_CHECKS = "until pid=$(pgrep -of 'food[.]foodctl[.]doctor') && kill -STOP $pid; do sleep 0.02; done; echo $pid"
 
 
 @pytest.fixture(scope="module")
@@ -62,6 +64,22 @@ def test_a_device_that_fails_without_a_change_of_the_configuration_is_reported(p
         for node in pair.hosts:
             pair.sh(node, "mv /var/log/fence_lab /usr/sbin/")
         pair.sh("n1", "crm_resource --resource fencing --cleanup")
+
+
+def test_a_fault_does_not_look_ok_while_the_checks_get_no_processor_time(pair):
+    pair.wait(lambda: pair.foodctl("check").code == 0, "a healthy pair")
+    with ThreadPoolExecutor() as pool:
+        suspended = {node: pool.submit(pair.sh, node, SUSPEND_CHECKS) for node in pair.hosts}
+        pair.sh("n1", "pcs resource ban fencing n1")
+    try:
+        for node in pair.hosts:
+            pair.wait_state(node, Code.FENCING_UNCHECKED)
+        pair.foodctl("check", code=1)
+    finally:
+        for node, pid in suspended.items():
+            pair.sh(node, f"kill -CONT {pid.result()}")
+        pair.sh("n1", "pcs resource clear fencing")
+    pair.wait(lambda: pair.foodctl("check").code == 0, "the end of the warning")
 
 
 @pytest.mark.parametrize(

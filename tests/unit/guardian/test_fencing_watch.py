@@ -6,7 +6,7 @@ import pytest
 
 from food.conditions.catalog import Code
 from food.guardian import fencing_watch
-from food.guardian.fencing_watch import EVERY_S, FAILURES_MAX, RESULT_AGE_S_MAX, FencingWatch
+from food.guardian.fencing_watch import EVERY_S, FAILURES_MAX, RESULT_AGE_S_MAX, ROUND_S_MAX, FencingWatch
 from food.guardian.pacemaker import Instance
 
 FAULT = '[["fence_race_unsafe", "why"]]'
@@ -72,3 +72,14 @@ def test_a_failed_command_ends_no_warning_and_lasting_failures_are_reported(node
         assert node.poll(cib='<cib epoch="2"/>', result="") == [Code.FENCE_RACE_UNSAFE]
     assert node.poll() == [Code.FENCE_RACE_UNSAFE, Code.FENCING_UNCHECKED]
     assert node.poll(3 * EVERY_S, result="[]") == []
+
+
+@pytest.mark.parametrize("cib", ['<cib epoch="1"/>', '<cib epoch="2"/>', ""], ids=["unchanged", "changed", "failed"])
+def test_an_overdue_round_is_reported_until_the_checks_succeed(node, cib):
+    (node.directory / "cib").write_text(cib)
+    for after_s, expected in (EVERY_S, []), (ROUND_S_MAX - 1, []), (1, [Code.FENCING_UNCHECKED()]):
+        node.now += after_s
+        node.watch.begin_if_due(node.peers, {}, node.now)  # the first command's exit is not reported yet
+        assert node.watch.conditions == expected
+    assert node.poll() == ([] if cib else [Code.FENCING_UNCHECKED])
+    assert node.poll(cib='<cib epoch="1"/>') == []
