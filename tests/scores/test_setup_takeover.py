@@ -13,6 +13,7 @@ from lab import initial_files, layout
 from support.file_cluster import FileCluster
 from support.long import SEED, size
 from support.marks import only_long
+from support.paths import ROOT
 
 from food import __version__
 from food.client.status import Status
@@ -316,6 +317,7 @@ def test_a_third_node_makes_the_gate_a_leftover(gated):
     [
         {"heuristics.exec_ping": "/bin/true"},
         {"heuristics.sync_timeout": "2999"},
+        {"heuristics.sync_timeout": "9999", "heuristics.exec_food": f"{fence_gate.PROGRAM} heuristic food 10"},
         {"sync_timeout": "5000"},
         {"heuristics.mode": "on", "heuristics.timeout": "1000"},
     ],
@@ -405,7 +407,8 @@ def test_setup_keeps_the_gate_while_the_nodes_reject_a_value(gated, name, value)
 def test_a_quorum_device_needs_the_heuristic_instead_of_the_gate(cluster):
     cluster.load(new_cib())
     cluster.quorum = {"device.model": "net"}
-    command = f"{fence_gate.PROGRAM} heuristic food 3"
+    command = f"{fence_gate.PROGRAM} heuristic food 10"
+    assert command in (ROOT / "deploy/handbook/guides/third-machine.md").read_text()
     assert command in cluster.setup("--yes", WITNESS, TAKEOVER, code=REFUSED).json()["error"]
     cluster.quorum |= {"device.heuristics.mode": "sync", "device.heuristics.exec_food": command}
     cluster.setup("--yes", WITNESS, TAKEOVER)

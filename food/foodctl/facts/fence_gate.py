@@ -35,6 +35,7 @@ LEVELS_MAX = 9  # Pacemaker's limit for one node
 BACKUP_FACTOR = 1.5  # a backup node claims after this multiple of takeover_ms (protocol.md, O3)
 WINDOW_S_MIN = 3  # to start Python on a busy machine, and for a call to the witness
 WINDOW_S_MAX = 12  # a quorum device waits 15 s for its heuristics by default
+USUAL_HEURISTIC_S = 10  # a busy primary that misses its window can lose the vote to a node that may not serve
 SKEW_S = 1  # one of the two nodes must first elect itself DC
 DEFAULT_BOUND_S, DEFAULT_WINDOW_S = 30, 3  # the agent's
 USUAL_LONG_WAIT_S = 300
@@ -273,7 +274,7 @@ def _heuristic_change(facts: Facts, resource: Resource, window: int) -> str:
     commands = [name for name in settings if name.startswith("exec_")]
     others = [name for name in commands if settings[name].split() not in valid]
     if settings.get("mode") not in ("sync", "on") or others == commands:
-        command = shlex.join([PROGRAM, "heuristic", resource.id, str(window)])
+        command = shlex.join([PROGRAM, "heuristic", resource.id, str(max(window, USUAL_HEURISTIC_S))])
         return (
             f"give the section `device` a section `heuristics` with the lines `mode: sync` and `exec_food: {command}`"
         )
@@ -282,7 +283,7 @@ def _heuristic_change(facts: Facts, resource: Resource, window: int) -> str:
             f"remove {', '.join(others)} from the section `heuristics`, because any failure there overrides food's test"
         )
     # Each timeout defaults to half of the device's. `timeout` applies to the periodic runs, which wait for no claim.
-    limits = [("sync_timeout", int(sync_timeout_s(facts.corosync) * 1000) // 2, window * 1000)]
+    limits = [("sync_timeout", int(sync_timeout_s(facts.corosync) * 1000) // 2, heuristic_window_s(facts) * 1000)]
     if settings["mode"] == "on":
         limits.append(("timeout", int(facts.quorum_device_timeout_s * 1000) // 2, WINDOW_S_MIN * 1000))
     for name, default_ms, needed_ms in limits:
