@@ -1,15 +1,13 @@
 """Two machines whose sbd has only a watchdog get a quorum device: without the doctor's steps, and with them."""
 
-import json
-import re
 import time
 
 from lab import layout
-from machines.scenarios import DOCTOR_S, FENCED, RESET
+from machines.remedies import CONF, SETTINGS, doctor, findings, follow, on_both
+from machines.scenarios import FENCED, RESET
 from machines.setups import WATCHDOG_S, two_with_only_watchdogs
 
 SETUP = two_with_only_watchdogs
-CONF, SETTINGS = "/etc/corosync/corosync.conf", "/etc/default/sbd"
 # The block that `pcs quorum device add` writes. TLS is off, because pcs distributes its certificates through pcsd.
 NET = ["net {", "algorithm: ffsplit", f"host: {layout.CLIENT_ADDRESS}", "tls: off", "}"]
 DEVICE = r"\n".join(["device {", "model: net", "votes: 1", *NET, "}"])
@@ -18,43 +16,9 @@ REMOVE_THE_DEVICE = f"sed '/two_node/d' {CONF}.before >{CONF}; sync"
 DROP_INS = "/etc/systemd/system/sbd.service.d"
 
 
-def doctor(lab, node):
-    return lab.run(node, ["foodctl", "doctor", "--timeout=60", "--output=json"], check=False, timeout_s=DOCTOR_S)
-
-
-def findings(lab, node):
-    """Return the findings by name, except for failover_s, and health conditions, which a stalled emulator can cause."""
-    done = doctor(lab, node)
-    print(done.stdout, done.stderr)
-    ignored = "trouble", "no-failover-s"
-    return {one["name"]: one for one in json.loads(done.stdout)["findings"] if one["name"] not in ignored}
-
-
-def on_both(lab, script):
-    for node in lab.nodes:
-        lab.sh(node, script)
-
-
 def set_start_timeout(lab, name, seconds):
     text = f"[Service]\\nTimeoutStartSec={seconds}\\n"
     on_both(lab, f"mkdir -p {DROP_INS}; printf '{text}' >{DROP_INS}/{name}.conf; systemctl daemon-reload")
-
-
-def follow(lab, remedy):
-    """Carry out a remedy's numbered steps on both nodes, like an operator who is slower than the watchdog."""
-    for step in re.split(r";? \(\d+\) ", remedy)[1:]:
-        if command := re.fullmatch("`(.*)`", step):
-            script = command[1]
-        elif setting := re.search(r"SBD_\w+=\d+", step):
-            script = f"echo {setting[0]} >>{SETTINGS}"
-        else:
-            assert "corosync.conf" in step, step
-            script = ADD_THE_DEVICE
-        for node in lab.nodes:
-            print(time.strftime("%T"), f"{node}# {script}", flush=True)
-            lab.sh(node, f"{script} && sync")
-            if script.startswith("systemctl stop") and node == lab.nodes[0]:
-                time.sleep(2 * WATCHDOG_S)
 
 
 def test_a_quorum_device_that_is_added_at_run_time_resets_both_nodes(cluster):
@@ -88,7 +52,7 @@ def test_the_doctors_remedy_lets_a_node_survive_the_loss_of_the_primary(cluster,
         on_both(lab, found["sbd-no-start-delay"]["command"])
         assert lab.sh("n1", "systemctl show sbd --property=TimeoutStartUSec --value").strip() == "1min 30s"
         set_start_timeout(lab, "very-slow-machine", 600)
-        follow(lab, found["watchdog-only"]["remedy"])
+        follow(lab, found["watchdog-only"]["remedy"], ADD_THE_DEVICE, pause_s=2 * WATCHDOG_S)
     found = findings(lab, "n1")
     assert found.keys() == {"no-fence-panic"}
     lab.sh("n1", found["no-fence-panic"]["command"])

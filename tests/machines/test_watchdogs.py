@@ -6,11 +6,13 @@ All figures are in the machines' time.
 
 import contextlib
 import json
+import re
 import time
 
 import pytest
 from cluster import drills
 from machines.emulator import SLOWDOWN
+from machines.remedies import CONF, findings, follow, on_both
 from machines.scenarios import DOCTOR_S, FENCED, FENCING, PANIC, PROMOTED, RESET
 from machines.setups import two_with_watchdogs_and_a_third_host
 from machines.third_host import QNETD
@@ -261,3 +263,47 @@ def test_a_drill_passes(cluster, figure):
     assert (code, fields["passed"]) == (0, True), fields
     for name in ("pause_s", "off_s", "reported_s"):
         figure(f"the drill's {name}", fields[name])
+
+
+def misconfigure(cluster, script, name):
+    """Run a script, and reload corosync.conf. Assert that setup and `check` object, and return the doctor's remedy."""
+    on_both(cluster.lab, script)
+    cluster.lab.sh("n1", "corosync-cfgtool -R")
+    assert name in cluster.foodctl("setup", "--yes", code=REFUSED, timeout_s=DOCTOR_S).err
+    finding = findings(cluster.lab, "n1")[name]
+    cluster.wait(lambda: finding["text"] in cluster.foodctl("status").out, "the same warning in the status")
+    cluster.foodctl("check", code=1)
+    return finding["remedy"]
+
+
+def test_the_remedy_for_a_short_sync_timeout_resets_no_node(cluster):
+    lab, began = cluster.lab, time.monotonic()
+    with cluster.writing(writers=1, rate=1):
+        remedy = misconfigure(cluster, f"sed -i '/model: net/a timeout: 60000' {CONF}", "short-sync-timeout")
+        follow(lab, remedy, f"sed -i '/timeout: 60000/d' {CONF}", pause_s=RESET_S)
+    assert not findings(lab, "n1") and not nodes_reset(cluster, began)
+
+
+def add_device_at_run_time(cluster):
+    """Restart the pair with two_node, replace that with the device by a reload, and return the doctor's remedy."""
+    lab, section = cluster.lab, r"quorum {\nprovider: corosync_votequorum\ntwo_node: 1\n}"
+    on_both(lab, "systemctl stop pacemaker")
+    on_both(lab, f"systemctl stop corosync; sed -i.device '/^quorum {{/,/^}}/c {section}' {CONF}")
+    on_both(lab, "systemctl start --no-block pacemaker")
+    lab.wait_online()
+    cluster.wait(cluster.healthy, "all in sync")
+    add = f"mv {CONF}.device {CONF}; sync; corosync-cfgtool -R; systemctl restart corosync-qdevice"
+    return misconfigure(cluster, add, "two-node-and-device")
+
+
+def test_the_remedy_for_two_node_lets_a_node_survive_its_peer(cluster, figure):
+    """sbd does not restart, so only the loss of a node shows that it has dropped the setting."""
+    lab, began = cluster.lab, time.monotonic()
+    setting, reload = re.findall("`(.*?)`", add_device_at_run_time(cluster))
+    on_both(lab, f"sed -i '/^quorum {{/a {setting}' {CONF}; sync")
+    lab.sh("n1", reload)
+    cluster.settle()
+    assert not findings(lab, "n1") and not nodes_reset(cluster, began)
+    primary = cluster.primary()
+    with losing(cluster, figure, primary):
+        lab.reset(primary)

@@ -104,7 +104,7 @@ MEANINGS = {
     "standby": "One of food's nodes is in standby.",
     "takeover-no-effect": "`takeover_ms` is set, but has no effect.",
     "trouble": "A node reports a problem in its `food-state`.",
-    "two-node-and-device": "Corosync has both `two_node` and a quorum device.",
+    "two-node-and-device": "Corosync or sbd uses `two_node` beside a quorum device.",
     "unsafe-takeover": "Two members have `takeover_ms`, but the witness cannot decide which node is fenced.",
     "versions-differ": "The nodes run different versions of food.",
     "virtual-machines": "The nodes are virtual machines. Never revert one to a snapshot, nor suspend one of two.",

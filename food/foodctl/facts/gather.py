@@ -20,7 +20,7 @@ from food.conditions.catalog import Condition
 from food.conditions.entry import Trait
 from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
 from food.foodctl.facts import causes, fence_agents, fence_devices, sbd_config, scheduler
-from food.foodctl.facts.model import Certificates, Facts, FoodResource, food_resources
+from food.foodctl.facts.model import WAIT_FOR_ALL_STATUS, Certificates, Facts, FoodResource, food_resources
 from food.foodctl.facts.sbd_config import read_sbd
 from food.foodctl.health.evaluation import probe
 from food.foodctl.interface import OperatorClient
@@ -133,7 +133,8 @@ def read_cluster(timeout_s: float | None = None) -> Facts:
     food's daemons are not queried, so the result lists no food resources yet.
     """
     cib = read_cib(timeout_s)
-    corosync = parse_cmap(run("corosync-cmapctl", "quorum.", "nodelist.", *CMAP_PREFIXES, timeout_s=timeout_s))
+    prefixes = "quorum.", "nodelist.", WAIT_FOR_ALL_STATUS, *CMAP_PREFIXES
+    corosync = parse_cmap(run("corosync-cmapctl", *prefixes, timeout_s=timeout_s))
     facts = Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
     if lost := [node for node in facts.nodes if instances.awaits_fencing(cib, node)]:
         # Without the history, no node counts as being fenced, so the advice includes the remedy.

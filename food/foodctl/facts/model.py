@@ -13,6 +13,7 @@ from food.foodctl.pacemaker.cib import Cib, Resource, seconds
 from food.foodctl.pacemaker.commands import Commands
 from food.shared.cluster.pause_threshold import TOTEM_PREFIX
 
+WAIT_FOR_ALL_STATUS = "runtime.votequorum.wait_for_all_status"
 QUORUM_DEVICE_TIMEOUT_MS = 10_000  # the default of quorum.device.timeout
 SBD_WATCHDOG_S = 5  # sbd's default, except on s390
 
@@ -195,6 +196,15 @@ class Facts:
     def has_two_node_quorum(self) -> bool:
         """Whether Corosync's `two_node` lets either node continue alone. `auto_tie_breaker` overrides it."""
         return self.corosync.get("quorum.two_node") == "1" and self.corosync.get("quorum.auto_tie_breaker") != "1"
+
+    @property
+    def is_two_node_deleted(self) -> bool:
+        """Whether a reload has deleted `two_node` from the running Corosync.
+
+        The only trace is the status of the `wait_for_all` that it implied, so an explicit `wait_for_all` hides that.
+        """
+        is_configured = "quorum.two_node" in self.corosync or "quorum.wait_for_all" in self.corosync
+        return WAIT_FOR_ALL_STATUS in self.corosync and not is_configured
 
     def _name(self, position: str) -> str:
         number, name, address = (

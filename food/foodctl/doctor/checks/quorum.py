@@ -51,13 +51,13 @@ def examine_device(facts: Facts) -> Iterator[Finding]:
         return
     has_two_nodes = len(facts.nodes) == 2
     resets_without_quorum = has_two_nodes and fence_devices.has_diskless_sbd(facts.cib)
-    if facts.corosync.get("quorum.two_node") == "1":  # only a reload gets this far
-        harm = ", and sbd resets a node that loses its peer" if resets_without_quorum else ""
+    if text := _two_node_conflict(facts, resets_without_quorum):
         yield Finding(
             DANGER,
             "two-node-and-device",
-            f"Corosync has both two_node and a quorum device, so it will not start again{harm}",
-            "Remove two_node from corosync.conf on every node, and run `corosync-cfgtool -R` on one node",
+            text,
+            "In the quorum section of corosync.conf on every node, set `two_node: 0`, and run `corosync-cfgtool -R` on"
+            " one node",
         )
     if voteless := ", ".join(facts.voteless_peers if facts.device_votes else [facts.local, *facts.voteless_peers]):
         harm = "there is no failover" if has_two_nodes else "the cluster survives the loss of fewer nodes"
@@ -73,6 +73,18 @@ def examine_device(facts: Facts) -> Iterator[Finding]:
     if resets_without_quorum:
         yield from sbd_quorum.examine_vote_wait(facts)
         yield from sbd_quorum.examine_reaction(facts)
+
+
+def _two_node_conflict(facts: Facts, resets_without_quorum: bool) -> str:
+    """Return the harm that `two_node` does beside a quorum device, or "". Only a reload can cause either case."""
+    reset = "resets a node that loses its peer"
+    if facts.corosync.get("quorum.two_node") == "1":
+        harm = f", and sbd {reset}" if resets_without_quorum else ""
+        return f"Corosync has both two_node and a quorum device, so it will not start again{harm}"
+    # sbd 1.5.2 notices a new value of this key, but not its deletion (sbd_cmap_notify_fn in src/sbd-cluster.c).
+    if resets_without_quorum and facts.is_two_node_deleted:
+        return f"two_node was removed from the running cluster, which sbd does not notice, so it still {reset}"
+    return ""
 
 
 def _depends_on_ignoring_quorum(facts: Facts) -> bool:

@@ -69,7 +69,8 @@ def _steps(facts: Facts, edit: str) -> str:
     """Return the steps that give two nodes a quorum device with its default timeouts. `edit` changes corosync.conf."""
     steps = [f"`{command}`" for command in _longer_fencing_commands(facts, WATCHDOG_S)]
     steps.append("`systemctl stop pacemaker`")
-    if facts.corosync.get("quorum.two_node") == "1":  # or the node that stops its Corosync last is reset
+    # While sbd has two_node, it resets the node that stops its Corosync last.
+    if facts.corosync.get("quorum.two_node") == "1" or facts.is_two_node_deleted:
         steps.append("`corosync-cmapctl -s quorum.two_node u8 0`")
     steps += [
         "`systemctl stop corosync`",

@@ -14,7 +14,7 @@ from food.foodctl.doctor.checks import quorum
 from food.foodctl.doctor.checks.host import sbd
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import fence_gate, gather, sbd_config
-from food.foodctl.facts.model import Facts, FoodResource, food_resources
+from food.foodctl.facts.model import WAIT_FOR_ALL_STATUS, Facts, FoodResource, food_resources
 from food.foodctl.pacemaker.cib import Cib
 
 CIB = """<cib><configuration><crm_config><cluster_property_set id="cib-bootstrap-options">
@@ -34,7 +34,8 @@ class Node:
     sync_ms: int | None = None  # None without a quorum device, 0 for the default
     device_timeout_ms: int = 0  # 0 for the default
     heuristic_s: int = 0  # 0 without one
-    two_node: bool = False
+    two_node: bool = False  # as sbd sees it
+    reloaded: dict[str, str] | None = None  # the keys with which a reload has replaced two_node
     disk_watchdog_s: int = 0  # 0 without a disk
     start_delay: str = "yes"
     start_timeout: str = "1min 30s"
@@ -48,7 +49,9 @@ class Node:
     @property
     def corosync(self) -> dict[str, str]:
         keys = {"nodelist.local_node_pos": "0", "nodelist.node.0.name": "n1", "nodelist.node.1.name": "n2"}
-        keys |= {"quorum.two_node": "1"} if self.two_node else {}
+        if self.two_node:
+            keys[WAIT_FOR_ALL_STATUS] = "0"
+            keys |= {"quorum.two_node": "1"} if self.reloaded is None else self.reloaded
         keys |= {"quorum.device.model": "net"} if self.sync_ms is not None else {}
         keys |= {"runtime.config.totem.token": "3000", "runtime.config.totem.consensus": "3600"}
         keys |= {"quorum.device.timeout": str(self.device_timeout_ms)} if self.device_timeout_ms else {}
@@ -109,9 +112,19 @@ def diskless_nodes(**settings: object) -> list[Node]:
     return [Node(watchdog, after, **settings) for watchdog, after in timeouts if not 0 < after < watchdog]
 
 
-@pytest.mark.parametrize("two_node", [True, False])
-def test_the_remedy_for_watchdog_only_ends_in_sound_timeouts(two_node: bool) -> None:
-    for node in diskless_nodes(two_node=two_node):
+def test_deleting_two_node_at_run_time_is_not_enough_for_sbd_without_a_disk():
+    def finding(**settings):
+        return Node(35, 70, 0, **settings).finding("two-node-and-device")
+
+    assert finding(two_node=True).level == finding(two_node=True, reloaded={}).level == DANGER
+    key, value = re.search(r"`(\w+): (\d)`", finding(two_node=True).remedy).groups()
+    assert not finding(two_node=True, reloaded={f"quorum.{key}": value})
+    assert not finding() and not finding(two_node=True, reloaded={}, disk_watchdog_s=35)
+
+
+@pytest.mark.parametrize("settings", [{}, {"two_node": True}, {"two_node": True, "reloaded": {}}])
+def test_the_remedy_for_watchdog_only_ends_in_sound_timeouts(settings: dict[str, object]) -> None:
+    for node in diskless_nodes(**settings):
         node.follow(node.finding("watchdog-only"))
         assert node.is_sound and not node.finding("watchdog-only") and not node.finding("sbd-sync-timeout"), node
 
