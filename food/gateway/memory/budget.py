@@ -80,6 +80,10 @@ class Budget:
         elif refusable:  # one copy is already allocated
             refuse_if(share.bytes * (copies - 1) // copies + self.bytes > self._available_bytes(), TOO_LARGE)
 
+    @property
+    def is_exceeded(self) -> bool:
+        return self._over_budget is not None
+
     def _available_bytes(self) -> int:
         """Return how many more bytes the node can actually give to the gateway."""
         return min(self._limits.headroom(memory.current_usage(), self._daemons_bytes()), memory.available())
@@ -137,6 +141,12 @@ def charge(size: int, refusable: bool = True) -> None:
         account, task_reference, copies = call
         if task := task_reference():
             account.budget.charge(task, account, size, copies, refusable)
+
+
+def is_memory_short() -> bool:
+    """Return whether any call exceeds the budget that the current API call uses."""
+    call = _CALL.get()
+    return call is not None and call[0].budget.is_exceeded
 
 
 def rows_bytes(rows: list[Any]) -> int:

@@ -28,6 +28,7 @@ from food import NoSpace, Put
 from food.client.retry import Request
 from food.daemon.storage.errors import NO_MEMORY
 from food.foodctl.client_pool import ClientPool
+from food.gateway.memory.budget import GRPC_COPIES
 
 pytestmark = only_long  # the plain run has test_full_memory.py and test_reply_backlog.py
 
@@ -149,6 +150,18 @@ def test_many_write_a_megabyte_at_once_and_many_read_the_whole_store(memory_mib)
         at_once(RANGES, lambda _: gateways[0].error("kv/range", key=b"\0", range_end=b"\0"))
         at_once(RANGES, lambda _: by_grpc(gateways[1], grpc.RANGE, (1, b"\0"), (2, b"\0")))
         assert at_once(RANGES, lambda _: by_grpc(gateways[2], grpc.RANGE, (1, b"k1"), (2, b"k3")))
+
+
+def test_a_range_is_served_if_its_copies_just_fit_into_the_gateways_memory():
+    with capped(256, nodes=1) as (cluster, (gateway,)), client(cluster) as food:
+        count = int((256 - SPARE_MIB - mib(gateway.process.pid, "VmData")) / GRPC_COPIES)
+        keys = [b"k%03d" % number for number in range(count)]
+        for key in keys:
+            food.put(key, VALUE)
+        with closing(grpc.Connection(gateway.endpoint)) as connection:
+            connection.socket.settimeout(HANG_TIMEOUT_S)
+            response = grpc.decode(connection.call(grpc.RANGE, grpc.encode((1, b"k"), (2, b"l"))))
+        assert [(*row[1], row[5] == [VALUE]) for row in map(grpc.decode, response[2])] == [(key, True) for key in keys]
 
 
 def add_until_full(food, prefix, value, batch):
