@@ -28,6 +28,7 @@ LOCK_FILE, PARENT_FILE, SOCKET_FILE, GUARDIAN_LOCK = "gateway.lock", "gateway.pa
 POLL_S = 0.05
 CATCH_UP_S_MAX = 20.0  # how long the next gateway leaves the clients to the lingering one while its own daemon lags
 REPLY_S_MAX = 3.5  # then the lingering gateway counts as stalled, as it would under a guardian
+EXIT_S_MAX = 5.0  # for a killed gateway to free its ports
 SOCKETS_MAX = 253  # the kernel's limit for one packet
 PACKET_BYTES_MAX = 4096
 CREDENTIALS = Struct("iII")  # PID, user, group
@@ -47,6 +48,12 @@ def _read_pid(path: str) -> bytes:
     """Return the first word of a file, or b"" if it is empty. Raises OSError."""
     with open(path, "rb") as file:
         return b"".join(file.read().split()[:1])
+
+
+def _stat_fields(pid: int) -> list[bytes]:
+    """Return the fields of /proc/PID/stat, beginning with the state and the parent's PID. Raises OSError."""
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        return file.read().rpartition(b")")[2].split()
 
 
 class Lingering:
@@ -111,8 +118,7 @@ class Lingering:
             refusal.enter_context(connection)
             if not (pid := _peer_pid(connection)):
                 return False
-            with open(f"/proc/{pid}/stat", "rb") as file:
-                parent = file.read().rpartition(b")")[2].split()[1]
+            parent = _stat_fields(pid)[1]
             if parent != _read_pid(f"{self._run_dir}/{PARENT_FILE}"):
                 return False
             packet = json.dumps({"cluster": identity.cluster, "revision": identity.revision}).encode()
@@ -158,19 +164,29 @@ async def _receive_sockets(connection: socket.socket, pid: int, identity: Identi
 
     If it has stalled, kill it, because it would block the ports.
     """
-    stall = asyncio.get_running_loop().call_later(REPLY_S_MAX, _kill, pid)
     sockets: list[socket.socket] = []
-    with suppress(ConnectionError):  # it has just stopped lingering
-        await wait_readable(connection)
-        packet, descriptors, _, _ = socket.recv_fds(connection, PACKET_BYTES_MAX, SOCKETS_MAX)
-        sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
-        if packet and (seen := json.loads(packet))["cluster"] == identity.cluster:
-            identity.revision = max(identity.revision, seen["revision"])  # so that no read at this port goes back
-        await wait_readable(connection)
-    stall.cancel()
+    try:
+        async with asyncio.timeout(REPLY_S_MAX):
+            await wait_readable(connection)
+            packet, descriptors, _, _ = socket.recv_fds(connection, PACKET_BYTES_MAX, SOCKETS_MAX)
+            sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
+            if packet and (seen := json.loads(packet))["cluster"] == identity.cluster:
+                identity.revision = max(identity.revision, seen["revision"])  # so that no read at this port goes back
+            await wait_readable(connection)
+    except ConnectionError:
+        pass  # it has just stopped lingering
+    except TimeoutError:
+        await _kill_and_wait(pid)
     return sockets
 
 
-def _kill(pid: int) -> None:
-    with suppress(ProcessLookupError):
+async def _kill_and_wait(pid: int) -> None:
+    """Kill a process, and wait until all its threads have exited.
+
+    The end of its connection does not show that its ports are free, because the kernel closes one file at a time.
+    """
+    with suppress(ProcessLookupError, FileNotFoundError, TimeoutError):
         os.kill(pid, signal.SIGKILL)
+        async with asyncio.timeout(EXIT_S_MAX):
+            while _stat_fields(pid)[0] != b"Z" or len(os.listdir(f"/proc/{pid}/task")) > 1:
+                await asyncio.sleep(POLL_S)

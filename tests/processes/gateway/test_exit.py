@@ -49,6 +49,15 @@ def hog():
     asyncio.get_running_loop().call_soon(hog)
 Shutdown.run = lambda *arguments, run=Shutdown.run: hog() or run(*arguments)
 """
+# Freeing these files delays the kernel between closing ports.sock and closing the etcd port.
+SLOW_EXIT = """
+from food.gateway.listen.port_handover import Lingering
+def linger(*arguments, linger=Lingering.__init__):
+    for _ in range(32):
+        os.posix_fallocate(os.memfd_create("ballast"), 0, 16 << 20)
+    linger(*arguments)
+Lingering.__init__ = linger
+"""
 ASK_FOR_SOCKETS = """
 import socket, sys
 with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
@@ -247,7 +256,7 @@ def test_the_kernel_ends_a_lingering_gateway_that_does_not_drain(guardians):
 
 @only_long
 def test_a_stalled_gateway_is_killed_by_its_successor(guardians):
-    old = guardians.linger(guardians.listening())
+    old = guardians.linger(guardians.listening(prelude=SLOW_EXIT))
     old.process.send_signal(signal.SIGSTOP)
     new = guardians.listening({"listen.port_handover.REPLY_S_MAX": 0.2})
     assert old.process.wait(HANG_TIMEOUT_S) == -signal.SIGKILL
