@@ -427,8 +427,15 @@ def start_quorum_device(cluster: Cluster, node: str) -> None:
     cluster.operator("sh", "-c", "mkdir -p /run/corosync-qdevice; corosync-qdevice", node=node)
 
 
+@pytest.fixture
+def servers() -> Iterator[contextlib.ExitStack]:
+    """Provide a stack for servers that must outlast the teardown of the fixtures listed after this one."""
+    with contextlib.ExitStack() as stack:
+        yield stack
+
+
 @only_long
-def test_two_nodes_with_a_quorum_device(pair: Cluster) -> None:
+def test_two_nodes_with_a_quorum_device(servers: contextlib.ExitStack, pair: Cluster) -> None:
     """This test comes last, because the device stays."""
     cluster, lab = pair, pair.lab
     has_watchdog = ("crm_attribute", "--name=have-watchdog", "--update=true")  # as Pacemaker sets it if sbd runs
@@ -473,5 +480,8 @@ def test_two_nodes_with_a_quorum_device(pair: Cluster) -> None:
             repair("n2")
         doctor.wait_only_finding(cluster, "danger quorum-device-silent")
         wait_served(cluster, load)
+        cluster.wait_state("n1", Code.QUORUM_NEEDS_PEER, detail="the quorum device gives n1 no vote")
+        servers.enter_context(quorum_server(lab))
+        cluster.settle()
     assert_clean(load)
     cluster.assert_converged()
