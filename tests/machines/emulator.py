@@ -53,7 +53,7 @@ class Machine:
         self._sshd_listening = False
         self._is_running = True
 
-    def launch(self, root_disk: Path, file_system: str, memory_mib: int, shared_disk: Path) -> None:
+    def launch(self, root_disk: Path, file_system: str, processors: int, memory_mib: int, shared_disk: Path) -> None:
         """Create the disks and start QEMU. A reset loses the page cache, but nothing that was written to a disk."""
         stem, number = self._stem, self._number
         if SLOWDOWN != 1:
@@ -65,7 +65,8 @@ class Machine:
         kernel += f" address={layout.address_of(self.node)}/{layout.PREFIX_LENGTH} store={file_system}"
         argv = f"""
             qemu-system-x86_64 -nodefaults -display none -no-shutdown -accel tcg,tb-size=1024 -cpu Nehalem,+rdrand
-            -m {memory_mib} -kernel {self._boot_files}/vmlinuz -initrd {self._boot_files}/initrd -append '{kernel}'
+            -smp {processors} -m {memory_mib}
+            -kernel {self._boot_files}/vmlinuz -initrd {self._boot_files}/initrd -append '{kernel}'
             -drive file={stem}.root,format=qcow2,if=virtio,cache=unsafe
             -drive file={stem}.store,format=raw,if=virtio,cache=unsafe
             -drive file={shared_disk},format=raw,if=virtio,cache=unsafe,file.locking=off

@@ -129,7 +129,7 @@ def follow_setup_guide(lab: VmLab, third: ThirdHost) -> None:
 
 @contextlib.contextmanager
 def two_with_watchdogs_and_a_third_host(directory: Path) -> Iterator[Machines]:
-    with VmLab(directory, 2) as lab, ThirdHost(lab) as third:
+    with VmLab(directory, 2, processors=2) as lab, ThirdHost(lab) as third:
         start_cluster(lab)
         follow_watchdog_guide(lab, third)
         follow_setup_guide(lab, third)

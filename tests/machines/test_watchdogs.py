@@ -30,7 +30,7 @@ BOTH_ARE_MEMBERS = r"corosync.*QUORUM.* Members\[2\]"
 DEVICE_STARTED = "Started corosync-qdevice"
 VOTE_S = 15  # for qnetd to hear from a node, or to drop it
 RESET_S = 60  # by then, sbd has reset a node that has lost its quorum
-BUSY_LOOPS, OVERLOAD_S = 4, 30
+BUSY_LOOPS, OVERLOAD_S = 8, 30
 DROP_COROSYNC = """table bridge corosync {
     chain forward { type filter hook forward priority 0; udp dport 5405 drop; }
 }
@@ -93,6 +93,13 @@ def test_the_guides_leave_nothing_to_report_or_to_change(cluster, figure):
         figure(f"the doctor's estimate for {estimate['node']}", estimate["seconds"])
         figure("without a takeover", estimate["without_takeover"]["seconds"])
     assert not cluster.foodctl("--output=json", "setup", "--dry-run", code=0, timeout_s=DOCTOR_S).json()["changes"]
+
+
+def test_setup_warns_of_a_node_with_one_processor(cluster):
+    cluster.lab.sh("n1", "chcpu --disable 1")
+    done = cluster.foodctl("setup", "--yes", node="n1", code=0, timeout_s=DOCTOR_S)
+    cluster.lab.sh("n1", "chcpu --enable 1")
+    assert "one-processor" in done.out
 
 
 def test_the_primary_loses_power(cluster, figure):

@@ -29,9 +29,11 @@ class VmLab(Lab):
     The `absent` nodes get no machine.
     """
 
-    def __init__(self, directory: Path, nodes: int, commit: str = "", absent: Sequence[str] = ()) -> None:
+    def __init__(
+        self, directory: Path, nodes: int, commit: str = "", absent: Sequence[str] = (), processors: int = 1
+    ) -> None:
         super().__init__("machines", nodes, reboot=True, print_progress=lambda _: None)
-        self.directory, self._commit = directory, commit
+        self.directory, self._commit, self._processors = directory, commit, processors
         self._present = [node for node in self.nodes if node not in absent]
         self.lines: list[Line] = []
         self.machines: dict[str, Machine] = {}
@@ -57,7 +59,7 @@ class VmLab(Lab):
             image.run(*self._enter, "ip", "tuntap", "add", node, "mode", "tap")
             image.run(*self._enter, "ip", "link", "set", node, "master", network.BRIDGE, "up")
             machine = Machine(node, self.directory, self._enter, self.lines)
-            machine.launch(root_disk, FILE_SYSTEMS[node], MEMORY_MIB[node], shared_disk)
+            machine.launch(root_disk, FILE_SYSTEMS[node], self._processors, MEMORY_MIB[node], shared_disk)
             self.machines[node] = machine
         self.wait_booted(*self._present)
 

@@ -354,6 +354,7 @@ def test_a_pair_with_only_watchdogs_is_led_to_a_quorum_device(cluster):
     cluster.quorum = with_device
     cluster.setup("--yes", WITNESS, TAKEOVER)
     assert GATE not in cluster.path.read_text() and not doctor(cluster)
+    assert "one-processor" in [one.name for one in run_checks(dataclasses.replace(facts_of(cluster), processors=1))]
     assert cluster.cib.option("fence-reaction") == "panic"
     assert int(cluster.resource().parameters["failover_s"]) > DETECTION_S + 10 + 70 + MARGIN_S
 

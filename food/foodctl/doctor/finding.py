@@ -82,6 +82,7 @@ MEANINGS = {
     "not-promotable": "The resource is not in a promotable clone.",
     "old-fence-gate": "The fence gate has no long wait for a node that serves alone.",
     "one-member": "food runs on several nodes, but only one is a voting member.",
+    "one-processor": "Corosync can starve food and the quorum device's heuristic.",
     "option-by-rule": "A rule changes a cluster property that failovers depend on.",
     "outage": "No primary replies, or it acknowledges no writes.",
     "pause-unnoticed": "One of two members can be fenced during a pause that is too short for food to notice.",

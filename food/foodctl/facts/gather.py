@@ -68,8 +68,8 @@ def _is_settling(facts: Facts, food: FoodResource) -> bool:
 
 
 def add_surroundings(facts: Facts) -> Facts:
-    """Add the facts that come from the scheduler, the fencer, the quorum device, sbd and corosync.conf."""
-    facts = scheduler.add_forecast(facts)
+    """Add the facts that come from the scheduler, the fencer, the quorum device, sbd, corosync.conf and the host."""
+    facts = dataclasses.replace(scheduler.add_forecast(facts), processors=os.cpu_count())
     with suppress(UnreadableFile):
         facts = dataclasses.replace(facts, corosync_conf=read_text(COROSYNC_CONF, CONFIG_BYTES_MAX, strict=False))
     return add_device_facts(add_votes(facts))

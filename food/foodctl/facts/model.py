@@ -161,6 +161,7 @@ class Facts:
     forecast: Forecast | None = None
     sbd: Sbd = field(default_factory=lambda: Sbd({}))
     lacking_action: Sequence[str] = ()  # the fence devices whose agent does not list the action that it would get
+    processors: int | None = None  # of this node; None if they were not counted
 
     @property
     def commands(self) -> Commands:
@@ -201,7 +202,8 @@ class Facts:
     def is_two_node_deleted(self) -> bool:
         """Whether a reload has deleted `two_node` from the running Corosync.
 
-        The only trace is the status of the `wait_for_all` that it implied, so an explicit `wait_for_all` hides that.
+        The only trace is the status of the `wait_for_all` that it implied. So this misses a cluster with an explicit
+        `wait_for_all`, and a `two_node` that was only set while a quorum device ran.
         """
         is_configured = "quorum.two_node" in self.corosync or "quorum.wait_for_all" in self.corosync
         return WAIT_FOR_ALL_STATUS in self.corosync and not is_configured

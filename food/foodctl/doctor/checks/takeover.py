@@ -36,6 +36,12 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     elif facts.has_quorum_device:
         if remedy := fence_gate.heuristic_remedy(facts, resource, silence_ms):
             yield Finding(DANGER, "no-fence-gate", text, remedy)
+        if facts.processors == 1:  # Corosync waits in a busy loop, at a real-time priority
+            text = (
+                f"{facts.local} has only one processor, which Corosync occupies while it waits for the quorum device."
+                " That pauses writes, and can give the vote to a node that may not serve"
+            )
+            yield Finding(WARNING, "one-processor", text, "Give each node at least two processors")
     elif not fence_gate.gates(facts):
         yield Finding(DANGER, "no-fence-gate", text, "Add the fence gate", setup_command(resource))
 
