@@ -164,29 +164,35 @@ async def _receive_sockets(connection: socket.socket, pid: int, identity: Identi
 
     If it has stalled, kill it, because it would block the ports.
     """
+    is_killed = asyncio.Event()
+    # A timeout around the reads would drop a packet that was sent just before the kill.
+    stall = asyncio.get_running_loop().call_later(REPLY_S_MAX, _kill, pid, is_killed)
     sockets: list[socket.socket] = []
-    try:
-        async with asyncio.timeout(REPLY_S_MAX):
-            await wait_readable(connection)
-            packet, descriptors, _, _ = socket.recv_fds(connection, PACKET_BYTES_MAX, SOCKETS_MAX)
-            sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
-            if packet and (seen := json.loads(packet))["cluster"] == identity.cluster:
-                identity.revision = max(identity.revision, seen["revision"])  # so that no read at this port goes back
-            await wait_readable(connection)
-    except ConnectionError:
-        pass  # it has just stopped lingering
-    except TimeoutError:
-        await _kill_and_wait(pid)
+    with suppress(ConnectionError):  # it has just stopped lingering
+        await wait_readable(connection)
+        packet, descriptors, _, _ = socket.recv_fds(connection, PACKET_BYTES_MAX, SOCKETS_MAX)
+        sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
+        if packet and (seen := json.loads(packet))["cluster"] == identity.cluster:
+            identity.revision = max(identity.revision, seen["revision"])  # so that no read at this port goes back
+        await wait_readable(connection)
+    stall.cancel()
+    if is_killed.is_set():
+        await _wait_for_exit(pid)
     return sockets
 
 
-async def _kill_and_wait(pid: int) -> None:
-    """Kill a process, and wait until all its threads have exited.
+def _kill(pid: int, is_killed: asyncio.Event) -> None:
+    is_killed.set()
+    with suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGKILL)
+
+
+async def _wait_for_exit(pid: int) -> None:
+    """Wait until all threads of a killed process have exited.
 
     The end of its connection does not show that its ports are free, because the kernel closes one file at a time.
     """
     with suppress(ProcessLookupError, FileNotFoundError, TimeoutError):
-        os.kill(pid, signal.SIGKILL)
         async with asyncio.timeout(EXIT_S_MAX):
             while _stat_fields(pid)[0] != b"Z" or len(os.listdir(f"/proc/{pid}/task")) > 1:
                 await asyncio.sleep(POLL_S)
