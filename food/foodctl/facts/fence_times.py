@@ -55,9 +55,26 @@ def planned_times(facts: Facts, first_devices: Iterable[Resource], *, is_newly_g
     return FenceTimes(max(one.power_off_s for one in times), max(one.report_s for one in times))
 
 
-def assumed_power_off_s(facts: Facts, devices: Iterable[Resource]) -> float:
-    """Return how long the slowest of these devices takes to turn a node off, without a drill or --fence-s."""
+def planned_power_off_s(facts: Facts, planned: FenceTimes | None, devices: Iterable[Resource]) -> float:
+    """Return how long the slowest of these devices takes to turn a node off. `planned` is from `planned_times`."""
+    if planned:
+        return planned.power_off_s
     return max(facts.sbd.msgwait_s.get(device.id, POWER_OFF_S) for device in devices)
+
+
+def planned_report_s(planned: FenceTimes | None) -> float:
+    """Return the time to plan with until a fence device reports success. `planned` is from `planned_times`."""
+    return planned.report_s if planned else FENCE_DEVICE_S
+
+
+def device_report_s(facts: Facts, planned: FenceTimes | None, device: Resource) -> float:
+    """Return the time to plan with until this device reports success, which is no shorter than its msgwait."""
+    return max(planned_report_s(planned), facts.sbd.msgwait_s.get(device.id, 0))
+
+
+def assumed_power_off_s(facts: Facts) -> float:
+    """Return how long any fence device is assumed to take to turn a node off, without a drill or --fence-s."""
+    return max(POWER_OFF_S, longest_msgwait_s(facts))
 
 
 def assumed_report_s(facts: Facts) -> float:
@@ -77,7 +94,7 @@ def longest_msgwait_s(facts: Facts) -> float:
 def longest_power_off_s(facts: Facts) -> float:
     """Return the longest time to turn a node off that any of the four sources gives."""
     measured_s = (off_s for off_s, _ in drill_times.device_times_s(facts).values())
-    return max(POWER_OFF_S, remembered_power_off_s(facts), longest_msgwait_s(facts), *measured_s)
+    return max(assumed_power_off_s(facts), remembered_power_off_s(facts), *measured_s)
 
 
 def safe_lead_s(power_off_s: float) -> int:

@@ -14,7 +14,13 @@ from collections.abc import Iterator
 
 from food.foodctl.facts import fence_agents, fence_delays, fence_devices, fence_timeouts
 from food.foodctl.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S, can_race
-from food.foodctl.facts.fence_times import FENCE_DEVICE_S, POWER_OFF_S, assumed_power_off_s, safe_lead_s
+from food.foodctl.facts.fence_times import (
+    FENCE_DEVICE_S,
+    POWER_OFF_S,
+    device_report_s,
+    planned_power_off_s,
+    safe_lead_s,
+)
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Resource, score
 from food.foodctl.setup.plan import Change
@@ -85,7 +91,7 @@ def timeouts(facts: Facts, request: Request) -> Iterator[Change]:
     """Yield the changes that raise each fencing timeout which would expire before the device reports success."""
     raised: dict[str, tuple[int, fence_timeouts.Timeout]] = {}
     for timeout in fence_timeouts.first_timeouts(facts) if len(facts.nodes) > 1 else ():
-        device_s = max(request.fence_report_s, facts.sbd.msgwait_s.get(timeout.device.id, 0))
+        device_s = device_report_s(facts, request.fence_times, timeout.device)
         name = timeout.name(facts.cib)
         if timeout.delay_s + device_s >= timeout.limit_s:
             # The device keeps the time that it had, because it may be slower than assumed.
@@ -167,9 +173,7 @@ def _has_only_sbd(facts: Facts) -> bool:
 
 def _power_off_s(facts: Facts, request: Request) -> float:
     """Return how long the slowest fence device takes to turn a node off."""
-    if request.fence_times:
-        return request.fence_times.power_off_s
-    return assumed_power_off_s(facts, first_devices(facts))
+    return planned_power_off_s(facts, request.fence_times, first_devices(facts))
 
 
 def _needed_s(facts: Facts, request: Request, lead_s: float) -> int:

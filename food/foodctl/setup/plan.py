@@ -14,6 +14,7 @@ from food.foodctl.doctor.estimate import failover_time
 from food.foodctl.doctor.estimate.pause import NoEstimate
 from food.foodctl.doctor.estimate.pause_model import TRANSITION_DELAY, UPDATES_PENDING_S
 from food.foodctl.facts import locations
+from food.foodctl.facts.fence_times import planned_report_s
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Resource, seconds
@@ -143,4 +144,4 @@ def fenced_leases_notes(facts: Facts, request: Request) -> Iterator[str]:
 
 
 def _recommended_s(facts: Facts, request: Request) -> int:
-    return failover_time.recommended_failover_s(facts, facts.foods[0], request.fence_report_s)
+    return failover_time.recommended_failover_s(facts, facts.foods[0], planned_report_s(request.fence_times))

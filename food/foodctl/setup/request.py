@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 from food.client.endpoints import DEFAULT_RESOURCE
 from food.client.errors import Refused, Unavailable
 from food.foodctl.endpoints import PORT_DEFAULT
-from food.foodctl.facts.fence_times import FENCE_DEVICE_S, FenceTimes
+from food.foodctl.facts.fence_times import FenceTimes
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.model import food_resources
 from food.foodctl.pacemaker import agent, cli
@@ -37,11 +37,6 @@ class Request(NamedTuple):
     shorten_delay: bool = False
     fence_times: FenceTimes | None = None  # those to plan with, which measured.py chooses; None if they are unknown
     running_versions: tuple[str, ...] = ()  # of the daemons that reply
-
-    @property
-    def fence_report_s(self) -> float:
-        """The time to plan with until a fence device reports success."""
-        return self.fence_times.report_s if self.fence_times else FENCE_DEVICE_S
 
 
 def read_declarations() -> dict[str, Declaration]:

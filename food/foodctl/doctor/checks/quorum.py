@@ -8,7 +8,7 @@ from food.foodctl.doctor.checks import false_fencing, sbd_quorum
 from food.foodctl.doctor.finding import DANGER, NOTE, WARNING, Finding
 from food.foodctl.facts import fence_delays, fence_devices
 from food.foodctl.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
-from food.foodctl.facts.fence_times import POWER_OFF_S, longest_msgwait_s, safe_lead_s
+from food.foodctl.facts.fence_times import assumed_power_off_s, longest_msgwait_s, safe_lead_s
 from food.foodctl.facts.locations import is_pair
 from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.pacemaker import instances
@@ -201,7 +201,7 @@ def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], prior
     commands, food, tie_s = [], facts.foods[0].resource, TIE_DELAY_S
     priority_s = max(priority_s, _priority_delay_for_fence_s(facts))
     if fence_delays.tie_causes(facts, food):  # the tie needs the same margin as the priority
-        tie_s = max(priority_s - TIE_DELAY_S, safe_lead_s(max(POWER_OFF_S, longest_msgwait_s(facts))))
+        tie_s = max(priority_s - TIE_DELAY_S, safe_lead_s(assumed_power_off_s(facts)))
         priority_s = 2 * tie_s
     if priority_s != fence_delays.priority_delay_s(facts.cib):
         commands.append(facts.commands.option(PRIORITY_DELAY, f"{priority_s}s"))
