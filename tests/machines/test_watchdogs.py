@@ -12,7 +12,7 @@ import time
 import pytest
 from cluster import drills
 from machines.emulator import SLOWDOWN
-from machines.remedies import CONF, findings, follow, on_both
+from machines.remedies import CONF, doctor, findings, follow, on_both
 from machines.scenarios import DOCTOR_S, FENCED, FENCING, PANIC, PROMOTED, RESET
 from machines.setups import two_with_watchdogs_and_a_third_host
 from machines.third_host import QNETD
@@ -31,6 +31,8 @@ DEVICE_STARTED = "Started corosync-qdevice"
 VOTE_S = 15  # for qnetd to hear from a node, or to drop it
 RESET_S = 60  # by then, sbd has reset a node that has lost its quorum
 BUSY_LOOPS, OVERLOAD_S = 8, 30
+# With autogroups, all busy loops of a session together would get only as much processor time as one service.
+SET_AUTOGROUPS = "echo {} >/proc/sys/kernel/sched_autogroup_enabled"
 DROP_COROSYNC = """table bridge corosync {
     chain forward { type filter hook forward priority 0; udp dport 5405 drop; }
 }
@@ -123,10 +125,11 @@ def test_the_link_is_cut(cluster, figure, busy_loops):
     with losing(cluster, figure, "n1") as began:
         lab.partition("n1", "n2")
         lab.wait_for_journal("continuing ALONE", began, "n2")
-        lab.sh("n2", busy_loop * busy_loops)
+        lab.sh("n2", f"{SET_AUTOGROUPS.format(0)}; {busy_loop * busy_loops}")
         asked = lab.wait_for_journal(VOTE_BEGINS, began, "n2").at
         figure("the wait for the vote", (lab.wait_for_journal(VOTE_ENDS, asked, "n2").at - asked) / SLOWDOWN)
         wait_self_fenced(cluster, "n1", began)
+        lab.sh("n2", SET_AUTOGROUPS.format(1))
         lab.heal()
 
 

@@ -15,6 +15,7 @@ from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 from support.witness import WitnessHost, guardian_packet
 
 from food.foodctl.facts import fence_gate
+from food.guardian.daemon_process import DAEMON_NICE
 
 GATE = ROOT / "deploy/fence_food_gate"
 PORT, WITNESS_PORT = 19_494, 19_498
@@ -62,6 +63,15 @@ def test_the_script_ends_the_wait_of_a_food_that_hangs(gate, has_evidence, long_
     script = "trap '' HUP; " * has_evidence + f"exec sleep {LONG_S}"
     done = gate(script, action="reboot", nodename="n2", bound_s=2, window_s=1, long_wait_s=long_wait_s)
     assert done.returncode == 1 and done.took_s >= least_s
+
+
+def test_food_is_asked_with_the_priority_of_its_daemon(gate, tmp_path):
+    """An overloaded node that serves would otherwise answer too late, and be reset or fenced."""
+    script = f"nice >>{tmp_path}/niceness; exit 1"
+    gate(script, "heuristic", "food", str(LONG_S))
+    gate(script, action="reboot", nodename="n2", bound_s=2, window_s=1, long_wait_s=LONG_S)
+    permitted = subprocess.run(["nice", "-n", str(DAEMON_NICE), "nice"], capture_output=True, text=True, check=True)
+    assert set((tmp_path / "niceness").read_text().split()) == {permitted.stdout.strip()}
 
 
 def test_monitor_and_metadata_need_no_food_and_offer_no_unfencing(gate):
