@@ -89,8 +89,16 @@ def wait_self_fenced(cluster, node, since):
 
 
 def test_the_guides_leave_nothing_to_report_or_to_change(cluster, figure):
-    report = cluster.foodctl("doctor", "--timeout=60", "--output=json", node="n2", code=0, timeout_s=DOCTOR_S).json()
-    assert report["findings"] == []
+    report = {}
+
+    def has_no_trouble():
+        """Run the doctor. Each change in the guides starts a check of the fencing, which is slow on an emulator."""
+        done = doctor(cluster.lab, "n2")
+        report.update(json.loads(done.stdout), code=done.returncode)
+        return all(finding["name"] != "trouble" for finding in report["findings"])
+
+    cluster.wait(has_no_trouble, "the end of all health conditions")
+    assert (report["code"], report["findings"]) == (0, [])
     for estimate in report["pause"]["estimates"]:
         figure(f"the doctor's estimate for {estimate['node']}", estimate["seconds"])
         figure("without a takeover", estimate["without_takeover"]["seconds"])
