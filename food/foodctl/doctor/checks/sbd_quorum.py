@@ -30,7 +30,8 @@ def watchdog_only(facts: Facts) -> Finding:
         "watchdog-only",
         "sbd has only a watchdog, so when one of the two nodes dies, the other one may reset itself",
         f"Give sbd a shared disk, or add a quorum device on a third machine ({GUIDE}). Adding the device to the running"
-        f" cluster can reset both nodes, so finish each of these steps on both before the next: {_steps(facts, edit)}",
+        " cluster can reset both nodes. So install corosync-qdevice on both, and then finish each of these steps on"
+        f" both before the next: {_steps(facts, edit)}",
     )
 
 
