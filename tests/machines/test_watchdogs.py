@@ -28,6 +28,8 @@ VOTE_ENDS = r"corosync.*Completed service synchronization"
 QUORUM_LOST = r"pacemaker-controld.*Quorum lost"
 BOTH_ARE_MEMBERS = r"corosync.*QUORUM.* Members\[2\]"
 DEVICE_STARTED = "Started corosync-qdevice"
+FOOD_STARTED = r"pacemaker-controld.*Result of start operation for food"
+JOIN_REJECTED = r"pacemakerd.*Shutting down and staying down after fatal error"
 VOTE_S = 15  # for qnetd to hear from a node, or to drop it
 RESET_S = 60  # by then, sbd has reset a node that has lost its quorum
 BUSY_LOOPS, OVERLOAD_S = 8, 30
@@ -86,6 +88,23 @@ def wait_self_fenced(cluster, node, since):
     assert reset < cluster.lab.wait_for_journal(FENCED, since).at
     cluster.lab.wait_for_journal(DEVICE_STARTED, reset, node)
     sleep(VOTE_S)
+
+
+def wait_rejoined(cluster, figure, node, since):
+    """Wait until a node whose link returned before its reset runs food again. Follow food's advice if it needs that.
+
+    Since Pacemaker 2.1.6, a DC that has fenced the node whose CIB it was about to copy rejects that node's next join.
+    Pacemaker then exits there, and a watchdog does not reset a node after a clean exit.
+    """
+    lab, (survivor,) = cluster.lab, {*cluster.hosts} - {node}
+    reset = lab.wait_for_journal(RESET, since, node).at
+    outcome = lab.wait_for_journal(f"{FOOD_STARTED}|{JOIN_REJECTED}", reset, node)
+    if re.search(JOIN_REJECTED, outcome.text):
+        figure("until the rejected join, after which the cluster was started by hand", (outcome.at - since) / SLOWDOWN)
+        advice = str(Code.NODE_OFFLINE(node=node))
+        cluster.wait(lambda: advice in cluster.foodctl("check", node=survivor, code=1).out, "the advice to start it")
+        lab.wait_booted(node)
+        lab.sh(node, "pcs cluster start")
 
 
 def test_the_guides_leave_nothing_to_report_or_to_change(cluster, figure):
@@ -170,6 +189,7 @@ def test_the_link_returns_before_the_reset(cluster, figure):
         cluster.lab.partition(primary, backup)
         cluster.lab.wait_for_journal(FENCING_BEGINS, began, primary)
         cluster.lab.heal()
+        wait_rejoined(cluster, figure, backup, began)
 
 
 def test_the_link_returns_before_the_vote(cluster, figure):
@@ -184,7 +204,7 @@ def test_the_link_returns_before_the_vote(cluster, figure):
         lab.wait_for_journal(BOTH_ARE_MEMBERS, began, primary)
         sleep(VOTE_S)
         if lab.journal_matches(FENCING, began):
-            lab.wait_for_journal(RESET, lab.wait_for_journal(FENCING, began).at)
+            wait_rejoined(cluster, figure, backup, began)
     figure("longest write gap", longest_gap_s(load, began))
     assert primary not in nodes_reset(cluster, began)
 
@@ -200,6 +220,7 @@ def test_the_primarys_link_flaps(cluster, figure):
         lab.unplug(primary)
         sleep(VOTE_S)
         lab.plug_in(primary)
+        wait_rejoined(cluster, figure, primary, began)
 
 
 @pytest.mark.parametrize("down", ["qnetd", "host"])
