@@ -4,6 +4,7 @@ import contextlib
 import ctypes
 import os
 import re
+import sys
 
 
 def flip_bit(data, bit=-1):
@@ -40,3 +41,10 @@ def flip_at(path, bit):
     with path.open("r+b", buffering=0) as file:
         (byte,) = os.pread(file.fileno(), 1, bit // 8)
         os.pwrite(file.fileno(), bytes([byte ^ 0x80 >> bit % 8]), bit // 8)
+
+
+def flip_int(number, bit=0):
+    """Flip one bit of an integer object's magnitude. The caller must own the object, so it cannot be a literal."""
+    assert abs(number) > 256 and bit < number.bit_length() - 1, "the object is shared, or would need another size"
+    digit, shift = divmod(bit, sys.int_info.bits_per_digit)
+    ctypes.c_uint32.from_address(id(number) + int.__basicsize__ + digit * int.__itemsize__).value ^= 1 << shift

@@ -11,6 +11,7 @@ The shell schedules the regular steps, and reports the findings. Only an urgent 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import reduce
 from itertools import islice
 from operator import xor
@@ -165,6 +166,14 @@ class MemoryScrubber:
 
     def _report_damaged_record(self) -> None:
         self.report(cause=f"the checksum of {self._local.state.damaged_record} does not match")
+
+    def verify_leases(self, lease_ids: Iterable[int]) -> bool:
+        """Return whether these leases, and the IDs of all leases, are intact."""
+        state = self._local.state
+        state.verify_leases(lease_ids)
+        if state.damaged_record:
+            self._report_damaged_record()
+        return not state.damaged_record
 
     def verify_users(self) -> bool:
         """Return whether the table of users and roles is intact."""

@@ -351,6 +351,8 @@ class ReplicaState:
     def query(self, op: object, args: list[Any]) -> Result:
         """Run a read against the local state, which may be stale."""
         if op == "export":
+            if args == ["whole"] and not self.scrubber.verify_leases(self.state.leases):  # it lists them
+                return self.damage_refusal("refused")
             try:
                 return self.exports.query(self.state, args)
             except RowDamaged as error:

@@ -143,11 +143,12 @@ class LeaseClock:
         if self._next_check_ms is not None and now_ms < self._next_check_ms:
             return []
         self._next_check_ms = now_ms + max(EXPIRY_CHECK_MS, len(self._leases) // LEASES_PER_MS)
-        for lease_id in self._countdowns.keys() - self._leases.keys():
-            del self._countdowns[lease_id]
+        self._countdowns = {
+            lease_id: self._countdown(lease_id, lease, now_ms) for lease_id, lease in self._leases.items()
+        }
         expired, expired_keys = list[int](), 0
-        for lease_id, lease in self._leases.items():
-            countdown = self._countdowns[lease_id] = self._countdown(lease_id, lease, now_ms)
+        for lease_id, countdown in self._countdowns.items():
+            lease = countdown.lease
             is_due = countdown.expires_ms <= now_ms or (ends_early and ends_early(lease_id, lease))
             if is_due and not countdown.revoked and lease_id not in granting and expired_keys < EXPIRED_KEYS_MAX:
                 countdown.revoked = True

@@ -1,8 +1,10 @@
 """Tests that a flush never saves a state hash that the saved rows and records do not add up to (protocol.md, D3)."""
 
+from itertools import product
+
 import pytest
 from simulator.disk import Disk
-from support.bit_flips import flip_bit
+from support.bit_flips import flip_bit, flip_int
 from support.imports import content
 from unit.core.sole_node import Node
 
@@ -177,3 +179,54 @@ def test_a_large_deletion_is_verified_in_steps_before_its_flush(monkeypatch):
     assert node.state.removed_rows and node.disk.applied == saved_index
     node.wait(5 * FLUSH_MS)
     assert not node.disk.rows
+
+
+LEASE = 2**40
+# By the field of LEASE, which is the newest lease: a function that flips one of its bits.
+LEASE_FIELDS = {
+    "ID": lambda state, bit: flip_int([*state.leases][-1], bit),
+    "TTL": lambda state, bit: flip_int(state.leases[LEASE].ttl_ms, bit % 11),
+}
+LEASE_EVENTS = {
+    "expiry": lambda node: node.wait(4_000),
+    "revoke": write("revoke", LEASE),
+    "second grant": write("grant", LEASE, 30_000),
+}
+
+
+@pytest.mark.parametrize("bit", [0, 10, 35])  # a dictionary still finds the object itself if only a high bit flips
+@pytest.mark.parametrize("is_saved", [True, False], ids=["saved", "unsaved"])
+@pytest.mark.parametrize(("field", "event"), [*product(["ID"], LEASE_EVENTS), ("TTL", "expiry"), ("TTL", "revoke")])
+def test_a_damaged_lease_is_neither_saved_nor_expired(field, event, is_saved, bit):
+    node = SavingNode([("grant", LEASE ^ 1 << bit, 600_000)])
+    node.write("grant", LEASE, 3_500)
+    node.wait(FLUSH_MS if is_saved else 0)
+    saved_index = node.disk.applied
+    assert (saved_index == node.state.applied) == is_saved
+    LEASE_FIELDS[field](node.state, bit)
+    LEASE_EVENTS[event](node)
+    assert is_contained(node, saved_index)
+    assert len(node.state.leases) >= 2 or event == "revoke"
+
+
+def test_a_flush_does_not_miss_a_lease_whose_record_number_is_damaged():
+    node = filled()
+    saved_index = node.disk.applied
+    node.write("grant", LEASE, 60_000)
+    flip_int(min(node.state._changed_records))
+    assert is_contained(node, saved_index)
+
+
+@pytest.mark.parametrize("field", LEASE_FIELDS)
+def test_a_damaged_lease_does_not_get_into_a_backup(field):
+    node = SavingNode([("grant", LEASE, 60_000)])
+    LEASE_FIELDS[field](node.state, 0)
+    assert node.read("export", "whole").status == "refused" and node.local.scrubber.damage
+
+
+def test_a_lease_that_its_damaged_id_hides_from_lookups_does_not_end_the_process():
+    """The process may restart only after it has verified its disk (D4)."""
+    node = SavingNode([("grant", LEASE, 60_000)])
+    saved_index = node.disk.applied
+    LEASE_FIELDS["ID"](node.state, 0)
+    assert is_contained(node, saved_index)
