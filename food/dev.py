@@ -19,8 +19,8 @@ from pathlib import Path
 
 from food.client.endpoints import dev_run_dir
 from food.guardian import standalone
-from food.guardian.parameters import BY_NAME, InvalidParameter
 from food.guardian.startup.validation import gateway_options
+from food.shared.parameters import BY_NAME, InvalidParameter
 from food.shared.security.encryption_keys import derive
 
 NAME, ADDRESS = "dev", "127.0.0.1"

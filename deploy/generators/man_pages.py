@@ -10,7 +10,7 @@ from xml.etree import ElementTree
 
 from food import __version__
 from food.foodctl.command_line import EXIT_CODES, parser
-from food.guardian.parameters import usage
+from food.shared.parameters import usage
 from generators.parameters import RESOURCE_PARAMETERS, ocf_type, plain_description
 from generators.subcommands import arguments, commands, option_names, subcommands, synopsis
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 
-from food.guardian.parameters import PARAMETERS, RELOADABLE, RESOURCE, Integer, Parameter, flag
+from food.shared.parameters import PARAMETERS, RELOADABLE, RESOURCE, Integer, Parameter, flag
 from generators import markdown
 
 AGENT_MODULE = '''\
-"""The resource parameters. Do not edit: deploy/manual generates this file from food/guardian/parameters.py."""
+"""The resource parameters. Do not edit: deploy/manual generates this file from food/shared/parameters.py."""
 
 # ruff: noqa: E501  # one generated line for each parameter
 # fmt: off
@@ -63,4 +63,4 @@ def reference_page() -> str:
         for p in RESOURCE_PARAMETERS
         if markdown_description(p) != f"{p.summary}."  # the table says that already
     )
-    return markdown.page("Resource parameters", "food/guardian/parameters.py", INTRODUCTION, overview, *sections)
+    return markdown.page("Resource parameters", "food/shared/parameters.py", INTRODUCTION, overview, *sections)

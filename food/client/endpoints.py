@@ -16,10 +16,10 @@ from contextlib import suppress
 from food.client.discovery import zmq_address
 from food.client.errors import FoodError, Unavailable
 from food.client.selinux import connect_errno, selinux_denial
+from food.shared.cluster.resource_name import DEFAULT_RESOURCE
 from food.shared.net.addresses import is_loopback
 
 RUN_DIR = "/run/food"
-DEFAULT_RESOURCE = "food"
 STORE_LOCATION_FILE = (
     "/etc/food/{}.place"  # written by the guardian for each clone; unlike RUN_DIR, it survives a reboot
 )

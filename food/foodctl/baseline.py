@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Kind, Trait
 from food.foodctl.facts import causes
-from food.foodctl.facts.model import FoodResource
-from food.foodctl.pacemaker import instances
-from food.foodctl.pacemaker.cib import Cib, Resource
-from food.foodctl.pacemaker.instances import Instance
+from food.pacemaker import instances
+from food.pacemaker.cib import Cib, Resource
+from food.pacemaker.facts.model import FoodResource
+from food.pacemaker.instances import Instance
 
 # These describe the whole cluster, and most of them move with the primary role.
 CLUSTER_WIDE = (Kind.WRITES, Kind.MEMBERS, Kind.DIFFERS, Kind.QUOTA, Kind.IMPORT, Kind.RESTORE)

@@ -16,7 +16,7 @@ from food.client.endpoints import PACEMAKER_CIB, STORE_LOCATION_FILE, default_en
 from food.client.errors import Unavailable
 from food.client.key_file import format_key_file
 from food.foodctl.messages import warn
-from food.foodctl.parameters import in_effect, is_external, read_clones
+from food.pacemaker.parameters import in_effect, is_external, read_clones
 from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
 from food.shared.net.addresses import is_numeric_address
 from food.shared.net.ip_version import preferred_address

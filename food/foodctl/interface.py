@@ -22,7 +22,6 @@ NOT_FOUND, USAGE, UNAVAILABLE, OUTCOME_UNKNOWN, COMPARE, REFUSED, INTERRUPTED = 
 SWITCHOVER_S = 60.0
 SETUP_S = 300.0  # a restart may have to load the whole store
 RESTART_S = 300.0  # for each wait of `foodctl restart`, in which a node may have to load and fetch the whole store
-FENCE_S_MAX = 600  # the largest value of `foodctl setup --fence-s`
 STANDARD_STREAM = "-"  # in place of a file or a value
 
 

@@ -117,10 +117,10 @@ def _warn_of_short_consensus() -> None:
 
     from food.foodctl.doctor.checks import consensus  # a dozen modules, which other commands need not load
     from food.foodctl.doctor.diagnosis import CLI_TIMEOUT_S
-    from food.foodctl.facts import gather
+    from food.pacemaker.facts import queries
 
     with suppress(FoodError, ParseError):
-        if finding := consensus.too_short(gather.read_cluster(CLI_TIMEOUT_S)):
+        if finding := consensus.too_short(queries.read_cluster(CLI_TIMEOUT_S)):
             warn(finding.line())
 
 

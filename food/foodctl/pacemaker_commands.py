@@ -8,7 +8,8 @@ from __future__ import annotations
 import argparse
 
 from food.foodctl.arguments import Commands, duration
-from food.foodctl.interface import FENCE_S_MAX, RESTART_S, SETUP_S
+from food.foodctl.interface import RESTART_S, SETUP_S
+from food.pacemaker.facts.limits import FENCE_S_MAX
 
 
 def add_setup(commands: Commands) -> None:

@@ -17,15 +17,15 @@ from food.client.errors import OutcomeUnknown, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
-from food.foodctl.facts.culprits import blame, find_culprits
-from food.foodctl.facts.gather import read_cib, read_cluster
-from food.foodctl.facts.locations import IN_SYNC, PRIMARY, locations, removal_command
-from food.foodctl.facts.model import Facts, food_resources
-from food.foodctl.facts.scheduler import Scheduler
 from food.foodctl.interface import SWITCHOVER_S
-from food.foodctl.pacemaker.cib import Resource, score
-from food.foodctl.pacemaker.commands import join_commands
 from food.foodctl.pacemaker.temporary_constraints import Purpose, holding, preference
+from food.pacemaker.cib import Resource, score
+from food.pacemaker.commands import join_commands
+from food.pacemaker.facts.culprits import blame, find_culprits
+from food.pacemaker.facts.locations import IN_SYNC, PRIMARY, locations, removal_command
+from food.pacemaker.facts.model import Facts, food_resources
+from food.pacemaker.facts.queries import read_cib, read_cluster
+from food.pacemaker.facts.scheduler import Scheduler
 
 CHECK_EVERY_S = 0.1
 

@@ -9,10 +9,11 @@ from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
-from food.foodctl.facts.gather import from_status, read_cluster
+from food.foodctl.facts.gather import from_status
 from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
 from food.foodctl.pacemaker.temporary_constraints import Purpose, command_in_progress, delete_leftovers
 from food.foodctl.promoted_role import choose_target, describe_interim, move, read_clone
+from food.pacemaker.facts.queries import read_cluster
 
 
 def do_switchover(options: argparse.Namespace) -> int:

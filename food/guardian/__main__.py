@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from food import __version__
 from food.guardian.cleanup import NOT_CLEARED, clear_pacemaker_state
 from food.guardian.guardian import Guardian
-from food.guardian.parameters import InvalidParameter, parse_arguments, resolve_parameters, usage
 from food.guardian.run_directory import RunDirectory
 from food.guardian.startup.preflight import (
     EXIT_ARGUMENTS,
@@ -21,6 +20,7 @@ from food.guardian.startup.preflight import (
 from food.guardian.startup.store_location import NotMounted
 from food.guardian.startup.validation import validate
 from food.shared.host import handbook
+from food.shared.parameters import InvalidParameter, parse_arguments, resolve_parameters, usage
 from food.shared.security.encryption_keys import KeyMissing, KeyUnusable
 
 

@@ -13,9 +13,9 @@ import os
 from collections.abc import Callable
 
 from food.guardian.cleanup import NOT_CLEARED, clear_pacemaker_state
-from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
+from food.pacemaker.tools import Instance
 
 
 class Adoption:

@@ -8,10 +8,10 @@ import time
 from food.guardian import locks
 from food.guardian.cli_runner import CliRunner
 from food.guardian.controllers.attributes import attribute_prefixes
-from food.guardian.pacemaker import Instance
 from food.guardian.processes import SignalPipe, action_timeout_s, reap_children
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
+from food.pacemaker.tools import Instance
 
 NOT_CLEARED = "Pacemaker's tools did not delete this node's promotion score and attributes in time"
 ORPHANS_LIMIT_S = 2.0  # how long to wait for tools that the killed guardian had started

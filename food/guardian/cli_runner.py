@@ -11,9 +11,9 @@ import signal
 from collections.abc import Callable, Sequence
 
 from food.guardian.controllers.base import Job
-from food.guardian.pacemaker import EXIT_NOT_FOUND
 from food.guardian.processes import child_environment, close_descriptors
 from food.guardian.reconciler import Reconciler
+from food.pacemaker.tools import EXIT_NOT_FOUND
 
 TOOLS_MAX = 32  # more than one per job kind, so that hanging tools cannot block the deletion of the score
 OUTPUT_BYTES_MAX = 1024 * 1024  # of standard output; a tool that prints more fails, because a part could mislead

@@ -13,12 +13,12 @@ from food.conditions.catalog import Condition
 from food.guardian.adoption import Adoption
 from food.guardian.controllers.attributes import attribute_prefixes
 from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
-from food.guardian.pacemaker import Instance
 from food.guardian.pauses import RecentPauses
 from food.guardian.processes import notify_systemd_ready_once
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
 from food.guardian.startup.bootstrap_record import BootstrapRecord
+from food.pacemaker.tools import Instance
 from food.shared.cluster.cluster_options import INFINITY
 from food.shared.logger import escape_control_chars
 

@@ -3,7 +3,7 @@
 Pacemaker demotes such a role without any ban, and may then promote no node. This module does no I/O.
 """
 
-from food.guardian.pacemaker import Argv, Element, Fields, Instance
+from food.pacemaker.tools import Argv, Element, Fields, Instance
 from food.shared.cluster.cluster_options import INFINITY, is_false, score
 
 Sets = list[tuple[Fields, list[str]]]  # a constraint's resource sets, each with its members

@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
-from food.guardian.pacemaker import EXIT_OK, Argv, Instance, parse_xml, xpath_literal
 from food.guardian.processes import package_command
+from food.pacemaker.tools import EXIT_OK, Argv, Instance, parse_xml, xpath_literal
 from food.shared.cluster.drill_attributes import FAILED_VERDICTS, RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
 
 EVERY_S = 15.0

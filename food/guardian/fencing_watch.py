@@ -1,7 +1,7 @@
 """Report faults of the cluster's fence devices, fencing levels and quorum device as health conditions.
 
 Invariant: the guardian does not interpret that configuration. A child process runs the doctor's own checks
-(food/foodctl/doctor/fencing_health.py), so `foodctl check` agrees with the doctor. That process is expensive, so
+(food/pacemaker/checks/fencing_health.py), so `foodctl check` agrees with the doctor. That process is expensive, so
 cheap queries first show whether anything has changed. The conditions never affect the promotion score.
 """
 
@@ -12,9 +12,9 @@ from collections.abc import Callable, Mapping
 
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
-from food.guardian.pacemaker import EXIT_OK, Argv, Instance, parse_xml
-from food.guardian.parameters import Value
 from food.guardian.processes import package_command
+from food.pacemaker.tools import EXIT_OK, Argv, Instance, parse_xml
+from food.shared.parameters import Value
 
 EVERY_S = 10.0  # also before the first query, which must not slow down a start or a failover
 FAULT_EVERY_S = 3.0  # while a fault is reported, because `foodctl setup` waits for its end
@@ -99,7 +99,7 @@ class FencingWatch:
 
     def _check_if_changed(self, now: float) -> None:
         if self._inputs != self._checked_inputs or now >= self._expires_at:
-            argv = [*package_command("food.foodctl.doctor"), self._instance.resource, *self._members]
+            argv = [*package_command("food.pacemaker"), self._instance.resource, *self._members]
             self._run(argv, self._on_result)
 
     def _on_result(self, output: str, now: float) -> None:

@@ -30,8 +30,6 @@ from food.guardian.drill_watch import DrillWatch
 from food.guardian.fencing_watch import FencingWatch
 from food.guardian.gateway_process import GatewayProcess
 from food.guardian.log_writer import QueuedLogger
-from food.guardian.pacemaker import Instance
-from food.guardian.parameters import RELOADABLE
 from food.guardian.pauses import PauseDetector, read_clocks
 from food.guardian.processes import (
     OOM_NEVER,
@@ -65,7 +63,9 @@ from food.guardian.startup.start_check import StartCheck
 from food.guardian.startup.store_location import location_file, record_location
 from food.guardian.startup.validation import check_start_and_find_owner, gateway_options
 from food.guardian.witness_watch import WitnessWatch
+from food.pacemaker.tools import Instance
 from food.shared.logger import error_location
+from food.shared.parameters import RELOADABLE
 from food.shared.security.encryption_keys import INSECURE
 
 LATE_WAKEUP_S = 0.2  # a loop that wakes this much too late was paused, probably together with its children

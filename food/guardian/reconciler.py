@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from food.guardian import node_state, pacemaker
 from food.guardian.adaptive_timeout import BASE_TIMEOUT_S, AdaptiveTimeout
 from food.guardian.controllers import corosync
 from food.guardian.controllers.attributes import AttributeController
@@ -24,7 +23,8 @@ from food.guardian.controllers.score import ScoreController
 from food.guardian.controllers.stall import StallController
 from food.guardian.controllers.watchdog import Watchdog
 from food.guardian.dependencies import get_constraints
-from food.guardian.pacemaker import (
+from food.pacemaker import node_state, tools
+from food.pacemaker.tools import (
     Argv,
     Instance,
     parse_attribute,
@@ -137,25 +137,25 @@ class Reconciler:
         score, default_score, attributes, stalls = self.score, self.default_score, self.attributes, self.stalls
         report, nodes, on_peer_query = self.failure_report, self.nodes, self.peer_checks.on_result
         return {
-            "set_score": JobKind(SETS, pacemaker.set_score, parse_change, score.on_written),
-            "delete_score": JobKind(DELETES, pacemaker.delete_score, parse_deletion, score.on_written),
-            "get_score": JobKind(QUERIES, pacemaker.get_score, parse_score, score.on_checked),
-            "set_default_score": JobKind(SETS, pacemaker.set_default_score, parse_change, default_score.on_written),
-            "get_default_score": JobKind(QUERIES, pacemaker.get_default_score, parse_score, default_score.on_checked),
-            "set_attribute": JobKind(SETS, pacemaker.set_attribute, parse_change, attributes.on_written),
-            "delete_attribute": JobKind(DELETES, pacemaker.delete_attribute, parse_deletion, attributes.on_written),
-            "get_attribute": JobKind(QUERIES, pacemaker.get_attribute, parse_attribute, attributes.on_checked),
+            "set_score": JobKind(SETS, tools.set_score, parse_change, score.on_written),
+            "delete_score": JobKind(DELETES, tools.delete_score, parse_deletion, score.on_written),
+            "get_score": JobKind(QUERIES, tools.get_score, parse_score, score.on_checked),
+            "set_default_score": JobKind(SETS, tools.set_default_score, parse_change, default_score.on_written),
+            "get_default_score": JobKind(QUERIES, tools.get_default_score, parse_score, default_score.on_checked),
+            "set_attribute": JobKind(SETS, tools.set_attribute, parse_change, attributes.on_written),
+            "delete_attribute": JobKind(DELETES, tools.delete_attribute, parse_deletion, attributes.on_written),
+            "get_attribute": JobKind(QUERIES, tools.get_attribute, parse_attribute, attributes.on_checked),
             # `crm_resource --fail`, and before it, whether the operation history still lacks the failure:
-            "fail": JobKind(SETS, pacemaker.fail, parse_change, report.on_reported),
-            "get_history": JobKind(QUERIES, pacemaker.get_history, parse_history, report.on_history_read),
+            "fail": JobKind(SETS, tools.fail, parse_change, report.on_reported),
+            "get_history": JobKind(QUERIES, tools.get_history, parse_history, report.on_history_read),
             "get_crm_mon": JobKind(QUERIES, get_crm_mon, parse_xml, self.cluster_status.on_result),
             "get_fence_events": JobKind(QUERIES, get_fence_events, parse_xml, self.cluster_status.on_fence_events),
             "get_constraints": JobKind(QUERIES, get_constraints, parse_xml, self.cluster_status.on_constraints),
             # Whether a peer could replace an isolated primary:
-            "get_other_score": JobKind(QUERIES, pacemaker.get_score, parse_score, score.on_peer_score),
+            "get_other_score": JobKind(QUERIES, tools.get_score, parse_score, score.on_peer_score),
             "get_other_ban": JobKind(QUERIES, get_crm_mon, parse_xml, score.on_peer_ban),
             # Whether the peers could replace a stalled daemon. A score shows the mark of a stall:
-            "get_stall_score": JobKind(QUERIES, pacemaker.get_score, parse_score, stalls.on_checked),
+            "get_stall_score": JobKind(QUERIES, tools.get_score, parse_score, stalls.on_checked),
             "get_bans": JobKind(QUERIES, get_crm_mon, parse_xml, stalls.on_bans_read),
             # Whether the peer's daemon has terminated, in a two-member cluster:
             "get_fencing": JobKind(QUERIES, node_state.get_fencing, node_state.parse_fencing, on_peer_query),

@@ -8,9 +8,9 @@ from collections.abc import Mapping
 
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
-from food.guardian.parameters import Value
 from food.guardian.startup.last_good import LastGoodParameters, shortened
 from food.guardian.startup.preflight import keys_packet
+from food.shared.parameters import Value
 
 RETRY_S = 1.0  # after a child could not be forked, or was killed
 SLOW_S = 10.0  # a reload that takes longer is reported

@@ -20,7 +20,7 @@ import os
 from collections.abc import Iterable
 
 from food.guardian.controllers.attributes import ATTRIBUTES_MAX
-from food.guardian.parameters import identifier
+from food.shared.parameters import identifier
 
 REASON_BYTES_MAX = 1000
 TICKET_BYTES_MAX = 1000

@@ -10,8 +10,8 @@ import json
 
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
-from food.guardian.parameters import UNKNOWN_PATH, Value
 from food.guardian.startup.last_good import shortened
+from food.shared.parameters import UNKNOWN_PATH, Value
 from food.shared.security.witness_file import read_witness_file
 
 TYPE_CHECKING = False

@@ -12,8 +12,8 @@ from pathlib import Path
 from food.client.client import Client
 from food.client.endpoints import is_listening
 from food.client.errors import FoodError, Unavailable
-from food.guardian.parameters import Integer, numeric_address
 from food.shared.logger import escape_control_chars
+from food.shared.parameters import Integer, numeric_address
 from food.shared.security.witness_file import WitnessFile, describe_ambiguous_host, split_address
 from food.witness import clusters, server
 from food.witness.directory import Directory

@@ -6,10 +6,10 @@ import os
 import signal
 import socket
 
-from food.guardian.parameters import BY_NAME, HISTORY_MIB_MIN
 from food.guardian.processes import notify_systemd_ready_once
 from food.guardian.standalone import PYTHON_PATH, StandaloneDaemon, lock_run_dir
 from food.shared.files.durable import sync_parent
+from food.shared.parameters import BY_NAME, HISTORY_MIB_MIN
 from food.shared.security.witness_file import join_address
 from food.witness.directory import NAME, Directory
 

@@ -20,10 +20,10 @@ from support.paths import AGENT
 from support.scratch import in_scratch
 
 from food.foodctl.doctor.checks.run import run_checks
-from food.foodctl.doctor.finding import Finding
-from food.foodctl.facts.locations import IN_SYNC, PRIMARY
-from food.foodctl.facts.model import Facts
-from food.foodctl.facts.scheduler import set_attribute
+from food.pacemaker.checks.finding import Finding
+from food.pacemaker.cib_copy import set_attribute
+from food.pacemaker.facts.locations import IN_SYNC, PRIMARY
+from food.pacemaker.facts.model import Facts
 
 # pcs wants the agents' metadata. Pacemaker's own tools work on the file that CIB_file names.
 ON_A_FILE = f"""

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from cluster.operations import Cluster
 
-from food.foodctl.doctor.finding import DANGER, Finding
+from food.pacemaker.checks.finding import DANGER, Finding
 
 DOCTOR_S = 120.0
 HEALTH_CONDITION = "trouble"  # the name of a finding that repeats a condition from food-state

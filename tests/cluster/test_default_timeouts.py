@@ -17,7 +17,7 @@ from support.long import size
 from support.marks import only_long
 
 from food.client.defaults import TIMEOUT_S
-from food.foodctl.facts.fence_times import FENCE_DEVICE_S
+from food.pacemaker.facts.fence_times import FENCE_DEVICE_S
 
 pytestmark = [pytest.mark.cluster, only_long]
 

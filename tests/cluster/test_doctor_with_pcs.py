@@ -19,8 +19,8 @@ from support.marks import only_release
 from support.misconfigurations import CASES, RECORDED, facts_of, filled_in, recorded
 
 from food.foodctl.doctor.checks.run import run_checks
-from food.foodctl.doctor.finding import NOTE
-from food.foodctl.facts import fence_agents
+from food.pacemaker.checks.finding import NOTE
+from food.pacemaker.facts import fence_agents
 
 pytestmark = [pytest.mark.cluster, only_release]
 

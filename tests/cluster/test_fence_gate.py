@@ -11,8 +11,8 @@ from lab import initial_files, layout, witness
 from support.marks import only_long
 
 from food.conditions.catalog import Code
-from food.foodctl.facts.fence_gate import PROGRAM
 from food.foodctl.interface import REFUSED, USAGE
+from food.pacemaker.facts.fence_gate import PROGRAM
 
 pytestmark = [pytest.mark.cluster, only_long]
 

@@ -15,7 +15,7 @@ from support.marks import only_long, only_release
 from support.waiting import HOUR_S, eventually
 
 from food.conditions.catalog import Code
-from food.foodctl.facts.fence_gate import USUAL_LONG_WAIT_S
+from food.pacemaker.facts.fence_gate import USUAL_LONG_WAIT_S
 
 pytestmark = [pytest.mark.cluster, only_long]
 

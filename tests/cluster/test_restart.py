@@ -14,10 +14,10 @@ from lab.clone import COMMAND_S
 from support.long import SEED
 from support.marks import only_long, only_release
 
-from food.foodctl.facts.model import food_resources
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, USAGE
-from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.pacemaker.temporary_constraints import ban
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts.model import food_resources
 
 pytestmark = pytest.mark.cluster
 

@@ -22,8 +22,8 @@ from support.scratch import in_scratch
 
 from food.conditions.catalog import Code
 from food.foodctl.doctor.__main__ import main
-from food.foodctl.facts import gather
 from food.foodctl.setup import witness
+from food.pacemaker.facts import queries
 
 pytestmark = pytest.mark.cluster
 
@@ -91,7 +91,7 @@ def reported(cluster, node):
     facts = cluster.facts()
     here = {**facts.corosync, "nodelist.local_node_pos": str(cluster.nodes.index(node))}
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(io.StringIO()) as output:
-        patch.setattr(gather, "read_cluster", lambda: dataclasses.replace(facts, corosync=here))
+        patch.setattr(queries, "read_cluster", lambda: dataclasses.replace(facts, corosync=here))
         patch.setattr("sys.argv", ["", "food", *cluster.nodes])
         main()
     return {Code.parse(code) for code, _ in json.loads(output.getvalue())}

@@ -54,7 +54,7 @@ from food import (
 )
 from food.client.defaults import default_timeout_s, default_ttl_s
 from food.foodctl.command_line import main as foodctl
-from food.guardian.parameters import usage
+from food.shared.parameters import usage
 
 PORT, ETCD_PORT, NOBODY = 21_360, 21_365, "127.0.0.1:21369"
 FOODCTL = (sys.executable, "-m", "food.foodctl")
@@ -787,15 +787,16 @@ def test_drill_result_of_0_6_0(ctl, monkeypatch, tmp_path):
     """Only the JSON fields and the exit code are checked here, with a sample in place of Pacemaker."""
     from food.foodctl.drill import journal
     from food.foodctl.facts import gather
-    from food.foodctl.facts.model import Facts
-    from food.foodctl.pacemaker.cib import Cib
+    from food.pacemaker.cib import Cib
+    from food.pacemaker.facts import queries
+    from food.pacemaker.facts.model import Facts
 
     root = ElementTree.parse(SEVENTH / "drill/cib.xml").getroot()
     root.attrib |= {"dc-uuid": "1", "have-quorum": "1"}
     online = {"id": "1", "uname": "n1", "in_ccm": "true", "crmd": "online", "join": "member"}
     ElementTree.SubElement(ElementTree.SubElement(root, "status"), "node_state", online)
     corosync = json.loads((SEVENTH / "drill/expected.json").read_text())["corosync"]
-    monkeypatch.setattr(gather, "read_cluster", lambda: Facts(Cib(root), corosync, (), 0.0, ""))
+    monkeypatch.setattr(queries, "read_cluster", lambda: Facts(Cib(root), corosync, (), 0.0, ""))
     monkeypatch.setattr(gather, "add_surroundings", lambda facts: facts)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(journal, "JOURNAL_FILE", str(tmp_path / "drill"))
@@ -855,14 +856,15 @@ def test_fence_gate_of_0_7_0_takes_its_settings_from_the_cib_and_from_corosync_c
 def test_drill_result_of_0_7_0_tells_the_takeover_from_the_promotion(ctl, monkeypatch, tmp_path):
     from food.foodctl.drill import journal
     from food.foodctl.facts import gather
-    from food.foodctl.facts.model import Facts
-    from food.foodctl.pacemaker.cib import Cib
+    from food.pacemaker.cib import Cib
+    from food.pacemaker.facts import queries
+    from food.pacemaker.facts.model import Facts
 
     root = ElementTree.parse(EIGHTH / "cib.xml").getroot()
     root.attrib |= {"dc-uuid": "1", "have-quorum": "1"}
     online = {"id": "1", "uname": "n1", "in_ccm": "true", "crmd": "online", "join": "member"}
     ElementTree.SubElement(root.find("status"), "node_state", online)
-    monkeypatch.setattr(gather, "read_cluster", lambda: Facts(Cib(root), PAIR_COROSYNC, (), 0.0, ""))
+    monkeypatch.setattr(queries, "read_cluster", lambda: Facts(Cib(root), PAIR_COROSYNC, (), 0.0, ""))
     monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: gather.from_status(resource, None))
     monkeypatch.setattr(gather, "add_surroundings", lambda facts: facts)
     monkeypatch.setattr(os, "geteuid", lambda: 0)

@@ -46,18 +46,19 @@ from food.foodctl.backups import directory as backup_directory
 from food.foodctl.backups.file import KINDS
 from food.foodctl.command_line import main as foodctl
 from food.foodctl.drill import journal
-from food.foodctl.facts import fence_devices, fence_gate
-from food.foodctl.facts.drill_result import parse_result, unread_drill
-from food.foodctl.facts.drill_times import current_result
-from food.foodctl.facts.fence_delays import remembered_power_off_s
-from food.foodctl.facts.model import Facts
 from food.foodctl.mounts import Mount
-from food.foodctl.pacemaker.cib import Cib
-from food.guardian.parameters import InvalidParameter
 from food.guardian.startup import last_good, store_location
 from food.guardian.startup.bootstrap_record import BootstrapRecord
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts import fence_devices, fence_gate
+from food.pacemaker.facts.drill_result import parse_result, unread_drill
+from food.pacemaker.facts.drill_times import current_result
+from food.pacemaker.facts.fence_delays import remembered_power_off_s
+from food.pacemaker.facts.model import Facts
 from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status
 from food.shared.files.boot_token import KERNEL_BOOT_ID, ensure_boot_token
+from food.shared.parameter_files import read_json
+from food.shared.parameters import InvalidParameter
 from food.shared.wire.roles import TAKEN_OVER
 
 PORT = 21_350
@@ -187,13 +188,13 @@ def test_released_bootstrap_record_is_read(tmp_path):
     shutil.copy(THIRD / "food.founded", tmp_path)
     had_store = BootstrapRecord(str(tmp_path / "food.place"), str(tmp_path))
     had_store.load(str(tmp_path))
-    assert had_store.had_store and last_good.read_json(str(tmp_path / "food.founded"))["founded"] is True
+    assert had_store.had_store and read_json(str(tmp_path / "food.founded"))["founded"] is True
 
 
 @pytest.mark.quick
 def test_released_location_record_prevents_a_new_store_elsewhere(tmp_path, monkeypatch):
     note = str(shutil.copyfile(SECOND / "food.place", tmp_path / "food.place"))
-    assert last_good.read_json(note)["data_dir"] == "/var/lib/food/food"
+    assert read_json(note)["data_dir"] == "/var/lib/food/food"
     monkeypatch.setattr(store_location, "_store_mtime", lambda directory: 1e9 * (directory == "/var/lib/food/food"))
     store_location.check_location(note, "/var/lib/food/food")
     with pytest.raises(InvalidParameter, match="the most recently used store is in /var/lib/food/food"):

@@ -342,9 +342,10 @@ def files_of_users(sample):
 
 def interface(sample):
     """What programs and scripts call."""
+    from food.guardian.parameters import usage
+
     import food
     from food.foodctl.command_line import parser
-    from food.guardian.parameters import usage
 
     def flags(command, name):
         yield name, sorted(option for action in command._actions for option in action.option_strings)
@@ -783,13 +784,14 @@ def boot_token(sample):
 
 def drill(sample):
     """Write a drill's journal and lock, a CIB in which n1 has a result and n2 an unread drill, and each verdict."""
-    from food.foodctl.drill import journal
-    from food.foodctl.drill.verdict import Setting
-    from food.foodctl.facts import drill_result
     from food.foodctl.facts.drill_result import Result, Verdict
     from food.foodctl.facts.drill_times import config_digest
     from food.foodctl.facts.model import Facts
     from food.foodctl.pacemaker.cib import Cib
+
+    from food.foodctl.drill import journal
+    from food.foodctl.drill.verdict import Setting
+    from food.foodctl.facts import drill_result
 
     directory, root = sample / "drill", ElementTree.fromstring(DRILLED_CIB)
     directory.mkdir()
@@ -818,6 +820,7 @@ def remembered_fence_s(sample):
     """Write a CIB after the commands with which `foodctl setup --fence-s 7.5` stores that value."""
     from food.foodctl.facts.model import Facts
     from food.foodctl.pacemaker.cib import Cib
+
     from food.foodctl.setup import measured
     from food.foodctl.setup.request import Request
 
@@ -883,6 +886,7 @@ def gated_cib(sample):
     from food.foodctl.facts.drill_times import config_digest
     from food.foodctl.facts.model import Facts
     from food.foodctl.pacemaker.cib import Cib
+
     from food.foodctl.setup import gate
     from food.foodctl.setup.request import Request
 

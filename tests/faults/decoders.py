@@ -96,12 +96,12 @@ from food.gateway.transport.http1 import Http1
 from food.gateway.transport.http2 import Http2
 from food.gateway.transport.json_api import parse_body
 from food.gateway.transport.peer import Peer
-from food.guardian import pacemaker
-from food.guardian import parameters as settings
 from food.guardian.controllers.attributes import ATTRIBUTES_MAX
 from food.guardian.guardian import Guardian
-from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
+from food.pacemaker import tools
+from food.pacemaker.tools import Instance
+from food.shared import parameters as settings
 from food.shared.logger import LINE_LIMIT_BYTES, PRIORITIES, Logger
 from food.shared.security import encryption_keys
 from food.shared.security.encryption_keys import INSECURE
@@ -606,9 +606,9 @@ def pacemaker_(data: bytes) -> bool:
     """Fuzz the parsers for the output of Pacemaker's and Corosync's CLI tools."""
     output = data.decode(errors="replace")
     for status in (0, 1, 105):
-        answered, score = pacemaker.parse_score(status, output)
+        answered, score = tools.parse_score(status, output)
         assert score is None or (answered and type(score) is int)
-        pacemaker.parse_attribute(status, output)
+        tools.parse_attribute(status, output)
     reconciler = Reconciler(0.0, 1500, Instance("food"))
     while job := reconciler.next_job(0.0):  # Corosync's node list, then the addresses of its host names
         reconciler.on_job_done(job, 0, output, "", 0.0)

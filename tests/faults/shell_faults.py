@@ -26,14 +26,14 @@ FAULTS = (
     Fault(
         name="failed_fencing_is_proof",
         promise="One of two nodes continues alone only with proof that food has exited on the peer (two-nodes.md).",
-        path="food/guardian/node_state.py",
+        path="food/pacemaker/node_state.py",
         right='event.get("status") == "success"',
         wrong='event.get("status") != "pending"',
     ),
     Fault(
         name="pause_goes_unnoticed",
         promise="After a pause that could get it fenced, writes wait until the other node answers (two-nodes.md).",
-        path="food/guardian/node_state.py",
+        path="food/pacemaker/node_state.py",
         right="else threshold_ms / 1000",
         wrong="else threshold_ms",
     ),

@@ -24,7 +24,7 @@ from support.real_node import PORT, RealNode
 from support.tables import one_of_each_kind
 from support.waiting import eventually
 
-from food.guardian.parameters import RELOADABLE
+from food.shared.parameters import RELOADABLE
 
 
 @pytest.fixture(scope="module")

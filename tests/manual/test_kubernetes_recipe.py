@@ -11,7 +11,7 @@ import pytest
 from support.paths import ROOT
 
 from food.gateway.listen.tls import context
-from food.guardian.parameters import resolve_parameters
+from food.shared.parameters import resolve_parameters
 
 RECIPES = ROOT / "deploy" / "recipes"
 KUBEADM = (RECIPES / "kubeadm.yaml").read_text()

@@ -20,8 +20,8 @@ from support.paths import ROOT
 
 from food.conditions.catalog import Code
 from food.foodctl.command_line import parser as foodctl_parser
-from food.guardian.parameters import usage as food_usage
 from food.install.command import parser as install_parser
+from food.shared.parameters import usage as food_usage
 
 FRONT = ROOT / "README.md"
 HANDBOOK = ROOT / "deploy" / "handbook"

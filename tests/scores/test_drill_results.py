@@ -18,15 +18,15 @@ from food.client.errors import Refused
 from food.client.status import Promotion
 from food.conditions.catalog import Code
 from food.foodctl.doctor.checks import drills, failover_s
-from food.foodctl.doctor.finding import DANGER
 from food.foodctl.drill import command, limits
 from food.foodctl.drill import report as drill_report
-from food.foodctl.facts import drill_times, fence_delays
-from food.foodctl.facts.drill_result import Result, Verdict
-from food.foodctl.facts.model import FoodResource
 from food.foodctl.interface import REFUSED
 from food.foodctl.setup import report
 from food.guardian.drill_watch import drill_conditions
+from food.pacemaker.checks.finding import DANGER
+from food.pacemaker.facts import drill_times, fence_delays
+from food.pacemaker.facts.drill_result import Result, Verdict
+from food.pacemaker.facts.model import FoodResource
 from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE
 
 DEVICE = initial_files.FENCE_DEVICE

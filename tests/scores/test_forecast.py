@@ -20,7 +20,7 @@ from support.marks import only_long
 from support.misconfigurations import facts_of
 
 from food.foodctl.doctor.checks.run import run_checks
-from food.foodctl.doctor.finding import DANGER, Finding
+from food.pacemaker.checks.finding import DANGER, Finding
 
 TRANSITIONS_MAX = 5
 OPTIONS, CLONE, MONITOR = ".//cluster_property_set", ".//clone/meta_attributes", ".//op[@role='Promoted']"

@@ -7,7 +7,7 @@ import xml.etree.ElementTree as ET
 import pytest
 from scores.scheduler import SAVED
 
-from food.guardian.pacemaker import Instance, get_history, parse_history
+from food.pacemaker.tools import Instance, get_history, parse_history
 
 DIED = 1_800_000_000
 

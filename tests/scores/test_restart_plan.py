@@ -13,12 +13,12 @@ from agent import lingering
 from food.client.errors import Refused
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.conditions.catalog import Code
-from food.foodctl.facts.model import Facts, food_resources
-from food.foodctl.facts.scheduler import set_attribute
-from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, is_in_effect, preference
 from food.foodctl.restart.plan import Plan, describe, make_plan
 from food.foodctl.restart.view import View
+from food.pacemaker.cib import Cib
+from food.pacemaker.cib_copy import set_attribute
+from food.pacemaker.facts.model import Facts, food_resources
 from food.shared.wire.schema import to_wire
 
 OTHER = '<primitive id="other" class="ocf" provider="pacemaker" type="Dummy"/>'

@@ -12,8 +12,8 @@ from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S
 
 from food.foodctl.pacemaker import temporary_constraints
-from food.foodctl.pacemaker.cib import Cib
-from food.foodctl.pacemaker.commands import Commands
+from food.pacemaker.cib import Cib
+from food.pacemaker.commands import Commands
 
 OLD = "3.5"  # lacks the role Promoted. A cluster keeps its schema when Pacemaker is upgraded
 RECIPE = ROOT / "deploy/recipes/third-machine.pcs.sh"

@@ -23,11 +23,11 @@ from food.core.failover.promotion_score import SCORE_IN_SYNC, DesiredScore
 from food.core.raft import quorum
 from food.core.replica import Replica
 from food.daemon.score_reason import explain
-from food.guardian import pacemaker
 from food.guardian.controllers.base import Job
 from food.guardian.controllers.default_score import DefaultScoreController
-from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
+from food.pacemaker import tools
+from food.pacemaker.tools import Instance
 
 Event = Callable[[PacemakerModel], Any]
 NOTHING: tuple[str, ...] = ()
@@ -418,9 +418,9 @@ def score_0_instead_of_deleted() -> Iterator[None]:
     """
 
     def zero(instance: Instance) -> list[str]:
-        return pacemaker.set_score(instance, 0)
+        return tools.set_score(instance, 0)
 
-    with patch.object(pacemaker, "delete_score", zero):
+    with patch.object(tools, "delete_score", zero):
         yield
 
 

@@ -19,10 +19,10 @@ from support.long import SEED, size
 from support.misconfigurations import facts_of, recorded
 
 from food.foodctl.doctor.checks.run import run_checks
-from food.foodctl.facts.model import food_resources
-from food.foodctl.pacemaker.cib import Cib, is_false, is_true, seconds
-from food.guardian.node_state import NodeState, get_node_state, parse_node_state
-from food.guardian.pacemaker import Instance
+from food.pacemaker.cib import Cib, is_false, is_true, seconds
+from food.pacemaker.facts.model import food_resources
+from food.pacemaker.node_state import NodeState, get_node_state, parse_node_state
+from food.pacemaker.tools import Instance
 
 BOOLEANS = ("true", "false", "Off", "N", "0", "yes", "disabled", "")
 DURATIONS = ("7", "90s", "1.5m", "2minutes", "3000MS", "4 sec", "PT1M5S", "pt9s", "-5", "1h", "soon", "")

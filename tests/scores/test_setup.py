@@ -16,13 +16,13 @@ from support.misconfigurations import CASES, facts_of, recorded
 from food.client.errors import Unavailable
 from food.foodctl.doctor.checks import fenced_leases
 from food.foodctl.doctor.checks.run import run_checks
-from food.foodctl.doctor.finding import DANGER
-from food.foodctl.facts import fence_delays
-from food.foodctl.facts.model import FoodResource
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, UNAVAILABLE, USAGE
-from food.foodctl.pacemaker import cli
-from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.setup import command, draft, witness
+from food.pacemaker import cli
+from food.pacemaker.checks.finding import DANGER
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts import fence_delays
+from food.pacemaker.facts.model import FoodResource
 
 DEVICE = initial_files.FENCE_DEVICE
 

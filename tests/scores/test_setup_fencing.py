@@ -15,11 +15,11 @@ from support.marks import only_long
 
 from food import __version__
 from food.foodctl.doctor.checks.run import run_checks
-from food.foodctl.doctor.finding import DANGER, NOTE, WARNING
-from food.foodctl.facts import fence_delays, scheduler
-from food.foodctl.facts.model import FoodResource, Sbd
 from food.foodctl.interface import REFUSED
-from food.foodctl.pacemaker.cib import seconds
+from food.pacemaker.checks.finding import DANGER, NOTE, WARNING
+from food.pacemaker.cib import seconds
+from food.pacemaker.facts import fence_delays, scheduler
+from food.pacemaker.facts.model import FoodResource, Sbd
 
 DEVICE = initial_files.FENCE_DEVICE
 SIMULATE = "crm_simulate --xml-file $CIB_file --simulate --save-output $CIB_file"

@@ -18,18 +18,19 @@ from support.paths import ROOT
 from food import __version__
 from food.client.status import Status
 from food.conditions.catalog import Code
-from food.foodctl.doctor import fencing_health
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.checks.suggestions import suggestions
 from food.foodctl.doctor.estimate.failover_time import MARGIN_S
 from food.foodctl.doctor.estimate.pause import longest_pause_s
-from food.foodctl.doctor.finding import DANGER, NOTE
-from food.foodctl.facts import drill_times, fence_delays, fence_gate, gather, sbd_config, scheduler
-from food.foodctl.facts.fence_times import POWER_OFF_S
-from food.foodctl.facts.model import FoodResource
+from food.foodctl.facts import gather
 from food.foodctl.interface import REFUSED, UNAVAILABLE
-from food.foodctl.pacemaker.cib import seconds
 from food.foodctl.setup import takeover, witness
+from food.pacemaker.checks import fencing_health
+from food.pacemaker.checks.finding import DANGER, NOTE
+from food.pacemaker.cib import seconds
+from food.pacemaker.facts import drill_times, fence_delays, fence_gate, queries, sbd_config, scheduler
+from food.pacemaker.facts.fence_times import POWER_OFF_S
+from food.pacemaker.facts.model import FoodResource
 
 DEVICE, GATE = initial_files.FENCE_DEVICE, "food-gate"
 WITNESS, TAKEOVER = "witness=/etc/food/witness", "takeover_ms=1000"
@@ -79,7 +80,7 @@ def levels_of(cluster, node):
 
 def facts_of(cluster):
     facts = dataclasses.replace(cluster.facts(), foods=[running(cluster, cluster.resource())])
-    return scheduler.add_forecast(gather.add_votes(facts))
+    return scheduler.add_forecast(queries.add_votes(facts))
 
 
 def doctor(cluster):
@@ -374,7 +375,7 @@ def test_setup_refuses_whatever_would_reset_the_surviving_node(cluster, quorum, 
     load_watchdog_pair(cluster)
     cluster.quorum, cluster.votes = cluster.quorum | quorum, votes
     assert f"({name})" in cluster.setup("--yes", WITNESS, TAKEOVER, code=REFUSED).json()["error"]
-    codes = [one.code for one in fencing_health.conditions(gather.add_votes(cluster.facts()))]
+    codes = [one.code for one in fencing_health.conditions(queries.add_votes(cluster.facts()))]
     assert codes == [Code.QUORUM_NEEDS_PEER] * is_reported_here
 
 

@@ -23,12 +23,12 @@ from food.core.two_nodes.proof import ProcessId
 from food.daemon.failover import is_indispensable
 from food.daemon.food_state import conditions_for_peers
 from food.foodctl.doctor.checks.run import run_checks
-from food.foodctl.doctor.finding import DANGER
-from food.foodctl.facts.drill_result import RESULT_ATTRIBUTE, Result, Verdict
 from food.foodctl.facts.gather import from_status
 from food.foodctl.health.evaluation import OK, evaluate_status
-from food.foodctl.pacemaker.cib import Cib
 from food.guardian.drill_watch import drill_conditions
+from food.pacemaker.checks.finding import DANGER
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts.drill_result import RESULT_ATTRIBUTE, Result, Verdict
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, Record, pack_record
 from simulator.scripted import bootstrapped, paired
 from simulator.witness import witnessed_pair

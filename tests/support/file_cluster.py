@@ -19,12 +19,13 @@ from support.paths import AGENT
 
 from food import __version__
 from food.foodctl.doctor.checks import run
-from food.foodctl.facts import fence_delays, gather, scheduler
-from food.foodctl.facts.model import Facts, FoodResource, Forecast, Sbd
+from food.foodctl.facts import gather
 from food.foodctl.interface import print_result
-from food.foodctl.pacemaker import cli
-from food.foodctl.pacemaker.cib import Cib, Resource
 from food.foodctl.setup import command, draft
+from food.pacemaker import cli
+from food.pacemaker.cib import Cib, Resource
+from food.pacemaker.facts import fence_delays, queries, scheduler
+from food.pacemaker.facts.model import Facts, FoodResource, Forecast, Sbd
 
 
 class FileCluster:
@@ -43,12 +44,12 @@ class FileCluster:
         monkeypatch.setattr(os, "geteuid", lambda: 0)
         monkeypatch.setattr("food.foodctl.pacemaker.agent.AGENT", str(agent))
         monkeypatch.setattr(draft, "SCRATCH_PREFIX", f"{directory}/scratch-")
-        monkeypatch.setattr(gather, "read_cluster", self.facts)
+        monkeypatch.setattr(queries, "read_cluster", self.facts)
         monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: FoodResource(resource, {}))
         monkeypatch.setattr(run, "examine_host", lambda _: ())
-        monkeypatch.setattr(gather, "ask_fencer", lambda _: ())
-        monkeypatch.setattr(gather, "read_sbd", lambda _: Sbd(self.msgwait_s))
-        monkeypatch.setattr(gather, "run", self._run)
+        monkeypatch.setattr(queries, "ask_fencer", lambda _: ())
+        monkeypatch.setattr(queries, "read_sbd", lambda _: Sbd(self.msgwait_s))
+        monkeypatch.setattr(queries, "run", self._run)
         monkeypatch.setattr(
             command, "_wait_and_report", lambda options, *others: int(not print_result(options, "", others[-1]))
         )

@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import NamedTuple
 from xml.etree import ElementTree
 
-from food.foodctl.facts import scheduler
-from food.foodctl.facts.model import Facts, FoodResource, food_resources
-from food.foodctl.pacemaker.cib import Cib
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts import scheduler
+from food.pacemaker.facts.model import Facts, FoodResource, food_resources
 
 RECORDED = Path(__file__).with_suffix(".xml")
 VERSION = "0.2.0"

@@ -18,8 +18,8 @@ from pathlib import Path
 from support.misconfigurations import recorded
 from support.paths import ROOT
 
-from food.foodctl.pacemaker import commands as doctor
-from food.foodctl.pacemaker.cib import Cib
+from food.pacemaker import commands as doctor
+from food.pacemaker.cib import Cib
 
 Words = tuple[str, ...]  # the arguments after `pcs`
 

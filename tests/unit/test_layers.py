@@ -38,30 +38,14 @@ MAY_IMPORT = {
         "shared.wire.witness",
     },
     "daemon": {"daemon", "core", "conditions", "shared"},
-    "guardian": {"guardian", "conditions", "shared"},
+    "pacemaker": {"pacemaker", "conditions", "shared"},
+    "guardian": {"guardian", "pacemaker", "conditions", "shared"},
     "client": {"client", "conditions", "shared"},
     "aio": {"aio", "client", "conditions", "shared"},
     "etcd_snapshot": {"etcd_snapshot"},
-    "witness": {
-        "witness",
-        "client",
-        "conditions",
-        "shared",
-        "guardian.parameters",
-        "guardian.processes",
-        "guardian.standalone",
-    },
+    "witness": {"witness", "client", "conditions", "shared", "guardian.processes", "guardian.standalone"},
     "salvage": {"salvage", "client", "core", "daemon", "shared", "foodctl.backups.save"},
-    "foodctl": {
-        "foodctl",
-        "etcd_snapshot",
-        "client",
-        "conditions",
-        "shared",
-        "guardian.parameters",
-        "guardian.startup.last_good",
-        "guardian.startup.preflight",
-    },
+    "foodctl": {"foodctl", "etcd_snapshot", "client", "pacemaker", "conditions", "shared"},
     "install": {
         "install",
         "shared.files.durable",
@@ -70,6 +54,19 @@ MAY_IMPORT = {
         "shared.host.firewalld",
     },
     "gateway": {"gateway", "etcd_snapshot", "aio", "client", "conditions", "shared"},
+}
+
+# Maps a package to what it may start with `package_command`, besides what it may import.
+MAY_START = {
+    "guardian": {
+        # The processes that it supervises, which also run the checks before a start.
+        "daemon.__main__",
+        "daemon.storage.__main__",
+        "gateway.__main__",
+        # The one exception to the layers, which runs only after a drill has turned the node off. The verdict needs
+        # the history of promotions, so it needs the client, and foodctl's way to find the endpoints and the key.
+        "foodctl.drill.__main__",
+    },
 }
 
 # Nothing here reads a clock, opens a file or a socket, starts a thread or draws a random number.
@@ -150,13 +147,33 @@ def own(path: Path) -> set[str]:
     return {name.removeprefix("food.") for name in imports(path) if name.startswith("food.")}
 
 
+def started(path: Path) -> set[str]:
+    """Return the modules that a file runs in child processes with `package_command`, without the `food.` prefix."""
+    text = path.read_text()
+    arguments = re.findall(r"(?<!def )\bpackage_command\((.*?)\)", text, re.DOTALL)
+    return {f"{ast.literal_eval(argument)}.__main__".removeprefix("food.") for argument in arguments}
+
+
 @pytest.mark.parametrize("package", MAY_IMPORT)
 def test_packages_import_only_what_the_architecture_allows(package: str) -> None:
     for path in (ROOT / "food" / package).rglob("*.py"):
         found = {name for name in own(path) if name != "__version__"}
+        found |= started(path) - MAY_START.get(package, set())
         allowed = MAY_IMPORT[package]
         refused = {name for name in found if name not in allowed and name.partition(".")[0] not in allowed}
-        assert not refused, f"{name_of(path)} imports {', '.join(sorted(refused))}"
+        assert not refused, f"{name_of(path)} imports or starts {', '.join(sorted(refused))}"
+
+
+def test_every_allowed_child_process_is_started() -> None:
+    for package, allowed in MAY_START.items():
+        assert allowed <= {name for path in (ROOT / "food" / package).rglob("*.py") for name in started(path)}
+
+
+def test_the_architecture_page_lists_the_allowed_imports() -> None:
+    page = (ROOT / "deploy/handbook/internals/architecture.md").read_text()
+    rows = re.findall(r"^\| `(\w+)` \|.*\| (.*) \|$", page, re.MULTILINE)
+    listed = {package: {package, *re.findall(r"`([\w.]+)`", imported)} for package, imported in rows}
+    assert listed == MAY_IMPORT
 
 
 def test_every_package_has_its_place_in_the_architecture() -> None:
@@ -193,10 +210,11 @@ def test_the_state_machine_knows_nothing_of_replication() -> None:
     assert {name.split(".")[1] for name in used} <= {"state", "environment", "memory_budget"}
 
 
-def test_the_guardian_needs_neither_zeromq_nor_msgpack() -> None:
-    brought = {name.split(".")[0] for name in reachable("food.guardian.__main__")}
+@pytest.mark.parametrize("entry_point", ["food.guardian.__main__", "food.pacemaker.__main__"])
+def test_the_guardian_and_its_checks_need_neither_zeromq_nor_msgpack(entry_point: str) -> None:
+    brought = {name.split(".")[0] for name in reachable(entry_point)}
     assert not brought & {"zmq", "msgpack", "sortedcontainers", "sqlite3"}
-    assert not {name for name in reachable("food.guardian.__main__") if name.startswith("food.core")}
+    assert not {name for name in reachable(entry_point) if name.startswith("food.core")}
 
 
 def importing(*packages: str) -> list[str]:

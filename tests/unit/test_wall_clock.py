@@ -63,7 +63,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("lingering.py", "time.strftime"),
         ("temporary_constraints.py", "time.gmtime"),
         ("temporary_constraints.py", "time.strftime"),
-        ("gather.py", "time.time"),  # for `foodctl doctor`
+        ("queries.py", "time.time"),  # for `foodctl doctor`
         ("evaluation.py", "time.time"),  # to warn of certificate expiry, like the next two
         ("listeners.py", "time.time"),
         ("tokens.py", "time.time"),  # token expiry, which every gateway must check; likewise the next two

@@ -12,16 +12,10 @@ import os
 import time
 from pathlib import Path
 
-from food.client.endpoints import (
-    DEFAULT_RESOURCE,
-    PACEMAKER_CIB,
-    RUN_DIR,
-    STORE_LOCATION_FILE,
-    dev_run_dir,
-    is_listening,
-)
+from food.client.endpoints import PACEMAKER_CIB, RUN_DIR, STORE_LOCATION_FILE, dev_run_dir, is_listening
 from food.foodctl.messages import warn
-from food.foodctl.parameters import read_clones
+from food.pacemaker.parameters import read_clones
+from food.shared.cluster.resource_name import DEFAULT_RESOURCE
 from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status, write_backup_status
 from food.shared.files.text_file import UnreadableFile
 from food.shared.security.x509 import format_date

@@ -23,7 +23,6 @@ from hashlib import blake2b
 from pathlib import Path
 
 from food.client.client import Client
-from food.client.endpoints import DEFAULT_RESOURCE
 from food.client.errors import FoodError, Refused, Unavailable
 from food.foodctl.backups.alarm import Alarm
 from food.foodctl.backups.directory import ExpectedMounts, exclusive_lock
@@ -33,6 +32,7 @@ from food.foodctl.backups.unit_settings import find_ignored_setting
 from food.foodctl.disk_space import describe_os_error
 from food.foodctl.interface import make_client, print_result
 from food.foodctl.messages import warn
+from food.shared.cluster.resource_name import DEFAULT_RESOURCE
 from food.shared.files.durable import sync_parent
 from food.shared.plurals import pluralize
 from food.shared.wire.restore_leases import RESTORE_LEASE

@@ -12,9 +12,9 @@ from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.checks.suggestions import suggestions
 from food.foodctl.doctor.estimate.failover_time import application_timeouts
 from food.foodctl.doctor.estimate.pause import estimate_pause
-from food.foodctl.doctor.finding import DANGER, Finding
 from food.foodctl.facts.gather import gather_facts
 from food.foodctl.interface import print_text
+from food.pacemaker.checks.finding import DANGER, Finding
 
 ENDANGERED = 1
 LINE_CHARS_MAX = 4_000

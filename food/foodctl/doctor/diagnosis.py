@@ -12,9 +12,10 @@ from food.client.errors import Unavailable
 from food.client.status import Status
 from food.conditions.catalog import Code, Condition
 from food.foodctl.facts import causes
-from food.foodctl.facts.gather import from_status, read_cluster
-from food.foodctl.facts.model import Facts, food_resources
-from food.foodctl.pacemaker.cli import CliFailed
+from food.foodctl.facts.gather import from_status
+from food.pacemaker.cli import CliFailed
+from food.pacemaker.facts.model import Facts, food_resources
+from food.pacemaker.facts.queries import read_cluster
 
 CLI_TIMEOUT_S = 1.0  # for each of two tools, and for a third while a node awaits fencing
 CRM_EX_DISCONNECT = 102

@@ -8,13 +8,13 @@ from xml.etree import ElementTree
 from food.client.errors import FoodError
 from food.foodctl.drill.journal import locked, read_journal
 from food.foodctl.drill.report import FAILED, store_result
-from food.foodctl.facts import gather
+from food.pacemaker.facts import queries
 
 
 def main() -> int:
     try:
         with locked() as lock:
-            store_result(gather.read_cluster(), read_journal(), lock, needs_record=True)
+            store_result(queries.read_cluster(), read_journal(), lock, needs_record=True)
     except (FoodError, OSError, ValueError, ElementTree.ParseError) as error:
         print(error)
         return FAILED

@@ -18,7 +18,6 @@ from food.client.status import NodeStatus
 from food.conditions.entry import Trait
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.estimate.pause import estimate_pause
-from food.foodctl.doctor.finding import DANGER
 from food.foodctl.drill import procedure
 from food.foodctl.drill.journal import locked, read_journal
 from food.foodctl.drill.limits import fencing_limits
@@ -27,9 +26,7 @@ from food.foodctl.drill.processes import has_armed_watchdog
 from food.foodctl.drill.report import FAILED, do_clear, print_drill_result, result_fields, set_attribute, store_result
 from food.foodctl.drill.verdict import Setting
 from food.foodctl.drill.worker import STATUS_S, LocalMachine, log_critical, run_detached
-from food.foodctl.facts import drill_times, fence_devices, fence_gate, gather
-from food.foodctl.facts.drill_result import POWER_BUTTON_REMEDY, Result, Verdict
-from food.foodctl.facts.model import Facts
+from food.foodctl.facts import gather
 from food.foodctl.health.evaluation import probe
 from food.foodctl.health.status_text import describe_failover_blockers
 from food.foodctl.interface import (
@@ -41,14 +38,18 @@ from food.foodctl.interface import (
     report_error,
 )
 from food.foodctl.messages import warn
-from food.foodctl.pacemaker import cli, instances
-from food.foodctl.pacemaker.cib import Resource, is_false
-from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.pacemaker.temporary_constraints import Purpose, delete_leftovers
 from food.foodctl.progress import is_in_background
 from food.foodctl.promoted_role import choose_target, move, read_clone
 from food.foodctl.restart.command import RollingRestart
 from food.foodctl.setup.command import offer_plan
+from food.pacemaker import cli, instances
+from food.pacemaker.checks.finding import DANGER
+from food.pacemaker.cib import Resource, is_false
+from food.pacemaker.facts import drill_times, fence_devices, fence_gate, queries
+from food.pacemaker.facts.drill_result import POWER_BUTTON_REMEDY, Result, Verdict
+from food.pacemaker.facts.model import Facts
+from food.pacemaker.instances import Instance
 from food.shared.cluster.drill_attributes import STARTED_ATTRIBUTE
 
 READY_S = 30.0  # for the cluster to settle, before and after the switchover
@@ -303,7 +304,7 @@ def _after_resume(options: argparse.Namespace, facts: Facts, lock: int) -> str:
     while (why := _why_not_back(options, node)) and time.monotonic() < deadline:
         time.sleep(STATUS_S)
     with suppress(FoodError, ElementTree.ParseError):  # `foodctl drill --result` can do it later
-        store_result(gather.read_cluster(), read_journal(), lock)
+        store_result(queries.read_cluster(), read_journal(), lock)
     state = f"{why}: see foodctl status" if why else "food serves again"
     return (
         f"Pacemaker has given up, so the processes here were continued, and {state}. No failover from this node can "

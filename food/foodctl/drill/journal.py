@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 
 from food.client.errors import Refused
 from food.foodctl.drill.verdict import Journal, Setting
-from food.foodctl.facts.drill_result import JOURNAL_FILE, Verdict
+from food.pacemaker.facts.drill_result import JOURNAL_FILE, Verdict
 from food.shared.files.durable import replace_file
 
 LOCK_FILE = "/run/food-drill.lock"  # contains the start time of the last drill since the machine booted

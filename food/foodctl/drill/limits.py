@@ -9,10 +9,10 @@ from __future__ import annotations
 import math
 
 from food.foodctl.drill.procedure import Limits
-from food.foodctl.facts import drill_times, fence_devices, fence_gate
-from food.foodctl.facts.fence_timeouts import GRACE_FACTOR
-from food.foodctl.facts.model import Facts
-from food.foodctl.pacemaker.cib import score, seconds
+from food.pacemaker.cib import score, seconds
+from food.pacemaker.facts import drill_times, fence_devices, fence_gate
+from food.pacemaker.facts.fence_timeouts import GRACE_FACTOR
+from food.pacemaker.facts.model import Facts
 
 DEFAULT_ATTEMPTS = 10
 ATTEMPTS_MAX = 100  # the option may be INFINITY

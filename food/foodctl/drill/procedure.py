@@ -8,7 +8,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
-from food.foodctl.facts.drill_result import Verdict
+from food.pacemaker.facts.drill_result import Verdict
 
 REJOIN_S = 30.0  # for Corosync to form a membership with all nodes after it continues
 

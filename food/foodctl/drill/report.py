@@ -19,20 +19,15 @@ from food.foodctl.drill.journal import has_rebooted, read_journal
 from food.foodctl.drill.processes import is_frozen
 from food.foodctl.drill.verdict import Fencing, Journal, judge, local_verdict
 from food.foodctl.endpoints import resolve_endpoints
-from food.foodctl.facts import drill_times, gather
-from food.foodctl.facts.drill_result import (
-    POWER_BUTTON_REMEDY,
-    Result,
-    Verdict,
-    stored_result,
-    unread_drill,
-)
-from food.foodctl.facts.locations import has_witnesses
-from food.foodctl.facts.model import Facts, food_resources
+from food.foodctl.facts import gather
 from food.foodctl.interface import OperatorClient, print_result
 from food.foodctl.messages import warn
-from food.foodctl.pacemaker import cli, instances
 from food.foodctl.setup import refusals
+from food.pacemaker import cli, instances
+from food.pacemaker.facts import drill_times, queries
+from food.pacemaker.facts.drill_result import POWER_BUTTON_REMEDY, Result, Verdict, stored_result, unread_drill
+from food.pacemaker.facts.locations import has_witnesses
+from food.pacemaker.facts.model import Facts, food_resources
 from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
 
 FAILED = 1
@@ -91,7 +86,7 @@ def print_drill_result(options: argparse.Namespace, lock: int) -> Reported:
 
 
 def do_clear(options: argparse.Namespace) -> int:
-    facts = gather.read_cluster_or_explain()
+    facts = queries.read_cluster_or_explain()
     refusals.check_quorum(facts)
     node = facts.local
     for name in (STARTED_ATTRIBUTE, RESULT_ATTRIBUTE):
@@ -111,7 +106,7 @@ def _wait_and_store(journal: Journal | None, lock: int, wait_s: float) -> Facts:
     has_warned = False
     while True:
         try:
-            facts = gather.read_cluster()
+            facts = queries.read_cluster()
             if not (instances.has_dc(facts.cib) and instances.is_online(facts.cib, facts.local)):
                 raise Unavailable("this node has not joined the cluster yet")
             joined_at = joined_at or time.monotonic()
@@ -199,7 +194,7 @@ def parse_fencings(history: str, node: str) -> list[Fencing]:
 
 
 def _read_facts(journal: Journal | None) -> Facts:
-    facts = gather.add_surroundings(gather.read_cluster())
+    facts = gather.add_surroundings(queries.read_cluster())
     foods = food_resources(facts.cib, journal.setting.resource if journal else None)
     return replace(facts, foods=[gather.ask_daemons(food, gather.DAEMONS_S) for food in foods])
 

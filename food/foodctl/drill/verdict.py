@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from food.client.status import Promotion
-from food.foodctl.facts.drill_result import Result, Verdict
+from food.pacemaker.facts.drill_result import Result, Verdict
 from food.shared.wire.roles import DEMOTED, TAKEN_OVER
 
 # The peer's times count from when it has read this node's last message. A busy peer does that after the freeze.

@@ -19,11 +19,11 @@ from food.foodctl.drill import processes
 from food.foodctl.drill.journal import JournalWriter
 from food.foodctl.drill.procedure import Group, Observation
 from food.foodctl.drill.verdict import Setting
-from food.foodctl.facts.drill_result import Verdict
 from food.foodctl.health.status_text import describe_failover_blockers
 from food.foodctl.interface import OUTCOME_UNKNOWN
 from food.foodctl.messages import warn
-from food.foodctl.pacemaker import cli
+from food.pacemaker import cli
+from food.pacemaker.facts.drill_result import Verdict
 from food.shared.cluster.cmap import parse_cmap
 from food.shared.wire.roles import Role
 

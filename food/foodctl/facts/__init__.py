@@ -1,5 +1,1 @@
-"""The facts about a cluster, for `foodctl doctor`, `setup`, `restart` and `switchover`. Nothing is changed or judged.
-
-model.py declares `Facts`. gather.py collects them, with scheduler.py and sbd_config.py. The other modules do no I/O:
-they derive what follows from the facts, such as where a resource may run, or which devices fence a node.
-"""
+"""What foodctl adds to food/pacemaker/facts: the status of food's daemons, and the causes of an outage."""

@@ -12,12 +12,12 @@ from collections.abc import Iterable, Iterator
 from food.client.text import printable
 from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Trait
-from food.foodctl.facts.locations import hosts
-from food.foodctl.facts.model import Facts, FoodResource, food_resources
-from food.foodctl.pacemaker import instances
-from food.foodctl.pacemaker.cib import Resource, is_true
-from food.foodctl.pacemaker.instances import Instance
-from food.foodctl.parameters import resolve
+from food.pacemaker import instances
+from food.pacemaker.cib import Resource, is_true
+from food.pacemaker.facts.locations import hosts
+from food.pacemaker.facts.model import Facts, FoodResource, food_resources
+from food.pacemaker.instances import Instance
+from food.pacemaker.parameters import resolve
 
 REASON_CHARS_MAX = 300
 PLAINTEXT = "PLAINTEXT"

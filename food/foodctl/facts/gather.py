@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 import os
-import re
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from xml.etree import ElementTree
 
-from food import __version__
 from food.client.client import Client
 from food.client.compat import predates_codes
 from food.client.errors import FoodError, Unavailable
@@ -19,18 +16,15 @@ from food.client.users import ROOT, SHARED
 from food.conditions.catalog import Condition
 from food.conditions.entry import Trait
 from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
-from food.foodctl.facts import causes, fence_agents, fence_devices, sbd_config, scheduler
-from food.foodctl.facts.model import WAIT_FOR_ALL_STATUS, Certificates, Facts, FoodResource, food_resources
-from food.foodctl.facts.sbd_config import read_sbd
+from food.foodctl.facts import causes
 from food.foodctl.health.evaluation import probe
 from food.foodctl.interface import OperatorClient
 from food.foodctl.members import nodes_with_data
-from food.foodctl.pacemaker import instances
-from food.foodctl.pacemaker.cib import Cib, Resource, score
-from food.foodctl.pacemaker.cli import is_installed, run
-from food.foodctl.parameters import resolve
-from food.shared.cluster.cmap import parse_cmap
-from food.shared.cluster.pause_threshold import CMAP_PREFIXES
+from food.pacemaker.cib import Resource
+from food.pacemaker.facts import queries, scheduler
+from food.pacemaker.facts.model import Certificates, Facts, FoodResource, food_resources
+from food.pacemaker.parameters import parameters_of
+from food.shared import errors
 from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
 from food.shared.security import x509
 from food.shared.security.pem import CERTIFICATE, read_pem
@@ -41,8 +35,6 @@ FAILOVER_S = 20.0  # food that does not serve for longer has an outage
 POLL_S = 0.5
 # It exists on a node that has held data: food/guardian/startup/bootstrap_record.py
 BOOTSTRAP_RECORD = "/etc/food/{}.founded"
-# attrd_updater's exit codes for an attribute that no node has (78 in Pacemaker 2.1.5)
-NO_SUCH_ATTRIBUTE_CODES = (1, 78, 105)
 
 
 def gather_facts(resource: str | None, timeout_s: float | None = None) -> Facts:
@@ -58,7 +50,7 @@ def gather_facts(resource: str | None, timeout_s: float | None = None) -> Facts:
     while any(_is_settling(facts, food) for food in facts.foods) and time.monotonic() < deadline:
         time.sleep(POLL_S)
         facts = _read_with_daemons(resource, timeout_s or DAEMONS_S)
-    foods = [food._replace(hidden_failures=hidden_failures(facts.cib, food.resource)) for food in facts.foods]
+    foods = [food._replace(hidden_failures=queries.hidden_failures(facts.cib, food.resource)) for food in facts.foods]
     return add_surroundings(dataclasses.replace(facts, foods=foods))
 
 
@@ -72,38 +64,11 @@ def add_surroundings(facts: Facts) -> Facts:
     facts = dataclasses.replace(scheduler.add_forecast(facts), processors=os.cpu_count())
     with suppress(UnreadableFile):
         facts = dataclasses.replace(facts, corosync_conf=read_text(COROSYNC_CONF, CONFIG_BYTES_MAX, strict=False))
-    return add_device_facts(add_votes(facts))
-
-
-def add_votes(facts: Facts) -> Facts:
-    """Add which nodes get the quorum device's vote."""
-    if not facts.has_quorum_device:
-        return dataclasses.replace(facts, device_votes=False)
-    output = run("corosync-quorumtool", "-s", accepted=(0, 2))  # 2: no quorum
-    names = (facts.cib.names.get(node_id, f"node {node_id}") for node_id in voteless_node_ids(output))
-    peers = [name for name in names if name != facts.local]
-    return dataclasses.replace(facts, device_votes=device_votes(output), voteless_peers=peers)
-
-
-def add_device_facts(facts: Facts) -> Facts:
-    """Add what the fencer, the fence agents and sbd say about the fence devices."""
-    lacking = [device.id for device in fence_devices.devices(facts.cib) if _lacks_action(facts.cib, device)]
-    return dataclasses.replace(facts, sbd=read_sbd(facts.cib), fencer=dict(ask_fencer(facts)), lacking_action=lacking)
-
-
-def _lacks_action(cib: Cib, device: Resource) -> bool:
-    action = fence_agents.action_of(device, fence_devices.requested_action(cib))
-    if action in ("off", "reboot"):
-        return False
-    try:
-        metadata = ElementTree.fromstring(run("stonith_admin", "--metadata", f"--agent={device.agent}"))
-    except (Unavailable, ElementTree.ParseError):
-        return False
-    return all(one.get("name", "").lower() != action for one in metadata.iter("action"))
+    return queries.add_device_facts(queries.add_votes(facts))
 
 
 def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:
-    facts = read_cluster_or_explain()
+    facts = queries.read_cluster_or_explain()
     chosen = food_resources(facts.cib, resource)
     if resource is not None and not chosen:
         raise ValueError(
@@ -112,102 +77,8 @@ def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:
         )
     foods = [ask_daemons(food, timeout_s) for food in chosen]
     if any(food.outage_reason for food in foods):  # those queries took seconds, in which Pacemaker may have acted
-        facts = read_cluster_or_explain()
+        facts = queries.read_cluster_or_explain()
     return dataclasses.replace(facts, foods=foods)
-
-
-def read_cluster_or_explain() -> Facts:
-    """Call `read_cluster`, and add a remedy to its error."""
-    try:
-        return read_cluster()
-    except (Unavailable, ElementTree.ParseError) as error:
-        remedy = "Run this on a node where Pacemaker runs, or start the cluster here"
-        with suppress(Unavailable):
-            remedy = sbd_config.explain_failed_start(parse_cmap(run("corosync-cmapctl", "quorum."))) or remedy
-        raise Unavailable(f"the cluster's configuration cannot be read ({error}). {remedy}") from None
-
-
-def read_cluster(timeout_s: float | None = None) -> Facts:
-    """Read the CIB and Corosync's runtime configuration, with a timeout of `timeout_s` seconds for each.
-
-    food's daemons are not queried, so the result lists no food resources yet.
-    """
-    cib = read_cib(timeout_s)
-    prefixes = "quorum.", "nodelist.", WAIT_FOR_ALL_STATUS, *CMAP_PREFIXES
-    corosync = parse_cmap(run("corosync-cmapctl", *prefixes, timeout_s=timeout_s))
-    facts = Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
-    if lost := [node for node in facts.nodes if instances.awaits_fencing(cib, node)]:
-        # Without the history, no node counts as being fenced, so the advice includes the remedy.
-        with suppress(Unavailable, ElementTree.ParseError):
-            history = run("stonith_admin", "--history=*", "--verbose", "--output-as=xml", timeout_s=timeout_s)
-            events = [*ElementTree.fromstring(history).iter("fence_event")]
-            return dataclasses.replace(facts, being_fenced=[node for node in lost if _is_being_fenced(node, events)])
-    return facts
-
-
-def _is_being_fenced(node: str, history: list[ElementTree.Element]) -> bool:
-    """Return whether a fencing of the node is pending or has succeeded, and the last completed one has not failed.
-
-    Pacemaker repeats a failed attempt, so a pending one alone says nothing. The CIB shows a success a moment later.
-    """
-    events = [event for event in history if event.get("target", "").lower() == node.lower()]
-    last = max(events, key=lambda event: event.get("completed", ""), default=None)
-    return last is not None and last.get("status") != "failed"
-
-
-def read_cib(timeout_s: float | None = None) -> Cib:
-    return Cib(ElementTree.fromstring(run("cibadmin", "--query", timeout_s=timeout_s)))
-
-
-def hidden_failures(cib: Cib, resource: Resource) -> list[tuple[str, str]] | None:
-    """Return (node, attribute) for each fail count that attrd has and the CIB lacks, or None if a query fails.
-
-    The CIB loses a node's attributes when its controller exits. attrd keeps them, and writes them again later.
-    """
-    intervals_ms = (round(resource.monitor_s(promoted) * 1000) for promoted in (True, False))
-    actions = {"start_0", "stop_0", "promote_0", "demote_0", "asyncmon_0", "monitor_0"}
-    counts: dict[tuple[str, str], int] = {}
-    try:
-        for action in sorted(actions | {f"monitor_{interval_ms}" for interval_ms in intervals_ms}):
-            name = f"fail-count-{resource.id}#{action}"
-            answer = run("attrd_updater", "--query", "--all", "--name", name, accepted=(0, *NO_SUCH_ATTRIBUTE_CODES))
-            counts |= {(node, name): score(value) for node, value in re.findall(r'host="(.*?)" value="(.*?)"', answer)}
-
-        def lacking(cib: Cib) -> set[tuple[str, str]]:
-            return {
-                (node, name) for (node, name), count in counts.items() if count > score(cib.attributes(node).get(name))
-            }
-
-        # The first CIB is older than attrd's answer, so it also lacks a failure that has just happened.
-        return sorted(lacking(cib) and lacking(cib) & lacking(read_cib()))
-    except (Unavailable, ElementTree.ParseError):
-        return None
-
-
-def device_votes(output: str) -> bool:
-    """Return whether corosync-quorumtool's output shows a vote from the quorum device, which it lists as node 0."""
-    return re.search(r"^\s*(?:0x)?0+\s+[1-9]\d*\s+Qdevice", output, re.M) is not None
-
-
-def voteless_node_ids(output: str) -> list[str]:
-    """Return the nodes whose flags in corosync-quorumtool's output say "not registered" or "no vote"."""
-    return re.findall(r"^\s*(\d+)\s+\d+\s+(?:NR|N?A,NV,N?MW) ", output, re.M)
-
-
-def ask_fencer(facts: Facts) -> Iterator[tuple[str, frozenset[str]]]:
-    """Yield each other node with the IDs of the devices that the local fencer would use against it.
-
-    The fencer queries devices that have no static host list. It does not report which ones can fence its own node.
-    """
-    if all(map(fence_devices.has_host_list, fence_devices.devices(facts.cib))):
-        return
-    for node in facts.nodes:
-        if node != facts.local:
-            try:
-                answer = ElementTree.fromstring(run("stonith_admin", f"--list={node}", "--output-as=xml"))
-            except (Unavailable, ElementTree.ParseError):
-                return  # then the devices are given the benefit of the doubt
-            yield node, frozenset(item.text or "" for item in answer.iter("item"))
 
 
 def ask_daemons(resource: Resource, timeout_s: float) -> FoodResource:
@@ -292,11 +163,6 @@ def _has_old_pause_threshold(status: NodeStatus) -> bool:
     return predates_codes(status) or (status.version or "").partition("+")[0] == "0.4.0"
 
 
-def parameters_of(resource: Resource) -> dict[str, str]:
-    """Return the resource's effective parameters, including `args`, the unit's options and the configuration file."""
-    return resolve(resource.id, resource.parameters).values  # the node attribute food-state reports the errors
-
-
 def unprotected_port(resource: Resource) -> str:
     parameters = parameters_of(resource)
     return parameters.get("etcd_port", "") if parameters.get("etcd_local", "open") == "open" else ""
@@ -311,3 +177,11 @@ def read_certificates(resource: Resource) -> Iterator[Certificates]:
             except ValueError as error:
                 certificates = Certificates(name, path, (), str(error))
             yield certificates
+
+
+def read_cluster(timeout_s: float | None = None) -> Facts:
+    """Read the cluster for a `foodctl member add` of 0.8.0 or older, which imports this after an upgrade."""
+    try:
+        return queries.read_cluster(timeout_s)
+    except errors.Unavailable as error:
+        raise Unavailable(str(error)) from None  # that process has loaded, and catches, its own release's class

@@ -1,1 +1,1 @@
-"""Pacemaker as foodctl sees it: its CIB, its tools, and the commands and constraints that change the CIB."""
+"""What only foodctl does beside Pacemaker's own work: it runs the resource agent, and sets temporary constraints."""

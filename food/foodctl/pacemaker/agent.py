@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from food.foodctl.pacemaker import cli
-from food.foodctl.pacemaker.cib import Resource
+from food.pacemaker import cli
+from food.pacemaker.cib import Resource
 
 AGENT = "/usr/lib/ocf/resource.d/food/food"
 

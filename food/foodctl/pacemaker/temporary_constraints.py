@@ -20,8 +20,8 @@ from xml.etree import ElementTree
 from xml.etree.ElementTree import Element, SubElement
 
 from food.client.errors import OutcomeUnknown, Refused
-from food.foodctl.pacemaker import cli
-from food.foodctl.pacemaker.cib import Cib, Resource
+from food.pacemaker import cli
+from food.pacemaker.cib import Cib, Resource
 
 CRM_EX_EXISTS = 108
 # This script creates the constraint and deletes it when its stdin closes. A failed create may still have taken effect,

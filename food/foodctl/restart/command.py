@@ -15,13 +15,9 @@ from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.conditions.catalog import Code
 from food.foodctl.baseline import Baseline
 from food.foodctl.facts.causes import joined
-from food.foodctl.facts.gather import read_cib
-from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.interface import RESTART_S, SWITCHOVER_S, confirm, make_client, print_result
 from food.foodctl.messages import warn
-from food.foodctl.pacemaker import agent, cli, instances
-from food.foodctl.pacemaker.cib import Cib, Resource
-from food.foodctl.pacemaker.instances import Instance
+from food.foodctl.pacemaker import agent
 from food.foodctl.pacemaker.temporary_constraints import (
     ConstraintExists,
     Purpose,
@@ -31,10 +27,15 @@ from food.foodctl.pacemaker.temporary_constraints import (
     holding,
     is_in_effect,
 )
-from food.foodctl.parameters import is_external
 from food.foodctl.promoted_role import move, read_clone
 from food.foodctl.restart.plan import choose_successor, describe, in_order, make_plan
 from food.foodctl.restart.view import View, lasting_obstacles
+from food.pacemaker import cli, instances
+from food.pacemaker.cib import Cib, Resource
+from food.pacemaker.facts.model import Facts, food_resources
+from food.pacemaker.facts.queries import read_cib
+from food.pacemaker.instances import Instance
+from food.pacemaker.parameters import is_external
 
 CHECK_EVERY_S = 0.3
 REPORT_EVERY_S = 10.0  # how often a wait prints its reason

@@ -11,18 +11,18 @@ from xml.etree.ElementTree import SubElement
 
 from food.client.errors import Refused
 from food.conditions.catalog import Code
-from food.foodctl.facts import fence_devices
-from food.foodctl.facts.culprits import blame, find_culprits
-from food.foodctl.facts.model import Facts
-from food.foodctl.facts.scheduler import DISTURBING, Action, Scheduler
 from food.foodctl.interface import RESTART_S
-from food.foodctl.pacemaker import instances
-from food.foodctl.pacemaker.cib import Cib, Resource
-from food.foodctl.pacemaker.commands import join_commands
-from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, preference
 from food.foodctl.promoted_role import choose_target
 from food.foodctl.restart.view import View
+from food.pacemaker import instances
+from food.pacemaker.cib import Cib, Resource
+from food.pacemaker.commands import join_commands
+from food.pacemaker.facts import fence_devices
+from food.pacemaker.facts.culprits import blame, find_culprits
+from food.pacemaker.facts.model import Facts
+from food.pacemaker.facts.scheduler import DISTURBING, Action, Scheduler
+from food.pacemaker.instances import Instance
 
 
 class Plan(NamedTuple):

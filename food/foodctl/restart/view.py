@@ -12,13 +12,14 @@ from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Trait
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
-from food.foodctl.facts.gather import from_status, parameters_of
-from food.foodctl.facts.model import Facts, FoodResource
+from food.foodctl.facts.gather import from_status
 from food.foodctl.health.status_text import describe_failover_blockers
-from food.foodctl.pacemaker import instances
-from food.foodctl.pacemaker.cib import Resource
-from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.promoted_role import describe_interim
+from food.pacemaker import instances
+from food.pacemaker.cib import Resource
+from food.pacemaker.facts.model import Facts, FoodResource
+from food.pacemaker.instances import Instance
+from food.pacemaker.parameters import parameters_of
 
 AFTER_REPAIR = "Repair that first, and wait until foodctl check no longer reports it"
 

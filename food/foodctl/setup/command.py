@@ -15,9 +15,7 @@ from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.checks.suggestions import suggestions
 from food.foodctl.doctor.command import ENDANGERED
 from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
-from food.foodctl.doctor.finding import DANGER
 from food.foodctl.facts import gather
-from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.interface import (
     OUTCOME_UNKNOWN,
     REFUSED,
@@ -34,6 +32,9 @@ from food.foodctl.setup.plan import Plan
 from food.foodctl.setup.planner import Planner
 from food.foodctl.setup.readiness import Readiness
 from food.foodctl.setup.request import Request, choose_name, parse_parameters, read_declarations
+from food.pacemaker.checks.finding import DANGER
+from food.pacemaker.facts import queries
+from food.pacemaker.facts.model import Facts, food_resources
 
 PLANS_MAX = 5  # a new one is made if the cluster changes first. food itself changes the CIB once per node
 
@@ -84,7 +85,7 @@ def offer_plan(resource: str) -> None:
     vars(options).update(yes=False, dry_run=False, allow_restart=False, fence_s=None, shorten_delay=False)
     try:
         with scratch_directory() as directory:
-            plan, _ = _make_plan(gather.read_cluster_or_explain(), _parse_request(options), resource, directory)
+            plan, _ = _make_plan(queries.read_cluster_or_explain(), _parse_request(options), resource, directory)
         if plan.changes:
             _show(options, ["", "`foodctl setup` allows for a margin, and would make these changes now."])
             do_setup(options)
@@ -114,7 +115,7 @@ def _plan_and_commit(options: argparse.Namespace, directory: str) -> tuple[Plan,
     request = _parse_request(options)
     confirmed: Plan | None = None
     for _ in range(PLANS_MAX):
-        facts = gather.read_cluster_or_explain()
+        facts = queries.read_cluster_or_explain()
         plan, draft = _make_plan(facts, request, options.id, directory)
         if not confirmed or (plan.changes, plan.stops) != (confirmed.changes, confirmed.stops):
             if confirmed:
@@ -127,7 +128,7 @@ def _plan_and_commit(options: argparse.Namespace, directory: str) -> tuple[Plan,
         name = plan.facts.foods[0].resource.id
         existing = next((resource for resource in food_resources(facts.cib) if resource.id == name), None)
         food = gather.ask_daemons(existing, gather.DAEMONS_S) if existing else None
-        baseline = Baseline(gather.read_cib(), food)
+        baseline = Baseline(queries.read_cib(), food)
         if draft.commit():
             return plan, baseline
     raise Unavailable(

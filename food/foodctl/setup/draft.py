@@ -12,9 +12,9 @@ from xml.etree import ElementTree
 from xml.etree.ElementTree import Element, SubElement
 
 from food.client.errors import OutcomeUnknown, Refused, Unavailable
-from food.foodctl.facts.gather import read_cib
-from food.foodctl.pacemaker import cli, instances
-from food.foodctl.pacemaker.cib import Cib
+from food.pacemaker import cli, instances
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts.queries import read_cib
 
 SCRATCH_PREFIX = "/run/foodctl-setup-"  # followed by the process ID
 CRM_EX_OLD = 103  # the patch was made for an older version of the CIB

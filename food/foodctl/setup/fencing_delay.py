@@ -12,19 +12,19 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from food.foodctl.facts import fence_agents, fence_delays, fence_devices, fence_timeouts
-from food.foodctl.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S, can_race
-from food.foodctl.facts.fence_times import (
+from food.foodctl.setup.plan import Change
+from food.foodctl.setup.request import Request
+from food.pacemaker.cib import Resource, score
+from food.pacemaker.facts import fence_agents, fence_delays, fence_devices, fence_timeouts
+from food.pacemaker.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S, can_race
+from food.pacemaker.facts.fence_times import (
     FENCE_DEVICE_S,
     POWER_OFF_S,
     device_report_s,
     planned_power_off_s,
     safe_lead_s,
 )
-from food.foodctl.facts.model import Facts
-from food.foodctl.pacemaker.cib import Resource, score
-from food.foodctl.setup.plan import Change
-from food.foodctl.setup.request import Request
+from food.pacemaker.facts.model import Facts
 
 
 def delays(facts: Facts, request: Request) -> Iterator[Change]:

@@ -1,16 +1,16 @@
-"""The changes that add, correct or remove the fence gate. food/foodctl/facts/fence_gate.py has its rules."""
+"""The changes that add, correct or remove the fence gate. food/pacemaker/facts/fence_gate.py has its rules."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from food import __version__
-from food.foodctl.facts import fence_devices, fence_gate, gate_commands
-from food.foodctl.facts.fence_gate import Gate
-from food.foodctl.facts.model import Facts
-from food.foodctl.pacemaker.cib import Resource
 from food.foodctl.setup.plan import Change
 from food.foodctl.setup.request import Request
+from food.pacemaker.cib import Resource
+from food.pacemaker.facts import fence_devices, fence_gate, gate_commands
+from food.pacemaker.facts.fence_gate import Gate
+from food.pacemaker.facts.model import Facts
 
 BOUND_MARGIN_S = 2  # for a busy machine
 TIMEOUT_MARGIN_S = 10

@@ -8,18 +8,19 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from food.client.defaults import default_timeout_s, default_ttl_s
-from food.foodctl.doctor.checks import fenced_leases, quorum
+from food.foodctl.doctor.checks import fenced_leases
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.estimate import failover_time
 from food.foodctl.doctor.estimate.pause import NoEstimate
 from food.foodctl.doctor.estimate.pause_model import TRANSITION_DELAY, UPDATES_PENDING_S
-from food.foodctl.facts import locations
-from food.foodctl.facts.fence_times import planned_report_s
-from food.foodctl.facts.model import Facts
-from food.foodctl.pacemaker import instances
-from food.foodctl.pacemaker.cib import Resource, seconds
-from food.foodctl.pacemaker.commands import Commands
 from food.foodctl.setup.request import Request, differences
+from food.pacemaker import instances
+from food.pacemaker.checks import quorum
+from food.pacemaker.cib import Resource, seconds
+from food.pacemaker.commands import Commands
+from food.pacemaker.facts import locations
+from food.pacemaker.facts.fence_times import planned_report_s
+from food.pacemaker.facts.model import Facts
 
 # The doctor's findings whose remedies only add something that food's clone lacks.
 COMPLETIONS = {

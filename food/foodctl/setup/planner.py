@@ -6,13 +6,15 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from food.client.errors import Refused
-from food.foodctl.facts import fence_devices, fence_gate, gather, scheduler
-from food.foodctl.facts.model import Facts, FoodResource, food_resources
-from food.foodctl.pacemaker.cib import Resource
+from food.foodctl.facts import gather
 from food.foodctl.setup import fencing_delay, gate, measured, plan, refusals, takeover, witness
 from food.foodctl.setup.draft import Draft
 from food.foodctl.setup.plan import Change, Plan
 from food.foodctl.setup.request import Request, validate
+from food.pacemaker.cib import Resource
+from food.pacemaker.facts import fence_devices, fence_gate, scheduler
+from food.pacemaker.facts.model import Facts, FoodResource, food_resources
+from food.pacemaker.parameters import parameters_of
 
 Step = Callable[[Facts, Request], Iterable[Change]]
 # In order: the fencing timeouts depend on the delays.
@@ -94,7 +96,7 @@ class Planner:
     def _check_witness(self) -> None:
         """Try the requested witness, and let the facts show the pair with it, or without one."""
         given = self._request.parameters[witness.PARAMETER]
-        if (path := gather.parameters_of(self._facts.foods[0].resource).get(witness.PARAMETER, "")) != given:
+        if (path := parameters_of(self._facts.foods[0].resource).get(witness.PARAMETER, "")) != given:
             raise Refused(
                 f"nothing was changed: `args`, the configuration file or the systemd unit sets the witness {path}. "
                 "Remove that setting, and run this command again"
@@ -123,7 +125,7 @@ class Planner:
     def _read_draft(self) -> None:
         foods = []
         if resource := self._resource():
-            failover_s = int(gather.parameters_of(resource).get("failover_s", 0))
+            failover_s = int(parameters_of(resource).get("failover_s", 0))
             running = self._running or FoodResource(resource, {})
             witness_id = running.witness if self._witness is None else self._witness
             # No check or estimate that the plan uses depends on which node is the primary.

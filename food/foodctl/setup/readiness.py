@@ -14,15 +14,16 @@ from food.conditions.entry import Trait
 from food.foodctl.baseline import Baseline
 from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
 from food.foodctl.endpoints import resolve_endpoints
-from food.foodctl.facts import causes, gather, locations, scheduler
-from food.foodctl.facts.model import Facts, FoodResource
+from food.foodctl.facts import causes, gather
 from food.foodctl.health.evaluation import OK, Health, probe
 from food.foodctl.health.status_text import describe_failover_blockers
 from food.foodctl.interface import OperatorClient
 from food.foodctl.messages import warn
-from food.foodctl.pacemaker import cli
 from food.foodctl.promoted_role import describe_interim
 from food.foodctl.setup import takeover, witness
+from food.pacemaker import cli
+from food.pacemaker.facts import locations, queries, scheduler
+from food.pacemaker.facts.model import Facts, FoodResource
 
 POLL_S = 0.5
 REPORT_EVERY_S = 10.0  # how often the wait prints its reason
@@ -88,7 +89,7 @@ class Readiness:
     def _read(self) -> Reading:
         # Pacemaker comes first: until it has acted, the daemons' answers describe the state before the change.
         health = None if self._is_pacemaker_busy() else probe(self._connect, everybody=True)
-        facts = gather.read_cluster()
+        facts = queries.read_cluster()
         if not (health and health.status):
             self._check_failures(facts)
             return Reading()
@@ -141,7 +142,7 @@ class Readiness:
     def _obstacles(self) -> str:
         health = probe(self._connect, everybody=True)
         food = gather.from_status(self._food.resource, health.status)
-        reasons = (causes.of_silent_members if health.serves else causes.of_outage)(gather.read_cluster(), food)
+        reasons = (causes.of_silent_members if health.serves else causes.of_outage)(queries.read_cluster(), food)
         busy = (
             ["Pacemaker still has actions to run for it, which crm_mon -A1 shows"] if self._is_pacemaker_busy() else []
         )

@@ -7,12 +7,13 @@ from collections.abc import Sequence
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
 from food.foodctl.doctor.checks.run import run_checks
-from food.foodctl.doctor.finding import DANGER, Finding
-from food.foodctl.facts import causes, locations
-from food.foodctl.facts.model import Facts
-from food.foodctl.pacemaker import instances
-from food.foodctl.parameters import resolve
+from food.foodctl.facts import causes
 from food.foodctl.setup.plan import Plan
+from food.pacemaker import instances
+from food.pacemaker.checks.finding import DANGER, Finding
+from food.pacemaker.facts import locations
+from food.pacemaker.facts.model import Facts
+from food.pacemaker.parameters import resolve
 
 
 class Unsafe(Refused):

@@ -6,11 +6,11 @@ import os
 import shlex
 from collections.abc import Iterator, Sequence
 
-from food.foodctl.doctor.finding import DANGER, Finding
-from food.foodctl.facts import drill_times
-from food.foodctl.facts.gather import parameters_of
-from food.foodctl.facts.model import Facts
 from food.foodctl.setup.plan import Plan
+from food.pacemaker.checks.finding import DANGER, Finding
+from food.pacemaker.facts import drill_times
+from food.pacemaker.facts.model import Facts
+from food.pacemaker.parameters import parameters_of
 from food.shared.files.backup_status import BACKUP_STATUS_FILE
 
 ENABLED_TIMER = "/etc/systemd/system/timers.target.wants/food-backup@{}.timer"

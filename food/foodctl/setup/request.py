@@ -9,15 +9,15 @@ from contextlib import suppress
 from typing import NamedTuple
 from xml.etree import ElementTree
 
-from food.client.endpoints import DEFAULT_RESOURCE
 from food.client.errors import Refused, Unavailable
 from food.foodctl.endpoints import PORT_DEFAULT
-from food.foodctl.facts.fence_times import FenceTimes
-from food.foodctl.facts.gather import parameters_of
-from food.foodctl.facts.model import food_resources
-from food.foodctl.pacemaker import agent, cli
-from food.foodctl.pacemaker.cib import Cib, Resource, is_true
-from food.foodctl.parameters import in_effect, is_external
+from food.foodctl.pacemaker import agent
+from food.pacemaker import cli
+from food.pacemaker.cib import Cib, Resource, is_true
+from food.pacemaker.facts.fence_times import FenceTimes
+from food.pacemaker.facts.model import food_resources
+from food.pacemaker.parameters import in_effect, is_external, parameters_of
+from food.shared.cluster.resource_name import DEFAULT_RESOURCE
 
 VALID_ID = re.compile(r"[A-Za-z_][\w.-]*", re.ASCII)  # as pcs accepts them
 

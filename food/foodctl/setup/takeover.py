@@ -6,12 +6,11 @@ from collections.abc import Iterator
 
 from food.client.errors import Refused, Unavailable
 from food.client.status import Status
-from food.foodctl.facts import fence_gate, locations
-from food.foodctl.facts.fence_gate import PARAMETER
-from food.foodctl.facts.gather import parameters_of
-from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.parameters import normalized
 from food.foodctl.setup.request import Request
+from food.pacemaker.facts import fence_gate, locations
+from food.pacemaker.facts.fence_gate import PARAMETER
+from food.pacemaker.facts.model import Facts, FoodResource
+from food.pacemaker.parameters import normalized, parameters_of
 
 
 def check(facts: Facts, request: Request, running: FoodResource | None) -> None:

@@ -12,9 +12,9 @@ import zmq
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
 from food.conditions.entry import Kind
-from food.foodctl.facts.locations import hosts, is_pair
-from food.foodctl.facts.model import Facts, FoodResource
 from food.foodctl.setup.request import Request
+from food.pacemaker.facts.locations import hosts, is_pair
+from food.pacemaker.facts.model import Facts, FoodResource
 from food.shared.net.witness_host import find_witness_host
 from food.shared.security.witness_file import WitnessFile, read_witness_file
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, WitnessCall, WitnessReply, unpack_record

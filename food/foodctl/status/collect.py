@@ -31,7 +31,7 @@ from food.foodctl.endpoints import COROSYNC_CONF
 from food.foodctl.health.status_text import describe, describe_history
 from food.foodctl.interface import STANDARD_STREAM, as_json, make_client, write_private_file
 from food.foodctl.messages import warn
-from food.foodctl.parameters import on_command_line, read_clones
+from food.pacemaker.parameters import on_command_line, read_clones
 
 COMMAND_S = 20.0
 LINES_MAX = 3_000  # journal lines to include

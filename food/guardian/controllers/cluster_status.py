@@ -13,8 +13,8 @@ from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
 from food.guardian.dependencies import has_dependency
-from food.guardian.node_state import get_fencing
-from food.guardian.pacemaker import Argv, Element, Fields, Instance
+from food.pacemaker.node_state import get_fencing
+from food.pacemaker.tools import Argv, Element, Fields, Instance
 from food.shared.cluster.cluster_options import INFINITY, PROMOTED
 
 TYPE_CHECKING = False

@@ -6,7 +6,7 @@ This module does no I/O; base.py explains how controllers are driven.
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
-from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, parse_xml
+from food.pacemaker.tools import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, parse_xml
 from food.shared.cluster.cmap import parse_cmap
 from food.shared.net.addresses import is_loopback, is_numeric_address
 from food.shared.net.ip_version import FAMILIES, family_of, preferred_address

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
 from food.guardian.controllers.corosync import NodeListController
-from food.guardian.pacemaker import Instance
+from food.pacemaker.tools import Instance
 from food.shared.cluster.cluster_options import INFINITY
 
 CHECK_S = 60.0  # an operator may push a configuration that lacks the default score

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
-from food.guardian.node_state import CorosyncMembership, FencingHistory, FencingRecord, NodeState
-from food.guardian.pacemaker import Instance
+from food.pacemaker.node_state import CorosyncMembership, FencingHistory, FencingRecord, NodeState
+from food.pacemaker.tools import Instance
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

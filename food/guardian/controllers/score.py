@@ -9,7 +9,7 @@ from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import LOST, UNKNOWN, Backoff, Controller, Job, JobResult, Outbox
 from food.guardian.controllers.cluster_status import summarize_status
 from food.guardian.controllers.corosync import NodeListController
-from food.guardian.pacemaker import EXIT_NOT_FOUND, Element, Instance
+from food.pacemaker.tools import EXIT_NOT_FOUND, Element, Instance
 
 CHECK_S = 2.0
 CHECK_AFTER_WRITE_S = 0.5

@@ -19,7 +19,7 @@ from food.guardian.controllers.base import Controller, Job, JobResult, Outbox
 from food.guardian.controllers.corosync import NodeListController
 from food.guardian.controllers.score import ScoreController, can_take_over, has_stall_mark, is_promotion_blocked
 from food.guardian.controllers.watchdog import EXTENDED_TIMEOUT_S, Watchdog
-from food.guardian.pacemaker import Instance
+from food.pacemaker.tools import Instance
 
 QUERY_INTERVAL_S = 0.2  # interval between two rounds of score queries
 FRESH_S = 0.4  # a kill requires a round that began at most this long before the kill was due

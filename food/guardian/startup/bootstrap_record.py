@@ -10,9 +10,10 @@ import os
 
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
-from food.guardian.startup.last_good import WRITTEN, read_json, write_json
+from food.guardian.startup.last_good import WRITTEN, write_json
 from food.guardian.startup.orphaned_stores import find_orphaned_stores
 from food.guardian.startup.store_location import STORE_FILES
+from food.shared.parameter_files import read_json
 
 WRITE_RETRY_S = 10.0
 

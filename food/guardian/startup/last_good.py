@@ -14,16 +14,21 @@ traffic is encrypted. `key_file` has no default here, because outsiders may know
 file has its path only. An invalid `witness` never counts as unset, because the pair would then drop its witness.
 """
 
-import contextlib
 import json
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 
 from food.guardian.child_task import ChildTask
-from food.guardian.parameters import (
-    BY_NAME,
-    CONFIG_PARAMETERS,
-    RELOADABLE,
+from food.guardian.startup.preflight import Secret, read_secret
+from food.shared.files.durable import replace_file
+from food.shared.parameter_files import (
+    PERSISTED_CONFIG,
+    PERSISTED_PARAMETERS,
+    LastGoodValues,
+    read_config_file,
+    valid_values,
+)
+from food.shared.parameters import (
     UNKNOWN_PATH,
     InvalidParameter,
     Parameter,
@@ -31,13 +36,8 @@ from food.guardian.parameters import (
     format_value,
     resolve_parameters,
 )
-from food.guardian.startup.preflight import Secret, read_config_file, read_secret
-from food.shared.files.durable import replace_file
 from food.shared.security.encryption_keys import INSECURE
 
-PERSISTED_PARAMETERS = tuple(name for name in RELOADABLE if name != "plaintext")
-PERSISTED_CONFIG = tuple(name for name in CONFIG_PARAMETERS if name != "plaintext")
-FILE_BYTES_MAX = 64 * 1024
 # An error quotes the invalid value, however long that is, and the daemon gets all errors in one packet.
 ERROR_CHARS_MAX = 500
 WRITE_RETRY_S = 600.0
@@ -53,29 +53,12 @@ class EffectiveParameters:
         self.warnings = warnings
 
 
-class LastGoodParameters:
+class LastGoodParameters(LastGoodValues):
     def __init__(self, given: Mapping[str, object]) -> None:
-        # Resolve only these, because checking the others needs the configuration file, which is not read yet.
-        location = resolve_parameters({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
-        self.path = f"{str(location['data_dir']).rstrip('/')}.parameters"
-        saved = read_json(self.path)
-        config = saved.get("config")
-        self._last_good_values = valid_values(saved, PERSISTED_PARAMETERS)
-        # None if no last good content is known.
-        self._last_good_config = valid_values(config, PERSISTED_CONFIG) if isinstance(config, dict) else None
+        super().__init__(given)
         self._config: Mapping[str, object] = {}  # the configuration file's content, or its last good content
         self._last_saved: object = self._last_good_values, self._last_good_config
         self._writer, self._retry_at = ChildTask(), 0.0
-
-    def substitute(self, parameter: Parameter) -> Value:
-        """Return the value that replaces an invalid one of this reloadable parameter."""
-        value = self._last_good_values.get(parameter.name, parameter.default)
-        return value or UNKNOWN_PATH if parameter.name == "witness" else value
-
-    @property
-    def config_substitute(self) -> Mapping[str, Value] | None:
-        """The content that replaces an invalid configuration file, or None if none is known."""
-        return self._last_good_config
 
     def load_and_resolve(self, given: Mapping[str, object]) -> EffectiveParameters:
         """Read the configuration file and return the parameters that would be in effect if food started now.
@@ -201,36 +184,6 @@ def is_nonempty_directory(directory: str) -> bool:
         return bool(os.listdir(directory))
     except OSError:
         return False
-
-
-# The file
-
-
-def read_json(path: str) -> dict[str, object]:
-    """Read a JSON object from a file. Return {} if it is missing, damaged, or owned by neither root nor this user."""
-    try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    except OSError:
-        return {}
-    try:
-        file_status = os.fstat(descriptor)
-        content = json.loads(os.read(descriptor, FILE_BYTES_MAX)) if file_status.st_uid in (0, os.geteuid()) else {}
-    except (OSError, ValueError, RecursionError):
-        return {}
-    finally:
-        os.close(descriptor)
-    return content if isinstance(content, dict) else {}
-
-
-def valid_values(saved: Mapping[str, object], names: Sequence[str]) -> dict[str, Value]:
-    """Return the checked values of the parameters `names` in `saved`, omitting invalid ones."""
-    values: dict[str, Value] = {}
-    for name in names:
-        if name in saved:
-            with contextlib.suppress(InvalidParameter):
-                value, parameter = saved[name], BY_NAME[name]
-                values[name] = parameter.default if value is None else parameter.check(name, value)
-    return values
 
 
 def write_json(path: str, values: Mapping[str, object]) -> str:

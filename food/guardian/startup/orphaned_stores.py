@@ -8,10 +8,10 @@ import contextlib
 import os
 
 from food.guardian import locks
-from food.guardian.parameters import resolve_parameters
 from food.guardian.processes import child_environment
-from food.guardian.startup.last_good import read_json
 from food.guardian.startup.store_location import has_store
+from food.shared.parameter_files import read_json
+from food.shared.parameters import resolve_parameters
 
 CIB_FILE = "/var/lib/pacemaker/cib/cib.xml"
 CIB_QUERY_S = 10.0

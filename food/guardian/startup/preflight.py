@@ -8,9 +8,9 @@ import select
 import sys
 from collections.abc import Iterator, Mapping
 
-from food.guardian import locks, parameters
+from food.guardian import locks
 from food.guardian.processes import Owner
-from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
+from food.shared import parameters
 from food.shared.logger import LOG_DIRECTORY, log_file, sockets
 from food.shared.security import encryption_keys
 
@@ -83,16 +83,6 @@ def find_owner(name: str) -> Owner:
 
 
 # Configuration file and keys
-
-
-def read_config_file(path: str | None) -> dict[str, object]:
-    if not path:
-        return {}
-    parameters.path("config", path)
-    try:
-        return parameters.parse_config(read_text(path, CONFIG_BYTES_MAX))
-    except UnreadableFile as error:
-        raise parameters.InvalidParameter(f"configuration file {path} cannot be read: {error}") from None
 
 
 def read_secret(resolved: Mapping[str, parameters.Value]) -> Secret | None:

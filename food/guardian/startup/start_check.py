@@ -13,11 +13,11 @@ from collections.abc import Mapping
 
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
-from food.guardian.parameters import CONFIG_PARAMETERS, Value
 from food.guardian.startup.last_good import LastGoodParameters, format_setting, shortened
 from food.guardian.startup.preflight import keys_packet
 from food.guardian.startup.validation import read_unit_options
 from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status
+from food.shared.parameters import CONFIG_PARAMETERS, Value
 
 EVERY_S = 10.0
 

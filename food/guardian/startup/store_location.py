@@ -8,9 +8,10 @@ on the store's disk, and refuses to start with another store.
 import os
 from collections.abc import Callable
 
-from food.guardian.parameters import InvalidParameter, resolve_parameters
-from food.guardian.startup.last_good import WRITTEN, read_json, write_json
+from food.guardian.startup.last_good import WRITTEN, write_json
 from food.shared.host.mountinfo import read_mounts
+from food.shared.parameter_files import read_json
+from food.shared.parameters import InvalidParameter, resolve_parameters
 
 STORE_FILES = ("food.db", "food.db-wal")
 EMPTY = "empty"  # in place of the ID of a store that has no log

@@ -15,7 +15,6 @@ import sys
 from collections.abc import Mapping
 
 from food.guardian.daemon_process import start_child
-from food.guardian.parameters import BY_NAME, InvalidParameter, Port, Value, parse_arguments, resolve_parameters
 from food.guardian.processes import Owner, package_command
 from food.guardian.startup.preflight import (
     EXIT_ARGUMENTS,
@@ -24,10 +23,11 @@ from food.guardian.startup.preflight import (
     check_directory,
     check_program,
     find_owner,
-    read_config_file,
     read_secret,
 )
 from food.guardian.startup.store_location import check_location, has_store, location_file
+from food.shared.parameter_files import read_config_file
+from food.shared.parameters import BY_NAME, InvalidParameter, Port, Value, parse_arguments, resolve_parameters
 from food.shared.unit_options import PATH as OPTIONS_PATH
 from food.shared.unit_options import read_options
 

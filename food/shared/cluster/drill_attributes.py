@@ -1,6 +1,6 @@
 """The permanent node attributes that record a node's last `foodctl drill`.
 
-foodctl writes them (food/foodctl/facts/drill_result.py has the format), and the guardian reports what they say. This
+foodctl writes them (food/pacemaker/facts/drill_result.py has the format), and the guardian reports what they say. This
 module imports nothing, so that the guardian starts fast.
 """
 

@@ -7,7 +7,7 @@ receives, because the daemon runs as another user. The keys are part of the prot
 from collections.abc import Mapping
 from typing import Any, NotRequired, TypedDict
 
-Settings = Mapping[str, Any]  # by the names in food/guardian/parameters.py
+Settings = Mapping[str, Any]  # by the names in food/shared/parameters.py
 AgentParameters = dict[str, str | None]  # as Pacemaker has given them, unchecked
 Addresses = dict[str, str]  # by node: its links, separated by commas
 Keys = dict[str, str] | None  # `DaemonKeys.packet`; None means plaintext

@@ -10,7 +10,7 @@ from cluster.doctor import DOCTOR_S
 from cluster.impatience.machines import NODE_NAME, Machines
 from cluster.impatience.oracle import CRITICAL, Violated
 
-from food.foodctl.doctor.finding import DANGER, Finding
+from food.pacemaker.checks.finding import DANGER, Finding
 
 FOODCTL = ("foodctl", "--timeout", "2")  # by default, `check` and the doctor wait much longer for a failover to end
 JSON = ("--output", "json")

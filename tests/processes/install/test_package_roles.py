@@ -14,7 +14,7 @@ from support.older_versions import checkout
 from support.paths import ROOT
 from support.scratch import run_to_end
 
-from food.foodctl.pacemaker.cli import NO_PACEMAKER
+from food.pacemaker.cli import NO_PACEMAKER
 
 pytestmark = [only_long, pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a mount namespace")]
 

@@ -14,8 +14,8 @@ from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 from support.witness import WitnessHost, guardian_packet
 
-from food.foodctl.facts import fence_gate
 from food.guardian.daemon_process import DAEMON_NICE
+from food.pacemaker.facts import fence_gate
 
 GATE = ROOT / "deploy/fence_food_gate"
 PORT, WITNESS_PORT = 19_494, 19_498

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from food.guardian.cli_runner import CliProcess
-from food.guardian.pacemaker import EXIT_NO_SUCH
+from food.pacemaker.tools import EXIT_NO_SUCH
 
 NAMES = (
     "crm_master",

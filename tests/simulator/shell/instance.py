@@ -8,9 +8,9 @@ from food.daemon.agent_requests import AgentRequests
 from food.daemon.guardian_client import GuardianClient
 from food.guardian import cli_runner
 from food.guardian.guardian import Guardian
-from food.guardian.pacemaker import Instance as Names
 from food.guardian.reconciler import Reconciler
 from food.guardian.witness_watch import WitnessWatch
+from food.pacemaker.tools import Instance as Names
 from food.shared.wire.codec import pack, unpack
 from simulator.shell.cli import VirtualCliProcess
 

@@ -22,9 +22,9 @@ from agent.exit_reason import (
 )
 from food.daemon.net.transport import _bind_error
 from food.daemon.storage import errors
-from food.guardian import parameters
 from food.guardian.startup import preflight, store_location
 from food.guardian.startup.last_good import write_json
+from food.shared import parameters
 
 LIMIT_BYTES = 128
 INTRODUCTIONS = ("", NOT_STARTED, NOT_RUNNING + NOT_RESTARTED + NOT_STARTED)

@@ -25,7 +25,7 @@ from agent import (
     startup,
     workarounds,
 )
-from food.guardian import parameters as settings
+from food.shared import parameters as settings
 
 
 @pytest.mark.parametrize("frame", ["", "c1", "80", "a178", "81a27263a178", "82a2726300a6726561736f6ec0"])

@@ -26,7 +26,7 @@ from food.core.state.commands import LOG_VERSION
 from food.core.state.leases import LeaseClock
 from food.core.state.machine import State
 from food.foodctl.coordination import LOCK_POLL_S, STOP_MARGIN_S
-from food.guardian.parameters import BY_NAME
+from food.shared.parameters import BY_NAME
 from food.shared.wire.codec import pack, unpack
 
 A, B = "a:1", "b:1"

@@ -30,8 +30,8 @@ from food.foodctl.interface import write_private_file
 from food.foodctl.members import Done, MembershipView, next_step
 from food.foodctl.quoting import split_arguments
 from food.foodctl.status import collect
-from food.guardian.parameters import parse_arguments, resolve_parameters
-from food.guardian.startup.preflight import read_config_file
+from food.shared.parameter_files import read_config_file
+from food.shared.parameters import parse_arguments, resolve_parameters
 from food.shared.security.encryption_keys import ClientKeys
 
 EVIL, SHOWN = "a\x1b[2J\nb\x9b", "a\\x1b[2J\\nb\\x9b"

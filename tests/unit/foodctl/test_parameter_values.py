@@ -6,9 +6,9 @@ import shlex
 
 import pytest
 
-from food.foodctl.parameters import resolve
-from food.guardian.parameters import BY_NAME, CONFIG_PARAMETERS, InvalidParameter, format_value
 from food.guardian.startup import last_good
+from food.pacemaker.parameters import resolve
+from food.shared.parameters import BY_NAME, CONFIG_PARAMETERS, InvalidParameter, format_value
 
 TEXTS = ("0", "off", "None", "-1", "+2000", "02000", "2000", "2000ms", "2_000", "1e3", "INFINITY", "YES", "/a/", "::1")
 SAVED = {"takeover_ms": 1000, "failover_s": 30, "witness": "/w", "fenced_leases": "/locks/", "key_file": "/k"}

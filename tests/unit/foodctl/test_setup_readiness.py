@@ -8,12 +8,12 @@ import pytest
 from food.client.errors import Unavailable
 from food.client.status import Status
 from food.foodctl.baseline import Baseline
-from food.foodctl.facts import gather
-from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.health.evaluation import CRITICAL, OK, WARNING, Health
-from food.foodctl.pacemaker import cli
-from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.setup import readiness
+from food.pacemaker import cli
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts import queries
+from food.pacemaker.facts.model import Facts, FoodResource, food_resources
 
 CIB = """<cib dc-uuid="1" have-quorum="1"><configuration><resources><clone id="food-clone">
 <primitive id="food" class="ocf" provider="food" type="food"/></clone></resources></configuration>
@@ -36,7 +36,7 @@ def wait(monkeypatch, tmp_path):
 
         cib = Cib(ElementTree.fromstring(CIB.format(result=start_result)))
         monkeypatch.setattr(cli, "run", crm_simulate)
-        monkeypatch.setattr(gather, "read_cluster", lambda: Facts(cib, {"nodelist.node.0.name": "n1"}, (), 0, ""))
+        monkeypatch.setattr(queries, "read_cluster", lambda: Facts(cib, {"nodelist.node.0.name": "n1"}, (), 0, ""))
         monkeypatch.setattr(readiness, "probe", lambda *_, **__: health)
         monkeypatch.setattr(readiness, "POLL_S", 0)
         food = FoodResource(food_resources(cib)[0], {})

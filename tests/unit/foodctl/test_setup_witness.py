@@ -7,9 +7,9 @@ import pytest
 
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
-from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.setup import witness
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts.model import Facts, FoodResource
 from food.shared.net import witness_host
 from food.shared.security.encryption_keys import ClientKeys
 from food.shared.security.witness_file import WitnessFile

@@ -15,10 +15,11 @@ from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Kind, Severity, Trait
 from food.foodctl.baseline import Baseline
 from food.foodctl.facts import gather
-from food.foodctl.facts.model import food_resources
 from food.foodctl.health.evaluation import evaluate_status
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED
 from food.foodctl.setup import readiness
+from food.pacemaker.facts import queries
+from food.pacemaker.facts.model import food_resources
 
 TEXT = "the sign of this fault"
 REPORTED = [  # what a node can report about itself
@@ -58,7 +59,7 @@ def setup(model, monkeypatch):
     monkeypatch.setattr(readiness, "time", model)
     monkeypatch.setattr(readiness, "probe", probe)
     monkeypatch.setattr(readiness.Readiness, "_is_pacemaker_busy", lambda _: False)
-    monkeypatch.setattr(gather, "read_cluster", model._read_cluster)
+    monkeypatch.setattr(queries, "read_cluster", model._read_cluster)
     return setup
 
 

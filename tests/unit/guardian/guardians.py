@@ -5,8 +5,8 @@ from __future__ import annotations
 from simulator.shell.cli import SCORE, NodeState, run_command
 
 from food.guardian.controllers.base import Job
-from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
+from food.pacemaker.tools import Instance
 
 STEP_S = 0.01
 

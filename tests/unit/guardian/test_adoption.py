@@ -6,9 +6,9 @@ from unittest import mock
 import pytest
 
 from food.guardian.adoption import Adoption
-from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
+from food.pacemaker.tools import Instance
 
 
 @pytest.mark.parametrize(

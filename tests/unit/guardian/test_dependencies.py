@@ -3,7 +3,7 @@
 import pytest
 
 from food.guardian.dependencies import has_dependency
-from food.guardian.pacemaker import parse_xml
+from food.pacemaker.tools import parse_xml
 
 pytestmark = pytest.mark.quick
 

@@ -7,7 +7,7 @@ import pytest
 from food.conditions.catalog import Code
 from food.guardian import drill_watch
 from food.guardian.drill_watch import EVERY_S, RETRIES_MAX, DrillWatch
-from food.guardian.pacemaker import Instance
+from food.pacemaker.tools import Instance
 
 STARTED = '<node><nvpair name="food-drill-started" value="5"/></node>'
 LIED = '<node><nvpair name="food-drill" value="lied started=5 lied=1"/></node>'

@@ -7,7 +7,7 @@ import pytest
 from food.conditions.catalog import Code
 from food.guardian import fencing_watch
 from food.guardian.fencing_watch import EVERY_S, FAILURES_MAX, RESULT_AGE_S_MAX, ROUND_S_MAX, FencingWatch
-from food.guardian.pacemaker import Instance
+from food.pacemaker.tools import Instance
 
 FAULT = '[["fence_race_unsafe", "why"]]'
 

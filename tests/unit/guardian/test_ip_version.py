@@ -9,8 +9,8 @@ import pytest
 
 from food.foodctl.endpoints import read_addresses
 from food.guardian.controllers.corosync import RESOLVE_INTERVAL_S
-from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
+from food.pacemaker.tools import Instance
 
 V4, V6 = "10.0.0.1", "2001:db8::1"
 NODES = "nodelist.node.0.name (str) = n0\nnodelist.node.0.ring0_addr (str) = host\n"

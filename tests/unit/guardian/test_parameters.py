@@ -1,4 +1,4 @@
-"""Tests for parameter parsing, validation and error messages (food/guardian/parameters.py)."""
+"""Tests for parameter parsing, validation and error messages (food/shared/parameters.py)."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from food.guardian import parameters as settings
-from food.guardian.parameters import InvalidParameter
+from food.shared import parameters as settings
 from food.shared.net.addresses import is_numeric_address
+from food.shared.parameters import InvalidParameter
 
 
 def settle(config: dict[str, Any] | None = None, **arguments: Any) -> dict[str, Any]:

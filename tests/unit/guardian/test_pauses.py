@@ -9,10 +9,10 @@ import pytest
 from food.guardian import pauses as module
 from food.guardian.controllers.base import Job, JobResult
 from food.guardian.daemon_link import DaemonLink
-from food.guardian.node_state import CorosyncMembership, FencingRecord, NodeState
-from food.guardian.pacemaker import Instance
 from food.guardian.pauses import HARDWARE_S_MIN, PauseDetector, read_clocks
 from food.guardian.reconciler import Reconciler
+from food.pacemaker.node_state import CorosyncMembership, FencingRecord, NodeState
+from food.pacemaker.tools import Instance
 from food.shared.cluster.pause_threshold import (
     THRESHOLD_MS_MIN,
     TOTEM_PREFIX,

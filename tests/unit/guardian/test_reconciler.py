@@ -16,8 +16,8 @@ from food.guardian.controllers.base import Job
 from food.guardian.controllers.failure_report import HISTORY_RETRY_S, REPEAT_FIRST_S, ROLE_MOVE_LIMIT_S
 from food.guardian.controllers.score import CIB_LAG_S
 from food.guardian.controllers.watchdog import START_LIMIT_S, STOP_LIMIT_S
-from food.guardian.pacemaker import EXIT_NO_SUCH, Instance
 from food.guardian.reconciler import CLEANUP_TIMEOUT_S, EXIT_DELAY_S, Reconciler
+from food.pacemaker.tools import EXIT_NO_SUCH, Instance
 
 NODES = "".join(
     f"nodelist.node.{n}.name (str) = n{n}\nnodelist.node.{n}.ring0_addr (str) = 10.0.0.{n}\n" for n in (1, 2, 3)

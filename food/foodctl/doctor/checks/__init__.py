@@ -1,1 +1,4 @@
-"""The checks that turn facts into findings. run.py calls them all. Only those in host/ do I/O."""
+"""The checks that turn facts into findings. Only those in host/ do I/O.
+
+run.py calls them all, and also those in food/pacemaker/checks.
+"""

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from food.foodctl.doctor.finding import WARNING, Finding
-from food.foodctl.facts import fence_agents, fence_devices, locations
-from food.foodctl.facts.model import Facts, Totem
+from food.pacemaker.checks.finding import WARNING, Finding
+from food.pacemaker.facts import fence_agents, fence_devices, locations
+from food.pacemaker.facts.model import Facts, Totem
 from food.shared.cluster.pause_threshold import earliest_fencing_ms, hardware_clock_suffices
 
 SHORTEST_MS = 600  # the recipe's value, and the shortest that was tested

@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from food.client.defaults import FAILOVER_S_MAX
-from food.foodctl.doctor.checks import false_fencing
 from food.foodctl.doctor.estimate.failover_time import MARGIN_S, failover_s_in_effect, is_in_args
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.facts import drill_times
-from food.foodctl.facts.drill_result import JOURNAL_FILE, POWER_BUTTON_REMEDY, Verdict, stored_result, unread_drill
-from food.foodctl.facts.model import Facts, FoodResource
+from food.pacemaker.checks import false_fencing
+from food.pacemaker.checks.finding import DANGER, WARNING, Finding
+from food.pacemaker.facts import drill_times
+from food.pacemaker.facts.drill_result import JOURNAL_FILE, POWER_BUTTON_REMEDY, Verdict, stored_result, unread_drill
+from food.pacemaker.facts.model import Facts, FoodResource
 
 LOST = ("fenced", "no answer")  # what the promotion history says of a former primary whose node was lost
 

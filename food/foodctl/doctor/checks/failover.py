@@ -9,12 +9,12 @@ import shlex
 from collections.abc import Iterator, Sequence
 
 from food.conditions.entry import Trait
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import causes
-from food.foodctl.facts.locations import hosts
-from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.pacemaker.cib import Resource, is_true, score
-from food.foodctl.pacemaker.commands import crm_resource
+from food.pacemaker.checks.finding import DANGER, WARNING, Finding
+from food.pacemaker.cib import Resource, is_true, score
+from food.pacemaker.commands import crm_resource
+from food.pacemaker.facts.locations import hosts
+from food.pacemaker.facts.model import Facts, FoodResource
 
 # Other findings that already explain a failed simulation, and have their own remedies.
 EXPLAINING = frozenset(

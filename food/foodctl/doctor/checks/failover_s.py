@@ -14,10 +14,10 @@ from food.foodctl.doctor.estimate.failover_time import (
     recommended_failover_s,
 )
 from food.foodctl.doctor.estimate.pause import NoEstimate
-from food.foodctl.doctor.finding import WARNING, Finding
-from food.foodctl.facts import drill_times
-from food.foodctl.facts.fence_times import assumed_report_s
-from food.foodctl.facts.model import Facts, FoodResource
+from food.pacemaker.checks.finding import WARNING, Finding
+from food.pacemaker.facts import drill_times
+from food.pacemaker.facts.fence_times import assumed_report_s
+from food.pacemaker.facts.model import Facts, FoodResource
 
 
 def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:

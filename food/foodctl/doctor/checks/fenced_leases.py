@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from food.conditions.catalog import Code
-from food.foodctl.doctor.finding import DANGER, NOTE, Finding
-from food.foodctl.facts.gather import parameters_of
-from food.foodctl.facts.locations import is_pair
-from food.foodctl.facts.model import Facts, FoodResource
+from food.pacemaker.checks.finding import DANGER, NOTE, Finding
+from food.pacemaker.facts.locations import is_pair
+from food.pacemaker.facts.model import Facts, FoodResource
+from food.pacemaker.parameters import parameters_of
 
 PARAMETER = "fenced_leases"
 # The findings which say that fencing can report success while the node runs.

@@ -9,13 +9,13 @@ from collections.abc import Iterator, Mapping
 from food.client.compat import reports_changed_secret
 from food.client.users import ROOT, SHARED
 from food.conditions.catalog import Code
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts.causes import PLAINTEXT, keys_differ, keys_in_use
-from food.foodctl.facts.model import Certificates, Facts, FoodResource
-from food.foodctl.pacemaker.cib import Resource
-from food.foodctl.pacemaker.commands import join_commands
-from food.foodctl.pacemaker.instances import Instance, instance
-from food.foodctl.parameters import is_external
+from food.pacemaker.checks.finding import DANGER, WARNING, Finding
+from food.pacemaker.cib import Resource
+from food.pacemaker.commands import join_commands
+from food.pacemaker.facts.model import Certificates, Facts, FoodResource
+from food.pacemaker.instances import Instance, instance
+from food.pacemaker.parameters import is_external
 from food.shared.security import x509
 from food.shared.security.encryption_keys import CLUSTER_SECRET
 

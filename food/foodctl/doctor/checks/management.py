@@ -6,14 +6,16 @@ import shlex
 from collections.abc import Iterator
 
 from food.conditions.catalog import Code
-from food.foodctl.doctor.checks import failover, false_fencing
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.facts import causes, fence_devices
-from food.foodctl.facts.locations import hosts, is_pair
-from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.pacemaker.cib import Resource, is_true, seconds
-from food.foodctl.pacemaker.commands import pcs
-from food.foodctl.parameters import is_external
+from food.foodctl.doctor.checks import failover
+from food.foodctl.facts import causes
+from food.pacemaker.checks import false_fencing
+from food.pacemaker.checks.finding import DANGER, WARNING, Finding
+from food.pacemaker.cib import Resource, is_true, seconds
+from food.pacemaker.commands import pcs
+from food.pacemaker.facts import fence_devices
+from food.pacemaker.facts.locations import hosts, is_pair
+from food.pacemaker.facts.model import Facts, FoodResource
+from food.pacemaker.parameters import is_external
 
 THRESHOLD_MIN = 5  # one failure can add two to the fail count
 # The cluster options that decide whether a failover is safe and possible.

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from food.conditions.catalog import Code
 from food.conditions.entry import Severity, Trait
 from food.foodctl.doctor.checks import installation
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts import causes
-from food.foodctl.facts.model import Facts, FoodResource
+from food.pacemaker.checks.finding import DANGER, WARNING, Finding
+from food.pacemaker.facts.model import Facts, FoodResource
 
 MARKDOWN_LINK = re.compile(r"\[([^]]+)\]\(([^)#]+)[^)]*\)")
 

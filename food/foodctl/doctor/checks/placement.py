@@ -6,8 +6,9 @@ import itertools
 from collections.abc import Iterable, Iterator
 
 from food.foodctl.doctor.checks import failover
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.facts.locations import (
+from food.pacemaker.checks.finding import DANGER, WARNING, Finding
+from food.pacemaker.cib import Resource
+from food.pacemaker.facts.locations import (
     BEHIND,
     IN_SYNC,
     PRIMARY,
@@ -18,8 +19,7 @@ from food.foodctl.facts.locations import (
     may_run,
     removal_command,
 )
-from food.foodctl.facts.model import Facts, FoodResource, Location
-from food.foodctl.pacemaker.cib import Resource
+from food.pacemaker.facts.model import Facts, FoodResource, Location
 from food.shared.cluster.deliberate_bans import is_deliberate_ban
 
 

@@ -10,20 +10,17 @@ from food.foodctl.doctor.checks import (
     failover,
     failover_s,
     fenced_leases,
-    fencing,
-    fencing_failures,
     installation,
     management,
     outage,
     placement,
-    quorum,
-    takeover,
 )
 from food.foodctl.doctor.checks.host import firewall, hardening, sbd
-from food.foodctl.doctor.finding import LEVELS, Finding
-from food.foodctl.facts.gather import parameters_of
-from food.foodctl.facts.locations import is_pair
-from food.foodctl.facts.model import Facts
+from food.pacemaker.checks import fencing, fencing_failures, quorum, takeover
+from food.pacemaker.checks.finding import LEVELS, Finding
+from food.pacemaker.facts.locations import is_pair
+from food.pacemaker.facts.model import Facts
+from food.pacemaker.parameters import parameters_of
 
 
 def run_checks(facts: Facts, *, include_host: bool = False) -> list[Finding]:

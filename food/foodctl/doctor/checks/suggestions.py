@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from food.client.endpoints import DEFAULT_RESOURCE
-from food.foodctl.doctor.checks.takeover import setup_command
-from food.foodctl.doctor.finding import NOTE, Finding
-from food.foodctl.facts import fence_gate
-from food.foodctl.facts.fence_gate import PARAMETER, USUAL_TAKEOVER_MS
-from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.pacemaker.cib import is_false
+from food.pacemaker.checks.finding import NOTE, Finding
+from food.pacemaker.checks.takeover import setup_command
+from food.pacemaker.cib import is_false
+from food.pacemaker.facts import fence_gate
+from food.pacemaker.facts.fence_gate import PARAMETER, USUAL_TAKEOVER_MS
+from food.pacemaker.facts.model import Facts, FoodResource
+from food.shared.cluster.resource_name import DEFAULT_RESOURCE
 
 TAKEOVER = f"{PARAMETER}={USUAL_TAKEOVER_MS}"
 

@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 
 from food.client.defaults import FAILOVER_S_MAX, default_timeout_s, default_ttl_s
 from food.foodctl.doctor.estimate.pause import NoEstimate, longest_pause_s
-from food.foodctl.facts.fence_delays import remembered_power_off_s
-from food.foodctl.facts.fence_times import assumed_report_s
-from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.parameters import normalized
+from food.pacemaker.facts.fence_delays import remembered_power_off_s
+from food.pacemaker.facts.fence_times import assumed_report_s
+from food.pacemaker.facts.model import Facts, FoodResource
+from food.pacemaker.parameters import normalized
 
 MARGIN_S = 3  # for a busy machine: the model's processing times are those of idle ones
 PATRONI_MARGIN_S = 6  # Patroni gives up as much as 3 s before its retry_timeout

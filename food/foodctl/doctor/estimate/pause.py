@@ -19,7 +19,8 @@ from food.foodctl.doctor.estimate.pause_model import (
     pause_terms,
     takeover_terms,
 )
-from food.foodctl.facts import (
+from food.pacemaker.cib import Cib, Resource, is_false, seconds
+from food.pacemaker.facts import (
     drill_times,
     fence_agents,
     fence_delays,
@@ -28,8 +29,7 @@ from food.foodctl.facts import (
     fence_timeouts,
     locations,
 )
-from food.foodctl.facts.model import Facts, FoodResource, Sbd, Totem
-from food.foodctl.pacemaker.cib import Cib, Resource, is_false, seconds
+from food.pacemaker.facts.model import Facts, FoodResource, Sbd, Totem
 
 KDUMP_TIMEOUT_S = 60.0  # the default of fence_kdump's `timeout`
 

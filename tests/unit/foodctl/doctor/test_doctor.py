@@ -25,11 +25,13 @@ from support.misconfigurations import CASES, PASSWORD, VERSION, facts_of, record
 from food.conditions.catalog import Code, Condition
 from food.foodctl.doctor import command
 from food.foodctl.doctor.checks.run import run_checks as with_remark
-from food.foodctl.doctor.finding import LOSS, MEANINGS, Finding
-from food.foodctl.facts import gather, scheduler
-from food.foodctl.facts.model import Certificates, Facts, FoodResource, Forecast
-from food.foodctl.pacemaker import cli
-from food.foodctl.pacemaker.cib import seconds
+from food.foodctl.doctor.finding import MEANINGS
+from food.foodctl.facts import gather
+from food.pacemaker import checks, cli
+from food.pacemaker.checks.finding import LOSS, Finding
+from food.pacemaker.cib import seconds
+from food.pacemaker.facts import queries, scheduler
+from food.pacemaker.facts.model import Certificates, Facts, FoodResource, Forecast
 from food.shared.security import x509
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
@@ -91,7 +93,8 @@ def test_findings(name: str) -> None:
 
 
 def test_every_finding_has_a_meaning_for_the_handbook() -> None:
-    source = "".join(path.read_text() for path in Path(command.__file__).parent.rglob("*.py"))
+    folders = [Path(module.__file__).parent for module in (command, checks)]
+    source = "".join(path.read_text() for folder in folders for path in folder.rglob("*.py"))
     made = set(re.findall(r'Finding\(\s*[^"]+?,\s*"([a-z-]+)"', source))
     assert len(made) > 25 and made == set(MEANINGS)
 
@@ -143,7 +146,7 @@ def test_shared_with_the_role_root_is_a_warning_unless_a_restore_needs_it() -> N
 def test_unreadable_fail_counts_are_reported_as_unchecked(monkeypatch, tmp_path) -> None:
     facts = case(TWO)
     monkeypatch.setattr(cli, "_path", lambda: str(tmp_path))
-    facts = with_food(facts, hidden_failures=gather.hidden_failures(facts.cib, facts.foods[0].resource))
+    facts = with_food(facts, hidden_failures=queries.hidden_failures(facts.cib, facts.foods[0].resource))
     assert any("fail counts" in finding.text for finding in with_remark(facts))
 
 
@@ -240,8 +243,8 @@ def test_quorum_device_decides_which_node_survives(name: str, found: str) -> Non
 
 def test_the_vote_of_a_quorum_device_is_read() -> None:
     table = "    Nodeid      Votes    Qdevice Name\n         1          1    A,V,NMW n1 (local)\n"
-    assert gather.device_votes(f"{table}         0          1            Qdevice\n")
-    assert not gather.device_votes(f"{table}         0          0            Qdevice (votes 1)\n")
+    assert queries.device_votes(f"{table}         0          1            Qdevice\n")
+    assert not queries.device_votes(f"{table}         0          0            Qdevice (votes 1)\n")
 
 
 # --- Versions, keys, certificates ---

@@ -13,7 +13,7 @@ from food.client.errors import Refused
 from food.foodctl.drill import journal, processes
 from food.foodctl.drill.procedure import Group
 from food.foodctl.drill.verdict import Journal, Setting
-from food.foodctl.facts.drill_result import Verdict
+from food.pacemaker.facts.drill_result import Verdict
 
 SETTING = Setting("n1", "food", 7, 5, "c0de", True, 6.0, 5.0, 0.0, fences_itself=False, has_watchdog=False)
 

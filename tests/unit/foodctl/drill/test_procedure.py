@@ -11,7 +11,7 @@ from food.foodctl.drill import procedure
 from food.foodctl.drill.procedure import Group, Limits, Observation
 from food.foodctl.drill.verdict import Fencing, Journal, Setting, judge
 from food.foodctl.drill.worker import is_promoted
-from food.foodctl.facts.drill_result import Verdict
+from food.pacemaker.facts.drill_result import Verdict
 
 NEVER = math.inf
 LIMITS, STEP_S, PROMOTION_S = Limits(overdue_s=40, watch_s=70), 1.0, 0.5

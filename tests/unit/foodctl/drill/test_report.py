@@ -9,9 +9,9 @@ from food.client.status import MemberStatus, NodeStatus, Status
 from food.conditions.catalog import Code
 from food.foodctl.drill import command, report
 from food.foodctl.drill.verdict import Journal, Setting
-from food.foodctl.facts.drill_result import Result, Verdict, parse_result
-from food.foodctl.facts.model import Facts
-from food.foodctl.pacemaker.cib import Cib
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts.drill_result import Result, Verdict, parse_result
+from food.pacemaker.facts.model import Facts
 from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
 from food.shared.wire.schema import to_wire
 

@@ -5,7 +5,7 @@ import pytest
 from food.client.status import Promotion
 from food.foodctl.drill.report import parse_fencings
 from food.foodctl.drill.verdict import Fencing, Journal, Setting, judge
-from food.foodctl.facts.drill_result import Result, Verdict, parse_result
+from food.pacemaker.facts.drill_result import Result, Verdict, parse_result
 
 FROZEN = 1_800_000_000  # by the peer's clock
 SETTING = Setting("n1", "food", 7, 5, "c0de", True, 6.0, 5.0, 0.0, fences_itself=False, has_watchdog=False)

@@ -20,12 +20,13 @@ from food.client.status import Status
 from food.conditions.catalog import Code
 from food.foodctl.doctor import diagnosis
 from food.foodctl.doctor.checks.run import run_checks
-from food.foodctl.facts import causes, gather, scheduler
-from food.foodctl.facts.model import Facts, FoodResource, food_resources
+from food.foodctl.facts import causes, gather
 from food.foodctl.health.evaluation import CRITICAL, Health
-from food.foodctl.pacemaker.cib import Cib
-from food.foodctl.pacemaker.cli import CliFailed
 from food.foodctl.status import commands as status_commands
+from food.pacemaker.cib import Cib
+from food.pacemaker.cli import CliFailed
+from food.pacemaker.facts import queries, scheduler
+from food.pacemaker.facts.model import Facts, FoodResource, food_resources
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
 ONLINE = {"in_ccm": "true", "crmd": "online", "expected": "member"}
@@ -145,10 +146,10 @@ def test_a_fence_device_needs_no_repair_while_its_first_attempt_runs(monkeypatch
         return f'<result>{"".join(reversed(events))}<fence_event target="n1" status="pending"/></result>'
 
     facts = cluster("unpromoted", "unclean")
-    monkeypatch.setattr(gather, "run", run)
-    monkeypatch.setattr(gather, "read_cib", lambda _: facts.cib)
-    monkeypatch.setattr(gather, "parse_cmap", lambda _: facts.corosync)
-    (cause,) = causes.unfenced(gather.read_cluster())
+    monkeypatch.setattr(queries, "run", run)
+    monkeypatch.setattr(queries, "read_cib", lambda _: facts.cib)
+    monkeypatch.setattr(queries, "parse_cmap", lambda _: facts.corosync)
+    (cause,) = causes.unfenced(queries.read_cluster())
     assert cause.code is Code.NODE_UNFENCED and ("repair" in cause.text) == ("confirm" in cause.text) == has_remedy
 
 
@@ -277,9 +278,9 @@ def test_the_doctor_waits_for_a_failover(failover_s: float, found: list[str], mo
     down, up = facts.foods[0], facts.foods[0]._replace(outage_reason="")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(gather, "time", SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append))
-    monkeypatch.setattr(gather, "read_cluster", lambda: facts)
+    monkeypatch.setattr(queries, "read_cluster", lambda: facts)
     monkeypatch.setattr(gather, "ask_daemons", lambda *_: down if sum(slept) < failover_s else up)
-    monkeypatch.setattr(gather, "hidden_failures", lambda *_: [])
+    monkeypatch.setattr(queries, "hidden_failures", lambda *_: [])
     monkeypatch.setattr(scheduler, "add_forecast", lambda facts: facts)
     assert dangers(gather.gather_facts(None)) == found
 

@@ -17,10 +17,11 @@ from xml.etree.ElementTree import SubElement
 from food.client.status import MemberStatus, NodeStatus, Status, Trouble
 from food.conditions.catalog import Code
 from food.foodctl import promoted_role, switchover
-from food.foodctl.facts.model import Facts
-from food.foodctl.pacemaker import cli, temporary_constraints
-from food.foodctl.pacemaker.cib import Cib
+from food.foodctl.pacemaker import temporary_constraints
 from food.foodctl.restart import command, plan
+from food.pacemaker import cli
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts.model import Facts
 from food.shared.wire.schema import to_wire
 
 ACTION_POINTS, CATCH_UP_POINTS = 4, 5

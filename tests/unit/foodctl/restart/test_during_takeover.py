@@ -6,10 +6,10 @@ from unit.foodctl.restart.model import ACTION_POINTS, Model
 
 from food.foodctl.baseline import Baseline
 from food.foodctl.facts.gather import from_status
-from food.foodctl.facts.model import food_resources
 from food.foodctl.health.evaluation import OK, Health
 from food.foodctl.interface import REFUSED
 from food.foodctl.setup import readiness
+from food.pacemaker.facts.model import food_resources
 
 
 @pytest.mark.parametrize(
@@ -50,7 +50,7 @@ def test_setup_waits_for_the_end_of_a_takeover_that_began_before_it(monkeypatch,
     facts, status = model._read_cluster(), model.status(everybody=True)
     food = from_status(food_resources(facts.cib)[0], status)
     monkeypatch.setattr(readiness, "probe", lambda *_, **__: Health(OK, "")._replace(status=status, serves=True))
-    monkeypatch.setattr(readiness.gather, "read_cluster", lambda: facts)
+    monkeypatch.setattr(readiness.queries, "read_cluster", lambda: facts)
     monkeypatch.setattr(readiness.Readiness, "_is_pacemaker_busy", lambda _: False)
     reading = readiness.Readiness(food, Baseline(facts.cib, food), "")._read()
     assert reading.health and not reading.faults

@@ -8,10 +8,10 @@ from support.long import SEED, size
 from unit.foodctl.restart.model import POINT_S, Killed, Model
 
 from food.conditions.catalog import Code
-from food.foodctl.facts.model import food_resources
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, USAGE
 from food.foodctl.pacemaker import temporary_constraints
 from food.foodctl.restart.command import STEPS_PER_NODE_MAX
+from food.pacemaker.facts.model import food_resources
 
 POINTS_MAX = size(2, 10, 1_000)  # of each sweep
 SETTLE_POINTS = 40

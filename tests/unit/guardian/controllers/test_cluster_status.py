@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from food.guardian.controllers.base import Job
-from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
+from food.pacemaker.tools import Instance
 from food.shared.wire.guardian_packets import ClusterStatus
 
 BAN = "cli-ban-food-clone-on-n2"

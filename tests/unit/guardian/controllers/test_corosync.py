@@ -12,8 +12,8 @@ from food.guardian.controllers.corosync import (
     check_addresses,
     parse_nodes,
 )
-from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
+from food.pacemaker.tools import Instance
 
 
 def node_list(*addresses: str, local: int = 0) -> str:

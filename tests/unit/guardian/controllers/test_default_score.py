@@ -9,8 +9,8 @@ from unit.guardian.guardians import Guardians
 
 from food.guardian.controllers.attributes import QUIET_S
 from food.guardian.controllers.default_score import CHECK_S
-from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
+from food.pacemaker.tools import Instance
 
 ALL = dict.fromkeys(("n1", "n2", "n3"), "-INFINITY")
 

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from food.guardian.controllers.base import Job
-from food.guardian.node_state import get_node_state, parse_fencing
-from food.guardian.pacemaker import EXIT_NO_SUCH, Instance
 from food.guardian.reconciler import Reconciler
+from food.pacemaker.node_state import get_node_state, parse_fencing
+from food.pacemaker.tools import EXIT_NO_SUCH, Instance
 
 CIB = Path(__file__).parent / "cib"
 STORE = "3505fa0806c04f0d987c2a53b83ace5a"

@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 from support.fake_cli import write_secret
 
-from food.guardian.parameters import InvalidParameter
-from food.guardian.startup.last_good import WRITTEN, LastGoodParameters, read_json, write_json
+from food.guardian.startup.last_good import WRITTEN, LastGoodParameters, write_json
+from food.shared.parameter_files import read_json
+from food.shared.parameters import InvalidParameter
 from food.shared.security.encryption_keys import INSECURE, KeyUnusable
 
 # Python 3.12 warns of a fork beside threads, which other tests in this process may have left.

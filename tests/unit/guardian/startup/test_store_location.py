@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from food.guardian.parameters import InvalidParameter
 from food.guardian.startup import store_location
 from food.guardian.startup.store_location import STORE_FILES, check_location, location_file, record_location
+from food.shared.parameters import InvalidParameter
 
 
 def begin_store(directory: Path, written_at: float, content: str = "") -> None:

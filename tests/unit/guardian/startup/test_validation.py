@@ -17,13 +17,13 @@ from support.fake_cli import write_secret
 from support.text_encodings import FORMS
 
 from food.guardian.guardian import Guardian
-from food.guardian.parameters import CONFIG_PARAMETERS, InvalidParameter
 from food.guardian.startup import validation
 from food.guardian.startup.last_good import LastGoodParameters
 from food.guardian.startup.preflight import StartRefused, refuse_on_os_error
 from food.guardian.startup.store_location import check_location
 from food.guardian.startup.validation import validate
 from food.shared import unit_options
+from food.shared.parameters import CONFIG_PARAMETERS, InvalidParameter
 
 # Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")

@@ -7,11 +7,11 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
 from food.client.errors import Unavailable
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.endpoints import PORT_DEFAULT
-from food.foodctl.facts.model import Facts, FoodResource
-from food.foodctl.pacemaker.cli import run
-from food.foodctl.pacemaker.commands import join_commands
+from food.pacemaker.checks.finding import DANGER, WARNING, Finding
+from food.pacemaker.cli import run
+from food.pacemaker.commands import join_commands
+from food.pacemaker.facts.model import Facts, FoodResource
 from food.shared.host.firewalld import Firewall, Source, UnknownFirewall, command_to_open
 from food.shared.net.addresses import is_numeric_address
 from food.shared.security.encryption_keys import INSECURE

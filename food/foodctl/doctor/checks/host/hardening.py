@@ -10,8 +10,8 @@ import subprocess
 import sys
 from collections.abc import Iterator, Mapping
 
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.facts.model import Facts, FoodResource
+from food.pacemaker.checks.finding import DANGER, WARNING, Finding
+from food.pacemaker.facts.model import Facts, FoodResource
 from food.shared.host import fapolicyd
 from food.shared.host.blake2b_check import blake2b_error
 

@@ -6,13 +6,13 @@ import os
 import shlex
 from collections.abc import Iterator
 
-from food.foodctl.doctor.checks import false_fencing, sbd_quorum
-from food.foodctl.doctor.finding import WARNING, Finding
-from food.foodctl.facts import fence_devices
-from food.foodctl.facts.locations import is_pair
-from food.foodctl.facts.model import Facts, SbdConfig
-from food.foodctl.pacemaker.cib import is_true, seconds
-from food.foodctl.pacemaker.commands import join_commands
+from food.pacemaker.checks import false_fencing, sbd_quorum
+from food.pacemaker.checks.finding import WARNING, Finding
+from food.pacemaker.cib import is_true, seconds
+from food.pacemaker.commands import join_commands
+from food.pacemaker.facts import fence_devices
+from food.pacemaker.facts.locations import is_pair
+from food.pacemaker.facts.model import Facts, SbdConfig
 
 DELAY_START = "SBD_DELAY_START"
 DROP_IN = "/etc/systemd/system/sbd.service.d/start-delay.conf"  # sorts after those of crmsh and the ha_cluster role

@@ -8,9 +8,9 @@ from xml.etree import ElementTree
 import pytest
 from support.misconfigurations import facts_of, recorded
 
-from food.foodctl.doctor.checks import quorum
-from food.foodctl.doctor.finding import DANGER, WARNING
-from food.foodctl.facts.model import Facts, Sbd
+from food.pacemaker.checks import quorum
+from food.pacemaker.checks.finding import DANGER, WARNING
+from food.pacemaker.facts.model import Facts, Sbd
 
 OLD, NEW = "3.20.1", "3.20.5"  # the feature sets of Pacemaker 3.0.1 and 3.0.2
 

@@ -15,10 +15,10 @@ import pytest
 from food.client.errors import Unavailable
 from food.foodctl.doctor.checks import run as checks
 from food.foodctl.doctor.checks.host import firewall, hardening
-from food.foodctl.facts import sbd_config
-from food.foodctl.facts.model import Facts, FoodResource, food_resources
-from food.foodctl.pacemaker.cib import Cib
 from food.install.node import hardening_warnings
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts import sbd_config
+from food.pacemaker.facts.model import Facts, FoodResource, food_resources
 from food.shared.host import fapolicyd, firewalld
 
 NOW = 1_800_000_000

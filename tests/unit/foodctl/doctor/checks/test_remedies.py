@@ -13,9 +13,9 @@ from support.misconfigurations import CASES, facts_of, recorded
 
 from food.foodctl.doctor.checks.host import firewall
 from food.foodctl.doctor.checks.run import run_checks
-from food.foodctl.doctor.finding import DANGER, Finding
 from food.foodctl.facts import causes
-from food.foodctl.facts.model import Facts
+from food.pacemaker.checks.finding import DANGER, Finding
+from food.pacemaker.facts.model import Facts
 from food.shared.host import fapolicyd
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"

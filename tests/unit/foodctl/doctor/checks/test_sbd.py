@@ -10,12 +10,13 @@ from xml.etree import ElementTree
 import pytest
 
 from food.client.errors import Unavailable
-from food.foodctl.doctor.checks import quorum
 from food.foodctl.doctor.checks.host import sbd
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.facts import fence_gate, gather, sbd_config
-from food.foodctl.facts.model import WAIT_FOR_ALL_STATUS, Facts, FoodResource, food_resources
-from food.foodctl.pacemaker.cib import Cib
+from food.foodctl.facts import gather
+from food.pacemaker.checks import quorum
+from food.pacemaker.checks.finding import DANGER, WARNING, Finding
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts import fence_gate, queries, sbd_config
+from food.pacemaker.facts.model import WAIT_FOR_ALL_STATUS, Facts, FoodResource, food_resources
 
 CIB = """<cib><configuration><crm_config><cluster_property_set id="cib-bootstrap-options">
 <nvpair name="have-watchdog" value="true"/><nvpair name="stonith-watchdog-timeout" value="{fenced_after_s}"/>
@@ -183,7 +184,7 @@ def test_a_quorum_device_does_not_make_the_watchdog_trustworthy_beside_a_disk() 
 )
 def test_the_doctor_says_when_sbd_keeps_pacemaker_from_starting(monkeypatch, node: Node, is_blocked: bool) -> None:
     monkeypatch.setattr(gather.os, "geteuid", lambda: 0)
-    for module in (gather, sbd_config):
+    for module in (queries, sbd_config):
         monkeypatch.setattr(module, "run", node.run)
     with pytest.raises(Unavailable) as refusal:
         gather.gather_facts(None)

@@ -27,12 +27,13 @@ from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.estimate.failover_time import Timeouts, application_timeouts, recommended_failover_s
 from food.foodctl.doctor.estimate.pause import Estimate, NoEstimate, Pause, estimate_pause
 from food.foodctl.doctor.estimate.pause_model import Fencing, Settings, pause_terms
-from food.foodctl.doctor.finding import DANGER
-from food.foodctl.facts import gather, sbd_config
-from food.foodctl.facts.model import Facts, Forecast, Outage, Sbd
-from food.foodctl.facts.sbd_config import read_sbd
+from food.foodctl.facts import gather
 from food.foodctl.members import Done
-from food.foodctl.pacemaker.cib import Cib
+from food.pacemaker.checks.finding import DANGER
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts import queries, sbd_config
+from food.pacemaker.facts.model import Facts, Forecast, Outage, Sbd
+from food.pacemaker.facts.sbd_config import read_sbd
 from food.shared.wire.schema import from_wire
 from food.shared.wire.status import NodeStatus
 
@@ -441,6 +442,6 @@ def test_member_add_warns_of_the_consensus_for_two_nodes(monkeypatch: pytest.Mon
         (lambda _: cluster(TWO, 3000, 600, keys=RECIPE_KNET), False),
         (not_root, False),
     ):
-        monkeypatch.setattr(gather, "read_cluster", read_cluster)
+        monkeypatch.setattr(queries, "read_cluster", read_cluster)
         added = Foodctl()("member", "add", "n3", code=0)
         assert (added.out, "consensus" in added.err, bool(added.err)) == ("n3 is a member\n", warns, warns)

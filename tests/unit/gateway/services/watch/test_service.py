@@ -25,7 +25,7 @@ from food.gateway.services.watch.service import Watches
 from food.gateway.services.watch.stream import QUEUE_BYTES_MAX, Watcher
 from food.gateway.transport.http1 import Http1
 from food.gateway.transport.peer import Peer
-from food.guardian.parameters import BY_NAME
+from food.shared.parameters import BY_NAME
 
 PREFIX = {"key": b"k/", "range_end": b"k0"}
 MIB = 1 << 20

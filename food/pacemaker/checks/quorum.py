@@ -1,0 +1,212 @@
+"""Findings about which side continues after a network partition: quorum, and the fence race of two nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from food.pacemaker import instances
+from food.pacemaker.checks import false_fencing, sbd_quorum
+from food.pacemaker.checks.finding import DANGER, NOTE, WARNING, Finding
+from food.pacemaker.cib import Resource, is_false, score
+from food.pacemaker.commands import join_commands
+from food.pacemaker.facts import fence_delays, fence_devices
+from food.pacemaker.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
+from food.pacemaker.facts.fence_times import assumed_power_off_s, longest_msgwait_s, safe_lead_s
+from food.pacemaker.facts.locations import is_pair
+from food.pacemaker.facts.model import Facts, food_resources
+
+# A longer delay before fencing is reported. The remedy leaves SLOW_DEVICE_S, because the device's speed is unknown.
+DELAY_S_MAX, SLOW_DEVICE_S = 20, 15
+
+
+def examine(facts: Facts) -> Iterator[Finding]:
+    has_two_nodes = len(facts.nodes) == 2
+    if facts.cib.option("no-quorum-policy") == "ignore" and len(facts.nodes) > 1:
+        text = "no-quorum-policy is ignore, so a node that is cut off or boots alone fences the healthy ones"
+        if _depends_on_ignoring_quorum(facts):
+            yield Finding(DANGER, "quorum-ignored", text, "Fix the other finding about quorum first, and then unset it")
+        else:
+            yield Finding(DANGER, "quorum-ignored", text, "Unset it", facts.commands.option("no-quorum-policy", ""))
+    yield from _long_delay(facts)
+    if facts.has_quorum_device:
+        yield from examine_device(facts)
+    elif has_two_nodes and fence_devices.has_diskless_sbd(facts.cib):
+        yield sbd_quorum.watchdog_only(facts)
+    elif has_two_nodes:
+        yield from _two_node(facts)
+        if not is_false(facts.cib.option("stonith-enabled")):
+            yield from _race(facts)
+    pair = has_two_nodes or any(is_pair(facts, food) for food in facts.foods)
+    if pair and fence_devices.has_sbd_disk(facts.cib) and fence_devices.trusts_watchdog(facts.cib):
+        name = facts.cib.options.name_in_effect("stonith-watchdog-timeout")
+        text = f"with {name}, a node that is cut off counts as fenced although sbd's disk keeps it running"
+        command = facts.commands.option("stonith-watchdog-timeout", "")
+        level, harm = false_fencing.harm(facts)
+        yield Finding(level, "watchdog-trusted", f"{text}, {harm}", "Unset it", command)
+
+
+def examine_device(facts: Facts) -> Iterator[Finding]:
+    """Yield the reasons why a quorum device, if there is one, would not keep the quorum after the loss of a node."""
+    if not facts.has_quorum_device:
+        return
+    has_two_nodes = len(facts.nodes) == 2
+    resets_without_quorum = has_two_nodes and fence_devices.has_diskless_sbd(facts.cib)
+    if text := _two_node_conflict(facts, resets_without_quorum):
+        yield Finding(
+            DANGER,
+            "two-node-and-device",
+            text,
+            "In the quorum section of corosync.conf on every node, set `two_node: 0`, and run `corosync-cfgtool -R` on"
+            " one node",
+        )
+    if voteless := ", ".join(facts.voteless_peers if facts.device_votes else [facts.local, *facts.voteless_peers]):
+        harm = "there is no failover" if has_two_nodes else "the cluster survives the loss of fewer nodes"
+        if resets_without_quorum:
+            harm = "the loss of one node can reset the other"
+        yield Finding(
+            DANGER if has_two_nodes else WARNING,
+            "quorum-device-silent",
+            f"the quorum device gives {voteless} no vote, so {harm}",
+            "Check that corosync-qnetd runs on its host and can be reached, and run on every node",
+            "systemctl enable --now corosync-qdevice",
+        )
+    if resets_without_quorum:
+        yield from sbd_quorum.examine_vote_wait(facts)
+        yield from sbd_quorum.examine_reaction(facts)
+
+
+def _two_node_conflict(facts: Facts, resets_without_quorum: bool) -> str:
+    """Return the harm that `two_node` does beside a quorum device, or "". Only a reload can cause either case."""
+    reset = "resets a node that loses its peer"
+    if facts.corosync.get("quorum.two_node") == "1":
+        harm = f", and sbd {reset}" if resets_without_quorum else ""
+        return f"Corosync has both two_node and a quorum device, so it will not start again{harm}"
+    # sbd 1.5.2 notices a new value of this key, but not its deletion (sbd_cmap_notify_fn in src/sbd-cluster.c).
+    if resets_without_quorum and facts.is_two_node_deleted:
+        return f"two_node was removed from the running cluster, which sbd does not notice, so it still {reset}"
+    return ""
+
+
+def _depends_on_ignoring_quorum(facts: Facts) -> bool:
+    """Return whether the default no-quorum-policy would stop all resources now, or when one of two nodes dies."""
+    has_spare_vote = facts.device_votes if facts.has_quorum_device else facts.has_two_node_quorum
+    return instances.lacks_quorum(facts.cib) or (len(facts.nodes) == 2 and not has_spare_vote)
+
+
+def _two_node(facts: Facts) -> Iterator[Finding]:
+    """Yield a finding if Corosync's quorum options do not suit two nodes without a quorum device.
+
+    There is no command: it would stop every resource, and leave them stopped if a later step failed.
+    """
+    remedy = (
+        "In the quorum section of corosync.conf on both nodes, set `two_node: 1`, and remove auto_tie_breaker and "
+        "wait_for_all. Then stop the cluster on both nodes, which stops all resources, and start it again"
+    )
+    if facts.corosync.get("quorum.auto_tie_breaker") == "1":
+        text = "with auto_tie_breaker, only one of the two nodes can continue alone"
+        yield Finding(DANGER, "no-two-node", text, remedy)
+    elif facts.corosync.get("quorum.two_node") != "1":
+        text = "Corosync has neither two_node nor a quorum device, so one node alone has no quorum"
+        yield Finding(DANGER, "no-two-node", text, remedy)
+    elif facts.corosync.get("quorum.wait_for_all") == "0":
+        text = "wait_for_all is 0, so a node that boots without seeing the other one has quorum and fences it"
+        yield Finding(DANGER, "no-wait-for-all", text, remedy)
+
+
+def _race(facts: Facts) -> Iterator[Finding]:
+    """Yield findings about the fencing delays of a two-node cluster.
+
+    Both nodes keep quorum in a partition, so one must wait before it fences the other.
+    """
+    first = [fence_delays.first_level(facts, node) for node in facts.nodes]
+    if not all(first) or not facts.foods:
+        return
+    lead_s = fence_delays.greatest_lead_s(fence_delays.first_level_ranges(facts))
+    priority_s, weights = fence_delays.priority_delay_s(facts.cib), fence_delays.priority_weights(facts.cib)
+    if facts.forecast and not any(facts.forecast.outages.values()):
+        waits = len({*facts.forecast.fencing_delays_s.values()}) > 1
+    else:  # food does not run as it should, so its priority says nothing yet
+        waits = bool(priority_s and weights)
+    waits = waits and all(fence_devices.serves_priority_delay(facts, node) for node in facts.nodes)
+    recipe = _recommended_delay_commands(
+        facts, first, priority_s if priority_s >= 2 * TIE_DELAY_S else PRIORITY_DELAY_S
+    )
+    food = max(food_resources(facts.cib), key=lambda one: bool(score(one.option("priority"))))
+    causes = fence_delays.tie_causes(facts, food) if priority_s and weights else ["no priority delays a fencing"]
+    if not lead_s and not waits:
+        text = "neither node waits before it fences the other, so a broken link can turn both off"
+        yield Finding(
+            DANGER, "no-fencing-delay", text, "Add a fencing delay, so that one node wins a fence race", recipe
+        )
+    elif lead_s <= TIE_DELAY_S and causes and food.promotable:
+        text = f"{causes[0]}, so a fence race can be decided by only {lead_s:g} s, and turn both nodes off"
+        remedy = "Let one node wait longer than your fence device takes, with `foodctl setup --fence-s SECONDS`"
+        yield Finding(
+            WARNING, "no-fencing-delay", text, f"{remedy}{' or, for a fast device' if recipe else ''}", recipe
+        )
+    elif priority_s and weights and 2 * lead_s > priority_s:  # the margin that Pacemaker's manual asks for
+        text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
+        remedy = "Reduce the fence device's own delay, so that priority-fencing-delay decides a fence race"
+        yield Finding(WARNING, "competing-delays", text, remedy, recipe)
+
+
+def _long_delay(facts: Facts) -> Iterator[Finding]:
+    """Yield a finding if the fencing of a lost node, and so the failover, can be delayed by more than DELAY_S_MAX.
+
+    Delays of the form that `foodctl setup` gives them are accepted at any length: a slow fence device needs them.
+    """
+    if not facts.foods or len(facts.nodes) < 2 or is_false(facts.cib.option("stonith-enabled")):
+        return
+    first = [fence_delays.first_level(facts, node) for node in facts.nodes]
+    priority_s = fence_delays.possible_priority_delay_s(facts)
+    ranges = fence_delays.first_level_ranges(facts)
+    devices_s = max(most for _, most in ranges)
+    delay_s = priority_s + devices_s
+    if delay_s <= DELAY_S_MAX or not all(first):
+        return
+    level, removals = WARNING, fence_delays.device_delay_commands(facts.commands, first)
+    if fence_delays.can_race(facts):
+        msgwait_s = longest_msgwait_s(facts)
+        enough_s = max(SLOW_DEVICE_S, safe_lead_s(msgwait_s) + TIE_DELAY_S)  # sbd may take its whole msgwait
+        enough_s = max(enough_s, _priority_delay_for_fence_s(facts))
+        only_breaks_tie = fence_delays.is_tie_break(ranges, devices_s) and 2 * devices_s <= priority_s
+        if delay_s <= enough_s + TIE_DELAY_S or devices_s <= TIE_DELAY_S or only_breaks_tie:
+            return
+        remedy = (
+            f"Shorten the delays, but keep {PRIORITY_DELAY} longer than your fence device takes to switch a node off "
+            f"({PRIORITY_DELAY_S} s is enough for a fast one)"
+        )
+        is_suitable = max(2 * TIE_DELAY_S, msgwait_s + TIE_DELAY_S) <= priority_s <= enough_s
+        command = _recommended_delay_commands(facts, first, priority_s if is_suitable else enough_s)
+        if not all(removals):  # setup then keeps the devices' delays, and must outweigh them
+            level = NOTE
+    else:
+        remedy = "Remove the delays, because quorum decides which nodes may fence"
+        command = join_commands(*([facts.commands.option(PRIORITY_DELAY, "")] if priority_s else []), *removals)
+    text = f"fencing can be delayed by {delay_s:g} s, and the loss of a node stops writes for that much longer"
+    yield Finding(level, "long-fencing-delay", text, remedy, command)
+
+
+def _priority_delay_for_fence_s(facts: Facts) -> int:
+    """Return the shortest `priority-fencing-delay` that allows for the remembered --fence-s, if there is one."""
+    return safe_lead_s(fence_delays.remembered_power_off_s(facts)) + TIE_DELAY_S
+
+
+def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], priority_s: int) -> str:
+    """Return the shell commands that set the fencing delays recommended for two nodes.
+
+    With them the primary wins a fence race, or one fixed node if the priorities are equal. `first` holds the devices
+    that are tried first against each node, and `priority_s` is the `priority-fencing-delay` that would do without ties.
+    """
+    commands, food, tie_s = [], facts.foods[0].resource, TIE_DELAY_S
+    priority_s = max(priority_s, _priority_delay_for_fence_s(facts))
+    if fence_delays.tie_causes(facts, food):  # the tie needs the same margin as the priority
+        tie_s = max(priority_s - TIE_DELAY_S, safe_lead_s(assumed_power_off_s(facts)))
+        priority_s = 2 * tie_s
+    if priority_s != fence_delays.priority_delay_s(facts.cib):
+        commands.append(facts.commands.option(PRIORITY_DELAY, f"{priority_s}s"))
+    if not score(food.option("priority")):
+        commands.append(facts.commands.meta(food.id, "priority", "1"))
+    winner = fence_delays.tie_winner(facts)
+    tie = {first[facts.nodes.index(winner)][0].id: f"{winner}:{tie_s}s"}
+    return join_commands(*commands, *fence_delays.device_delay_commands(facts.commands, first, tie))

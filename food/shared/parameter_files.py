@@ -1,0 +1,87 @@
+"""Read the files that hold parameters: the configuration file, and the last good values.
+
+The guardian writes the second one. food/guardian/startup/last_good.py says when its values are used.
+"""
+
+import contextlib
+import json
+import os
+from collections.abc import Mapping, Sequence
+
+from food.shared import parameters
+from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
+from food.shared.parameters import (
+    BY_NAME,
+    CONFIG_PARAMETERS,
+    RELOADABLE,
+    UNKNOWN_PATH,
+    InvalidParameter,
+    Parameter,
+    Value,
+    resolve_parameters,
+)
+
+PERSISTED_PARAMETERS = tuple(name for name in RELOADABLE if name != "plaintext")
+PERSISTED_CONFIG = tuple(name for name in CONFIG_PARAMETERS if name != "plaintext")
+FILE_BYTES_MAX = 64 * 1024
+
+
+def read_config_file(path: str | None) -> dict[str, object]:
+    if not path:
+        return {}
+    parameters.path("config", path)
+    try:
+        return parameters.parse_config(read_text(path, CONFIG_BYTES_MAX))
+    except UnreadableFile as error:
+        raise InvalidParameter(f"configuration file {path} cannot be read: {error}") from None
+
+
+class LastGoodValues:
+    """The last good values that this node has saved for an instance."""
+
+    def __init__(self, given: Mapping[str, object]) -> None:
+        # Resolve only these, because checking the others needs the configuration file, which is not read yet.
+        location = resolve_parameters({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
+        self.path = f"{str(location['data_dir']).rstrip('/')}.parameters"
+        saved = read_json(self.path)
+        config = saved.get("config")
+        self._last_good_values = valid_values(saved, PERSISTED_PARAMETERS)
+        # None if no last good content is known.
+        self._last_good_config = valid_values(config, PERSISTED_CONFIG) if isinstance(config, dict) else None
+
+    def substitute(self, parameter: Parameter) -> Value:
+        """Return the value that replaces an invalid one of this reloadable parameter."""
+        value = self._last_good_values.get(parameter.name, parameter.default)
+        return value or UNKNOWN_PATH if parameter.name == "witness" else value
+
+    @property
+    def config_substitute(self) -> Mapping[str, Value] | None:
+        """The content that replaces an invalid configuration file, or None if none is known."""
+        return self._last_good_config
+
+
+def read_json(path: str) -> dict[str, object]:
+    """Read a JSON object from a file. Return {} if it is missing, damaged, or owned by neither root nor this user."""
+    try:
+        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    except OSError:
+        return {}
+    try:
+        file_status = os.fstat(descriptor)
+        content = json.loads(os.read(descriptor, FILE_BYTES_MAX)) if file_status.st_uid in (0, os.geteuid()) else {}
+    except (OSError, ValueError, RecursionError):
+        return {}
+    finally:
+        os.close(descriptor)
+    return content if isinstance(content, dict) else {}
+
+
+def valid_values(saved: Mapping[str, object], names: Sequence[str]) -> dict[str, Value]:
+    """Return the checked values of the parameters `names` in `saved`, omitting invalid ones."""
+    values: dict[str, Value] = {}
+    for name in names:
+        if name in saved:
+            with contextlib.suppress(InvalidParameter):
+                value, parameter = saved[name], BY_NAME[name]
+                values[name] = parameter.default if value is None else parameter.check(name, value)
+    return values
