@@ -186,6 +186,11 @@ class Code(Enum):
     ROLE_LENT = Entry(Kind.ROLE, WARNING, "still promoted, but an interim primary has taken over",
         doc="The other nodes did not hear this one for `takeover_ms`. It takes its role back once it has caught up, or"
             " Pacemaker moves the role.")
+    TAKEOVERS_RENEW_LEASES = Entry(Kind.ROLE, WARNING,
+        "this primary keeps stalling, and each takeover renews all leases, so a dead client can keep its locks",
+        "find out why the nodes pause, or raise takeover_ms",
+        doc="Takeovers have superseded this node three times, yet it is the primary again, as when all nodes stall in"
+            " turn. This ends once it has led for the longest TTL, or for 10 minutes.")
     TAKEOVER_NOT_ENABLED = Entry(Kind.FAILOVER, WARNING, "takeover_ms is not in effect on {nodes}",
         "upgrade and restart food there", doc="A takeover needs food 0.7.0 or newer on all members.")
     TAKEOVER_NEEDS_WITNESS = Entry(Kind.FAILOVER, WARNING, "takeover_ms has no effect on two members without a witness",
@@ -211,11 +216,13 @@ class Code(Enum):
         traits=Trait.WITNESS_OUTAGE)
     WITNESS_REFUSES = Entry(Kind.WITNESS, WARNING,
         "{here} may not continue alone, because {node} may have newer writes",
-        "start food on {node}, or check the network",
+        "start food on {node}, or check the network; if {node} is lost, see handbook/guides/two-node-recovery.md",
         doc="The witness says so, or this node stopped while its peer was running, or before the peer had confirmed "
         f"its rejoin. {_NO_PEER}")
     WITNESS_CHANGE_PENDING = Entry(Kind.WITNESS, WARNING, "a new member list for the witness waits for both nodes",
-        "start food on both", doc=_NO_PEER,
+        "start food on both; only if one is lost for good, run foodctl member survive on the other, which loses any"
+        " writes that it lacks",
+        doc=f"This is normal for a moment. If a node dies in that moment, its fencing does not help. {_NO_PEER}",
         traits=Trait.BRIEF)
     WITNESS_ON_MEMBER = Entry(Kind.WITNESS, WARNING, "the witness has an address of {node}, and would fail with it",
         "move the witness to a third host", doc="The other node cannot continue alone without the witness.",

@@ -180,6 +180,8 @@ def core_conditions(health: NodeHealth, now_ms: int) -> list[Condition]:
         conditions.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
     if replica.role_state is RoleState.INTERIM_PRIMARY or replica.transfer.is_overdue(now_ms):
         conditions.append(Code.INTERIM_PRIMARY())
+    if is_primary and _are_leases_kept_by_takeovers(replica, now_ms):
+        conditions.append(Code.TAKEOVERS_RENEW_LEASES())
     if is_primary and replica.quota.reached:
         conditions.append(Code.QUOTA_REACHED())
     if is_primary and state.importing:  # an etcd snapshot, or `foodctl restore --replace`; requests are refused
@@ -189,6 +191,14 @@ def core_conditions(health: NodeHealth, now_ms: int) -> list[Condition]:
     if replica.environment.no_space:
         conditions.append(Code.NO_SPACE())
     return conditions
+
+
+def _are_leases_kept_by_takeovers(replica: Replica, now_ms: int) -> bool:
+    """Return whether this primary keeps losing its role, and has not had it long enough to expire every lease (O8)."""
+    if not replica.takeover.keeps_falling_silent:
+        return False
+    led_ms = now_ms - replica.role_since_ms
+    return any(lease.ttl_ms > led_ms for lease in replica.local.state.leases.values())
 
 
 def _role_conditions(health: NodeHealth, now_ms: int) -> Iterator[Condition]:

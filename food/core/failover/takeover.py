@@ -162,6 +162,10 @@ class Takeover:
 
     # --- The back-off of a node that keeps falling silent (O8) ---
 
+    @property
+    def keeps_falling_silent(self) -> bool:
+        return self._false_alarms >= FALSE_ALARMS_MAX
+
     def on_superseded(self) -> None:
         """Record that this primary loses its epoch to a newer one."""
         self._was_superseded = True
@@ -170,7 +174,7 @@ class Takeover:
         """Count a false alarm if a takeover has superseded this node, which is running after all."""
         if self._was_superseded and successor.takeover & TakeoverFlag.INTERIM:
             self._false_alarms, self._false_alarm_ms = self._false_alarms + 1, self._now_ms
-            if self._false_alarms >= FALSE_ALARMS_MAX:
+            if self.keeps_falling_silent:
                 self._postpone_take_back(
                     TAKE_BACK_DELAY_MS << min(self._false_alarms - FALSE_ALARMS_MAX, DOUBLINGS_MAX)
                 )

@@ -64,6 +64,7 @@ def test_no_remedy_skips_the_confirmation_of_a_command():
         Code.PEER_SILENT_FENCING_UNPROVEN,
         Code.PEER_SILENT_PACEMAKER_STOPPED,
         Code.LAST_RUNNING_STORE,
+        Code.WITNESS_CHANGE_PENDING,
     ],
 )
 def test_a_remedy_that_can_lose_writes_says_so(code):

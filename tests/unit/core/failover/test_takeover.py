@@ -387,6 +387,31 @@ def test_a_promoted_node_that_keeps_stalling_backs_off_and_its_peers_do_not(make
     assert not n1.takeover._false_alarms
 
 
+def test_nodes_that_stall_in_turn_warn_while_that_keeps_a_lease_alive():
+    sim, ttl_ms = two(), 8_000
+    sim.send("n1", "grant", 7, ttl_ms)
+    sim.run(100)
+
+    def warns_after_stall():
+        (successor,) = {*sim.names} - {*primaries(sim)}
+        sim.run(DONE_MS, successor)
+        sim.run(2_500)
+        assert all(7 in node.running.local.state.leases for node in sim.nodes)
+        return Code.TAKEOVERS_RENEW_LEASES in codes(sim, *primaries(sim))
+
+    warnings = [warns_after_stall() for _ in range(2 * FALSE_ALARMS_MAX)]
+    assert warnings[-1] and not any(warnings[:FALSE_ALARMS_MAX])
+    for node in sim.nodes:  # the remedy
+        node.change_environment(takeover_ms=3 * TAKEOVER_MS)
+    sim.run(TAKE_BACK_DELAY_MS)
+    (primary,) = primaries(sim)
+    for stalled in 3 * sim.names:
+        sim.run(DONE_MS, *({*sim.names} - {stalled}))
+        sim.run(500)
+    assert primaries(sim) == [primary] and not sim.replica(primary).local.state.leases
+    assert Code.TAKEOVERS_RENEW_LEASES not in codes(sim, primary)
+
+
 def step_until(sim, is_done):
     """Deliver one message at a time, and advance the time whenever none is in flight."""
     deadline_ms = sim.now + 5 * TAKEOVER_MS

@@ -425,7 +425,7 @@ def test_an_idle_primary_keeps_writing_its_record():
     assert {(name, call.record is not None) for name, call in sim.calls} == {("n1", True), ("n2", False)}
 
 
-def test_a_peer_that_dies_during_a_change_of_witness_is_needed():
+def test_a_peer_that_dies_during_a_change_of_witness_is_needed_until_an_operator_gives_it_up():
     sim = witnessed_pair()
     sim.set_parameter(NO_WITNESS)
     while not sim.replica("n1").local.members_pending:
@@ -434,6 +434,12 @@ def test_a_peer_that_dies_during_a_change_of_witness_is_needed():
     sim.node("n2").crash()
     assert not try_to_write_alone(sim, "n1", "n2")
     assert codes(sim, "n1") & {Code.WITNESS_CHANGE_PENDING, Code.WITNESS_DIFFERS} == {Code.WITNESS_CHANGE_PENDING}
+    assert "foodctl member survive" in sim.score_reason("n1").text
+    sim.replica("n1").survive("accepted", sim.now)
+    sim.run(100, "n1")
+    sim.propose("n1", b"alone")
+    sim.run(100, "n1")
+    assert sim.status("accepted") == sim.write_status(b"alone") == 0
 
 
 def test_a_sole_member_can_drop_its_witness():
