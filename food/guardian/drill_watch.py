@@ -12,7 +12,7 @@ from collections.abc import Callable
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
 from food.guardian.processes import package_command
-from food.pacemaker.tools import EXIT_OK, Argv, Instance, parse_xml, xpath_literal
+from food.pacemaker.tools import EXIT_OK, Argv, Instance, parse_xml_tree, xpath_literal
 from food.shared.cluster.drill_attributes import FAILED_VERDICTS, RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
 
 EVERY_S = 15.0
@@ -53,9 +53,10 @@ class DrillWatch:
             self._must_store, self._due_at = False, now + RETRY_S if output else now
             if output and not self._retries_left:
                 self._log("warning", f"storing the drill's result failed: {output.strip()}")
-        elif elements := parse_xml(EXIT_OK, output)[1]:  # after a failed query, the last conditions stay
-            pairs = (fields for tag, fields, _ in elements if tag == "nvpair")
-            self._on_attributes({pair.get("name", ""): pair.get("value", "") for pair in pairs}, now)
+            return True
+        _, root = parse_xml_tree(EXIT_OK, output)
+        if root is not None:  # after a failed query, the last conditions stay
+            self._on_attributes({pair.get("name", ""): pair.get("value", "") for pair in root.iter("nvpair")}, now)
         return True
 
     def _on_attributes(self, attributes: dict[str, str], now: float) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
 from food.guardian.processes import package_command
-from food.pacemaker.tools import EXIT_OK, Argv, Instance, parse_xml
+from food.pacemaker.tools import EXIT_OK, Argv, Instance, parse_xml_tree
 from food.shared.parameters import Value
 
 EVERY_S = 10.0  # also before the first query, which must not slow down a start or a failover
@@ -81,9 +81,10 @@ class FencingWatch:
         self._task.start_command(argv)
 
     def _on_cib(self, output: str, now: float) -> None:
-        elements = parse_xml(EXIT_OK, output)[1] or []
-        if any("epoch" in fields for _, fields, _ in elements):  # other conditions report a Pacemaker that is down
-            self._inputs += [[fields.get(name) for name in CIB_FIELDS] for _, fields, _ in elements]
+        _, root = parse_xml_tree(EXIT_OK, output)
+        elements = [] if root is None else [*root.iter()]
+        if any("epoch" in one.attrib for one in elements):  # other conditions report a Pacemaker that is down
+            self._inputs += [[one.get(name) for name in CIB_FIELDS] for one in elements]
             self._run(QUERY_COROSYNC, self._on_corosync)
 
     def _on_corosync(self, output: str, now: float) -> None:

@@ -74,7 +74,7 @@ DAEMON_EXIT_POLL_S = 0.005  # interval of polling whether a killed guardian's da
 DAEMON_EXIT_S_MAX = 1.0  # after this long, it is enough that the daemon has received SIGKILL
 # Only the parsers of the tools' output need these. They are imported while the daemon starts, and not at
 # their first use: by then a distribution upgrade may have removed them.
-LATE_IMPORTS = ("datetime", "xml.parsers.expat", "zlib")
+LATE_IMPORTS = ("datetime", "xml.etree.ElementTree", "xml.parsers.expat", "zlib")
 
 
 class Guardian:

@@ -14,7 +14,7 @@ from food.guardian.adaptive_timeout import BASE_TIMEOUT_S, AdaptiveTimeout
 from food.guardian.controllers import corosync
 from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import RETRY_S_MAX, Job, JobResult, Outbox
-from food.guardian.controllers.cluster_status import ClusterStatusController, get_crm_mon, get_fence_events
+from food.guardian.controllers.cluster_status import ClusterStatusController, get_crm_mon
 from food.guardian.controllers.corosync import NodeListController
 from food.guardian.controllers.default_score import DefaultScoreController
 from food.guardian.controllers.failure_report import ROLE_MOVE_LIMIT_S, FailureReportController
@@ -24,6 +24,7 @@ from food.guardian.controllers.stall import StallController
 from food.guardian.controllers.watchdog import Watchdog
 from food.guardian.dependencies import get_constraints
 from food.pacemaker import node_state, tools
+from food.pacemaker.fencing_history import get_fencing, parse_fencing
 from food.pacemaker.tools import (
     Argv,
     Instance,
@@ -149,7 +150,7 @@ class Reconciler:
             "fail": JobKind(SETS, tools.fail, parse_change, report.on_reported),
             "get_history": JobKind(QUERIES, tools.get_history, parse_history, report.on_history_read),
             "get_crm_mon": JobKind(QUERIES, get_crm_mon, parse_xml, self.cluster_status.on_result),
-            "get_fence_events": JobKind(QUERIES, get_fence_events, parse_xml, self.cluster_status.on_fence_events),
+            "get_fence_events": JobKind(QUERIES, get_fencing, parse_fencing, self.cluster_status.on_fence_events),
             "get_constraints": JobKind(QUERIES, get_constraints, parse_xml, self.cluster_status.on_constraints),
             # Whether a peer could replace an isolated primary:
             "get_other_score": JobKind(QUERIES, tools.get_score, parse_score, score.on_peer_score),
@@ -158,7 +159,7 @@ class Reconciler:
             "get_stall_score": JobKind(QUERIES, tools.get_score, parse_score, stalls.on_checked),
             "get_bans": JobKind(QUERIES, get_crm_mon, parse_xml, stalls.on_bans_read),
             # Whether the peer's daemon has terminated, in a two-member cluster:
-            "get_fencing": JobKind(QUERIES, node_state.get_fencing, node_state.parse_fencing, on_peer_query),
+            "get_fencing": JobKind(QUERIES, get_fencing, parse_fencing, on_peer_query),
             "get_node_state": JobKind(QUERIES, node_state.get_node_state, node_state.parse_node_state, on_peer_query),
             "get_membership": JobKind(QUERIES, node_state.get_membership, node_state.parse_membership, on_peer_query),
             # Corosync's node list:

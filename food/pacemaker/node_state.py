@@ -1,88 +1,23 @@
-"""Command lines and output parsers for the three queries of a peer check (controllers/peer_check.py).
+"""Command lines and output parsers for two queries of a peer check (food/guardian/controllers/peer_check.py).
 
-They read the fencing history, the node's state in the CIB, and Corosync's membership. This module does no I/O.
+They read the node's state in the CIB, and Corosync's membership. This module does no I/O.
 """
 
-from food.pacemaker.tools import EXIT_NO_SUCH, EXIT_OK, Argv, Element, Instance, parse_xml, xpath_literal
+from __future__ import annotations
+
+from food.pacemaker.tools import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, parse_xml_tree, xpath_literal
 from food.shared.cluster.cluster_options import NEW_NAMES, ClusterOptions, NvSet, is_false, is_true
 from food.shared.cluster.cmap import parse_cmap
 from food.shared.cluster.pause_threshold import CMAP_PREFIXES, pause_threshold_ms
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from xml.etree.ElementTree import Element
 
 FENCING_ENABLED, MAINTENANCE = "stonith-enabled", "maintenance-mode"
 OPTION_NAMES = (FENCING_ENABLED, NEW_NAMES[FENCING_ENABLED], MAINTENANCE)
 OCF_NOT_INSTALLED, OCF_NOT_RUNNING = "5", "7"  # an agent's exit status, as the CIB shows it
 SUCCESSFUL_STOP = ("stop", "0", "0")  # operation, rc-code and op-status
-EVENTS_MAX = 1_000  # per node, so that a peer check fits into a packet. Pacemaker keeps 500 for all nodes together
-
-
-# The fencing history
-
-
-class FencingRecord:
-    """One node's fencing history: a checksum per success, when the last attempt failed, and whether one is pending."""
-
-    def __init__(self, events: list[dict[str, str]]) -> None:
-        """Summarize the node's fence events. Raises ValueError if a timestamp is invalid."""
-        from zlib import crc32
-
-        self.is_pending = any(map(_is_pending, events))
-        completed = (event for event in events if "completed" in event)
-        by_time = sorted(((_utc(event["completed"]), event) for event in completed), key=lambda pair: pair[0])
-        successes = [(time, event) for time, event in by_time if event.get("status") == "success"][-EVENTS_MAX:]
-        self.success_checksums = [
-            crc32(repr([time, *map(event.get, ("action", "origin", "client"))]).encode()) for time, event in successes
-        ]
-        last_attempt_at = max((time for time, _ in by_time), default="")
-        last_success_at = max((time for time, _ in successes), default="")
-        # When the last attempt failed; empty if it succeeded, or if there was none.
-        self.failed_at = last_attempt_at if last_attempt_at > last_success_at else ""
-
-
-class FencingHistory:
-    """The fencing attempts of all nodes. Only `off` and `reboot` count, as they terminate processes."""
-
-    def __init__(self, elements: list[Element]) -> None:
-        self._events = [
-            fields for tag, fields, _ in elements if tag == "fence_event" and fields.get("action") in ("off", "reboot")
-        ]
-
-    def record_of(self, node: str) -> FencingRecord:
-        """Return the fencing record of `node`. Raises ValueError only if one of that node's events is invalid.
-
-        The history has each name as somebody typed it, and Pacemaker ignores the case of ASCII letters.
-        """
-        name = node.encode().lower()
-        return FencingRecord([event for event in self._events if event.get("target", "").encode().lower() == name])
-
-
-def get_fencing(instance: Instance, node: str) -> Argv:
-    """Return the stonith_admin command that lists the fencing history.
-
-    It covers all nodes, because the fencer would compare the name case-sensitively. Without `--verbose`, Pacemaker
-    2.1.5 merges repeated events and shows the oldest time.
-    """
-    return ["stonith_admin", "--history=*", "--verbose", "--output-as=xml"]
-
-
-def parse_fencing(status: int, output: str) -> tuple[bool, FencingHistory | None]:
-    succeeded, elements = parse_xml(status, output)
-    return succeeded, None if elements is None else FencingHistory(elements)
-
-
-def _is_pending(event: dict[str, str]) -> bool:
-    """Return whether a fencing is pending at the fencer of a node other than its target, which ends it at its timeout.
-
-    A node forwards a request for its own fencing, and the entry that it keeps may stay pending for good.
-    """
-    return event.get("status") == "pending" and event.get("origin", "").lower() != event["target"].lower()
-
-
-def _utc(text: str) -> str:
-    """Convert a timestamp such as "2026-12-17 10:52:33.674652 +01:00" to UTC, which has no daylight saving jumps."""
-    from datetime import UTC, datetime
-
-    time = datetime.fromisoformat(text.replace(" +", "+").replace(" -", "-"))
-    return time.astimezone(UTC).strftime("%Y-%m-%d %H:%M:%S.%f")
 
 
 # The CIB
@@ -97,7 +32,8 @@ class NodeState:
         self._operations: dict[str, dict[str, str]] = {}  # the selected entries of the operation history, by ID
         state: dict[str, str] = {}
         has_history = False  # whether there is an <lrm> element, even an empty one
-        for tag, fields, _ in elements:
+        for element in elements:
+            tag, fields = element.tag, element.attrib
             if tag == "node_state":
                 state = fields
             elif tag == "nvpair":
@@ -183,7 +119,8 @@ class NodeState:
 def _cluster_options(elements: list[Element]) -> ClusterOptions:
     """Collect the cluster options from a flat list, in which each set is followed by its rule and its nvpairs."""
     feature_set, sets = "", list[NvSet]()
-    for tag, fields, _ in elements:
+    for element in elements:
+        tag, fields = element.tag, element.attrib
         if tag == "cib":
             feature_set = fields.get("crm_feature_set", "")
         elif tag == "cluster_property_set":
@@ -221,8 +158,8 @@ def get_node_state(instance: Instance, node: str) -> Argv:
 def parse_node_state(status: int, output: str) -> tuple[bool, NodeState | None]:
     if status == EXIT_NO_SUCH:
         return True, NodeState([])
-    succeeded, elements = parse_xml(status, output)
-    return succeeded, None if elements is None else NodeState(elements)
+    succeeded, root = parse_xml_tree(status, output)
+    return succeeded, None if root is None else NodeState([*root.iter()])
 
 
 # Corosync

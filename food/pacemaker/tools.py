@@ -1,9 +1,16 @@
-"""Command lines and output parsers for Pacemaker's CLI tools. Those for peer checks are in node_state.py.
+"""Command lines and output parsers for Pacemaker's CLI tools.
 
+Those for peer checks are in node_state.py and fencing_history.py.
 Each parser takes the exit status and the output, and returns (success, value). This module does no I/O.
 """
 
+from __future__ import annotations
+
 from food.shared.cluster.cluster_options import INFINITY
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from xml.etree import ElementTree
 
 Argv = list[str]
 Fields = dict[str, str]  # an XML element's attributes
@@ -32,29 +39,29 @@ def parse_deletion(status: int, output: str) -> tuple[bool, None]:
     return status in (EXIT_OK, EXIT_NO_SUCH), None
 
 
-def parse_xml(status: int, output: str) -> tuple[bool, list[Element] | None]:
-    """Parse a tool's XML output into (success, its elements in document order)."""
+def parse_xml_tree(status: int, output: str) -> tuple[bool, ElementTree.Element | None]:
+    """Parse a tool's XML output into (success, its root element)."""
     if status != EXIT_OK:
         return False, None
-    elements: list[Element] = []
-    ancestors: list[tuple[str, Fields]] = []
-
-    def on_start_tag(tag: str, fields: Fields) -> None:
-        elements.append((tag, fields, tuple(ancestors)))
-        ancestors.append((tag, fields))
-
     try:
-        from xml.parsers import expat  # imported late, for a fast start
+        from xml.etree import ElementTree  # imported late, for a fast start
+
+        return True, ElementTree.fromstring(output)
     except ImportError:  # an update of the distribution may have removed the module
         return False, None
-    parser = expat.ParserCreate()
-    parser.StartElementHandler = on_start_tag
-    parser.EndElementHandler = lambda tag: ancestors.pop()
-    try:
-        parser.Parse(output, True)
-    except (expat.ExpatError, ValueError):  # invalid or truncated
+    except (SyntaxError, ValueError):  # invalid or truncated
         return False, None
-    return True, elements
+
+
+def parse_xml(status: int, output: str) -> tuple[bool, list[Element] | None]:
+    """Parse a tool's XML output into (success, its elements in document order)."""
+    _, root = parse_xml_tree(status, output)
+    if root is None:
+        return False, None
+    ancestors: dict[ElementTree.Element, tuple[tuple[str, Fields], ...]] = {root: ()}
+    for parent in root.iter():
+        ancestors |= dict.fromkeys(parent, (*ancestors[parent], (parent.tag, parent.attrib)))
+    return True, [(element.tag, element.attrib, ancestors[element]) for element in root.iter()]
 
 
 # The promotion score. Its lifetime is `reboot`. crm_master's default is `forever`, and a score that outlives a

@@ -26,7 +26,7 @@ FAULTS = (
     Fault(
         name="failed_fencing_is_proof",
         promise="One of two nodes continues alone only with proof that food has exited on the peer (two-nodes.md).",
-        path="food/pacemaker/node_state.py",
+        path="food/pacemaker/fencing_history.py",
         right='event.get("status") == "success"',
         wrong='event.get("status") != "pending"',
     ),

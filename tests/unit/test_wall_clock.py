@@ -24,7 +24,7 @@ def test_wall_clock_time_decides_nothing() -> None:
             if isinstance(part, ast.Attribute) and part.attr in ("time", "time_ns", "strftime", "localtime", "gmtime"):
                 found.add((path.name, ast.unparse(part)))
             names = [alias.name for alias in part.names] if isinstance(part, ast.Import | ast.ImportFrom) else []
-            assert "datetime" not in names or path.name in ("node_state.py", "report.py", *in_backups, *in_doctor)
+            assert "datetime" not in names or path.name in ("fencing_history.py", *in_backups, *in_doctor)
     assert found == {
         ("logger.py", "time.time_ns"),
         ("logger.py", "time.localtime"),
@@ -70,5 +70,5 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("logins.py", "time.time"),
         ("requests.py", "time.time"),
         ("x509.py", "datetime.fromtimestamp(end, UTC).strftime"),
-        ("node_state.py", "time.astimezone(UTC).strftime"),  # Pacemaker's times, compared with one another
+        ("fencing_history.py", "completed_at(event).strftime"),  # Pacemaker's times, compared with one another
     }

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import argparse
 import math
-import re
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
 from typing import Any, NamedTuple
 from xml.etree import ElementTree
 
@@ -28,6 +26,7 @@ from food.pacemaker.facts import drill_times, queries
 from food.pacemaker.facts.drill_result import POWER_BUTTON_REMEDY, Result, Verdict, stored_result, unread_drill
 from food.pacemaker.facts.locations import has_witnesses
 from food.pacemaker.facts.model import Facts, food_resources
+from food.pacemaker.fencing_history import HISTORY_COMMAND, FencingHistory, completed_at
 from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
 
 FAILED = 1
@@ -174,19 +173,17 @@ def _judge(facts: Facts, journal: Journal, is_rebooted: bool) -> Result:
             raise
         promotions, daemons = [], []
     confirmed_at_ms = {one.node: one.confirmed_at_ms for one in daemons if one.node and one.confirmed_at_ms}
-    # Without --verbose, Pacemaker 2.1.5 merges repeated events. For one node, it compares the name case-sensitively.
-    history = cli.run("stonith_admin", "--history=*", "--verbose", "--output-as=xml")
+    history = cli.run(*HISTORY_COMMAND)
     return judge(journal, promotions, parse_fencings(history, setting.node), confirmed_at_ms, has_rebooted=True)
 
 
 def parse_fencings(history: str, node: str) -> list[Fencing]:
     """Return the successful fencings of the node in the XML output of `stonith_admin --history`."""
     fencings = []
-    for event in ElementTree.fromstring(history).iter("fence_event"):
-        is_off = event.get("status") == "success" and event.get("action") in ("off", "reboot")
-        if is_off and event.get("target", "").lower() == node.lower():
+    for event in FencingHistory(ElementTree.fromstring(history)).events_of(node):
+        if event.get("status") == "success":
             with suppress(ValueError):
-                completed = datetime.fromisoformat(re.sub(r" (?=[+-])", "", event.get("completed", "")))
+                completed = completed_at(event)
                 # Pacemaker 2.1.5 drops the fraction. Rounding up never accuses an honest device.
                 rounded_up = completed.timestamp() + (0 if completed.microsecond else 1)
                 fencings.append(Fencing(rounded_up, event.get("delegate") == MANUAL_DELEGATE))

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
 from food.guardian.dependencies import has_dependency
-from food.pacemaker.node_state import get_fencing
+from food.pacemaker.fencing_history import FencingHistory
 from food.pacemaker.tools import Argv, Element, Fields, Instance
 from food.shared.cluster.cluster_options import INFINITY, PROMOTED
 
@@ -28,10 +28,6 @@ CHANGING_ROLES = ("Starting", "Stopping", "Promoting", "Demoting", "Migrating") 
 def get_crm_mon(instance: Instance) -> Argv:
     """Return the crm_mon command line. It excludes the operation and fencing histories, which can be large and slow."""
     return ["crm_mon", "--output-as=xml", "--exclude=all", "--include=dc,options,nodes,resources,bans"]
-
-
-def get_fence_events(instance: Instance) -> Argv:
-    return get_fencing(instance, "")
 
 
 class ClusterStatusController(Controller):
@@ -81,7 +77,7 @@ class ClusterStatusController(Controller):
         self._deliver_if_complete()
 
     def on_fence_events(self, job: Job, result: JobResult, now: float) -> None:
-        if self._status and isinstance(result.value, list):
+        if self._status and isinstance(result.value, FencingHistory):
             self._status["unfenced"] = _with_failed_fencing(self._unclean_nodes, result.value)
         self._unclean_nodes = []
         self._deliver_if_complete()
@@ -100,7 +96,7 @@ class ClusterStatusController(Controller):
             self._status = None
 
 
-def _with_failed_fencing(nodes: list[str], history: list[Element]) -> dict[str, str]:
+def _with_failed_fencing(nodes: list[str], history: FencingHistory) -> dict[str, str]:
     """Return those of the nodes whose last fencing has failed, each with a text that changes with every attempt.
 
     That no fencing is pending is not enough. Pacemaker may not have asked for one yet, or may not have processed its
@@ -108,12 +104,12 @@ def _with_failed_fencing(nodes: list[str], history: list[Element]) -> dict[str, 
     """
     found = {}
     for node in nodes:
-        events = [fields for tag, fields, _ in history if tag == "fence_event"]
-        events = [event for event in events if event.get("target", "").lower() == node.lower()]
-        last = max((event.get("completed", "") for event in events), default="")
-        latest = {event.get("status") for event in events if event.get("completed", "") == last}
-        if latest == {"failed"} and all(event.get("status") in ("success", "failed") for event in events):
-            found[node] = f"{len(events)} {last}"
+        try:
+            record = history.record_of(node)
+        except ValueError:  # an invalid time leaves the order unknown
+            continue
+        if record.failed_at and not record.has_unfinished:
+            found[node] = f"{record.attempts} {record.failed_at}"
     return found
 
 

@@ -6,7 +6,7 @@ This module does no I/O; base.py explains how controllers are driven.
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
-from food.pacemaker.tools import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, parse_xml
+from food.pacemaker.tools import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, parse_xml_tree
 from food.shared.cluster.cmap import parse_cmap
 from food.shared.net.addresses import is_loopback, is_numeric_address
 from food.shared.net.ip_version import FAMILIES, family_of, preferred_address
@@ -65,10 +65,10 @@ def parse_node_names(status: int, output: str) -> tuple[bool, dict[str, str] | N
     """Parse cibadmin's output into (success, the names by node ID). A node that has never joined is missing."""
     if status == EXIT_NO_SUCH:
         return True, {}
-    _, elements = parse_xml(status, output)
-    if elements is None:
+    _, root = parse_xml_tree(status, output)
+    if root is None:
         return False, None
-    return True, {fields.get("id", ""): fields.get("uname", "") for tag, fields, _ in elements if tag == "node"}
+    return True, {node.get("id", ""): node.get("uname", "") for node in root.iter("node")}
 
 
 def resolve(instance: Instance, host: str, database: str = "ahosts") -> Argv:

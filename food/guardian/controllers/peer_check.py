@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
-from food.pacemaker.node_state import CorosyncMembership, FencingHistory, FencingRecord, NodeState
+from food.pacemaker.fencing_history import FencingHistory, FencingRecord
+from food.pacemaker.node_state import CorosyncMembership, NodeState
 from food.pacemaker.tools import Instance
 
 TYPE_CHECKING = False

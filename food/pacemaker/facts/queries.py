@@ -16,6 +16,7 @@ from food.pacemaker.cli import is_installed, run
 from food.pacemaker.facts import fence_agents, fence_devices, sbd_config
 from food.pacemaker.facts.model import WAIT_FOR_ALL_STATUS, Facts
 from food.pacemaker.facts.sbd_config import read_sbd
+from food.pacemaker.fencing_history import HISTORY_COMMAND, FencingHistory
 from food.shared.cluster.cmap import parse_cmap
 from food.shared.cluster.pause_threshold import CMAP_PREFIXES
 from food.shared.errors import Unavailable
@@ -35,10 +36,9 @@ def read_cluster(timeout_s: float | None = None) -> Facts:
     facts = Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
     if lost := [node for node in facts.nodes if instances.awaits_fencing(cib, node)]:
         # Without the history, no node counts as being fenced, so the advice includes the remedy.
-        with suppress(Unavailable, ElementTree.ParseError):
-            history = run("stonith_admin", "--history=*", "--verbose", "--output-as=xml", timeout_s=timeout_s)
-            events = [*ElementTree.fromstring(history).iter("fence_event")]
-            return dataclasses.replace(facts, being_fenced=[node for node in lost if _is_being_fenced(node, events)])
+        with suppress(Unavailable, ElementTree.ParseError, ValueError):
+            history = FencingHistory(ElementTree.fromstring(run(*HISTORY_COMMAND, timeout_s=timeout_s)))
+            return dataclasses.replace(facts, being_fenced=[node for node in lost if _is_being_fenced(node, history)])
     return facts
 
 
@@ -53,14 +53,13 @@ def read_cluster_or_explain() -> Facts:
         raise Unavailable(f"the cluster's configuration cannot be read ({error}). {remedy}") from None
 
 
-def _is_being_fenced(node: str, history: list[ElementTree.Element]) -> bool:
+def _is_being_fenced(node: str, history: FencingHistory) -> bool:
     """Return whether a fencing of the node is pending or has succeeded, and the last completed one has not failed.
 
     Pacemaker repeats a failed attempt, so a pending one alone says nothing. The CIB shows a success a moment later.
     """
-    events = [event for event in history if event.get("target", "").lower() == node.lower()]
-    last = max(events, key=lambda event: event.get("completed", ""), default=None)
-    return last is not None and last.get("status") != "failed"
+    record = history.record_of(node)
+    return record.attempts > 0 and not record.failed_at
 
 
 def read_cib(timeout_s: float | None = None) -> Cib:

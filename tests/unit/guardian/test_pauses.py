@@ -11,7 +11,8 @@ from food.guardian.controllers.base import Job, JobResult
 from food.guardian.daemon_link import DaemonLink
 from food.guardian.pauses import HARDWARE_S_MIN, PauseDetector, read_clocks
 from food.guardian.reconciler import Reconciler
-from food.pacemaker.node_state import CorosyncMembership, FencingRecord, NodeState
+from food.pacemaker.fencing_history import FencingRecord
+from food.pacemaker.node_state import CorosyncMembership, NodeState
 from food.pacemaker.tools import Instance
 from food.shared.cluster.pause_threshold import (
     THRESHOLD_MS_MIN,

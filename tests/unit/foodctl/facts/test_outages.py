@@ -138,10 +138,11 @@ def test_a_fence_device_needs_no_repair_while_its_first_attempt_runs(monkeypatch
             return ""
         if history is None:
             raise Unavailable("no fencer")
+        times = ("02:59:59 +02:00", "02:00:01 +01:00")  # the clocks are set back in between
         events = [
             f'<fence_event target="N2" status="{status}" action="reboot"'
-            + ("/>" if status == "pending" else f' completed="2026-01-0{day} 10:00:00Z"/>')
-            for day, status in enumerate(history.split(), 1)
+            + ("/>" if status == "pending" else f' completed="2026-10-25 {time}"/>')
+            for time, status in zip(times, history.split(), strict=False)
         ]
         return f'<result>{"".join(reversed(events))}<fence_event target="n1" status="pending"/></result>'
 

@@ -86,14 +86,18 @@ def test_each_xml_attribute_affects_the_status(old: str, new: str, change: dict[
     assert surveyed(printed("banned").replace(old, new)) == IDLE | change
 
 
-def with_unclean_node(*events: tuple[str, str], status: int = 0) -> ClusterStatus:
-    """Return the result of a poll that finds n1 unclean, and these (target, status) pairs in the fencing history."""
+def with_unclean_node(*events: tuple[str, str], status: int = 0, action: str = "reboot") -> ClusterStatus:
+    """Return the result of a poll that finds n1 unclean, and these (target, status) pairs in the fencing history.
+
+    The clocks are set back after the first event.
+    """
     reconciler, job = asking()
     reconciler.on_job_done(job, 0, printed("unclean"), "", 0.1)
     job = reconciler.next_job(0.1)
     assert reconciler.command(job)[0] == "stonith_admin"
-    event = '<fence_event target="{}" status="{}" completed="2027-01-15 08:00:0{}Z"/>'
-    history = "".join(event.format(*one, second) for second, one in enumerate(events))
+    event = '<fence_event target="{}" status="{}" action="{}" completed="2026-10-25 {}"/>'
+    times = ("02:59:59 +02:00", "02:00:01 +01:00", "02:00:02 +01:00")
+    history = "".join(event.format(*one, action, time) for one, time in zip(events, times, strict=False))
     reconciler.on_job_done(job, status, f"<fence_history>{history}</fence_history>", "", 0.2)
     (found,) = reconciler.outbox.cluster_statuses
     assert reconciler.next_job(0.3) is None
@@ -105,6 +109,7 @@ def test_an_unclean_node_is_unfenced_only_if_the_history_ends_with_a_failed_fenc
     assert with_unclean_node(("n1", "failed"), ("N1", "pending"))["unfenced"] == {}
     assert with_unclean_node()["unfenced"] == with_unclean_node(("n1", "failed"), ("n1", "success"))["unfenced"] == {}
     assert "n1" in with_unclean_node(("n1", "success"), ("n1", "failed"))["unfenced"]
+    assert with_unclean_node(("n1", "failed"), action="on")["unfenced"] == {}
     once, twice = (with_unclean_node(("n3", "pending"), *[("n1", "failed")] * count)["unfenced"] for count in (1, 2))
     assert once.keys() == twice.keys() == {"n1"}
     assert once != twice

@@ -13,7 +13,8 @@ import pytest
 
 from food.guardian.controllers.base import Job
 from food.guardian.reconciler import Reconciler
-from food.pacemaker.node_state import get_node_state, parse_fencing
+from food.pacemaker.fencing_history import parse_fencing
+from food.pacemaker.node_state import get_node_state
 from food.pacemaker.tools import EXIT_NO_SUCH, Instance
 
 CIB = Path(__file__).parent / "cib"
