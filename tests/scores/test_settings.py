@@ -19,6 +19,7 @@ from support.long import SEED, size
 from support.misconfigurations import facts_of, recorded
 
 from food.foodctl.doctor.checks.run import run_checks
+from food.pacemaker.checks.sbd_quorum import examine_reaction
 from food.pacemaker.cib import Cib, is_false, is_true, seconds
 from food.pacemaker.facts.model import food_resources
 from food.pacemaker.node_state import NodeState, get_node_state, parse_node_state
@@ -159,3 +160,21 @@ def test_new_names_count_from_3_0_2_on(feature_set: str, old: str, new: str, rem
 def test_a_trusted_watchdog_is_found_and_unset(feature_set: str, old: str, new: str, unset: list[str]) -> None:
     found = findings(feature_set, {"stonith-watchdog-timeout": old, "fencing-watchdog-timeout": new})
     assert re.findall(r"(\w+)-watchdog-timeout", found.get("watchdog-trusted", "")) == unset
+
+
+@pytest.mark.parametrize(
+    ("feature_set", "old", "new", "remedy"),
+    [
+        (OLD, "stop", "panic", "pcs property set fence-reaction=panic"),
+        (OLD, "panic", "stop", None),
+        (NEW, "stop", "panic", None),
+        (NEW, "panic", "stop", "crm_attribute --name fencing-reaction --update panic"),
+    ],
+)
+def test_the_reaction_to_a_fencing_is_read_and_set_under_the_name_in_effect(
+    feature_set: str, old: str, new: str, remedy: str | None
+) -> None:
+    root = recorded("sbd without a disk")
+    root.set("crm_feature_set", feature_set)
+    root.find(".//crm_config/*").extend(ET.fromstring(nvset("more", {"fence-reaction": old, "fencing-reaction": new})))
+    assert next((one.command for one in examine_reaction(facts_of(root))), None) == remedy

@@ -1,7 +1,7 @@
 """Read Pacemaker's cluster options as Pacemaker does, and build the commands that change them.
 
 The guardian and the doctor both use this module. It imports nothing, so that the guardian starts fast.
-Callers name an option by its `stonith-*` name, which every version of Pacemaker knows.
+Callers name an option by its old name, such as `stonith-enabled`, which every version of Pacemaker knows.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ FIRST_SET = "cib-bootstrap-options"  # takes precedence over the other sets, wha
 PACEMAKER_3_0_0, PACEMAKER_3_0_2 = (3, 20, 0), (3, 20, 5)
 # From 3.0.2 on, these new names override the old ones. Older versions ignore them, but tools write them anyway.
 NEW_NAMES = {
+    "fence-reaction": "fencing-reaction",
     "stonith-enabled": "fencing-enabled",
     "stonith-action": "fencing-action",
     "stonith-max-attempts": "fencing-max-attempts",
