@@ -321,6 +321,9 @@ def test_a_third_node_makes_the_gate_a_leftover(gated):
         {"heuristics.sync_timeout": "9999", "heuristics.exec_food": f"{fence_gate.PROGRAM} heuristic food 10"},
         {"sync_timeout": "5000"},
         {"heuristics.mode": "on", "heuristics.timeout": "1000"},
+        {"heuristics.mode": "Yes", "heuristics.timeout": "1000"},
+        {"heuristics.mode": "1", "heuristics.timeout": "1000"},
+        {"heuristics.mode": "SYNC", "sync_timeout": "5000"},
     ],
 )
 def test_whatever_defeats_the_heuristic_is_reported_until_the_remedy_is_followed(cluster, settings):

@@ -273,7 +273,9 @@ def _heuristic_change(facts: Facts, resource: Resource, window: int) -> str:
     valid = [[PROGRAM, "heuristic", resource.id, str(one)] for one in range(window, WINDOW_S_MAX + 1)]
     commands = [name for name in settings if name.startswith("exec_")]
     others = [name for name in commands if settings[name].split() not in valid]
-    if settings.get("mode") not in ("sync", "on") or others == commands:
+    mode = settings.get("mode", "").lower()
+    is_periodic = mode in ("on", "yes", "1")  # corosync-qdevice rejects "true"
+    if not (is_periodic or mode == "sync") or others == commands:
         command = shlex.join([PROGRAM, "heuristic", resource.id, str(max(window, USUAL_HEURISTIC_S))])
         return (
             f"give the section `device` a section `heuristics` with the lines `mode: sync` and `exec_food: {command}`"
@@ -284,7 +286,7 @@ def _heuristic_change(facts: Facts, resource: Resource, window: int) -> str:
         )
     # Each timeout defaults to half of the device's. `timeout` applies to the periodic runs, which wait for no claim.
     limits = [("sync_timeout", int(sync_timeout_s(facts.corosync) * 1000) // 2, heuristic_window_s(facts) * 1000)]
-    if settings["mode"] == "on":
+    if is_periodic:
         limits.append(("timeout", int(facts.quorum_device_timeout_s * 1000) // 2, WINDOW_S_MIN * 1000))
     for name, default_ms, needed_ms in limits:
         if (limit_ms := score(settings.get(name)) or default_ms) < needed_ms:
