@@ -2,6 +2,7 @@
 
 import dataclasses
 import os
+import re
 import subprocess
 from contextlib import suppress
 from xml.etree import ElementTree
@@ -122,6 +123,21 @@ def test_a_patch_reaches_a_node_that_has_counted_other_updates(cluster, monkeypa
     assert change.commit()
     for cib in (cluster.cib, Cib(ElementTree.parse(peer).getroot())):
         assert cib.option(fence_delays.PRIORITY_DELAY) == "40s"
+
+
+def test_a_node_that_cibadmin_cannot_ask_is_reported(cluster, monkeypatch, tmp_path, capsys):
+    run = cli.run
+
+    def without_node_option(*argv, **more):
+        return run(*(word.replace("--node=", "--removed=") for word in argv), **more)
+
+    cluster.load(new_cib())
+    monkeypatch.setattr(cli, "run", without_node_option)
+    change = draft.Draft(cluster.cib, str(tmp_path))
+    change.run("crm_attribute --name priority-fencing-delay --update 40s")
+    assert change.commit()
+    command = re.search(r"cannot verify that n2 has applied the plan .*`(.*)`", capsys.readouterr().err)[1]
+    assert ElementTree.fromstring(run(*command.split())).get("epoch") == cluster.cib.root.get("epoch")
 
 
 @only_long

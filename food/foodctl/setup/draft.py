@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import shlex
 import shutil
 import tempfile
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ from xml.etree import ElementTree
 from xml.etree.ElementTree import Element, SubElement
 
 from food.client.errors import OutcomeUnknown, Refused, Unavailable
+from food.foodctl.messages import warn
 from food.pacemaker import cli, instances
 from food.pacemaker.cib import Cib
 from food.pacemaker.facts.queries import read_cib
@@ -21,6 +23,7 @@ CRM_EX_OLD = 103  # the patch was made for an older version of the CIB
 FILES_DIFFER = 1  # crm_diff's exit code
 PATCH_ATTEMPTS_MAX = 50  # each fails only if the status section changes between two calls of cibadmin
 PEER_TIMEOUT_S = 5.0  # a node that has just died never replies
+QUERY_VERSION = ("cibadmin", "--query", "--xpath=/cib", "--no-children")
 
 
 @contextmanager
@@ -97,8 +100,16 @@ class Draft:
         cibadmin reports only the local result, and a DC that has missed a patch keeps acting on the old configuration.
         """
         for _ in range(PATCH_ATTEMPTS_MAX):
-            version = _read_version(node)
-            if version is None or _epochs(version) != _epochs(self._base.root):
+            try:
+                version = _read_version(node)
+            except (Unavailable, ElementTree.ParseError) as error:
+                # The node may have failed, and then gets the newest CIB when it joins. Or cibadmin cannot ask it.
+                warn(
+                    f"cannot verify that {node} has applied the plan ({error}). If `{shlex.join(QUERY_VERSION)}` shows"
+                    " a lower epoch there than here, restart Pacemaker on that node"
+                )
+                return
+            if _epochs(version) != _epochs(self._base.root):
                 return
             self._send_patch(version, changes)
         raise OutcomeUnknown(f"the plan was applied here, but not on {node}: restart Pacemaker on that node")
@@ -128,16 +139,9 @@ def _online_nodes(cib: Cib) -> set[str]:
     return {node for node in cib.names.values() if instances.is_online(cib, node)}
 
 
-def _read_version(node: str) -> Element | None:
-    """Return the root element of a node's own CIB, or None if it does not answer.
-
-    A node that has failed gets the newest CIB when it joins again.
-    """
-    query = ("cibadmin", "--query", f"--node={node}", "--xpath=/cib", "--no-children")
-    try:
-        return ElementTree.fromstring(cli.run(*query, timeout_s=PEER_TIMEOUT_S))
-    except (Unavailable, ElementTree.ParseError):
-        return None
+def _read_version(node: str) -> Element:
+    """Return the root element of a node's own CIB. Pacemaker 3.0.2 deprecates `--node`, and has no replacement."""
+    return ElementTree.fromstring(cli.run(*QUERY_VERSION, f"--node={node}", timeout_s=PEER_TIMEOUT_S))
 
 
 def _patch(live: Element, changes: list[Element]) -> Element:
