@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from food.core.raft.replica_state import ReplicaState
+from food.core.state.callers import ROOT
 from food.core.state.commands import InvalidCommand, Result, decode
 from food.core.state.machine import State
 
@@ -46,11 +47,19 @@ class BulkWrites:
         self._unapplied: deque[tuple[int, int]] = deque()  # the index and the expected work of each entry
         self._unapplied_work = 0
 
-    def on_appended(self, index: int, op: str, args: list[Any]) -> None:
+    def _bulk_work(self, caller: bytes, op: str, args: list[Any], enough: int) -> int:
+        """Return the expected work of a bulk command, counted up to `enough`, or 0 for any other command."""
+        state = self._local.state
+        work = expected_work(state, op, args, enough)
+        # A denied command touches no key. Its wait would reveal whether a range is empty, and hold up other clients.
+        if work < BULK_WORK_MIN or state.would_deny(caller, op, args):
+            return 0
+        return work
+
+    def on_appended(self, index: int, op: str, args: list[Any], caller: bytes = ROOT) -> None:
         """Count the work of the command in log entry `index` until it is applied."""
         self._forget_applied()
-        work = expected_work(self._local.state, op, args, UNAPPLIED_WORK_MAX)
-        if work >= BULK_WORK_MIN:
+        if work := self._bulk_work(caller, op, args, UNAPPLIED_WORK_MAX):
             self._unapplied.append((index, work))
             self._unapplied_work += work
 
@@ -72,7 +81,7 @@ class BulkWrites:
             session, _, _, op, args = decode(command)
         except InvalidCommand:
             return False  # the primary reports the error
-        is_bulk = expected_work(self._local.state, op, args, BULK_WORK_MIN) >= BULK_WORK_MIN
+        is_bulk = self._bulk_work(caller, op, args, BULK_WORK_MIN) > 0
         # A small command that overtook an earlier one of its session would fail as out of order.
         if not is_bulk and session not in self._deferred_by_session:
             return False

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
+from food.core.state.callers import ROOT
 from food.core.state.commands import InvalidCommand, decode
 from food.core.state.machine import State
 from food.core.state.transaction import OPS_MAX, READ_BYTES_MAX, READ_ROW_BYTES
@@ -16,7 +17,7 @@ SAMPLE_KEYS_MAX = 16  # keys sampled from a range; the rest are assumed to be si
 SAMPLED_RANGES_MAX = 16  # further ones count like the last, because one batch of requests can hold 100,000
 
 
-def expected_reply_bytes(state: State, command: bytes) -> int:
+def expected_reply_bytes(state: State, command: bytes, caller: bytes = ROOT) -> int:
     """Estimate the size of the data that an encoded write command would return if it ran on `state` now.
 
     Only a transaction's reads count, from both branches; any other command gives 0. This is not an upper bound, because
@@ -25,9 +26,11 @@ def expected_reply_bytes(state: State, command: bytes) -> int:
     if command.find(TXN, 0, HEADER_BYTES) < 0 or command.find(GET) < 0:  # for bytes, `in` is slower
         return 0
     try:
-        *_, args = decode(command)
+        *_, op, args = decode(command)
     except InvalidCommand:
         return 0  # the core reports the error
+    if state.would_deny(caller, op, args):
+        return 0  # a refusal for lack of capacity would reveal the keys' sizes (protocol.md, U5)
     return min(READ_BYTES_MAX, sum(islice(_sizes(state, args[1:]), OPS_MAX)))  # the core refuses more
 
 

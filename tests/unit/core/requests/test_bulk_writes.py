@@ -11,6 +11,7 @@ from simulator.limits import bounded
 from simulator.node import Frame
 from simulator.scripted import ScriptedSimulation
 from support.commands import Machine, command
+from support.users import ALICE, WITH_ALICE
 from unit.core.clusters import bootstrapped
 
 from food.core.iteration import SAVES_MAX
@@ -20,6 +21,8 @@ from food.core.requests import bulk_writes
 from food.core.requests.bulk_writes import expected_work
 from food.core.roles import primary
 from food.core.state import leases
+from food.core.state.callers import ROOT
+from food.core.state.commands import ON_DEMAND_VERSION
 
 KEYS = 20  # of one bulk command, which alone exceeds the limits below
 
@@ -96,6 +99,42 @@ def test_a_retry_takes_the_place_of_its_deferred_write(
     sim.run(300)
     assert [sim.result(attempt).status for attempt in "abc"] == statuses
     assert log.last.index - last_index == statuses.count(0)
+
+
+@pytest.fixture
+def with_users(sim: ScriptedSimulation) -> ScriptedSimulation:
+    """Return a cluster with the limits of `sim`, in which Alice may write only app/."""
+    cluster = bootstrapped(3, log_version=ON_DEMAND_VERSION)
+    for change, *args in (WITH_ALICE[0], *WITH_ALICE):  # the first only raises the log version
+        cluster.send("n1", "auth", change, args)
+        cluster.run(50)
+    fill_leases(cluster)
+    return cluster
+
+
+def is_appended(sim: ScriptedSimulation, caller: bytes, op: str, *args: object, **session: int) -> bool:
+    replica = sim.replica("n1")
+    last_index = replica.local.log.last.index
+    replica.propose(op, command(op, *args, **session), caller)
+    return replica.local.log.last.index > last_index
+
+
+@pytest.mark.parametrize(
+    "bulk", [("txn", [], [["del", b"1/", b"10"]], []), ("txn", [["version", ">", 0, b"", None]], [], []), ("revoke", 1)]
+)
+def test_a_denied_command_neither_waits_nor_makes_others_wait(with_users: ScriptedSimulation, bulk: tuple) -> None:
+    callers = ALICE, ALICE, ROOT, ALICE, ROOT
+    assert [is_appended(with_users, caller, *bulk) for caller in callers] == [True, True, True, True, False]
+    with_users.replies.clear()
+    with_users.run(300)
+    assert [result.status == "denied" for _, result in with_users.replies] == [caller is ALICE for caller in callers]
+
+
+def test_only_a_valid_command_that_is_permitted_waits_by_its_keys(with_users: ScriptedSimulation) -> None:
+    permitted = [["put", b"app/%d" % number, b"", 0] for number in range(KEYS)]
+    assert [is_appended(with_users, ALICE, "txn", [], permitted, []) for _ in range(2)] == [True, False]
+    is_appended(with_users, ALICE, "txn", [], [["del", b"1/", b"10"], ["unknown"]], [])
+    assert len(with_users.replica("n1").primary.bulk_writes.deferred) == 1
 
 
 def test_a_sole_member_releases_deferred_commands_once_per_iteration() -> None:

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import zmq
 from support.commands import command
+from support.users import ALICE, MachineWithAuth
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.core.memory_budget import LARGE, MIB
@@ -117,6 +118,14 @@ def test_what_a_transaction_will_read_is_known_beforehand(ops: list[Any], kiloby
     for number in range(40):
         state.put(b"%02d" % number, bytes(10_000))
     assert expected_reply_bytes(state, command("txn", [], [], ops)) // 10_000 == kilobytes // 10
+
+
+def test_the_estimate_of_a_reply_reveals_no_key_that_the_caller_may_not_read() -> None:
+    machine = MachineWithAuth()
+    for key in (b"app/k", b"secret"):
+        machine("put", key, bytes(10_000))
+    reads = (command("txn", [], [["get", key]], []) for key in (b"app/k", b"secret"))
+    assert [expected_reply_bytes(machine.state, read, ALICE) // 10_000 for read in reads] == [1, 0]
 
 
 def test_the_estimate_of_a_reply_searches_only_a_few_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
