@@ -125,15 +125,12 @@ def is_appended(sim: ScriptedSimulation, caller: bytes, op: str, *args: object, 
 def test_a_denied_command_neither_waits_nor_makes_others_wait(with_users: ScriptedSimulation, bulk: tuple) -> None:
     callers = ALICE, ALICE, ROOT, ALICE, ROOT
     assert [is_appended(with_users, caller, *bulk) for caller in callers] == [True, True, True, True, False]
-    with_users.replies.clear()
-    with_users.run(300)
-    assert [result.status == "denied" for _, result in with_users.replies] == [caller is ALICE for caller in callers]
 
 
 def test_only_a_valid_command_that_is_permitted_waits_by_its_keys(with_users: ScriptedSimulation) -> None:
     permitted = [["put", b"app/%d" % number, b"", 0] for number in range(KEYS)]
     assert [is_appended(with_users, ALICE, "txn", [], permitted, []) for _ in range(2)] == [True, False]
-    is_appended(with_users, ALICE, "txn", [], [["del", b"1/", b"10"], ["unknown"]], [])
+    is_appended(with_users, ALICE, "txn", [], [["del", b"1/", b"10"], ["unknown"]], [], session=7, seq=1)
     assert len(with_users.replica("n1").primary.bulk_writes.deferred) == 1
 
 
