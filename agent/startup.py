@@ -4,6 +4,7 @@ import os
 import sys
 import time
 
+from agent.background import pacemaker_cli
 from agent.command_line import reloadable_settings, systemd_unit
 from agent.daemon_client import DaemonNotRunning, NotReady, RequestTimeout, request
 from agent.diagnosis import recorded_reason
@@ -45,6 +46,7 @@ NOT_UP = "the daemon is not up yet"
 # The first request's timeout is short, because the daemon may be replaced meanwhile. Each timeout doubles it.
 FIRST_REQUEST_TIMEOUT_S = 1.0
 UNIT_START_TIMEOUT_S = 15.0  # for a systemd unit that is just starting its daemon, at boot or after a crash
+SCORE_TOOL_TIMEOUT_S = 2.0  # a slow CIB must not fail a start
 
 
 class DiedDuringStart(OcfError):
@@ -159,6 +161,26 @@ def is_already_ready() -> bool:
     except (NotReady, RequestTimeout, DaemonNotRunning):
         return False
     return True
+
+
+def ensure_default_score() -> None:
+    """Give this node the permanent promotion score of -INFINITY, unless it has it.
+
+    Pacemaker may promote the instance as soon as its start ends. Without any score, a location constraint would make it
+    promote even a learner. Writing the score aborts that plan. If a tool is slow or fails, the guardian writes it later
+    (food/guardian/controllers/default_score.py).
+    """
+    if is_manual_run():
+        return
+
+    def crm_attribute(*options: str) -> str | None:
+        score = (f"--promotion={resource_name()}", "-N", crm_meta("on_node"), "-l", "forever")
+        timeout_s = min(SCORE_TOOL_TIMEOUT_S, timer.remaining_s())
+        return pacemaker_cli("crm_attribute", *score, *options, timeout_s=timeout_s)
+
+    current = crm_attribute("-G", "-q")
+    if current is not None and current.strip() != "-INFINITY":
+        crm_attribute("--update=-INFINITY")
 
 
 def adopt_instance() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster.operations import DATA, Cluster, Load, assert_clean, new_cluster
+from cluster.operations import CLONE, DATA, RESOURCE, Cluster, Load, assert_clean, new_cluster
 from cluster.pairs import wait_served
 from support.marks import only_long
 
@@ -71,6 +71,35 @@ def test_one_of_two_voters_continues_alone_beside_a_learner_and_adds_it(settled:
         settled.settle()
     assert_clean(load)
     settled.assert_converged()
+
+
+@only_long
+@pytest.mark.parametrize("is_preferred_first", [True, False])
+def test_a_preferred_learner_that_is_new_is_never_promoted(settled: Cluster, is_preferred_first: bool) -> None:
+    """The node has no promotion score at all, like one that runs food for the first time."""
+    learner = settled.backups()[0]
+    move = ("crm_resource", "--resource", CLONE, "--move", "--promoted", "--node", learner)
+    settled.foodctl("member", "remove", learner, code=0)
+    try:
+        settled.standby(learner)
+        settled.operator("crm_resource", "--wait")
+        settled.operator("crm_attribute", "--node", learner, "--name", f"master-{RESOURCE}", "--delete")
+        mark = settled.mark()
+        if is_preferred_first:
+            settled.operator(*move)
+        settled.standby(learner, on=False)
+        settled.wait(lambda: settled.instances().get(learner) == "Unpromoted", "the learner's start")
+        if not is_preferred_first:
+            settled.operator(*move)
+        settled.operator("crm_resource", "--wait", "--timeout=30s")
+        assert not settled.failures()
+        assert learner not in [action.node for action in settled.actions(mark, "promote")]
+        assert is_preferred_first or not settled.actions(mark, "demote")
+    finally:
+        settled.operator("crm_resource", "--resource", CLONE, "--clear")
+        settled.standby(learner, on=False)
+        settled.wait_state(learner, f"foodctl member add {learner}")
+        settled.foodctl("member", "add", learner, node=settled.wait_primary_not(learner), code=0)
 
 
 @only_long

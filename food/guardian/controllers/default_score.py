@@ -3,14 +3,15 @@
 Pacemaker treats a missing score as -1. A location constraint for the promoted role, such as the one that a move leaves
 behind, outweighs that: Pacemaker would demote a healthy primary for a node that must not be promoted. No constraint
 outweighs -INFINITY. It has to be permanent, because Pacemaker plans that demote as the node joins, before food starts
-there. So neither a stop nor a release deletes it.
+there. So neither a stop nor a release deletes it. The agent writes it before a start ends (agent/startup.py), and this
+controller restores it.
 
 This module does no I/O; base.py explains how controllers are driven.
 """
 
 from collections.abc import Iterator
 
-from food.guardian.controllers.attributes import AttributeController
+from food.guardian.controllers.attributes import DEFER_S_MAX, AttributeController
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
 from food.guardian.controllers.corosync import NodeListController
 from food.pacemaker.tools import Instance
@@ -23,7 +24,8 @@ class DefaultScoreController(Controller):
     """Controller that gives nodes a permanent promotion score of -INFINITY, which applies when they have no other.
 
     It writes only missing scores, and waits while Pacemaker may be promoting or demoting. These scores are part of the
-    configuration, and every configuration change makes Pacemaker abort its transition.
+    configuration, and every configuration change makes Pacemaker abort its transition. The wait ends after
+    DEFER_S_MAX seconds, because the missing score may be the very reason why the role keeps moving.
     """
 
     def __init__(
@@ -37,6 +39,7 @@ class DefaultScoreController(Controller):
         self._nodes_to_check: list[str] = []
         self._node_without_score = ""  # the node that was just found to lack a default score
         self._check_at = 0.0
+        self._overdue_at = 0.0  # when the current pass over the nodes stops waiting for the role to settle
         self._backoff = Backoff("writing the permanent promotion score", outbox)
 
     def set_peers(self, peers: list[str]) -> None:
@@ -58,19 +61,23 @@ class DefaultScoreController(Controller):
     # Jobs
 
     def jobs(self, now: float) -> Iterator[Job]:
+        if not self._nodes_to_check and now >= self._due_at():
+            self._begin_pass(now)
         if now < self._due_at():
             return
-        if not self._nodes_to_check:
-            self._check_at = now + CHECK_S
-            listed_peers = [node for node in self._nodes.peer_names() if node in self._peers]
-            self._nodes_to_check = [self._instance.node, *listed_peers]
         node = self._nodes_to_check[0]
         yield Job("set_default_score" if node == self._node_without_score else "get_default_score", node)
 
+    def _begin_pass(self, now: float) -> None:
+        self._check_at = now + CHECK_S
+        self._overdue_at = now + DEFER_S_MAX
+        listed_peers = [node for node in self._nodes.peer_names() if node in self._peers]
+        self._nodes_to_check = [self._instance.node, *listed_peers]
+
     def _due_at(self) -> float:
-        return max(
-            self._attributes.deferred_until, self._backoff.retry_at, 0.0 if self._nodes_to_check else self._check_at
-        )
+        """Return when the next job of the current pass is due, or else when the next pass begins."""
+        due_at = min(self._attributes.deferred_until, self._overdue_at) if self._nodes_to_check else self._check_at
+        return max(due_at, self._backoff.retry_at)
 
     def wake_times(self) -> Iterator[float]:
         yield self._due_at()

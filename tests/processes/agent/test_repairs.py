@@ -45,6 +45,18 @@ def test_start_lifts_an_attrd_only_ban_in_the_background(node: AgentNode) -> Non
     eventually("the deletion", lambda: node.cli.calls("attrd_updater -N n1 -n fail-count-food#start_0 -D"))
 
 
+def test_start_ends_only_once_the_node_has_its_permanent_score(node: AgentNode) -> None:
+    assert node("start") == 0 and node.cli.read("floor") == "-INFINITY"
+    writes = node.cli.calls("crm_attribute", "--update")
+    assert node("start") == 0 and node.cli.calls("crm_attribute", "--update") == writes
+
+
+@only_long
+def test_start_succeeds_although_the_permanent_score_cannot_be_read(node: AgentNode) -> None:
+    (node.cli.directory / "hang.crm_attribute").touch()
+    assert node("start") == 0 and node.cli.read("floor") is None
+
+
 def test_stop_deletes_stale_entries_in_the_background(node: AgentNode) -> None:
     hold(node, "cibadmin", "--query", '<lrm_rsc_op id="food_last_failure_0" call-id="999999999"/>')
     assert node("stop", **HOUR) == 0

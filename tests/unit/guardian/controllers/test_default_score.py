@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from unit.guardian.guardians import Guardians
 
-from food.guardian.controllers.attributes import QUIET_S
+from food.guardian.controllers.attributes import DEFER_S_MAX, QUIET_S
 from food.guardian.controllers.default_score import CHECK_S
 from food.guardian.reconciler import Reconciler
 from food.pacemaker.tools import Instance
@@ -33,10 +33,19 @@ def test_deleted_or_changed_default_score_is_restored():
 
 def test_write_waits_while_the_role_may_be_moving():
     guardians = Guardians(1)
-    for _ in range(10):
+    for _ in range(5):
         guardians.of["n1"].role_changed("candidate", guardians.now)
         assert not guardians.run(QUIET_S - 0.1).default_scores
     assert guardians.run(0.5).default_scores
+
+
+def test_write_does_not_wait_for_a_role_that_never_settles():
+    """Pacemaker promotes a preferred node without any score again and again."""
+    guardians = Guardians(1)
+    for _ in range(int(DEFER_S_MAX) + 1):
+        guardians.of["n1"].role_changed("candidate", guardians.now)
+        guardians.run(1.0)
+    assert guardians.default_scores == {"n1": "-INFINITY"}
 
 
 def test_primary_maintains_default_scores_for_members_that_cannot():
