@@ -134,6 +134,10 @@ def resolve_future(future: asyncio.Future[T], result: T) -> None:
         return
 
 
+def _ignore_outcome(_: Outcome) -> None:
+    pass
+
+
 def _closed_error(_: Request | None) -> FoodError:
     return OutcomeUnknown("the Client was closed while the request was in flight")
 
@@ -231,13 +235,13 @@ class Channels:
     def cancel(self, requester: Requester, done: Done) -> None:
         """Abort a running request without calling its `done` callback. Do nothing if it has already ended.
 
-        `done` identifies the request, because the requester may be running another one by now. A write may still take
-        effect.
+        `done` identifies the request, because the requester may be running another one by now. A write is withdrawn,
+        but may already have begun.
         """
         if self._in_flight.get(requester) is done:
             requester.interrupt()
             del self._in_flight[requester]
-            self._idle.append(requester)
+            self._withdraw_or_release(requester)
 
     async def status(self, timeout_s: float, everybody: bool = False) -> Status:
         self._bind_loop()
@@ -349,6 +353,16 @@ class Channels:
         self._idle.append(requester)
         self._in_flight.pop(requester)(outcome)
 
+    def _withdraw_or_release(self, requester: Requester) -> None:
+        """Withdraw, in the background, a write that `requester` has just given up. Without one, make it idle."""
+        # The garbage collector can cancel a request in any thread, and after the loop has been closed.
+        may_send = self._loop is asyncio._get_running_loop() and not self.why_unusable()
+        if may_send and requester.withdraw(time.monotonic()):
+            self._in_flight[requester] = _ignore_outcome
+            self._send_soon(requester)
+        else:
+            self._idle.append(requester)
+
     def _tick(self) -> None:
         """Time out overdue requests, send due retries and status probes, read replies, and schedule the next run.
 
@@ -361,7 +375,9 @@ class Channels:
         active = [requester for requester in self._in_flight if not requester.is_awaiting_reply(now)]
         for requester in active:
             if outcome := requester.expire(now):
-                self._end(requester, outcome)
+                done = self._in_flight.pop(requester)
+                self._withdraw_or_release(requester)
+                done(outcome)
         self._sockets.send_probes(now)
         self._sockets.send_all_due(active, now)
         self._receive_from(self._sockets.poller.poll(0), now)

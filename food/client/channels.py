@@ -99,6 +99,8 @@ class Channel:
                 self.sockets.send_due(self._requester, now)
                 self.sockets.send_probes(now)
                 outcome = self._receive()
+            else:
+                self.sockets.send_withdrawal(self._requester, now)
         return outcome
 
     def _receive(self) -> Outcome | None:

@@ -12,7 +12,8 @@ or `on_unsendable` if there is no connection.
 Writes are executed exactly once: every attempt carries the same session and sequence number (seq), whichever node is
 primary by then, and the servers execute that pair once. The next write gets the next seq only when the outcome of this
 one is known. Otherwise the client abandons the session, and closes it before it opens another. The log orders that
-close before all later writes, so a write of unknown outcome cannot take effect after a later one.
+close before all later writes, so a write of unknown outcome cannot take effect after a later one. After a timeout or a
+cancellation, `withdraw` sends that close at once, because the later write may come from another client.
 """
 
 from __future__ import annotations
@@ -65,6 +66,7 @@ RESTORE_BACKOFF_S, RESTORE_BACKOFF_S_MAX = 0.05, 0.5  # each refused write is a 
 # A refused request is not repeated this close to its deadline, where a late reply would make its outcome unknown.
 RESTORE_REPLY_S = 0.5
 RESTORE_STEPS = ("import_", "replace_")  # prefixes of a restore's own operations, which must not wait for another one
+WITHDRAW_S = 2.0  # for closing the session of a write that its caller has given up
 WATCH_S = 1.0  # a node replies to a watch within this time, even if nothing has changed
 WATCH_SEARCH_S = 0.1  # a watch that has lost its node adds another one this often, and retries one that has refused
 REQUESTER_SHIFT = 40  # an attempt's id has the requester's number above this bit, and its count of attempts below
@@ -504,8 +506,8 @@ class Requester:
     """The state machine that runs one client request at a time, including its retries. It does no I/O.
 
     Writes use a server-side session, which deduplicates retries. So a write may need several messages (calls): close an
-    abandoned session, open a new one, then write. `_phase` names the current call: close, open, write, read, members
-    or probe.
+    abandoned session, open a new one, then write. `_phase` names the current call: close, open, write, withdraw,
+    read, members or probe.
     """
 
     def __init__(
@@ -524,6 +526,7 @@ class Requester:
         self.finder = finder
         self.session = Session([] if abandoned is None else abandoned)
         self._closing = 0  # the session that is being closed
+        self._withdrawal: Request | None = None  # it closes the session that the last write has abandoned
         self.call: Call | None = None
         self.request: Request | None = None
         self.deadline = 0.0
@@ -590,6 +593,20 @@ class Requester:
         self.request, self.started, self.deadline, self._has_default_timeout = None, now, now + timeout_s, False
         self._next_call()
         return self.busy  # another thread may have closed the last one just now
+
+    def withdraw(self, now: float) -> bool:
+        """Start closing the session of a write that has just timed out or been interrupted; return whether one has.
+
+        The write cannot begin afterward, even if it still waits in the primary's queue (protocol.md, C5).
+        """
+        assert self.call is None, "one request at a time"
+        request, self._withdrawal = self._withdrawal, None
+        if request is None:
+            return False
+        self.request, self.started, self.deadline, self._has_default_timeout = request, now, now + WITHDRAW_S, False
+        self._phase = "withdraw"
+        self.call = Call("w", pack([0, 0, 0, request.op, *request.args]))
+        return True
 
     def due(self, now: float) -> str | None:
         """Return the endpoint to which the current request should be sent or resent now, or None if it must wait."""
@@ -674,13 +691,20 @@ class Requester:
                 text += f". {hint}"
         if self._phase in ("write", "members") and self.call.uncertain:
             text += ". Outcome unknown: the change took effect once, still may, or never will"
-            return self._end(Outcome(None, OutcomeUnknown(text)))
+            return self._give_up(OutcomeUnknown(text))
         return self._end(Outcome(None, Unavailable(text)))
 
     def interrupt(self) -> None:
         """Abort the current request, for example after Ctrl-C. Its outcome is then unknown."""
         if self.call:
-            self._end(Outcome(None, OutcomeUnknown("the request was interrupted, so its outcome is unknown")))
+            self._give_up(OutcomeUnknown("the request was interrupted, so its outcome is unknown"))
+
+    def _give_up(self, error: OutcomeUnknown) -> Outcome:
+        """End the current request before its reply, and prepare to withdraw it if it is a write that may yet begin."""
+        if self._phase == "write" and self.request and self.call and self.call.open_attempts:
+            # With the write's credential, because only the session's owner may close it.
+            self._withdrawal = Request("w", "close", (self.session.id,), credential=self.request.credential)
+        return self._end(Outcome(None, error))
 
     def _is_worth_waiting_for(self, error: FoodError) -> bool:
         """Return whether the error is a refusal that passes by itself, and the request should be repeated."""
@@ -733,7 +757,9 @@ class Requester:
         Return the request's outcome, or None if another message, such as the write itself, must follow.
         """
         session, error = self.session, outcome.error
-        if self._phase in ("read", "members") or (error and not isinstance(error, SessionLost)):
+        if self._phase == "withdraw" and self.request and not error:
+            session.closed(*self.request.args)
+        if self._phase in ("read", "members", "withdraw") or (error and not isinstance(error, SessionLost)):
             return self._end(outcome)
         if self._phase == "close":
             session.closed(self._closing)

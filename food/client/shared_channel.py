@@ -326,7 +326,7 @@ class Multiplexer:
         for ticket in self._new_tickets():
             self._accept(ticket, sockets, now)
         if has_news or now >= self._tick_at:
-            self._tick(now)
+            self._tick(sockets, now)
         due, self._due = self._due, {}
         tickets = self._in_flight
         sockets.send_all_due([one for one in due if one in tickets and not tickets[one].is_cancelled], now)
@@ -378,7 +378,7 @@ class Multiplexer:
     def _accept(self, ticket: Ticket, sockets: Sockets, now: float) -> None:
         requester = ticket.requester
         if ticket.cancels:
-            self._take_back(ticket.cancels)
+            self._take_back(ticket.cancels, sockets, now)
         elif requester:
             self._in_flight[requester], self._due[requester] = ticket, None
         elif ticket.start_query:
@@ -387,11 +387,12 @@ class Multiplexer:
             self._closing.append(ticket)
             self._close_sessions(ticket.close_by, now)
 
-    def _take_back(self, cancelled: Ticket) -> None:
+    def _take_back(self, cancelled: Ticket, sockets: Sockets, now: float) -> None:
         """End a cancelled request, whether or not it has begun or ended, and return its requester to the pool."""
         assert cancelled.requester
         self._in_flight.pop(cancelled.requester, None)
         cancelled.requester.interrupt()
+        sockets.send_withdrawal(cancelled.requester, now)
         cancelled.requester.session.abandon()
         self._requesters.idle.append(cancelled.requester)
 
@@ -404,11 +405,12 @@ class Multiplexer:
                     ticket.requester, ticket.close_by = requester, deadline
                     self._in_flight[requester], self._due[requester] = ticket, None
 
-    def _tick(self, now: float) -> None:
+    def _tick(self, sockets: Sockets, now: float) -> None:
         """End the requests and status queries that are over, and mark the requests that may need a retry."""
         self._tick_at = now + POLL_S
         for requester in [one for one in self._in_flight if not one.is_awaiting_reply(now)]:
             if outcome := requester.expire(now):
+                sockets.send_withdrawal(requester, now)
                 self._end(requester, outcome)
             else:
                 self._due[requester] = None

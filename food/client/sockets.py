@@ -146,6 +146,14 @@ class Sockets:
         elif requester.call and requester.call.attempts == 1:  # after a retry, any node may have news
             self._expected = self._connections[target].socket
 
+    def send_withdrawal(self, requester: Requester, now: float) -> None:
+        """Send the withdrawal of a write that has just been given up, if any. It is neither awaited nor repeated."""
+        if not requester.withdraw(now):
+            return
+        if requester.due(now) in self._connections:  # opening one may wait for the keys
+            self.send_due(requester, now)
+        requester.interrupt()
+
     def send_all_due(self, requesters: Iterable[Requester], now: float) -> None:
         """Send each requester's request or retry that is due now.
 

@@ -4,12 +4,14 @@ A bulk command is a transaction or a revoke that touches many keys. It waits her
 the protocol the wait looks like a delay in the network. The commands of one session keep their order. The primary's
 own commands never wait here: a deferred expiry could revoke a lease that has been granted anew.
 
+A client that gives up on a write closes its session, which withdraws it from this queue (protocol.md, C5).
+
 The estimates decide only who waits. iteration_budget.py bounds the real work.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
@@ -24,7 +26,9 @@ BULK_WORK_MIN = 16  # in units of `State.work`; a cheaper command waits only for
 # other.
 UNAPPLIED_WORK_MAX = 5_000
 RELEASED_MAX = 128  # commands at a time: those that are refused take time too, but do not fill the log
+CLOSE_BYTES_MAX = 64  # a longer command is no `close`, and need not be decoded to find that out
 SUPERSEDED = Result("busy", {"text": "a retry of this write has taken its place in the queue"})
+WITHDRAWN = Result("busy", {"text": "the session of this write was closed while the write waited"})
 
 
 class Proposal(NamedTuple):
@@ -41,9 +45,9 @@ class BulkWrites:
 
     def __init__(self, local: ReplicaState):
         self._local = local
-        self.deferred: deque[int] = deque()  # the session of each command, oldest first
+        self.deferred: OrderedDict[int, tuple[int, Proposal]] = OrderedDict()  # by position: (session, command)
         self.deferred_bytes = 0
-        self._deferred_by_session: dict[int, deque[Proposal]] = {}  # commands without a session are under 0
+        self._positions_by_session: dict[int, deque[int]] = {}  # commands without a session are under 0
         self._unapplied: deque[tuple[int, int]] = deque()  # the index and the expected work of each entry
         self._unapplied_work = 0
 
@@ -83,18 +87,32 @@ class BulkWrites:
             return False  # the primary reports the error
         is_bulk = self._bulk_work(caller, op, args, BULK_WORK_MIN) > 0
         # A small command that overtook an earlier one of its session would fail as out of order.
-        if not is_bulk and session not in self._deferred_by_session:
+        if not is_bulk and session not in self._positions_by_session:
             return False
         proposal = Proposal(request, command, caller, boot)
-        proposals = self._deferred_by_session.setdefault(session, deque())
+        positions = self._positions_by_session.setdefault(session, deque())
         # Clients resend a write that waits. If all copies entered the log, a long queue would make itself longer.
-        if session and proposals and proposals[-1][1:] == proposal[1:]:
-            self._local.outbox.reply(proposals.pop().request, SUPERSEDED)
+        if session and positions and (former := self.deferred[positions[-1]][1])[1:] == proposal[1:]:
+            self._local.outbox.reply(former.request, SUPERSEDED)
         else:
-            self.deferred.append(session)
+            positions.append(next(reversed(self.deferred), 0) + 1)
             self.deferred_bytes += len(command)
-        proposals.append(proposal)
+        self.deferred[positions[-1]] = session, proposal
         return True
+
+    def withdraw_if_close(self, command: bytes, caller: bytes) -> None:
+        """Refuse the deferred commands of the session that `command` closes, if it is a permitted `close`."""
+        if len(command) > CLOSE_BYTES_MAX:
+            return
+        try:
+            _, _, _, op, args = decode(command)
+        except InvalidCommand:
+            return  # the primary reports the error
+        state = self._local.state
+        if op != "close" or not args[0] or not state.may_close_session(state.access.rights(caller), args[0]):
+            return
+        while args[0] in self._positions_by_session:
+            self._local.outbox.reply(self._pop_oldest_of(args[0]).request, WITHDRAWN)
 
     def take_due(self) -> Iterator[Proposal]:
         """Yield deferred commands while the log has room. The caller must admit or refuse each before the next."""
@@ -107,11 +125,15 @@ class BulkWrites:
         return [self._pop() for _ in range(len(self.deferred))]
 
     def _pop(self) -> Proposal:
-        session = self.deferred.popleft()
-        proposal = self._deferred_by_session[session].popleft()
+        session, _ = next(iter(self.deferred.values()))
+        return self._pop_oldest_of(session)
+
+    def _pop_oldest_of(self, session: int) -> Proposal:
+        positions = self._positions_by_session[session]
+        _, proposal = self.deferred.pop(positions.popleft())
         self.deferred_bytes -= len(proposal.command)
-        if not self._deferred_by_session[session]:
-            del self._deferred_by_session[session]
+        if not positions:
+            del self._positions_by_session[session]
         return proposal
 
 

@@ -11,11 +11,13 @@ from support.etcd_comparison import compare
 from support.long import SEED, size
 from support.marks import only_long
 from support.users import WITH_ALICE
+from support.virtual_time import until
 from support.waiting import HANG_TIMEOUT_S
 
 from food.client.channels import Settings
 from food.client.errors import PermissionDenied
 from food.client.retry import KEY_BYTES_MAX, Request, parse_reply
+from food.core.requests.bulk_writes import UNAPPLIED_WORK_MAX
 from food.daemon.net.gateway_socket import CONNECTIONS_MAX
 from food.gateway.backend import daemons
 from food.gateway.backend.batched_gets import VALUE_BYTES_MAX
@@ -56,6 +58,34 @@ def connected(test):
         asyncio.run(play())
 
     return run
+
+
+@connected
+async def test_a_deferred_deletion_that_is_cancelled_never_runs(cluster, way):
+    def transaction(*ops):
+        request = Request("w", "txn", ([], ops, []), None, credentials.ROOT)
+        return asyncio.create_task(way.run(request, HANG_TIMEOUT_S))
+
+    def have_been_sent(op, count):
+        return sum(one.request.op == op and bool(one.call.attempts) for one in way._in_flight) == count
+
+    def fill(prefix, count):
+        puts = [["put", b"%b/%d" % (prefix, number), b"", 0] for number in range(count)]
+        return [transaction(*puts[first : first + 100]) for first in range(0, count, 100)]
+
+    await asyncio.gather(*fill(b"load", UNAPPLIED_WORK_MAX), *fill(b"mine", 100))
+    backups = cluster["n2"].process, cluster["n3"].process
+    with ExitStack() as paused:  # so the first deletion fills the log
+        for backup in backups:
+            backup.send_signal(signal.SIGSTOP)
+            paused.callback(backup.send_signal, signal.SIGCONT)
+        load, mine = transaction(["del", b"load/", b"load0"]), transaction(["del", b"mine/", b"mine0"])
+        await until(lambda: have_been_sent("txn", 2))
+        mine.cancel()
+        await until(lambda: have_been_sent("close", 1))
+        await way.run(Request("s", "count", (b"", None)), HANG_TIMEOUT_S)  # follows the close on its connection
+    await load
+    assert (await transaction(["del", b"mine/", b"mine0"]))[2] == [100]
 
 
 @connected

@@ -13,7 +13,7 @@ from support.manual_timeouts import timing_out
 from support.virtual_time import running, settled, until
 from support.waiting import HANG_TIMEOUT_S
 
-from food import FoodError, Unavailable, aio
+from food import FoodError, OutcomeUnknown, Unavailable, aio
 from food.client import channels, sockets
 from food.client.keyring import Keyring
 from food.client.listing import Row
@@ -195,3 +195,20 @@ async def test_idle_watch_needs_no_timer_ticks_and_delays_no_request(cluster, mo
         watch.cancel()
         monkeypatch.setattr("food.client.retry.WATCH_S", 0.1)
         assert await food._channels.run(Request("e", "", (b"", None)), 120) == ["c", 2, []]
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True], ids=["timed out", "cancelled"])
+@running
+async def test_a_write_that_is_given_up_is_withdrawn_at_once(cluster: FakeCluster, is_cancelled: bool) -> None:
+    async with aio.Client(cluster.endpoints) as food:
+        await food.put("k", "v")
+        cluster.faults.extend(["ignore", "busy"])
+        write = asyncio.create_task(food.put("k", "w"))
+        await until(lambda: len(cluster.faults) == 1)
+        with timing_out(lambda asking: asking.request.op == "put"):
+            if is_cancelled:
+                write.cancel()
+            with pytest.raises(asyncio.CancelledError if is_cancelled else OutcomeUnknown):
+                await write
+        await until(lambda: not food._channels._in_flight)
+        assert not cluster.state.sessions and not food._channels._abandoned

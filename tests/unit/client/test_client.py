@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -331,6 +332,16 @@ def test_a_write_sent_and_not_answered_is_unknown(cluster: FakeCluster, client: 
     client.put(b"k", b"x")
     assert client.get(b"k") == Row(b"x", 3 if fault == "mute" else 2)
     assert first.isdisjoint(cluster.state.sessions), "closed first: the unknown write cannot come after this one"
+
+
+@pytest.mark.parametrize("is_shared", [False, True], ids=["direct channel", "shared channel"])
+def test_a_write_that_times_out_is_withdrawn_at_once(cluster: FakeCluster, client: Client, is_shared: bool) -> None:
+    with direct_channel_in_use(client) if is_shared else nullcontext():
+        client.put(b"k", b"v")
+        cluster.faults.append("ignore")
+        with timing_out(lambda _: not cluster.faults), pytest.raises(OutcomeUnknown):
+            client.put(b"k", b"w")
+        eventually("its session is closed", lambda: not cluster.state.sessions)
 
 
 def test_a_dropped_session_is_replaced_if_nothing_was_executed(cluster: FakeCluster, client: Client) -> None:

@@ -84,7 +84,7 @@ def test_the_commands_of_each_session_keep_their_order(sim: ScriptedSimulation, 
         replies = [(seq, result.status) for (whose, seq), result in sim.replies if whose == session]
         assert replies == [(seq, 0) for seq in range(1, count + 1)]
     queue = sim.replica("n1").primary.bulk_writes
-    assert not (queue.deferred or queue.deferred_bytes or queue._deferred_by_session)
+    assert not (queue.deferred or queue.deferred_bytes or queue._positions_by_session)
 
 
 @pytest.mark.parametrize(("has_session", "statuses"), [(True, ["busy", "busy", 0]), (False, [0, 0, 0])])
@@ -132,6 +132,32 @@ def test_only_a_valid_command_that_is_permitted_waits_by_its_keys(with_users: Sc
     assert [is_appended(with_users, ALICE, "txn", [], permitted, []) for _ in range(2)] == [True, False]
     is_appended(with_users, ALICE, "txn", [], [["del", b"1/", b"10"], ["unknown"]], [], session=7, seq=1)
     assert len(with_users.replica("n1").primary.bulk_writes.deferred) == 1
+
+
+@pytest.mark.parametrize("pending_max", [3, 100], ids=["full queue", "room for the close"])
+def test_closing_a_session_withdraws_its_deferred_commands(sim: ScriptedSimulation, pending_max: int) -> None:
+    abandoned, other = open_session(sim), open_session(sim)
+    with bounded({(primary, "PENDING_MAX"): pending_max}):
+        sim.send("n1", "txn", [], puts(0), [])
+        submit(sim, "withdrawn", "txn", [], puts(1), [], session=abandoned, seq=1)
+        submit(sim, "kept", "txn", [], puts(2), [], session=other, seq=1)
+        sim.send("n1", "close")  # malformed
+        sim.send("n1", "close", abandoned)
+    assert sim.status("withdrawn") == "busy"
+    sim.run(300)
+    assert sim.status("kept") == 0 and {key[:2] for key in sim.replica("n1").local.state.rows} == {b"0/", b"2/"}
+    assert not sim.replica("n1").primary.bulk_writes.deferred_bytes
+
+
+def test_only_a_caller_that_may_close_a_session_withdraws_its_commands(with_users: ScriptedSimulation) -> None:
+    is_appended(with_users, ROOT, "open")
+    with_users.run(50)
+    session, queue = with_users.result("open").value, with_users.replica("n1").primary.bulk_writes
+    for number in (0, 0, session):
+        is_appended(with_users, ROOT, "txn", [], puts(0), [], session=number, seq=1)
+    for caller, closed, left_count in ((ALICE, session, 2), (ROOT, 0, 2), (ROOT, session, 1)):
+        is_appended(with_users, caller, "close", closed, session=7, seq=1)
+        assert len(queue.deferred) == left_count
 
 
 def test_a_sole_member_releases_deferred_commands_once_per_iteration() -> None:
