@@ -172,10 +172,11 @@ class Code(Enum):
     REJOIN_HELD = Entry(Kind.FENCING, WARNING, "{node} cannot rejoin until its pending fencing has ended",
         "if this lasts, see why with crm_mon -1", doc="A fencing cannot be canceled.")
     FENCING_DELAYED = Entry(Kind.FENCING, WARNING,
-        "{here} delays the fencing of {node} for up to {seconds} s, because only {node} may serve",
-        "repair the network, or fence {here} from {node}. To fence {node} now, which stops food until it is back, "
-        "run kill {pid} on {here}",
-        doc="The [fence gate](guides/third-machine.md#let-the-witness-decide-a-fence-race) waits.")
+        "{here} delays the fencing of {node} for up to {seconds} s, because {node} may be serving alone",
+        "repair the network and the witness, or fence {here} from {node}. To fence {node} now, which can stop food "
+        "until it is back, run kill {pid} on {here}, and end no wait on {node}",
+        doc="The [fence gate](guides/third-machine.md#let-the-witness-decide-a-fence-race) waits. Ending the waits of"
+            " both nodes can turn both off.")
 
     # --- The takeover ---
 

@@ -295,8 +295,11 @@ class AgentRequests:
         match request.fields:
             case {"pid": int(pid), "limit_s": int(limit_s)}:
                 fence_gate.report_wait(self.guardian.health, pid, limit_s, now_ms)
-        activity = self.replica.pair.on_gate_waiting(now_ms, is_long="pid" in request.fields)
-        send_reply(request.reply, OCF_SUCCESS, **activity._asdict())
+        is_due = bool(request.fields.get("is_due", "pid" in request.fields))  # the gate of 0.8.0 does not send it
+        if activity := fence_gate.observe_wait(self.replica, now_ms, is_due=is_due):
+            send_reply(request.reply, OCF_SUCCESS, **activity._asdict())
+        else:
+            send_reply(request.reply, OCF_ERR_GENERIC, "this node's store is empty, so it does not read the witness")
 
     def _status(self, request: Request, now_ms: int) -> None:
         """Reply with the node's one-line state summary. Only tests send this request."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 from food.conditions.catalog import Code
 from food.core.replica import Replica
 from food.core.two_nodes.pair import SILENT_MS
+from food.core.two_nodes.record_history import RecordActivity
 from food.daemon.food_state import NodeHealth
 from food.shared.wire.roles import Role
 
@@ -32,6 +33,14 @@ def deserves_vote(replica: Replica, now_ms: int) -> bool:
     # the witness. Had its peer won the vote by a tie, no node would have both the quorum and the right to continue.
     is_able_primary = replica.role == Role.PRIMARY and replica.pair.witness_refusal() is None
     return is_able_primary and not is_silent(replica, node, now_ms)
+
+
+def observe_wait(replica: Replica, now_ms: int, *, is_due: bool) -> RecordActivity | None:
+    """Return the facts that decide a gate's wait, or None if this daemon does not know its witness."""
+    activity = replica.pair.on_gate_waiting(now_ms, is_due=is_due)
+    if replica.local.committed_members is None:
+        return None
+    return activity._replace(is_permitted=may_fence(replica, peer_node(replica), 0, now_ms))
 
 
 def report_wait(health: NodeHealth, pid: int, limit_s: int, now_ms: int) -> None:

@@ -7,12 +7,14 @@ from dataclasses import dataclass, field
 from food.core.environment import Promotability
 from food.core.two_nodes.gate_wait import GateWait
 from food.core.two_nodes.proof import ProcessId
-from food.daemon.fence_gate import may_fence
+from food.daemon.fence_gate import may_fence, observe_wait
+from food.shared.wire.witness import WitnessCall, WitnessReply
 from simulator.witness import witnessed_pair
 
 WINDOW_MS, BOUND_MS, LIMIT_MS = 3_000, 15_000, 90_000
 POWER_OFF_MS = 3_000
 STEP_MS = 100
+HUNG_ROUND_MS = 1_300  # of a gate whose requests to the daemon time out
 PEER = {"n1": "n2", "n2": "n1"}
 
 
@@ -41,6 +43,7 @@ class Fencers:
         self.sim = sim
         self.fencings: dict[str, Fencing] = {}  # by the node that has requested it
         self.off: set[str] = set()
+        self.hung: set[str] = set()  # the nodes whose daemon does nothing
 
     def advance(self) -> None:
         for name, fencing in self.fencings.items():
@@ -74,12 +77,23 @@ class Fencers:
 
     def _gate_returns(self, name: str, fencing: Fencing) -> bool:
         node, elapsed_ms = self.sim.node(name), self.sim.now - fencing.began_ms
-        if node.up:
-            if elapsed_ms < WINDOW_MS:
-                return fencing.asks and may_fence(node.running, PEER[name], BOUND_MS, node.now)
-            is_long = fencing.wait.is_extended(elapsed_ms)
-            fencing.wait.observe(node.running.pair.on_gate_waiting(node.now, is_long=is_long), elapsed_ms)
-        return fencing.wait.is_over(elapsed_ms)
+        has_daemon, wait = node.up and name not in self.hung, fencing.wait
+        if elapsed_ms < WINDOW_MS:
+            return has_daemon and fencing.asks and may_fence(node.running, PEER[name], BOUND_MS, node.now)
+        if has_daemon and (activity := observe_wait(node.running, node.now, is_due=wait.is_due(elapsed_ms))):
+            wait.on_daemon_reply(activity, elapsed_ms)
+        elif name not in self.hung or elapsed_ms % HUNG_ROUND_MS < STEP_MS:
+            wait.on_witness_reply(self._read_witness(name), elapsed_ms)
+            wait.on_no_daemon(elapsed_ms)
+        return wait.is_over(elapsed_ms)
+
+    def _read_witness(self, name: str) -> WitnessReply:
+        if not self._reaches_witness(name):
+            return WitnessReply(0, error="no reply")
+        return self.sim.witnesses.execute(WitnessCall(0, self.sim.invariants.members.witness))
+
+    def _reaches_witness(self, name: str) -> bool:
+        return not any({name, "witness"} == {*link} for link in self.sim.network.cuts)
 
 
 class FenceRace(Fencers):
@@ -94,6 +108,9 @@ class FenceRace(Fencers):
         for name in PEER:
             self._enable(name)
         self.run(1_500)
+
+    def _reaches_witness(self, name: str) -> bool:
+        return name not in self.sim.cut_from_witness
 
     def _enable(self, name: str) -> None:
         self.sim.node(name).change_environment(takeover_ms=1_000, promotability=Promotability.ALLOWED)
@@ -111,14 +128,19 @@ class FenceRace(Fencers):
             self.sim.node(name).start()
             self._enable(name)
 
+    def is_working(self, name: str) -> bool:
+        return self.sim.node(name).up and name not in self.hung
+
     def serves_alone(self, name: str) -> bool:
         sim = self.sim
-        return sim.node(name).up and sim.role(name) == "primary" and len(sim.replica(name).local.voters) == 1
+        return self.is_working(name) and sim.role(name) == "primary" and len(sim.replica(name).local.voters) == 1
 
     def run(self, ms: int) -> None:
         for _ in range(ms // STEP_MS):
-            self.sim.tick(ms=STEP_MS)
-            if self.is_cut:
+            self.sim.now += STEP_MS
+            for name in filter(self.is_working, PEER):
+                self.sim.run_iteration(name)
+            if self.is_cut or self.hung:
                 self.sim.drop()
             self.sim.flow()
             self.advance()
@@ -127,7 +149,7 @@ class FenceRace(Fencers):
 
     def _check_peer(self, name: str) -> None:
         sim = self.sim
-        if sim.node(name).up and (peer := sim.replica(name).pair.start_due_peer_check(sim.now)):
+        if self.is_working(name) and (peer := sim.replica(name).pair.start_due_peer_check(sim.now)):
             disk, is_pending = sim.node(peer).disk, name in self.fencings and self.fencings[name].is_pending
             check = sim.peer_check(peer)._replace(process=ProcessId(disk.member.store, disk.starts))
             sim.replica(name).pair.on_peer_check(check._replace(fencing_pending=is_pending), sim.now)

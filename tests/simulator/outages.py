@@ -148,9 +148,7 @@ class Outages:
     def _delay_ms(self) -> int:
         sim = self._sim
         is_race = all(node.up and node.paused_until_ms <= sim.now for node in sim.nodes)
-        # A loser that cannot read the witness has no evidence, and waits only for its gate's bound (O10).
-        has_evidence = not any("witness" in link for link in sim.network.cuts)
-        return self._rng.randrange(self._rng.choice((1_000, DELAY_MS_MAX)) if is_race and has_evidence else 1_000)
+        return self._rng.randrange(self._rng.choice((1_000, DELAY_MS_MAX)) if is_race else 1_000)
 
     def _wait(self, duration_ms: int) -> None:
         self._sim._until(self._sim.now + duration_ms, lambda: False)

@@ -11,6 +11,7 @@ AT_THE_START = {
     "__init__.py": {"__getattr__"},
     "__main__.py": {"main"},
     "gateway/__main__.py": {"main", "check"},
+    "daemon/fence_gate_command.py": {"main"},
     "daemon/storage/checks.py": {"check_start"},  # the daemon starts a new scrubber process for this check
     "foodctl/__main__.py": {"main"},
     "foodctl/pacemaker_commands.py": {"_doctor", "_restart", "_setup", "_switchover"},

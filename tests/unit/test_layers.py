@@ -37,7 +37,7 @@ MAY_IMPORT = {
         "shared.wire.unpack",
         "shared.wire.witness",
     },
-    "daemon": {"daemon", "core", "conditions", "shared"},
+    "daemon": {"daemon", "core", "pacemaker.gate_settings", "conditions", "shared"},
     "pacemaker": {"pacemaker", "conditions", "shared"},
     "guardian": {"guardian", "pacemaker", "conditions", "shared"},
     "client": {"client", "conditions", "shared"},

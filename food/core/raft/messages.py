@@ -158,7 +158,7 @@ class TakeoverFlag(IntFlag):
     ARMED = 16  # if it has stopped leading or campaigning, a fault was the cause, and not Pacemaker
     NO_SPACE = 32  # as the primary, it would refuse writes
     FENCING = 64  # its fencing of the other of two nodes is pending
-    FENCING_DUE = 128  # that fencing has been in the gate's long wait, which may end at any moment after a rejoin
+    FENCING_DUE = 128  # that fencing has been in the gate's long wait, which a rejoin or its limit may soon end
     EPOCH_ENDED = 256  # it knows that Pacemaker has ended the epoch that it has promised
     TRANSFER = 512  # it understands Offer, Decline and ElectionNotice
     AWAITS_PROMOTE = 1024  # Pacemaker has demoted the last promoted primary, and has promoted no node since

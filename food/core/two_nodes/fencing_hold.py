@@ -23,17 +23,17 @@ class FencingHold:
         self._permitted_until_ms = 0  # a permission holds at least until then
         self._gate_asked_ms = 0
         self._is_guardian_old = False  # it reports no pending fencings, so nothing would show the end of one
-        self.has_waited_long = False  # the pending fencing has been in the gate's long wait
+        self.is_due = False  # the pending fencing has been in a long wait of the gate that could end soon
         self._pending_until_ms = 0
         self._checked_ms: int | None = None  # when the last peer check began
         self._history: tuple[tuple[int, ...], str] = ((), "")  # the completed fencings that it showed
         self._check_wanted_since_ms = self._check_wanted_until_ms = 0
 
-    def on_gate_request(self, now_ms: int, *, is_long_wait: bool = False) -> None:
+    def on_gate_request(self, now_ms: int, *, is_due: bool = False) -> None:
         """Record that the gate runs, so that a fencing counts as pending until a later peer check shows none."""
         if not self._is_guardian_old:
             self._gate_asked_ms, self._pending_until_ms = now_ms, now_ms + PENDING_MS_MAX
-            self.has_waited_long |= is_long_wait
+            self.is_due |= is_due
 
     def on_permission(self, until_ms: int) -> None:
         self._permitted_until_ms = max(self._permitted_until_ms, until_ms)
@@ -47,7 +47,7 @@ class FencingHold:
             return
         history = check.fenced, check.fencing_failed
         if not check.fencing_pending:
-            self._pending_until_ms, self.has_waited_long = 0, False
+            self._pending_until_ms, self.is_due = 0, False
         elif not self._pending_until_ms or history != self._history:  # a retry is another fencing
             self._pending_until_ms = began_ms + PENDING_MS_MAX
         self._checked_ms, self._history = began_ms, history

@@ -1,50 +1,64 @@
-"""Decide whether the fence gate waits beyond its bound, because its target serves alone (protocol.md, O10).
+"""Decide whether a fence gate without permission waits beyond its bound (protocol.md, O10).
 
 Only a primary rewrites the witness's record. So a change of a record whose membership this node cannot continue from
 is *evidence* that the peer is alive, and that turning it off would leave no node that may serve. So is a poll reply
-in which the peer says that it serves alone.
+in which the peer says that it serves alone. A gate that reaches its bound with neither evidence nor enough reads to
+rule that out is *blind*.
 
-Invariant: without evidence, the wait ends exactly at the bound, so that the usual delays decide between two such gates.
+Invariants:
+- A gate that has no evidence and is not blind ends exactly at its bound, so that the usual delays decide between two.
+- Both gates can be blind, and would see a repair together. So only this node's claim ends a blind wait early.
 
 The gate's own process keeps this state, which therefore survives a restart of the daemon.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from food.core.two_nodes.record_history import READ_GAP_MS, RecordActivity, RecordHistory
+from food.shared.wire.witness import WitnessReply
 
 # A peer whose food fails just after the evidence fences at its own bound. One more bound lets that fencing finish.
 BOUNDS_AFTER_EVIDENCE_MIN = 2
-
-
-class RecordActivity(NamedTuple):
-    """What a daemon has seen of the witness's record."""
-
-    own_number: int  # the membership from which this node could continue, or 0
-    required_number: int  # the record rules out any membership with a lower number
-    changed_ago_ms: int | None  # since it last saw the revision change; None if it never has
-    unchanged_ms: int  # for how long the witness has answered every call with the same revision
-    can_survive_peer: bool  # the witness would let this node continue now, and the peer is not fencing it
-
-    def with_lone_primary(self, number: int, ago_ms: int) -> RecordActivity:
-        """Count a poll reply from the sole member of the membership `number` as a change of the record."""
-        return self._replace(
-            required_number=max(self.required_number, number),
-            changed_ago_ms=ago_ms if self.changed_ago_ms is None else min(self.changed_ago_ms, ago_ms),
-            unchanged_ms=min(self.unchanged_ms, ago_ms),
-        )
+WRITE_SEEN_MS = 4_500  # reads that span this time show a write of any primary that reaches the witness
+CHECKED_MS_MAX = 10_000  # how long such reads count. The gate needs this long to replace those of a daemon that hangs
+DUE_BOUNDS = 2  # this close to the limit, a claim by the peer would no longer end its wait in time
 
 
 class GateWait:
     """One run of the gate without permission. All times count from its start."""
 
     def __init__(self, bound_ms: int, limit_ms: int):
-        self._bound_ms, self._limit_ms = bound_ms, limit_ms
+        self._bound_ms = bound_ms
+        self._limit_ms = limit_ms
+        self._own_reads = RecordHistory()  # since the daemon last answered
         self._awaited_number = 0  # after evidence: the membership with which this node would be a member again
         self._has_peer_stopped = False
+        self._checked_ms: int | None = None  # the end of the last reads that would have shown evidence
+        self._is_blind = False  # final once the bound has passed
+        self._claim_shown_since_ms: int | None = None  # since when the peer can see that this node serves alone
 
-    def observe(self, activity: RecordActivity, elapsed_ms: int) -> None:
-        """Record a reply of the daemon. A daemon or a witness that does not answer changes nothing."""
+    def on_daemon_reply(self, activity: RecordActivity, elapsed_ms: int) -> None:
+        self._own_reads = RecordHistory()  # a change between two runs of reads may be this node's own write
+        self._observe(activity, elapsed_ms)
+
+    def on_witness_reply(self, reply: WitnessReply, called_ms: int) -> None:
+        """Record the result of the gate's own call to the witness. `on_no_daemon` evaluates it."""
+        self._own_reads.on_reply(reply, called_ms)
+
+    def on_no_daemon(self, elapsed_ms: int) -> None:
+        """Decide by the gate's own reads, because the daemon is stopped or hangs."""
+        self._observe(self._own_reads.activity(elapsed_ms), elapsed_ms)
+
+    def _observe(self, activity: RecordActivity, elapsed_ms: int) -> None:
+        self._track_evidence(activity, elapsed_ms)
+        self._track_own_claim(activity, elapsed_ms)
+        read_ms = elapsed_ms - activity.read_ago_ms
+        if min(activity.answered_ms, read_ms) >= WRITE_SEEN_MS:
+            self._checked_ms = read_ms
+        if elapsed_ms <= self._bound_ms:
+            self._is_blind = self._lacks_knowledge(activity, elapsed_ms)
+
+    def _track_evidence(self, activity: RecordActivity, elapsed_ms: int) -> None:
         has_changed = activity.changed_ago_ms is not None and activity.changed_ago_ms <= elapsed_ms
         if has_changed and activity.required_number > activity.own_number:
             self._awaited_number = max(self._awaited_number, activity.required_number)
@@ -53,11 +67,48 @@ class GateWait:
             self._awaited_number = 0
         self._has_peer_stopped = activity.unchanged_ms >= self._bound_ms
 
+    def _track_own_claim(self, activity: RecordActivity, elapsed_ms: int) -> None:
+        is_writing = activity.changed_ago_ms is not None and activity.changed_ago_ms < READ_GAP_MS
+        # A peer that saw this node without the witness fences at its bound, which a busy DC may reach at any time.
+        if not activity.is_permitted or not is_writing or activity.peer_saw_no_witness:
+            self._claim_shown_since_ms = None
+        elif self._claim_shown_since_ms is None:
+            self._claim_shown_since_ms = elapsed_ms
+
+    def _lacks_knowledge(self, activity: RecordActivity, elapsed_ms: int) -> bool:
+        """Return whether nothing tells if the peer serves alone."""
+        if self._awaited_number or activity.is_permitted or activity.peer_lacks_witness:
+            return False
+        return self._checked_ms is None or elapsed_ms - self._checked_ms > CHECKED_MS_MAX
+
     def is_extended(self, elapsed_ms: int) -> bool:
         """Return whether the gate must wait now, even if its bound has passed."""
-        if not self._awaited_number or elapsed_ms >= self._limit_ms:
+        if elapsed_ms >= self._limit_ms:
+            return False
+        if self._is_blind:
+            return not self._has_won(elapsed_ms)
+        if not self._awaited_number:
             return False
         return not self._has_peer_stopped or elapsed_ms < BOUNDS_AFTER_EVIDENCE_MIN * self._bound_ms
+
+    def _has_won(self, elapsed_ms: int) -> bool:
+        """Return whether this node's claim ends its blind wait."""
+        if self._claim_shown_since_ms is None:
+            return False
+        if elapsed_ms > self._limit_ms - self._bound_ms:
+            return False  # the peer's gate may be at its limit already
+        # A gate on the peer that ended just before the claim needs up to one bound to turn this node off.
+        return elapsed_ms - self._claim_shown_since_ms >= self._bound_ms
+
+    def is_long(self, elapsed_ms: int) -> bool:
+        """Return whether the wait is known to outlast the bound. Any gate is blind during its first reads."""
+        return self.is_extended(elapsed_ms) and (not self._is_blind or elapsed_ms >= self._bound_ms)
+
+    def is_due(self, elapsed_ms: int) -> bool:
+        """Return whether a long wait could end so soon after the next cut that the peer must not claim."""
+        if not self.is_long(elapsed_ms):
+            return False
+        return not self._is_blind or elapsed_ms >= self._limit_ms - DUE_BOUNDS * self._bound_ms
 
     def is_over(self, elapsed_ms: int) -> bool:
         return elapsed_ms >= self._bound_ms and not self.is_extended(elapsed_ms)

@@ -36,8 +36,8 @@ from food.core.raft.peers import Peer, Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.two_nodes.fenced_leases import FencedBoot
 from food.core.two_nodes.fencing_hold import FencingHold
-from food.core.two_nodes.gate_wait import RecordActivity
 from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId, Termination, TerminationProofs
+from food.core.two_nodes.record_history import RecordActivity
 from food.core.two_nodes.witness import Witness
 from food.shared.wire.roles import Role
 
@@ -404,9 +404,9 @@ class Pair:
             self._hold.on_permission(now_ms + hold_ms)
         return True
 
-    def on_gate_waiting(self, now_ms: int, *, is_long: bool) -> RecordActivity:
+    def on_gate_waiting(self, now_ms: int, *, is_due: bool) -> RecordActivity:
         """Record that this node's gate waits without permission, and return the facts that decide its wait (O10)."""
-        self._hold.on_gate_request(now_ms, is_long_wait=is_long)
+        self._hold.on_gate_request(now_ms, is_due=is_due)
         activity = self.witness.activity(now_ms)
         if self._lone_primary:
             number, replied_ms = self._lone_primary
@@ -419,7 +419,7 @@ class Pair:
         """Return what this node's poll replies announce about its fencing of the peer."""
         if not self._hold.is_pending(now_ms) or not self._gated_node():
             return TakeoverFlag(0)
-        return TakeoverFlag.FENCING | TakeoverFlag.FENCING_DUE if self._hold.has_waited_long else TakeoverFlag.FENCING
+        return TakeoverFlag.FENCING | TakeoverFlag.FENCING_DUE if self._hold.is_due else TakeoverFlag.FENCING
 
     def has_peer_announced(self, flag: TakeoverFlag, now_ms: int) -> bool:
         return any(peer.reply.takeover & flag for peer in self._peers.recent(now_ms, ANNOUNCED_FENCING_MS).values())

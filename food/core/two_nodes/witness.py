@@ -13,22 +13,15 @@ from food.conditions.catalog import Code, Condition
 from food.core.raft.local_metadata import MembershipId
 from food.core.raft.messages import Goodbye, Member, MemberList, PollReply
 from food.core.raft.replica_state import ReplicaState
-from food.core.two_nodes.gate_wait import RecordActivity
+from food.core.two_nodes.record_history import READ_GAP_MS, RecordActivity, RecordHistory, parse_record
 from food.shared.wire.roles import Role
-from food.shared.wire.witness import (
-    NO_WITNESS,
-    UNKNOWN_WITNESS,
-    Record,
-    WitnessCall,
-    WitnessReply,
-    pack_record,
-    unpack_record,
-)
+from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, Record, WitnessCall, WitnessReply, pack_record
 
 CALL_INTERVAL_MS = 3_000  # a primary records its commit index this often, and a backup reads the record
 CALL_TIMEOUT_MS = 3_000
 UNCHANGED_READS_MAX = 5  # of a record that the primary says it writes; then it must be writing to a copy
 RETRY_MS = 250  # after a failed call, while a claim is wanted
+assert CALL_INTERVAL_MS + CALL_TIMEOUT_MS <= READ_GAP_MS
 
 
 class Witness:
@@ -48,9 +41,10 @@ class Witness:
         self._is_ahead_of_both = False  # the peer's last poll reply showed that it also lacks what the record shows
         self._is_primary_writing = False  # since the last call, a primary has reported that it uses the same witness
         self._unchanged_reads = 0  # in a row, although the primary was writing
-        self._read_ms = 0  # when the record was last read
-        self._changed_ms: int | None = None  # when its revision was last found changed
-        self._unchanged_since_ms = 0  # since then, every call has returned this revision
+        self._history = RecordHistory()
+        # The membership in which the peer last reported that it lacks the witness; 0 once this member has reached it.
+        self._peer_lacks_witness_in = 0
+        self._peer_saw_no_witness = False  # this member lacked it when the peer last replied
         self._renunciations: dict[str, int] = {}  # by store: the last membership that a peer has renounced
         self._complete_processes: dict[str, str] = {}  # by store: the last incarnation known to lack no saves
 
@@ -120,6 +114,8 @@ class Witness:
             self._is_primary_writing = reply.role == Role.PRIMARY and reply.witness == members.witness == self._id
             is_peer_outdated = _is_ahead(self._own_record(members), reply.membership_number, reply.last.index)
             self._is_ahead_of_both = is_peer_outdated and self._is_outdated(members)
+            self._peer_lacks_witness_in = 0 if reply.witness == members.witness else reply.membership_number
+            self._peer_saw_no_witness = self.offered_id != members.witness
 
     def _record_ahead(self, members: MemberList) -> Condition | None:
         """Return a condition if neither member has what the record shows, so that waiting for the peer cannot help."""
@@ -211,38 +207,25 @@ class Witness:
 
     def activity(self, now_ms: int) -> RecordActivity:
         """Return what tells the fence gate whether the peer serves without this member."""
-        record, members = self._record, self._local.committed_members
-        if record is None or members is None:
-            return RecordActivity(self._continuable_number(), 0, None, 0, can_survive_peer=False)
-        required_number = record.number
-        if record.claimant not in ("", self._local.store):  # this member can only use a later membership
-            required_number += 1
-        return RecordActivity(
-            own_number=self._continuable_number(),
-            required_number=required_number,
-            changed_ago_ms=None if self._changed_ms is None else now_ms - self._changed_ms,
-            unchanged_ms=self._read_ms - self._unchanged_since_ms,
-            can_survive_peer=len(members.members) == 1 or self.refusal(members) is None,
+        activity = self._history.activity(now_ms, self._local.store)
+        if (members := self._local.committed_members) is None:
+            return activity
+        own_number = self._continuable_number(members)
+        # After a claim or a renunciation, the peer needs no witness to go on alone.
+        needs_claim = own_number == members.number and not self.is_decided(members)
+        can_continue = len(members.members) == 1 or self.refusal(members) is None
+        return activity._replace(
+            own_number=own_number,
+            can_survive_peer=self._record is not None and can_continue,
+            peer_lacks_witness=needs_claim and self._peer_lacks_witness_in == own_number >= activity.required_number,
+            peer_saw_no_witness=self._peer_saw_no_witness,
         )
 
-    def _continuable_number(self) -> int:
+    def _continuable_number(self, members: MemberList) -> int:
         """Return the number of the committed membership if this member serves in it or could claim it, else 0."""
-        members = self._local.committed_members
-        if members is None or self._local.store not in members.stores or self.may_lack_writes(members):
+        if self._local.store not in members.stores or self.may_lack_writes(members):
             return 0
         return members.number if self._is_serving or len(members.members) == 1 or self._may_claim(members) else 0
-
-    def _record_read(self, revision: int) -> None:
-        """Record when the revision has changed. Call this before storing the result of the call."""
-        assert self._called_ms is not None
-        is_changed = revision != self._revision
-        if is_changed and self._record:
-            self._changed_ms = self._called_ms
-        # No primary can write while the witness is down, so a time without replies says nothing about the peer.
-        has_gap = self._error != "" or self._called_ms - self._read_ms >= CALL_INTERVAL_MS + CALL_TIMEOUT_MS
-        if is_changed or has_gap:
-            self._unchanged_since_ms = self._called_ms
-        self._read_ms = self._called_ms
 
     # --- Health ---
 
@@ -282,8 +265,10 @@ class Witness:
         self._has_contact = self._has_contact and wants_claim
         if (configured := self._local.environment.witness) != self._id:
             self._id, self._record, self._error, self._call, self._called_ms = configured, None, None, None, None
+            self._history = RecordHistory()
         if self._call and self._called_ms is not None and now_ms - self._called_ms >= CALL_TIMEOUT_MS:
             self._call, self._error = None, f"no reply within {CALL_TIMEOUT_MS // 1000} s"
+            self._history.on_failure()
 
     def start_due_call(self, now_ms: int) -> WitnessCall | None:
         """Return the call to make now, or None. The caller carries it out, and passes the result to `on_reply`."""
@@ -329,8 +314,10 @@ class Witness:
         """Record the result of the call in progress, and ignore a reply to any other call."""
         if self._call is None or reply.number != self._call.number:
             return
+        assert self._called_ms is not None
+        self._history.on_reply(reply, self._called_ms)
         if reply.record is not None:
-            self._record_read(reply.revision)
+            self._peer_lacks_witness_in = 0  # it may have returned for the peer too
         self._call, self._error = None, reply.error
         self._has_contact = self._wants_claim and not reply.error
         if reply.error:
@@ -340,7 +327,7 @@ class Witness:
         self._unchanged_reads = self._unchanged_reads + 1 if is_unchanged and self._is_primary_writing else 0
         self._is_primary_writing = False
         former, self._revision = self._record, reply.revision
-        self._record = record = _parse(reply.record)
+        self._record = record = parse_record(reply.record)
         members = self._local.committed_members
         if members and members.replaces and self._own_record(members) and not self._has_closed(members):
             self._local.save_metadata(self._local.metadata._replace(closed_cluster=members.cluster))
@@ -359,10 +346,3 @@ def _is_ahead(record: Record | None, membership_number: int, last_index: int) ->
 
 def _is_foreign(record: Record, members: MemberList) -> bool:
     return record.cluster not in ("", members.cluster, *members.replaces)
-
-
-def _parse(data: bytes | None) -> Record | None:
-    try:
-        return None if data is None else unpack_record(data)
-    except ValueError:
-        return None

@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from xml.etree import ElementTree
 
+from food.client.endpoints import RUN_DIR
 from food.client.errors import Unavailable
 from food.client.status import Status
 from food.conditions.catalog import Code, Condition
@@ -16,6 +17,7 @@ from food.foodctl.facts.gather import from_status
 from food.pacemaker.cli import CliFailed
 from food.pacemaker.facts.model import Facts, food_resources
 from food.pacemaker.facts.queries import read_cluster
+from food.shared.files.gate_report import read_report
 
 CLI_TIMEOUT_S = 1.0  # for each of two tools, and for a third while a node awaits fencing
 CRM_EX_DISCONNECT = 102
@@ -61,7 +63,13 @@ class Diagnosis:
         if len(chosen) != 1:
             return [cause] if (cause := causes.no_quorum(facts)) else []
         food = from_status(chosen[0], status)
-        return (causes.of_silent_members if serves else causes.of_outage)(replace(facts, foods=[food]), food)
+        found = (causes.of_silent_members if serves else causes.of_outage)(replace(facts, foods=[food]), food)
+        report = read_report(RUN_DIR, food.resource.id)
+        if report and not any(
+            node == report.here and one.code is Code.FENCING_DELAYED for node, one in food.conditions
+        ):
+            found.append(report.condition)
+        return found
 
     def _read(self) -> None:
         if self._has_read:

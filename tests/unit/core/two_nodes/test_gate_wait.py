@@ -6,6 +6,7 @@ import pytest
 from simulator.fence_race import BOUND_MS, LIMIT_MS, PEER, POWER_OFF_MS, STEP_MS, FenceRace
 from support.long import SEED, size
 
+from food.core.environment import Promotability
 from food.core.two_nodes.witness import CALL_INTERVAL_MS
 
 pytestmark = pytest.mark.quick
@@ -60,14 +61,12 @@ def test_no_schedule_turns_off_the_node_that_serves_or_spares_a_dead_one(seed):
     assert winner in race.off and (has_died or loser not in race.off)
 
 
-@pytest.mark.parametrize("situation", ["healthy", "no witness", "dead winner"])
-def test_without_evidence_the_wait_ends_exactly_at_the_bound(situation):
+@pytest.mark.parametrize("situation", ["healthy", "dead winner"])
+def test_a_record_without_evidence_ends_the_wait_exactly_at_the_bound(situation):
     race = FenceRace()
     if situation != "healthy":
         race.split("n1")
         race.run(EVIDENCE_MS)
-    if situation == "no witness":
-        race.sim.cut_from_witness = {"n2"}
     if situation == "dead winner":
         race.power_off("n1")
     race.run(CALL_INTERVAL_MS + STEP_MS)
@@ -153,3 +152,73 @@ def test_a_claim_is_evidence_before_the_record_shows_the_next_membership():
     fencing, race.is_cut = race.request_fencing("n2"), True
     race.run(3_500)
     assert race.sim.record().claimant_node == "n1" and fencing.wait.is_extended(BOUND_MS)
+
+
+def blind_race():
+    """Return a race whose only switch has failed, and both fencings. n1 has the head start of the usual delays."""
+    race = FenceRace()
+    race.is_cut, race.sim.cut_from_witness = True, set(PEER)
+    race.run(6_000)
+    first = race.request_fencing("n1")
+    race.run(5_000)
+    return race, first, race.request_fencing("n2")
+
+
+def test_a_repair_that_both_gates_see_ends_neither_wait():
+    race, first, second = blind_race()
+    race.run(BOUND_MS + STEP_MS)
+    race.is_cut = False
+    race.run(1_000)
+    race.sim.cut_from_witness = set()
+    race.run(LIMIT_MS)
+    assert (first.waited_ms, second.waited_ms, race.off) == (LIMIT_MS, None, {"n2"})
+
+
+@pytest.mark.parametrize("left_bounds, is_ended", [(4, True), (1.9, False)])
+def test_a_claim_ends_a_blind_wait_after_one_bound_unless_the_limit_is_near(left_bounds, is_ended):
+    race, _, fencing = blind_race()
+    race.run(LIMIT_MS - int(left_bounds * BOUND_MS))
+    race.sim.cut_from_witness = {"n1"}
+    returned_ms = race.sim.now
+    race.run(2 * BOUND_MS)
+    assert race.off == {"n1" if is_ended else "n2"}
+    assert not is_ended or fencing.passed_ms - returned_ms >= BOUND_MS
+
+
+@pytest.mark.parametrize("left_bounds, takes_over", [(4, True), (1.5, False)])
+def test_a_blind_wait_prevents_a_takeover_only_near_its_limit(left_bounds, takes_over):
+    race, _, _ = blind_race()
+    race.run(BOUND_MS + STEP_MS)
+    race.is_cut = False
+    race.run(1_000)
+    race.sim.cut_from_witness = set()
+    race.run(LIMIT_MS - int((left_bounds + 1) * BOUND_MS))
+    race.is_cut = True
+    race.run(3_000)
+    assert race.serves_alone("n1") == takes_over
+
+
+@pytest.mark.parametrize("is_dead", [False, True])
+def test_the_gate_of_an_empty_store_reads_the_witness_itself(is_dead):
+    race = FenceRace()
+    race.split("n1")
+    race.sim.node("n2").wipe()
+    race.restart_daemon("n2")
+    if is_dead:
+        race.power_off("n1")
+    fencing = race.request_fencing("n2")
+    race.run(2 * BOUND_MS)
+    assert fencing.waited_ms == (BOUND_MS if is_dead else None)
+
+
+def test_a_peers_report_of_no_witness_is_void_once_the_witness_has_answered():
+    race = FenceRace()
+    race.sim.cut_from_witness = set(PEER)
+    race.run(EVIDENCE_MS)
+    race.is_cut, race.sim.cut_from_witness = True, {"n1"}
+    race.sim.node("n2").change_environment(promotability=Promotability.BANNED)
+    race.run(EVIDENCE_MS)
+    race.sim.cut_from_witness = {"n2"}
+    fencing = race.request_fencing("n2")
+    race.run(2 * BOUND_MS)
+    assert race.serves_alone("n1") and fencing.passed_ms is None

@@ -1,0 +1,89 @@
+"""`food fence-gate wait`: hold a fence gate without permission for as long as food/core/two_nodes/gate_wait.py says.
+
+The gate sends SIGHUP at its bound, and this process ignores that only while it has a reason to wait longer. So a
+Python that is slow or hangs cannot shift the bound.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from functools import cached_property
+from typing import Any
+
+import zmq
+
+from food.core.two_nodes.gate_wait import GateWait
+from food.core.two_nodes.record_history import RecordActivity
+from food.daemon.fence_gate_reader import WitnessReader
+from food.daemon.fence_gate_request import RUN_DIRECTORY, request
+from food.pacemaker.gate_settings import GateSettings, read_gate_settings
+from food.shared.files.gate_report import GateReport, publish_report
+
+OBSERVE_EVERY_S = 0.25
+DAEMON_TIMEOUT_S = 1
+WITNESS_WAIT_S = 0.1  # a later reply is received in a later round
+
+
+class WaitingGate:
+    """The I/O of a gate that began `elapsed_s` ago, and got no permission."""
+
+    def __init__(
+        self, context: zmq.Context[Any], resource: str, target: str, elapsed_s: int, bound_s: int, limit_s: int
+    ):
+        self._context = context
+        self._resource = resource
+        self._target = target
+        self._began = time.monotonic() - elapsed_s
+        self._limit_s = limit_s
+        self._wait = GateWait(bound_s * 1000, limit_s * 1000)
+        self._reader: WitnessReader | None = None
+        self._is_published = False
+
+    def run(self) -> None:
+        """Return when the wait is over."""
+        try:
+            while not self._wait.is_over(self._elapsed_ms()):
+                if not self._ask_daemon() and self._settings:
+                    self._read_witness(self._settings)
+                is_extended = self._wait.is_extended(self._elapsed_ms())
+                signal.signal(signal.SIGHUP, signal.SIG_IGN if is_extended else signal.SIG_DFL)
+                time.sleep(OBSERVE_EVERY_S)
+        finally:
+            self._disconnect()
+
+    def _elapsed_ms(self) -> int:
+        return int((time.monotonic() - self._began) * 1000)
+
+    def _ask_daemon(self) -> bool:
+        """Decide by the daemon's reply. Return False if it gives none."""
+        fields: dict[str, object] = {"is_due": self._wait.is_due(self._elapsed_ms())}
+        if self._wait.is_long(self._elapsed_ms()):
+            fields |= {"pid": os.getpid(), "limit_s": self._limit_s}
+        reply = request(self._context, self._resource, DAEMON_TIMEOUT_S, action="fence-gate-wait", **fields)
+        if reply.get("rc") != 0:  # a daemon of 0.7.0 refuses the action, and so does one with an empty store
+            return False
+        activity = RecordActivity(**{name: reply[name] for name in RecordActivity._fields if name in reply})
+        self._wait.on_daemon_reply(activity, self._elapsed_ms())
+        self._disconnect()
+        return True
+
+    def _read_witness(self, settings: GateSettings) -> None:
+        """Decide by this process's own reads. Once the wait is long, show it in place of the daemon."""
+        self._reader = self._reader or WitnessReader(self._context, settings.witness_path, self._elapsed_ms)
+        if result := self._reader.poll(WITNESS_WAIT_S):
+            self._wait.on_witness_reply(*result)
+        self._wait.on_no_daemon(self._elapsed_ms())
+        if not self._is_published and self._wait.is_long(self._elapsed_ms()):
+            report = GateReport(settings.here, settings.target, self._limit_s, os.getpid())
+            publish_report(RUN_DIRECTORY, self._resource, report)
+            self._is_published = True
+
+    @cached_property
+    def _settings(self) -> GateSettings | None:
+        return read_gate_settings(self._resource, self._target)
+
+    def _disconnect(self) -> None:
+        if self._reader:
+            self._reader.disconnect()

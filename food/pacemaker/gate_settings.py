@@ -1,0 +1,49 @@
+"""Read the settings that the fence gate needs while no daemon answers it (protocol.md, O10)."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from typing import NamedTuple
+from xml.etree import ElementTree
+
+from food.pacemaker.parameters import CIB_BYTES_MAX, read_clones, resolve
+from food.shared.files.text_file import UnreadableFile, read_bytes
+from food.shared.parameters import UNKNOWN_PATH
+
+# The file needs no answer from Pacemaker, which is busy during a fencing. Only tests set the variable.
+CIB_FILE = os.environ.get("FOOD_CIB_FILE", "/var/lib/pacemaker/cib/cib.xml")
+TOOL_TIMEOUT_S = 1
+
+
+class GateSettings(NamedTuple):
+    here: str
+    target: str
+    witness_path: str  # UNKNOWN_PATH if the configuration cannot be read
+
+
+def read_gate_settings(resource: str, target: str) -> GateSettings | None:
+    """Return the settings, or None if no witness decides this fencing. An empty `target` means the other node."""
+    here = _read_node_name()
+    if target.lower() == here.lower():  # Pacemaker's last resort, which is no race
+        return None
+    try:
+        given = read_clones(CIB_FILE).get(resource)
+        cib = ElementTree.fromstring(read_bytes(CIB_FILE, CIB_BYTES_MAX)[0])
+    except (UnreadableFile, ElementTree.ParseError):
+        return GateSettings(here, target or "its peer", UNKNOWN_PATH)
+    nodes = [node.get("uname", "") for node in cib.iterfind("configuration/nodes/node") if node.get("type") != "remote"]
+    if given is None or len(nodes) != 2:
+        return None
+    values = resolve(resource, given).values
+    if "witness" not in values or not int(values.get("takeover_ms", 0)):
+        return None
+    return GateSettings(here, target or next(node for node in nodes if node != here), values["witness"])
+
+
+def _read_node_name() -> str:
+    try:
+        done = subprocess.run(["crm_node", "--name"], capture_output=True, timeout=TOOL_TIMEOUT_S, check=True)
+    except (OSError, subprocess.SubprocessError):
+        return os.uname().nodename
+    return os.fsdecode(done.stdout).strip()
