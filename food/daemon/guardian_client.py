@@ -134,11 +134,12 @@ class GuardianClient:
         if packet is None:
             pair.on_peer_check(None, now_ms)
             return
-        fields = {"fencing_pending": None, **packet}
+        fields = {"fencing_pending": None, "pending": (), **packet}
         sent = PeerCheck._make(fields[name] for name in PeerCheck._fields)
         check = sent._replace(  # JSON turned the tuples into lists
             process=ProcessId(*sent.process) if sent.process else None,
             fenced=tuple(sent.fenced),
+            pending=tuple(sent.pending),
             operation=(sent.operation[0], sent.operation[1]) if sent.operation else None,
             former=ProcessId(*sent.former) if sent.former else None,
             began=Moment(*sent.began) if sent.began else None,

@@ -26,7 +26,11 @@ class FencingRecord:
         from zlib import crc32
 
         self.attempts = len(events)
-        self.is_pending = any(map(_is_pending, events))
+        pending = [*filter(_is_pending, events)][:EVENTS_MAX]
+        self.is_pending = bool(pending)
+        self.pending_checksums = [
+            crc32(repr([*map(event.get, ("action", "origin", "client"))]).encode()) for event in pending
+        ]
         # Unlike `is_pending`, this also counts a request that the node has forwarded for its own fencing.
         self.has_unfinished = any(event.get("status") not in ("success", "failed") for event in events)
         completed = (event for event in events if "completed" in event)

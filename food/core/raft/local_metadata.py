@@ -65,6 +65,7 @@ class LocalMetadata(NamedTuple):
     lost_saves: LogEnd | None  # set from a loss of saves until the store has caught up: its log's former end (M11)
     last_lost_start: int  # the lost saves may have had the records of the starts up to this one (M11)
     commit_conflict: DivergenceRecord  # the commit index, and the primary that lacked some of those entries (L8)
+    pending_fencings: tuple[tuple[int, int], ...]  # each with its checksum, and its age in minutes (O9)
     unknown_rows: MetadataRows  # a newer release wrote them, and will need them again
 
     @classmethod
@@ -99,6 +100,7 @@ class LocalMetadata(NamedTuple):
             lost_saves=LogEnd(int(lost_epoch), lost_index) if lost_epoch else None,
             last_lost_start=take("lost start")[0],
             commit_conflict=DivergenceRecord(*take("conflict")),
+            pending_fencings=_parse_pairs(take("pending fencings")[1]),
             unknown_rows=unknown,
         )
 
@@ -116,6 +118,7 @@ class LocalMetadata(NamedTuple):
             f"{store} closed": (0, self.closed_cluster),
             f"{store} lost start": (self.last_lost_start, ""),
             f"{store} conflict": self.commit_conflict,
+            f"{store} pending fencings": (0, " ".join(f"{one}:{age}" for one, age in self.pending_fencings)),
         }
         if lost := self.lost_saves:
             rows[f"{store} lost saves"] = lost.log_index, str(lost.epoch_number)
@@ -125,3 +128,9 @@ class LocalMetadata(NamedTuple):
         """Return the rows to write over those of `former`."""
         old, new = former.to_rows(store), self.to_rows(store)
         return {key: new.get(key, EMPTY_ROW) for key in old | new if old.get(key) != new.get(key)}
+
+
+def _parse_pairs(text: str) -> tuple[tuple[int, int], ...]:
+    """Parse pairs of numbers, such as "7:1 9:15"."""
+    pairs = (word.split(":") for word in text.split())
+    return tuple((int(first), int(second)) for first, second in pairs)

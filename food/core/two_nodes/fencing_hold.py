@@ -8,12 +8,12 @@ node holds nothing, because that one waits for the rejoin.
 
 from __future__ import annotations
 
+from food.core.two_nodes.pending_fencings import PENDING_MS_MAX, Ages, PendingFencings
 from food.core.two_nodes.proof import PeerCheck
 
 FRESH_CHECK_MS = 2_000  # the age up to which a peer check shows that no fencing is close to the end of its gate
 CHECK_WAIT_MS_MAX = 10_000  # then the membership changes without a fresh peer check
-# This node's fencer ends a fencing at its timeout. This limit is for a fencer that hangs or cannot be queried.
-PENDING_MS_MAX = 900_000
+UNKNOWN_ENTRY = 0  # the checksum of any pending fencing that a guardian of 0.8.0 reports
 
 
 class FencingHold:
@@ -24,16 +24,22 @@ class FencingHold:
         self._gate_asked_ms = 0
         self._is_guardian_old = False  # it reports no pending fencings, so nothing would show the end of one
         self.is_due = False  # the pending fencing has been in a long wait of the gate that could end soon
-        self._pending_until_ms = 0
+        self._unconfirmed_until_ms = 0  # the gate has run since the last peer check began; 0 if it has not
+        self.entries = PendingFencings()
         self._checked_ms: int | None = None  # when the last peer check began
-        self._history: tuple[tuple[int, ...], str] = ((), "")  # the completed fencings that it showed
         self._check_wanted_since_ms = self._check_wanted_until_ms = 0
 
-    def on_gate_request(self, now_ms: int, *, is_due: bool = False) -> None:
+    def on_gate_request(self, now_ms: int) -> None:
         """Record that the gate runs, so that a fencing counts as pending until a later peer check shows none."""
         if not self._is_guardian_old:
-            self._gate_asked_ms, self._pending_until_ms = now_ms, now_ms + PENDING_MS_MAX
-            self.is_due |= is_due
+            self._gate_asked_ms = now_ms
+            self._unconfirmed_until_ms = now_ms + PENDING_MS_MAX  # for a fencer that cannot be queried
+
+    def on_gate_waiting(self, now_ms: int, *, is_due: bool) -> None:
+        """Record that the gate waits without permission. That time does not count against its entry."""
+        self.on_gate_request(now_ms)
+        self.entries.renew_youngest(now_ms)
+        self.is_due |= is_due
 
     def on_permission(self, until_ms: int) -> None:
         self._permitted_until_ms = max(self._permitted_until_ms, until_ms)
@@ -41,19 +47,18 @@ class FencingHold:
     def on_fenced(self) -> None:
         self._permitted_until_ms = 0
 
-    def on_peer_check(self, check: PeerCheck, began_ms: int) -> None:
+    def on_peer_check(self, check: PeerCheck, began_ms: int, saved: Ages = ()) -> None:
         self._is_guardian_old = check.fencing_pending is None
+        checksums = check.pending or ((UNKNOWN_ENTRY,) if check.fencing_pending else ())
+        self.entries.on_peer_check(checksums, (check.fenced, check.fencing_failed), saved, began_ms)
         if began_ms < self._gate_asked_ms:
             return
-        history = check.fenced, check.fencing_failed
-        if not check.fencing_pending:
-            self._pending_until_ms, self.is_due = 0, False
-        elif not self._pending_until_ms or history != self._history:  # a retry is another fencing
-            self._pending_until_ms = began_ms + PENDING_MS_MAX
-        self._checked_ms, self._history = began_ms, history
+        self._unconfirmed_until_ms = 0
+        self._checked_ms = began_ms
+        self.is_due &= self.is_pending(began_ms)
 
     def is_pending(self, now_ms: int) -> bool:
-        return now_ms < self._pending_until_ms
+        return now_ms < self._unconfirmed_until_ms or self.entries.is_any_current(now_ms)
 
     def is_active(self, now_ms: int) -> bool:
         return self.is_pending(now_ms) or now_ms < self._permitted_until_ms

@@ -223,13 +223,21 @@ class Pair:
         self._last_checks[check.node] = check._replace(began=began)
         self._check_duration_ms = now_ms - began.ms
         self._proofs.on_peer_check(check, self._peers.round)
-        self._hold.on_peer_check(check, began.ms)
+        self._track_fencings(check, began.ms)
         absent = check.ended if check.process else check.absent  # no daemon runs on that node
         has_polled_since = self._polled_at_ms.get(check.node, began.ms) > began.ms
         if absent and not has_polled_since:
             self._absent_at_ms[check.node] = began.ms
         elif check.process:
             self._absent_at_ms.pop(check.node, None)
+
+    def _track_fencings(self, check: PeerCheck, began_ms: int) -> None:
+        """Update the hold, and save how long its entries have been pending, so that no restart begins that anew."""
+        metadata = self._local.metadata
+        self._hold.on_peer_check(check, began_ms, metadata.pending_fencings)
+        ages = self._hold.entries.ages(began_ms)
+        if ages != metadata.pending_fencings and self._gated_node():
+            self._local.save_metadata(metadata._replace(pending_fencings=ages))
 
     def on_goodbye(self, sender: Member, goodbye: Goodbye, now_ms: int) -> None:
         """Accept a peer's Goodbye, its last message at a clean shutdown, as proof that its process has terminated.
@@ -406,7 +414,7 @@ class Pair:
 
     def on_gate_waiting(self, now_ms: int, *, is_due: bool) -> RecordActivity:
         """Record that this node's gate waits without permission, and return the facts that decide its wait (O10)."""
-        self._hold.on_gate_request(now_ms, is_due=is_due)
+        self._hold.on_gate_waiting(now_ms, is_due=is_due)
         activity = self.witness.activity(now_ms)
         if self._lone_primary:
             number, replied_ms = self._lone_primary

@@ -64,6 +64,7 @@ class PeerCheck(NamedTuple):
     former: ProcessId | None = None  # a process whose exit its guardian has recorded; another may run there by now
     began: Moment | None = None  # when the check was requested; None if it took no time
     fencing_pending: bool | None = None  # a fencing of the node has not ended; None if the guardian is too old to say
+    pending: tuple[int, ...] = ()  # a checksum of each such fencing; a guardian of 0.8.0 sends none
 
 
 class Baseline(NamedTuple):

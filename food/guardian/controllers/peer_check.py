@@ -130,6 +130,7 @@ class PeerCheckController(Controller):
             "fenced": fencing.success_checksums,
             "fencing_failed": fencing.failed_at,
             "fencing_pending": fencing.is_pending,
+            "pending": fencing.pending_checksums,
             "fencing_disabled": state.fencing_disabled,
             "fencing_remedy": state.fencing_remedy,
             "operation": state.last_operation_stamp(resource),

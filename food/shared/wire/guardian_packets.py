@@ -95,6 +95,7 @@ class PeerCheck(TypedDict):
     fenced: list[int]
     fencing_failed: str
     fencing_pending: NotRequired[bool]  # a guardian of 0.7.0 or older does not send it
+    pending: NotRequired[list[int]]  # a guardian of 0.8.0 or older does not send it
     fencing_disabled: bool
     fencing_remedy: NotRequired[str]  # a guardian of 0.4.0 or older does not send it
     operation: tuple[int, int] | None

@@ -19,6 +19,7 @@ ROWS = {
     "a lost saves": (40, "0"),
     "a lost start": (1, ""),
     "a conflict": (45, "n3"),
+    "a pending fencings": (0, "7:15 9:1"),
     "a of a newer release": (1, "x"),
 }
 
@@ -37,6 +38,7 @@ def test_each_row_has_its_field_and_is_written_back_unchanged():
         lost_saves=(0, 40),
         last_lost_start=1,
         commit_conflict=(45, "n3"),
+        pending_fencings=((7, 15), (9, 1)),
         unknown_rows={"a of a newer release": (1, "x")},
     )
     assert metadata.to_rows("a") == ROWS

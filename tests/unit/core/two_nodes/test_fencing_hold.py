@@ -3,7 +3,8 @@
 import pytest
 from simulator.fence_race import BOUND_MS, FenceRace
 
-from food.core.two_nodes.fencing_hold import CHECK_WAIT_MS_MAX, FRESH_CHECK_MS, PENDING_MS_MAX, FencingHold
+from food.core.two_nodes.fencing_hold import CHECK_WAIT_MS_MAX, FRESH_CHECK_MS, FencingHold
+from food.core.two_nodes.pending_fencings import MINUTE_MS, PENDING_MS_MAX
 from food.core.two_nodes.proof import PeerCheck
 
 pytestmark = pytest.mark.quick
@@ -57,16 +58,51 @@ def test_a_quorum_devices_heuristic_holds_nothing():
     assert pair.permit_fencing("n2", 0, race.sim.now) and not pair.is_fencing_peer(race.sim.now)
 
 
-def test_an_orphaned_entry_holds_for_a_limited_time_and_a_retry_holds_again():
+def pending(*checksums, failed=""):
+    return IDLE._replace(fencing_pending=bool(checksums), pending=checksums, fencing_failed=failed)
+
+
+# By name: the peer checks, each with its minute, and the minute at which the hold ends.
+HISTORIES = {
+    "an orphan": ([(0, pending(1))], 15),
+    "an orphan, from a guardian of 0.8.0": ([(0, PENDING), (14, PENDING)], 15),
+    "a retry": ([(0, pending(1)), (10, pending(1, failed="a"))], 25),
+    "another client's fencing": ([(0, pending(1)), (10, pending(2))], 25),
+    "a fencing beside an orphan": ([(0, pending(1)), (10, pending(1, 1)), (11, pending(1, failed="a"))], 15),
+    "a fencing beside an expired orphan": ([(0, pending(1)), (20, pending(1, 1))], 35),
+    "an expired orphan after an unseen fencing": ([(0, pending(1)), (15, pending(1, failed="a"))], 15),
+}
+
+
+@pytest.mark.parametrize("name", HISTORIES)
+def test_each_pending_entry_holds_for_a_limited_time(name):
+    hold, (checks, end_minute) = FencingHold(), HISTORIES[name]
+    for minute, check in checks:
+        hold.on_peer_check(check, minute * MINUTE_MS)
+    assert hold.is_active(end_minute * MINUTE_MS - 1) and not hold.is_active(end_minute * MINUTE_MS)
+
+
+def test_the_wait_in_the_gate_does_not_count_against_an_entry():
     hold = FencingHold()
-    for now_ms, check, is_active in (
-        (0, PENDING, True),
-        (PENDING_MS_MAX - 1, PENDING, True),
-        (PENDING_MS_MAX, PENDING, False),
-        (PENDING_MS_MAX, PENDING._replace(fencing_failed="now"), True),
-    ):
-        hold.on_peer_check(check, now_ms)
-        assert hold.is_active(now_ms) == is_active
+    hold.on_peer_check(pending(1), 0)
+    for minute in range(60):
+        hold.on_gate_waiting(minute * MINUTE_MS, is_due=True)
+    hold.on_peer_check(pending(1), 60 * MINUTE_MS)
+    assert hold.is_active(60 * MINUTE_MS) and hold.is_due
+
+
+@pytest.mark.parametrize("checksum, left_minutes", [(1, 5), (2, 15)], ids=["the same entry", "another one"])
+def test_the_age_of_an_entry_survives_a_restart(checksum, left_minutes):
+    race = FenceRace()
+    now_ms = race.sim.now
+    for minute in (0, 10):
+        race.sim.replica("n1").pair.on_peer_check(pending(1), now_ms + minute * MINUTE_MS)
+    race.sim.run_iteration("n1")
+    race.restart_daemon("n1")
+    pair = race.sim.replica("n1").pair
+    pair.on_peer_check(pending(checksum), now_ms)
+    end_ms = now_ms + left_minutes * MINUTE_MS
+    assert pair.is_fencing_peer(end_ms - 1) and not pair.is_fencing_peer(end_ms)
 
 
 @pytest.mark.parametrize("check_ms", [5_000, None], ids=["slow check", "no result"])

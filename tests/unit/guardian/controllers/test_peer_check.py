@@ -190,6 +190,13 @@ def test_a_peer_check_says_why_fencing_may_never_succeed() -> None:
     assert look(new(), printed("fencing-disabled"))["fencing_disabled"]
 
 
+def test_pending_fencings_are_counted_and_told_apart_by_their_clients() -> None:
+    event = '<fence_event action="off" target="n2" origin="n1" client="{}" status="pending"/>'
+    history = printed("history").replace("<fence_event ", "".join(map(event.format, "aab")) + "<fence_event ", 1)
+    first, second, third = look(new(), printed("unclean"), history)["pending"]
+    assert first == second != third
+
+
 def test_only_a_pending_fencing_of_the_peer_is_reported() -> None:
     def is_pending(action: str, target: str, origin: str = "n1") -> bool:
         event = f'<fence_event action="{action}" target="{target}" origin="{origin}" status="pending"/>'
