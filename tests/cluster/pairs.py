@@ -80,3 +80,12 @@ def fencing_held(cluster: Cluster, node: str) -> Iterator[None]:
     finally:
         cluster.sh(node, "rm /run/fence-hold; umount --lazy /usr/sbin/fence_lab")
     cluster.lab.wait_fenced(other(cluster, node))
+
+
+@contextlib.contextmanager
+def fencing_fails(cluster: Cluster, node: str) -> Iterator[None]:
+    """Let each call of the node's fence agent fail during the body."""
+    wrap_fence_agent(cluster, node)
+    cluster.sh(node, "echo 1 >/run/fence-answer")
+    yield
+    cluster.sh(node, "rm /run/fence-answer; umount --lazy /usr/sbin/fence_lab")

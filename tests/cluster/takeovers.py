@@ -9,6 +9,7 @@ from cluster import recipes
 from cluster.operations import new_cluster
 from lab import layout, witness
 
+from food.conditions.catalog import Code
 from food.foodctl.interface import REFUSED
 
 TAKEOVER = "takeover_ms=1000"
@@ -59,6 +60,12 @@ def wait_takeover_ready(cluster):
 
     cluster.wait_failover_ready()
     cluster.wait(is_ready, "a possible takeover")
+
+
+def wait_witness_unreachable(cluster):
+    """Wait until each node has told its peer that it cannot reach the witness."""
+    for node in cluster.hosts:
+        cluster.wait_state(node, Code.WITNESS_UNREACHABLE, node=node)
 
 
 def wait_interim(cluster, *nodes):

@@ -7,6 +7,7 @@ import pytest
 from cluster import recipes
 from cluster.operations import assert_clean, new_cluster
 from cluster.pairs import FENCE_CALLS, victim_and_survivor, wait_served, wrap_fence_agent
+from cluster.takeovers import wait_witness_unreachable
 from lab import initial_files, layout, witness
 from support.marks import only_long
 
@@ -112,10 +113,11 @@ def test_an_isolated_primary_loses_the_race_despite_its_priority(pair):
     assert_clean(load)
 
 
-def test_if_neither_node_reaches_the_witness_the_usual_delays_decide(pair):
+def test_if_both_nodes_had_lost_the_witness_before_the_usual_delays_decide(pair):
     primary, backup = victim_and_survivor(pair, "primary")
     with pair.load(nodes=[primary]) as load:
         witness.stop(pair.lab)
+        wait_witness_unreachable(pair)
         pair.lab.cut(backup)
         pair.wait(lambda: pair.on() != pair.hosts, "the fencing")
         witness.start(pair.lab)

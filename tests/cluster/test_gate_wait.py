@@ -9,7 +9,7 @@ import time
 import pytest
 from cluster.operations import assert_clean, pattern_of
 from cluster.pairs import FENCE_CALLS, other, victim_and_survivor, wait_served, wrap_fence_agent
-from cluster.takeovers import TAKEOVER, cluster_for, wait_interim, wait_takeover_ready
+from cluster.takeovers import TAKEOVER, cluster_for, wait_interim, wait_takeover_ready, wait_witness_unreachable
 from lab import LabError, layout, witness
 from support.marks import only_long, only_release
 from support.waiting import HOUR_S, eventually
@@ -17,7 +17,7 @@ from support.waiting import HOUR_S, eventually
 from food.conditions.catalog import Code
 from food.pacemaker.facts.fence_gate import USUAL_LONG_WAIT_S
 
-pytestmark = [pytest.mark.cluster, only_long]
+pytestmark = pytest.mark.cluster
 
 GATE = "food-gate"
 SHORT_WAIT_S = 40
@@ -36,6 +36,9 @@ def pair(running):
     witness.start(running.lab)
     for node in running.on():
         repair_device(running, node)
+        running.sh(node, f"ip route flush exact {layout.CLIENT_ADDRESS}/32")
+    for node in running.hosts:
+        running.standby(node, on=False)
     repair_cluster(running)
     set_long_wait(running, int(HOUR_S))
     for node in running.hosts:
@@ -62,7 +65,7 @@ def repair_cluster(cluster):
 
 def set_long_wait(cluster, seconds):
     cluster.sh("n1", f"crm_resource --resource {GATE} --set-parameter long_wait_s --parameter-value {seconds}")
-    cluster.foodctl("setup", "--yes", code=0)
+    cluster.foodctl("setup", "--yes", TAKEOVER, code=0)
 
 
 def bound_s(cluster):
@@ -87,9 +90,10 @@ def wait_until_gate_waits(cluster, loser):
     return eventually("the gate's long wait", shown)[1]
 
 
-def begin_race(cluster, *, device_hangs=False):
+def begin_race(cluster, winner=None, *, device_hangs=False):
     """Cut the link while the primary's fence device fails. Return the winner and the loser, whose gate now waits."""
-    winner, loser = victim_and_survivor(cluster, "primary")
+    winner = winner or cluster.primary()
+    loser = other(cluster, winner)
     cluster.sh(winner, "echo 1 >/run/fence-answer" + "; touch /run/fence-hold" * device_hangs)
     cluster.lab.cut(loser)
     wait_until_gate_waits(cluster, loser)
@@ -118,6 +122,7 @@ def fence_in_background(cluster, node):
     cluster.sh(node, f"setsid pcs stonith fence {other(cluster, node)} >/dev/null 2>&1 </dev/null &")
 
 
+@only_long
 def test_after_the_link_returns_the_loser_rejoins_once_its_own_fencing_has_ended_and_only_then_fences(pair):
     with pair.load() as load:
         winner, loser = begin_race(pair, device_hangs=True)
@@ -130,6 +135,7 @@ def test_after_the_link_returns_the_loser_rejoins_once_its_own_fencing_has_ended
     assert_clean(load)
 
 
+@only_long
 def test_a_promoted_loser_waits_for_an_interim_primary_and_serves_after_the_link_returns(pair):
     loser, winner = victim_and_survivor(pair, "primary")
     pair.sh(winner, "echo 1 >/run/fence-answer")
@@ -148,6 +154,7 @@ def test_a_promoted_loser_waits_for_an_interim_primary_and_serves_after_the_link
     assert_clean(load)
 
 
+@only_long
 def test_a_winner_that_dies_is_fenced(pair):
     winner, loser = begin_race(pair)
     pair.lab.kill(winner)
@@ -155,6 +162,7 @@ def test_a_winner_that_dies_is_fenced(pair):
 
 
 @pytest.mark.parametrize("long_wait_s", [SHORT_WAIT_S, pytest.param(USUAL_LONG_WAIT_S, marks=only_release)])
+@only_long
 def test_a_winner_whose_devices_never_work_serves_until_the_long_wait_ends(pair, long_wait_s):
     set_long_wait(pair, long_wait_s)
     with pair.load() as load:
@@ -168,6 +176,7 @@ def test_a_winner_whose_devices_never_work_serves_until_the_long_wait_ends(pair,
     assert_clean(load)
 
 
+@only_long
 def test_a_restart_of_the_witness_does_not_end_the_wait_and_the_winner_can_fence_by_hand(pair):
     with pair.load() as load:
         winner, loser = begin_race(pair)
@@ -182,6 +191,7 @@ def test_a_restart_of_the_witness_does_not_end_the_wait_and_the_winner_can_fence
     assert_clean(load)
 
 
+@only_long
 def test_a_fencing_by_hand_joins_the_wait_which_the_advice_of_status_ends(pair):
     _, loser = begin_race(pair)
     fence_in_background(pair, loser)
@@ -191,6 +201,7 @@ def test_a_fencing_by_hand_joins_the_wait_which_the_advice_of_status_ends(pair):
     pair.wait(lambda: not pair.shows(loser, Code.FENCING_DELAYED), "the end of the warning")
 
 
+@only_long
 def test_a_failed_stop_on_a_lone_primary_is_fenced_once_its_peer_has_rejoined(pair):
     winner, loser = victim_and_survivor(pair, "primary")
     pair.sh(winner, "pcs resource create stuck ocf:pacemaker:Dummy --disabled")
@@ -209,3 +220,121 @@ def test_a_failed_stop_on_a_lone_primary_is_fenced_once_its_peer_has_rejoined(pa
         wait_served(pair, load)
     assert_clean(load)
     pair.sh(loser, "pcs resource delete stuck")
+
+
+# --- The rows of the table in O10 ---
+
+
+def stop_food(cluster, node):
+    cluster.standby(node)
+    cluster.wait(lambda: not cluster.runs(node) and cluster.idle(), f"the stop of food on {node}")
+    cluster.wait_alone(other(cluster, node))
+
+
+def cut_off_from_witness(cluster, node):
+    cluster.sh(node, f"ip route add blackhole {layout.CLIENT_ADDRESS}")
+
+
+def assert_fenced_at_the_bound(cluster, dead, survivor):
+    """Cut a node's power. The long wait is an hour, so only a wait for the bound lets the fencing end in time."""
+    bound, began = bound_s(cluster), time.monotonic()
+    cluster.lab.kill(dead)
+    cluster.wait(lambda: has_called_device(cluster, survivor), "the end of the wait")
+    assert time.monotonic() - began >= bound
+    assert_only_survivor(cluster, survivor)
+
+
+def test_a_node_without_food_spares_the_one_that_serves_until_the_advice_of_status_is_followed(pair):
+    winner, loser = victim_and_survivor(pair, "primary")
+    stop_food(pair, loser)
+    fence_in_background(pair, loser)
+    assert_keeps_waiting(pair, loser, bound_s(pair) + 2)
+    pair.sh(loser, wait_until_gate_waits(pair, loser))
+    pair.wait(lambda: not pair.lab.on(winner), "the fencing")
+
+
+@only_long
+def test_without_the_takeover_a_node_without_food_waits_for_the_bound(pair):
+    dead, survivor = victim_and_survivor(pair, "primary")
+    pair.set_parameters(takeover_ms="")
+    stop_food(pair, survivor)
+    witness.stop(pair.lab)
+    assert_fenced_at_the_bound(pair, dead, survivor)
+
+
+@only_long
+def test_a_node_without_food_fences_at_the_bound_if_the_record_does_not_change(pair):
+    dead, survivor = victim_and_survivor(pair, "primary")
+    stop_food(pair, survivor)
+    assert_fenced_at_the_bound(pair, dead, survivor)
+
+
+@only_long
+def test_a_node_without_food_waits_after_a_cut_until_the_record_stops_changing(pair):
+    winner, loser = victim_and_survivor(pair, "primary")
+    stop_food(pair, loser)
+    with pair.load(nodes=[winner]) as load:
+        begin_race(pair, winner)
+        assert_keeps_waiting(pair, loser, 2 * bound_s(pair))
+        wait_served(pair, load)
+    assert_clean(load)
+    pair.lab.kill(winner)
+    assert_only_survivor(pair, loser)
+
+
+@only_long
+def test_a_node_that_loses_its_peer_and_the_witness_together_spares_the_one_that_serves(pair):
+    winner, loser = victim_and_survivor(pair, "primary")
+    pair.sh(winner, "echo 1 >/run/fence-answer")
+    with pair.load(nodes=[winner]) as load:
+        cut_off_from_witness(pair, loser)
+        pair.lab.cut(loser)
+        wait_until_gate_waits(pair, loser)
+        assert_keeps_waiting(pair, loser, bound_s(pair))
+        repair_device(pair, winner)
+        fence_in_background(pair, winner)
+        assert_only_survivor(pair, winner)
+        wait_served(pair, load)
+    assert_clean(load)
+
+
+@only_long
+@pytest.mark.parametrize("remedy", ["repair the witness", "end the wait"])
+def test_a_node_that_dies_with_the_witness_is_fenced_after_either_remedy_of_status(pair, remedy):
+    dead, survivor = victim_and_survivor(pair, "primary")
+    cut_off_from_witness(pair, survivor)
+    pair.lab.kill(dead)
+    command = wait_until_gate_waits(pair, survivor)
+    time.sleep(5)
+    assert not has_called_device(pair, survivor)
+    pair.sh(survivor, command if remedy == "end the wait" else f"ip route delete blackhole {layout.CLIENT_ADDRESS}")
+    assert_only_survivor(pair, survivor)
+
+
+@only_long
+def test_the_repair_of_a_dead_switch_ends_neither_wait_and_the_usual_delays_decide(pair):
+    primary, backup = victim_and_survivor(pair, "primary")
+    set_long_wait(pair, 60)
+    with pair.load() as load:
+        began = time.monotonic()
+        witness.stop(pair.lab)
+        pair.lab.cut(backup)
+        for node in pair.hosts:
+            wait_until_gate_waits(pair, node)
+        pair.lab.heal()
+        wait_served(pair, load)
+        witness.start(pair.lab)
+        pair.wait(lambda: pair.on() != pair.hosts, "the end of the wait")
+        assert time.monotonic() - began >= 60
+        assert_only_survivor(pair, primary)
+        assert not has_called_device(pair, backup)
+        wait_served(pair, load)
+    assert_clean(load)
+
+
+@only_long
+def test_a_dead_node_that_had_lost_the_witness_before_is_fenced_at_the_bound(pair):
+    dead, survivor = victim_and_survivor(pair, "primary")
+    witness.stop(pair.lab)
+    wait_witness_unreachable(pair)
+    assert_fenced_at_the_bound(pair, dead, survivor)

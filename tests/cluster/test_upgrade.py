@@ -7,11 +7,12 @@ import json
 import platform
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster.operations import Cluster, assert_clean
-from cluster.pairs import boot_alone, times_logged, wait_served
+from cluster.pairs import boot_alone, fencing_fails, times_logged, wait_served
 from cluster.playbooks import NEWEST, Ansible
 from cluster.takeovers import BEGINS, TAKEOVER, set_up, wait_takeover_ready
 from cluster.upgrading import build_package, daemons, install, restart, speed_up_apt, upgrade_command, versions
@@ -25,6 +26,7 @@ from support.paths import ROOT
 from food import __version__
 from food.conditions.catalog import Code
 from food.foodctl.interface import REFUSED
+from food.pacemaker.facts.fence_gate import PROGRAM
 
 pytestmark = [pytest.mark.cluster, only_long]
 
@@ -35,6 +37,7 @@ BEFORE_RESTART = "6d3fd85a"  # 0.4.0, the last release without `foodctl restart`
 BEFORE_FENCED_LEASES = "745054f3"  # 0.5.0
 FIRST_WITH_WITNESS = "0c92617f"  # 0.6.0
 FIRST_WITH_GATE = "60c5c856"  # 0.7.0
+FIRST_WITH_LONG_WAIT = "09f96ec9"  # 0.8.0
 LATEST = "adb15033"
 EARLIEST = "6071b96"  # it has no `food install`, writes no snapshots, and keeps no history over a restart
 
@@ -380,6 +383,54 @@ def test_a_recommended_pair_is_upgraded_under_load_works_with_its_old_gate_and_g
             change_version(readable_path / "old", "0.7.0")
             fence_backup_node()  # with the newer version's settings of the gate
         assert_clean(load)
+
+
+def test_a_pair_of_0_8_0_keeps_its_gate_and_spares_the_node_that_serves_in_each_mix_of_versions(readable_path):
+    with released_cluster(2, readable_path, FIRST_WITH_LONG_WAIT, "0.8.0") as cluster:
+        lab, old_tree = cluster.lab, readable_path / "old"
+
+        def gate():
+            return cluster.operator("cibadmin", "--query", "--xpath", "//primitive[@type='fence_food_gate']")
+
+        def upgrade(node):
+            install(cluster, node, *by_script(ROOT, readable_path))
+            restart(cluster, node)
+            wait_takeover_ready(cluster)
+
+        def assert_spares_primary(loser):
+            """Cut the link, and let the primary's fencing fail until the loser's gate is past its bound."""
+            (winner,) = {*cluster.hosts} - {loser}
+            cluster.foodctl("switchover", winner, node=winner, code=0)
+            wait_takeover_ready(cluster)
+            with fencing_fails(cluster, winner):
+                lab.cut(loser)
+                cluster.wait(lambda: "delays the fencing" in cluster.foodctl("status", node=loser).out, "the long wait")
+                time.sleep(bound_s)
+                assert cluster.on() == cluster.hosts
+            cluster.operator("pcs", "stonith", "fence", loser, node=winner)
+            assert cluster.on() == [winner]
+            wait_served(cluster, load)
+            cluster.repair()
+            wait_takeover_ready(cluster)
+
+        install(cluster, layout.CLIENT, *by_script(old_tree, readable_path))
+        witness.start(lab)
+        witness.add_cluster(lab, "upgraded")
+        set_up(cluster, f"witness={witness.FILE}", TAKEOVER)
+        old_gate, (first,), last = gate(), cluster.backups(), cluster.primary()
+        bound_s = int(cluster.operator("crm_resource", "--resource", "food-gate", "--get-parameter", "bound_s"))
+        with cluster.load(writers=2, readers=1) as load:
+            upgrade(first)
+            assert_spares_primary(first)
+            assert_spares_primary(last)
+            upgrade(last)
+            cluster.sh(last, f"cp {old_tree}/deploy/fence_food_gate {PROGRAM}")  # as after pip alone
+            assert_spares_primary(last)
+        assert_clean(load)
+        assert gate() == old_gate and runs_everywhere(cluster, __version__)
+        assert not [
+            one for one in cluster.foodctl("--output=json", "doctor").json()["findings"] if "gate" in one["name"]
+        ]
 
 
 def test_the_etcd_port_stays_open_from_the_second_restart_on_and_returns_to_the_release(readable_path):
