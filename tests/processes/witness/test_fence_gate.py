@@ -8,14 +8,17 @@ import time
 from xml.etree import ElementTree
 
 import pytest
+import zmq
 from support.daemons import report, serving, wait_for_failover_readiness
 from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 from support.witness import WitnessHost, guardian_packet
 
+from food.daemon.fence_gate_reader import WitnessReader
 from food.guardian.daemon_process import DAEMON_NICE
 from food.pacemaker.facts import fence_gate
+from food.shared.files.gate_report import read_report
 
 GATE = ROOT / "deploy/fence_food_gate"
 PORT, WITNESS_PORT = 19_494, 19_498
@@ -109,3 +112,64 @@ def test_the_gate_passes_with_the_claim_and_the_heuristic_also_on_the_primary(ga
         assert ask(action="reboot", nodename="n2", resource="run", bound_s=LONG_S, window_s=LONG_S) == 1
         assert host.records()["a"].claimant_node == "n1"
         assert ask("heuristic", "run", str(LONG_S)) == 0
+
+
+# --- Without a daemon ---
+
+CIB = """<cib><configuration><nodes><node uname="n1"/><node uname="n2"/></nodes><resources>
+<primitive id="food" provider="food" type="food"><instance_attributes>
+<nvpair name="witness" value="{witness}"/><nvpair name="takeover_ms" value="1000"/>
+</instance_attributes></primitive></resources></configuration></cib>"""
+
+
+def write_witness_file(path, file):
+    path.touch(0o600)
+    path.write_text(file.format())
+
+
+@only_long
+def test_the_gates_reader_outlasts_a_missing_file_and_a_restart_of_the_witness(tmp_path):
+    with WitnessHost(WITNESS_PORT) as host, zmq.Context() as context:
+        reader = WitnessReader(context, str(tmp_path / "witness"), lambda: int(time.monotonic() * 1000))
+
+        def wait_for_result(has_record):
+            eventually(
+                "a result", lambda: (result := reader.poll(0.1)) and (result[0].record is not None) == has_record
+            )
+
+        try:
+            assert reader.poll(0) is None
+            write_witness_file(tmp_path / "witness", *host.add("a"))
+            wait_for_result(has_record=True)
+            host.stop()
+            wait_for_result(has_record=False)
+            host.start()
+            wait_for_result(has_record=True)
+        finally:
+            reader.disconnect()
+
+
+@only_long
+@pytest.mark.parametrize("daemon", ["stopped", "hung"])
+@pytest.mark.parametrize("witness_answers", [True, False])
+def test_without_a_daemon_only_a_silent_witness_extends_the_wait(tmp_path, daemon, witness_answers):
+    (food := tmp_path / "command").write_text(f'#!/bin/sh\nexec {sys.executable} -m food "$@"\n')
+    food.chmod(0o755)
+    (tmp_path / "cib.xml").write_text(CIB.format(witness=tmp_path / "witness"))
+    environment = os.environ | {"FOOD_COMMAND": str(food), "FOOD_RUN_DIR": str(tmp_path), "PYTHONPATH": str(ROOT)}
+    environment["FOOD_CIB_FILE"] = str(tmp_path / "cib.xml")
+    if daemon == "hung":
+        (tmp_path / "food").mkdir()
+        (tmp_path / "food/control.sock").touch()
+    with WitnessHost(WITNESS_PORT) as host:
+        write_witness_file(tmp_path / "witness", *host.add("a"))
+        if not witness_answers:
+            host.stop()
+        with subprocess.Popen([GATE], stdin=subprocess.PIPE, env=environment, text=True) as process:
+            process.stdin.write(f"action=off\nnodename=n2\nbound_s=15\nwindow_s=1\nlong_wait_s={LONG_S}\n")
+            process.stdin.close()
+            eventually("a decision", lambda: process.poll() or read_report(str(tmp_path), "food"))
+            if report := read_report(str(tmp_path), "food"):
+                os.kill(report.pid, signal.SIGTERM)
+        assert (report is None) == witness_answers and process.returncode == 1
+        assert read_report(str(tmp_path), "food") is None
