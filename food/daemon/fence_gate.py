@@ -40,7 +40,10 @@ def observe_wait(replica: Replica, now_ms: int, *, is_due: bool) -> RecordActivi
     activity = replica.pair.on_gate_waiting(now_ms, is_due=is_due)
     if replica.local.committed_members is None:
         return None
-    return activity._replace(is_permitted=may_fence(replica, peer_node(replica), 0, now_ms))
+    node = peer_node(replica)
+    return activity._replace(
+        is_permitted=may_fence(replica, node, 0, now_ms), has_sole_right=replica.pair.permit_fencing(node, 0, now_ms)
+    )
 
 
 def report_wait(health: NodeHealth, pid: int, limit_s: int, now_ms: int) -> None:

@@ -70,7 +70,7 @@ class GateWait:
     def _track_own_claim(self, activity: RecordActivity, elapsed_ms: int) -> None:
         is_writing = activity.changed_ago_ms is not None and activity.changed_ago_ms < READ_GAP_MS
         # A peer that saw this node without the witness fences at its bound, which a busy DC may reach at any time.
-        if not activity.is_permitted or not is_writing or activity.peer_saw_no_witness:
+        if not activity.has_sole_right or not is_writing or activity.peer_saw_no_witness:
             self._claim_shown_since_ms = None
         elif self._claim_shown_since_ms is None:
             self._claim_shown_since_ms = elapsed_ms

@@ -26,6 +26,7 @@ class RecordActivity(NamedTuple):
     read_ago_ms: int = 0  # since the last call that returned the record
     answered_ms: int = READ_GAP_MS  # for how long before that call every call had returned it
     is_permitted: bool = False  # this node would pass a gate that began now (O9)
+    has_sole_right: bool = False  # and only it would, because it is alone or its peer has renounced
     peer_lacks_witness: bool = False  # the peer last said so, and cannot continue without a claim
     peer_saw_no_witness: bool = False  # this node lacked the witness when it last heard its peer
 

@@ -51,6 +51,13 @@ def test_a_fencing_that_the_gate_has_shown_holds_until_a_later_peer_check_shows_
     assert not hold.is_active(1_002)
 
 
+def test_a_gate_holds_nothing_if_the_guardian_would_never_report_the_end_of_its_fencing():
+    hold = FencingHold()
+    hold.on_peer_check(IDLE._replace(fencing_pending=None), 0)
+    hold.on_gate_request(1)
+    assert not hold.is_active(2)
+
+
 def test_a_quorum_devices_heuristic_holds_nothing():
     race = FenceRace()
     race.split("n1")

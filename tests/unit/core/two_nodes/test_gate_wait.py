@@ -164,12 +164,15 @@ def blind_race():
     return race, first, race.request_fencing("n2")
 
 
-def test_a_repair_that_both_gates_see_ends_neither_wait():
+@pytest.mark.parametrize("takeover_ms", [1_000, 0], ids=["repair", "removal of the takeover"])
+def test_an_event_that_both_gates_see_ends_neither_wait(takeover_ms):
     race, first, second = blind_race()
     race.run(BOUND_MS + STEP_MS)
     race.is_cut = False
     race.run(1_000)
     race.sim.cut_from_witness = set()
+    for name in PEER:
+        race.sim.node(name).change_environment(takeover_ms=takeover_ms)
     race.run(LIMIT_MS)
     assert (first.waited_ms, second.waited_ms, race.off) == (LIMIT_MS, None, {"n2"})
 
@@ -222,3 +225,16 @@ def test_a_peers_report_of_no_witness_is_void_once_the_witness_has_answered():
     fencing = race.request_fencing("n2")
     race.run(2 * BOUND_MS)
     assert race.serves_alone("n1") and fencing.passed_ms is None
+
+
+def test_a_claim_ends_no_blind_wait_if_the_peer_relies_on_this_nodes_lack_of_the_witness():
+    race = FenceRace()
+    race.sim.cut_from_witness = {"n1"}
+    race.run(EVIDENCE_MS)
+    race.is_cut, race.sim.cut_from_witness = True, set(PEER)
+    race.request_fencing("n1")
+    race.run(2 * BOUND_MS)
+    race.sim.cut_from_witness = {"n2"}
+    race.request_fencing("n2")  # a busy DC, whose bound ends one bound after the claim
+    race.run(2 * BOUND_MS)
+    assert race.off == {"n1"}
