@@ -12,12 +12,14 @@ etcd 3.4.23 and 3.5.16 did. Comments mark with "Trap" what one would not expect.
 from __future__ import annotations
 
 import operator
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 MAX_TXN_OPS = 128  # etcd's --max-txn-ops
 MIN_TTL, MAX_TTL = 2, 9_000_000_000  # seconds; the least follows from the default election timeout of 1 s
 COMPARE = {"=": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operator.gt}
+MOD_REVISION = operator.attrgetter("mod_revision")
 TO_END = b"\0"  # as a range_end: all keys from `key` on
 
 NO_KEY = 3, "etcdserver: key is not provided"
@@ -195,8 +197,9 @@ class Etcd:
 
     def row(self, key: bytes, revision: int) -> Row | None:
         """Return the key's row at that revision, or None if it did not exist."""
-        row = next((row for row in reversed(self.history.get(key, [])) if row.mod_revision <= revision), None)
-        return row if row and row.version else None
+        rows = self.history.get(key, [])
+        count = bisect_right(rows, revision, key=MOD_REVISION)
+        return rows[count - 1] if count and rows[count - 1].version else None
 
     def rows(self, key: bytes, range_end: bytes, revision: int) -> list[Row]:
         found = [self.row(k, revision) for k in sorted(self.history) if selects(key, range_end, k)]
@@ -308,11 +311,18 @@ class Etcd:
         self.log = [row for row in self.log if row in self.history[row.key]]
 
     def watch(
-        self, key: bytes, range_end: bytes = b"", start_revision: int = 0, prev_kv: bool = False, hide: str = ""
+        self,
+        key: bytes,
+        range_end: bytes = b"",
+        start_revision: int = 0,
+        prev_kv: bool = False,
+        hide: str = "",
+        end_revision: int = 0,
     ) -> list[list[Event]]:
         """Return the events that a watch has delivered so far: one list per revision, in the order of the changes.
 
-        start_revision is the first revision delivered (0: the next one). hide omits "put", "delete" or "put delete".
+        start_revision is the first revision delivered (0: the next one), and end_revision the last (0: the newest).
+        hide omits "put", "delete" or "put delete".
         """
         if range_end not in (b"", TO_END) and range_end <= key:
             raise WatchCancelled("mvcc: watcher range is empty", 0)
@@ -320,9 +330,11 @@ class Etcd:
         if start < self.compacted:
             raise WatchCancelled("", self.compacted)
         by_revision: dict[int, list[Event]] = {}
-        for row in self.log:
+        first = bisect_left(self.log, start, key=MOD_REVISION)
+        end = bisect_right(self.log, end_revision or self.revision, key=MOD_REVISION)
+        for row in self.log[first:end]:
             hidden = ("put" if row.version else "delete") in hide
-            if row.mod_revision >= start and selects(key, range_end, row.key) and not hidden:
+            if selects(key, range_end, row.key) and not hidden:
                 before = row.mod_revision - 1  # Trap: prev_kv is the row at that revision; if compacted, it is missing
                 wanted = prev_kv and row.create_revision != row.mod_revision
                 by_revision.setdefault(row.mod_revision, []).append(

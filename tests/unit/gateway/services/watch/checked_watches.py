@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import aclosing
 
-from support.etcd_model import TO_END, Row
+from support.checked_watch import FILTERS, CheckedWatch, require
+from support.etcd_model import TO_END
 from support.virtual_time import now
 
 from food.core.raft.replica_state import LOST_REVISIONS
@@ -19,76 +20,41 @@ SPANS += [(key, b"") for key in (b"a/1", b"b/2", b"c", b"idle")]
 REQUEST, RESPONSE = SCHEMAS["WatchRequest"], SCHEMAS["WatchResponse"]
 
 
-class Violation(AssertionError):
-    pass
-
-
-def require(condition, *what):
-    if not condition:
-        raise Violation(*what)
-
-
-def row_of(kv):
-    return kv and Row(**kv)
-
-
 class Watch:
-    """One watch and its expected position.
-
-    `next` is the first revision not yet received. For a watch from "now", it is 0 until the watch is created.
-    """
+    """A random watch, which resumes on each new stream."""
 
     def __init__(self, cluster, start):
         r = cluster.r
-        self.cluster, self.next = cluster, start
+        self.cluster, self.resume = cluster, start
         self.key, self.end = r.choice(SPANS)
-        self.prev_kv, self.fragment = r.random() < 0.5, r.random() < 0.5
-        self.hide = r.choice(["", "", "", "put", "delete"])
+        self.options = {"prev_kv": r.random() < 0.5, "fragment": r.random() < 0.5, "progress_notify": True}
+        self.options["filters"] = FILTERS[r.choice(["", "", "", "put", "delete"])]
         self.resumes_from_header = r.random() < 0.5  # whether it resumes from the header's revision: libraries differ
-        self.resume = start
 
     def request(self, number):
-        self.next, self.requested_at, self.parts, self.created = self.resume, now(), [], False
-        filters = {"": [], "put": [0], "delete": [1]}[self.hide]
-        fields = {"key": self.key, "range_end": self.end, "start_revision": self.next, "watch_id": number}
-        return fields | {
-            "prev_kv": self.prev_kv,
-            "fragment": self.fragment,
-            "filters": filters,
-            "progress_notify": True,
-        }
-
-    def due(self, upto):
-        """Return the events that etcd would send up to this revision."""
-        received = self.cluster.model.watch(self.key, self.end, self.next, self.prev_kv, self.hide)
-        return [event for events in received for event in events if event[0].mod_revision <= upto]
+        fields = {"key": self.key, "range_end": self.end, "start_revision": self.resume, "watch_id": number}
+        self.checked, self.requested_at = CheckedWatch(self.cluster.model, fields | self.options), now()
+        return self.checked.request
 
     def on_created(self, revision):
-        self.next = self.resume = self.next or revision + 1
-        self.created, self.began_after = True, self.next - 1
+        self.checked.on_created(revision)
+        self.resume = self.checked.next
+        self.began_after = self.checked.next - 1
 
     def on_response(self, response):
         """Check a response with events or a progress notification against the model."""
-        self.parts += response["events"]
-        if response["fragment"]:
-            return require(self.fragment, "a fragment that was not asked for")
-        revision, events, self.parts = response["header"]["revision"], self.parts, []
-        require(self.next - 1 <= revision <= self.cluster.model.revision, "a wrong revision", revision, self.next)
+        revision = response["header"]["revision"]
         for start, end in self.cluster.jumps:
             if start < self.began_after < end - LOST_REVISIONS // 2:  # as far as another history can have come
                 require(revision < end, "a watch from another history continues", self.began_after, revision)
-        due, received = self.due(revision), [(row_of(event["kv"]), row_of(event["prev_kv"])) for event in events]
-        require([row for row, _ in received] == [row for row, _ in due], "a gap, or a wrong event", received, due)
-        for event, (row, previous), (_, expected) in zip(events, received, due, strict=True):
-            require(event["type"] == (not row.version), "a wrong type", event)
-            may_lack = previous is None and row.mod_revision <= self.cluster.forgotten
-            require(previous == expected or may_lack, "a wrong previous value", row, previous, expected)
-        self.next = revision + 1
-        self.resume = received[-1][0].mod_revision + 1 if received and not self.resumes_from_header else self.next
-        return None
+        received = self.checked.on_response(response, self.cluster.forgotten)
+        if received and not self.resumes_from_header:
+            self.resume = received[-1][0].mod_revision + 1
+        elif not response["fragment"]:
+            self.resume = self.checked.next
 
     def on_compacted(self):
-        after = self.next - 1
+        after = self.checked.next - 1
         for member in self.cluster.members.values():
             if (
                 member.is_healthy
@@ -99,7 +65,7 @@ class Watch:
                 require(skipped or self._has_huge_revision(), "compacted, but a member has it all", member.name, after)
 
     def _has_huge_revision(self):
-        for events in self.cluster.model.watch(self.key, self.end, self.next):
+        for events in self.cluster.model.watch(self.key, self.end, self.checked.next):
             size = sum(core_watches.EVENT_BYTES + len(row.key) + len(row.value) for row, _ in events)
             if size > core_watches.REPLY_BYTES_MAX - core_watches.EVENTS_BYTES_MAX:
                 return True
@@ -164,7 +130,7 @@ class Client:
             require(not response["created"], "refused", response)
             self.seen["progress reports"] += 1
             for one in self.watches.values():
-                if one.created:
+                if one.checked.created:
                     one.on_response(response)
         elif watch and response["created"]:
             watch.on_created(response["header"]["revision"])
@@ -184,7 +150,8 @@ class Client:
         if self.task.done():
             self.task.result()
         for watch in self.watches.values():
-            require(watch.created and not watch.due(self.cluster.model.revision), "a watch is silent", vars(watch))
+            checked = watch.checked
+            require(checked.created and not checked.due(self.cluster.model.revision), "a watch is silent", vars(watch))
 
 
 async def each(requests):

@@ -14,10 +14,11 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from support.checked_watch import Violation, require
 from support.long import SEED, size
 from support.marks import only_long
 from support.virtual_time import VirtualLoop, now
-from unit.gateway.services.watch.checked_watches import KEYS, Client, Violation, require
+from unit.gateway.services.watch.checked_watches import KEYS, Client
 from unit.gateway.services.watch.watched_cluster import Cluster
 
 from food.client.compacted import CompactedReplies
