@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+SHARED_ADDRESS = "127.0.0.1"  # in a certificate that all nodes share, whose clients expect this address
+
 
 def issue(directory: Path, address: str, client: str = "client") -> None:
     """Write NAME.pem and NAME.key for `ca`, `node`, `client` and `stranger`.

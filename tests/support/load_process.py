@@ -1,4 +1,4 @@
-"""Run tests/support/load.py as a process, on this machine or on a host of the lab, and follow its history."""
+"""Run load.py or etcd_load.py as a process, on this machine or on a host of the lab, and follow its history."""
 
 from __future__ import annotations
 
@@ -8,11 +8,16 @@ import operator
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import takewhile
 from pathlib import Path
 from typing import Any, Self
 
+from lab import packages
+from support.etcd_history import EtcdHistory
 from support.history import History, HistoryReader, Report, write_gap_ms
 from support.paths import SUPPORT
 from support.waiting import eventually
@@ -106,3 +111,47 @@ class LoadProcess:
         self.wait_for_progress()
         report = self.end()
         assert report.clean, report.problems
+
+
+class EtcdLoadProcess:
+    """A running etcd_load.py, with the arguments of LoadProcess. Leaving its `with` block kills it."""
+
+    def __init__(
+        self,
+        path: Path,
+        endpoints: Sequence[str],
+        *options: object,
+        start: Callable[..., subprocess.Popen[Any]] = subprocess.Popen,
+    ):
+        self.endpoints, self._log = endpoints, path.with_suffix(".log")
+        path.write_bytes(b"")
+        self.history = EtcdHistory(path)
+        argv = [packages.PYTHON, SUPPORT / "etcd_load.py", "--endpoints", ",".join(endpoints), "--name", path.stem]
+        with self._log.open("w") as log:
+            self._process = start([*map(str, (*argv, "--out", path, *options))], stdout=log, stderr=log)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._process.kill()
+        self._process.wait()
+
+    def is_served(self, since: float, calls: int = 1) -> bool:
+        """Return whether every node has answered this many linearizable calls that began after a monotonic time."""
+        assert self._process.poll() is None, self._log.read_text()
+        recent = takewhile(lambda call: call.end > since, reversed(self.history.read().calls))
+        served = (call for call in recent if call.start > since and call.succeeded and not call.is_serializable)
+        counts = Counter(call.endpoint for call in served)
+        return all(counts[endpoint] >= calls for endpoint in self.endpoints)
+
+    def wait_for_progress(self, calls: int = PROGRESS_WRITES) -> None:
+        since = time.monotonic()
+        eventually("every etcd port answers", lambda: self.is_served(since, calls))
+
+    def end(self) -> EtcdHistory:
+        """Stop the load, and return its complete history."""
+        self._process.terminate()
+        status = self._process.wait(STOP_TIMEOUT_S)
+        assert status == 0, f"the etcd load exited with code {status}: {self._log.read_text()[-2000:]}"
+        return self.history.read()
