@@ -16,6 +16,7 @@ from typing import NamedTuple
 from cluster import recipes
 from cluster.operations import FOOD_LOG, Cluster
 from lab import witness
+from support.certificates import SHARED_ADDRESS, issue
 from support.processor_time import ProcessorTime
 from support.setups import TAKEOVER_MS, Setup
 
@@ -23,6 +24,8 @@ TAKEOVER_S = 4 * TAKEOVER_MS / 1000  # the longest pause of writes that counts a
 GATE_S = 20  # a fencing may wait for the gate's bound, which failover_s does not include
 STARTED, BACKS_OFF = "food daemon: up: ", "leaves the role to other nodes"  # in food's log
 ORDERS = "/var/log/hindrances"  # each file there hinders one action of an agent
+ETCD_PORT = 2379
+CERTIFICATES = {"etcd_cert": "node.pem", "etcd_key": "node.key", "etcd_ca": "ca.pem"}  # in /etc on each node
 SLOW = "slow"
 SLOW_AGENT = f"""#!/bin/sh
 case $1 in
@@ -93,6 +96,16 @@ class Deployment:
             witness.add_cluster(self.lab, self.setup.name)
         self._restart_slow_resource()
         self.set_up_food(*parameters)
+
+    def create_with_etcd_port(self) -> None:
+        """Set up a new lab whose nodes also serve etcd's API to the client host, with TLS."""
+        directory = self.cluster.directory
+        issue(directory, SHARED_ADDRESS)
+        for node in self.lab.nodes:
+            for name in ("node.pem", "node.key", "ca.pem", "client.pem", "client.key"):
+                self.lab.run(node, ["tee", f"/etc/{name}"], input=(directory / name).read_text())
+        files = (f"{parameter}=/etc/{name}" for parameter, name in CERTIFICATES.items())
+        self.create(f"etcd_port={ETCD_PORT}", "etcd_progress_s=1", *files)
 
     def set_up_food(self, *parameters: str) -> None:
         """Configure food and its address, unless that is done. Deleting the clone also deletes its constraints."""

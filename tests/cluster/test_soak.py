@@ -40,7 +40,7 @@ def rounds_for(setup: Setup, kinds: tuple[str, ...]) -> list[plan.Round]:
 def test_whatever_happens_nothing_is_lost_and_a_node_serves(tmp_path: Path, setup: Setup) -> None:
     with new_cluster("soak", setup.nodes, tmp_path, token_ms=DEFAULT_TOKEN_MS, disk_mib=DISK_MIB) as cluster:
         deployment = Deployment(cluster, setup)
-        deployment.create()
+        deployment.create_with_etcd_port()
         soak = Soak(cluster, SEED, deployment=deployment)
         try:
             print(text(soak.play(rounds_for(setup, soak.kinds))))

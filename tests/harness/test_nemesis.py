@@ -15,6 +15,7 @@ from cluster.nemesis.applications import FENCED, Observations, check_records
 from cluster.nemesis.faults import Faults
 from cluster.nemesis.soak import Gaps, Report, RoundResult, Tail, svg_plot, text
 from cluster.operations import Verdict
+from support.etcd_judge import EtcdVerdict, HistoryError
 from support.load import Write
 
 SEED = 7
@@ -49,7 +50,13 @@ def test_a_round_keeps_its_limits() -> None:
         assert [fault.after_s for fault in wanted.faults] == sorted(fault.after_s for fault in wanted.faults)
         for fault in wanted.faults:
             least, most = plan.KINDS[fault.kind].hold_s
-            assert 0 <= fault.after_s <= plan.APART_S_MAX and least <= fault.hold_s <= most
+            assert 0 <= fault.after_s <= max(plan.APART_S_MAX, plan.KINDS[kinds[0]].change_s)
+            assert least <= fault.hold_s <= most
+
+
+def test_a_second_fault_begins_late_in_each_planned_change() -> None:
+    interrupted = {one.faults[0].kind for one in rounds(300) if one.faults[-1].after_s > plan.APART_S_MAX}
+    assert interrupted == {"move", "standby", "restart"}
 
 
 def test_only_the_chosen_kinds_of_fault_occur() -> None:
@@ -104,6 +111,7 @@ def report(**verdict: int) -> Report:
     numbers = {"acknowledged": 1000, "unknown": 1, "lost": 0, "duplicated": 0, "stale": 0, "reads": 50} | verdict
     found = Report(SEED, 3, 0.0, verdict=Verdict(**numbers, problems=[]), took_s=90.0, state="all the same")
     found.observed = Observations(events=5, terms=2)
+    found.etcd = EtcdVerdict(90.0, Counter({"answered calls": 9_000, "events": 5}))
     for number, wanted in enumerate(itertools.islice(rounds(50), 20)):
         at = 1.0 + 10.0 * number
         notes = ["what was done", "cleaned up", "n1 stayed offline: power-cycled"][: 1 + number % 3]
@@ -132,6 +140,9 @@ def test_a_report_with_an_error_is_not_clean(wrong: str) -> None:
     broken = report()
     broken.observed = Observations(events=5, terms=2, token_regressions=1)
     assert not broken.clean and "smaller fencing token than before: 1" in text(broken)
+    broken = report()
+    broken.etcd.violations[HistoryError.STALE] = ["a call"]
+    assert not broken.clean and HistoryError.STALE in text(broken)
     assert not Report(SEED, 3, 0.0).clean, "without a verdict it is no success"
     assert "no failovers in no rounds" in text(Report(SEED, 3, 0.0))
 

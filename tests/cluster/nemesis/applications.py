@@ -27,6 +27,8 @@ TTL_S = 3.0
 WRITES, PAUSE_S = 20, 0.05  # per lock term
 LAST_S = 60.0  # for the watch to reach the last event
 LOCK, FENCED, END = "applications/lock", "applications/fenced", "applications/end"
+ETCD_LOAD = "etcd-"  # the beginning of its keys
+REPEATING = "applications/", ETCD_LOAD  # these keys may get a value twice
 SHOWN_MAX = 10
 
 Changes = dict[str, str | None]  # value by key, None if it was deleted
@@ -77,7 +79,7 @@ def check_records(rows: Iterable[list[Any]], acknowledged: Iterable[tuple[int, C
                 changes.setdefault(revision, {})[key] = value
                 if key == FENCED and value:
                     tokens[revision] = int(value)
-                elif value and not key.startswith("applications/") and value != "mark":
+                elif value and not key.startswith(REPEATING) and value != "mark":
                     if (key, value) in seen:
                         observed.problem(f"{key} became {value} twice, the second time at revision {revision}")
                     seen.add((key, value))
@@ -133,8 +135,8 @@ class Applications:
                     after, must_restart = begin, False
                     self.record("from", after)
                 async for event in food.watch(after=after):
-                    value = None if event.value is None else event.value.decode()
-                    self.record("event", event.key.decode(), value, event.revision)
+                    value = None if event.value is None else event.value.decode("latin-1")
+                    self.record("event", event.key.decode("latin-1"), value, event.revision)
                     after = event.after
                     if event.key == END.encode():
                         return

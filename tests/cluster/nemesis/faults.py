@@ -26,6 +26,9 @@ from food.conditions.catalog import Code
 
 MOVE_S_MAX = 40.0  # pcs may wait in vain while other faults last
 COMMAND_S = 60.0
+RESTART_WAIT_S = 40  # for each step of foodctl restart, which may also wait in vain
+NODE_LIST_CHANGED = "Corosync's node list changed"  # in food's log
+GATEWAY = r"food\.gateway"
 JOIN_TIMEOUT_S = 10.0
 AGENT_WITHIN_S = 8.0  # after the beginning of a move: its last action has begun by then
 AGENT_RUNS_MS = 60.0
@@ -82,6 +85,27 @@ class Faults:
         end = Command(("pcs", "node", "unstandby", node))
         yield from self._apply_then_undo(Command(("pcs", "node", "standby", node)), end)
 
+    def restart(self, node: str, rng: random.Random) -> Fault:
+        argv = ["foodctl", "restart", "--yes", f"--timeout={RESTART_WAIT_S}"]
+        with self.lab.popen(node, argv, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as foodctl:
+            try:
+                yield
+                # It would wait in vain for a node that is off, because only the recovery boots that.
+                self.cluster.wait(
+                    lambda: foodctl.poll() is not None or self.cluster.on() != self.lab.nodes, "foodctl restart"
+                )
+            finally:
+                foodctl.kill()
+            errors = foodctl.communicate()[1]
+        if foodctl.returncode:
+            self.notes.append(f"foodctl exited with {foodctl.returncode}: {errors.strip()[-200:]}")
+
+    def node_list(self, node: str, rng: random.Random) -> Fault:
+        """Add a node to Corosync's list, as `pcs cluster node add` does, and remove it before it has ever started."""
+        self._list_nodes(*self.lab.nodes, f"n{len(self.lab.nodes) + 1}")
+        yield
+        self._list_nodes(*self.lab.nodes)
+
     def disable(self, node: str, rng: random.Random) -> Fault:
         begin, end = (Command(("pcs", "resource", word, CLONE)) for word in ("disable", "enable"))
         yield from self._apply_then_undo(begin, end)
@@ -136,6 +160,13 @@ class Faults:
 
     def stop_guardian(self, node: str, rng: random.Random) -> Fault:
         yield from self._suspend(node, self.cluster.guardian(node))
+
+    def kill_gateway(self, node: str, rng: random.Random) -> Fault:
+        self.lab.signal(node, GATEWAY, "KILL")
+        yield
+
+    def stop_gateway(self, node: str, rng: random.Random) -> Fault:
+        yield from self._suspend(node, self.lab.pid_of(node, GATEWAY))
 
     def disk_error(self, node: str, rng: random.Random) -> Fault:
         """Make the daemon's writes fail, as on a broken disk, although the file system reports free space."""
@@ -445,6 +476,15 @@ class Faults:
             self._undo(end)
         else:
             self._undo_commands.remove(end)
+
+    def _list_nodes(self, *listed: str) -> None:
+        """Change Corosync's node list, and wait until food has noticed that on every node."""
+        before = {node: times_logged(self.cluster, node, NODE_LIST_CHANGED) for node in self.lab.nodes}
+        self.lab.list_nodes(*listed)
+        self.cluster.wait(
+            lambda: all(times_logged(self.cluster, node, NODE_LIST_CHANGED) > before[node] for node in before),
+            "food to read the new node list",
+        )
 
     def _suspend(self, node: str, pid: int) -> Fault:
         self.lab.signal_pids(node, "STOP", pid)

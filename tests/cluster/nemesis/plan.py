@@ -17,6 +17,7 @@ HASTY = 0.25  # share of the rounds after which the next begins as soon as write
 LASTING = 0.5  # share of the single faults that last until a takeover has ended the pause, if one is promised
 HINDERED, HINDERED_FENCING = 0.15, 0.7  # share of the single faults to which Pacemaker reacts late
 APART_S_MAX = 1.5  # between the beginnings of two faults
+DURING_CHANGE = 0.5  # share of the planned changes that a second fault interrupts
 DIRECTIONS = ("both", "in", "out")
 ACTIONS = ("promote", "demote", "notify")  # of a move: the agent is killed while it carries out one of them
 
@@ -42,6 +43,8 @@ class Kind(NamedTuple):
     witness     only for clusters with a witness
     fences      it gets a node fenced
     waits       it ends when Pacemaker has done something, which may need the end of other faults: so it ends last
+    change_s    it is a planned change that takes about this long, during which a second fault often begins
+    seamless    if it is the only fault, every etcd call gets its answer
     """
 
     description: str
@@ -55,10 +58,16 @@ class Kind(NamedTuple):
     witness: bool = False
     fences: bool = False
     promise: Promise = FAILOVER
+    change_s: float = 0.0
+    seamless: bool = False
 
 
 KINDS = {
-    "move": Kind("pcs resource move", 14, victims=(PRIMARY,), waits=True),
+    "move": Kind("pcs resource move", 14, victims=(PRIMARY,), waits=True, change_s=4.0, seamless=True),
+    "restart": Kind("foodctl restart", 5, waits=True, change_s=15.0, seamless=True),
+    "node_list": Kind("Corosync's node list changed", 3, (1.0, 4.0), alone=True, seamless=True),
+    "kill_gateway": Kind("kill -9 of the gateway", 4, (0.5, 1.5)),
+    "stop_gateway": Kind("SIGSTOP of the gateway", 4, (0.2, 6.0)),
     "kill": Kind("kill -9 of the daemon", 13, (0.5, 1.5), promise=TAKEOVER),
     "kill_guardian": Kind("kill -9 of the guardian", 4, (0.5, 1.5), promise=TAKEOVER),
     "kill_both": Kind("kill -9 of guardian and daemon", 3, (0.5, 1.5), promise=TAKEOVER),
@@ -79,7 +88,7 @@ KINDS = {
     "pacemaker_part": Kind("attrd or controld killed", 3, (0.5, 1.5)),
     "pacemaker_all": Kind("all of Pacemaker killed", 1, fences=True),
     "maintenance": Kind("daemon killed in maintenance mode", 3, (0.5, 2.5)),
-    "standby": Kind("standby", 4, (0.0, 2.0)),
+    "standby": Kind("standby", 5, (0.0, 2.0), change_s=4.0),
     "disable": Kind("clone disabled and enabled", 2, (0.0, 2.0), (PRIMARY,)),
     "fail": Kind("crm_resource --fail", 4, (0.5, 1.5)),
     "score": Kind("false promotion score", 5, (1.0, 3.0), (BACKUP,)),
@@ -141,6 +150,8 @@ def plan(seed: int, number: int, kinds: tuple[str, ...] = tuple(KINDS)) -> Round
     count = 1 if KINDS[first.kind].alone or chance >= TWO_AT_ONCE else 3 if chance < THREE_AT_ONCE else 2
     together = tuple(kind for kind in kinds if not KINDS[kind].alone)
     rest = [_fault(rng, together, rng.uniform(0.0, APART_S_MAX)) for _ in range(count - 1)]
+    if (change_s := KINDS[first.kind].change_s) and not rest and rng.random() < DURING_CHANGE:
+        rest = [_fault(rng, together, rng.uniform(0.0, change_s))]
     faults = sorted([first, *rest], key=lambda fault: fault.after_s)
     hasty, lasting = rng.random() < HASTY, rng.random() < LASTING
     hindered = rng.random() < (HINDERED_FENCING if KINDS[first.kind].fences else HINDERED)

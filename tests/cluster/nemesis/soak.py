@@ -4,7 +4,8 @@ A failover is counted when food logs "role: candidate -> primary" on a node. A r
 between two acknowledgements to one writer, from the round's first fault to its end.
 
 After each round, the cluster must serve again. If a single fault hits a cluster that is ready for it, the write gap
-must also keep the promise of its kind, and the other nodes must serve before a fenced one boots.
+must also keep the promise of its kind, and the other nodes must serve before a fenced one boots. During a
+seamless change, every etcd call must get its answer.
 """
 
 from __future__ import annotations
@@ -23,13 +24,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cluster import takeovers
-from cluster.deployment import TAKEOVER_S, Deployment, draw_hindrance, is_overdue
+from cluster.deployment import ETCD_PORT, TAKEOVER_S, Deployment, draw_hindrance, is_overdue
 from cluster.nemesis import applications, plan
 from cluster.nemesis.faults import CLEANED_UP, POWER_CYCLED, Fault, Faults
 from cluster.operations import CLONE, FOOD_LOG, PACEMAKER_LOG, Cluster, Load, Verdict, check_loads
 from lab import LabError, layout, packages, plot
 from support import linearizability as linear
+from support.etcd_history import Call, EtcdHistory
+from support.etcd_judge import EtcdVerdict, judge
 from support.history import History, Write, read_history
+from support.load_process import EtcdLoadProcess
 from support.processor_time import ProcessorTime
 
 READERS = 2
@@ -40,7 +44,9 @@ ROUNDS_MAX = 3  # per failover: with more, the faults do not have the intended e
 ROUNDS_SPARE = 20
 APPLICATIONS_END_S = 120.0
 SERVES_WITHIN_S = 0.3  # the load writes its history every 100 ms
+PORTS_SERVED_WITHIN_S = 0.5  # an older answer may be from a gateway that has been stopped since
 COROSYNC_LOG = "/var/log/corosync/corosync.log"
+HISTORY_LOST = "catch-up: installed a snapshot"  # in food's log
 _PROMOTED = re.compile(r"role: candidate -> primary in epoch (\d+)")
 
 
@@ -48,9 +54,10 @@ class Clients(NamedTuple):
     writers: int
     writes_a_second: int
     contenders: int
+    etcd_calls_a_second: int
 
 
-FULL_LOAD, LIGHT_LOAD = Clients(8, 20, 200), Clients(2, 5, 8)
+FULL_LOAD, LIGHT_LOAD = Clients(8, 20, 200, 250), Clients(2, 5, 8, 200)
 
 
 class Tail:
@@ -121,6 +128,8 @@ class RoundResult:
     gap: tuple[float, float] = (0.0, 0.0)
     took_s: float = 0.0
     takeovers: int = 0  # attempts
+    has_lost_history: bool = False  # on some node
+    is_seamless: bool = False  # every etcd call must get its answer
     limit_s: float | None = None  # of the write gap, if one is promised
     outages: list[str] = field(default_factory=list)  # the broken promises
 
@@ -144,6 +153,7 @@ class Report:
     took_s: float = 0.0
     verdict: Verdict | None = None
     observed: applications.Observations | None = None
+    etcd: EtcdVerdict | None = None  # only with a deployment
     touches: Counter[str] = field(default_factory=Counter)
     keys: int = 0
     operations: int = 0
@@ -168,11 +178,13 @@ class Report:
         found, observed = self.verdict, self.observed
         if found is None or observed is None or not observed.clean:
             return False
+        if self.etcd and not self.etcd.clean:
+            return False
         return not (found.lost or found.duplicated or found.stale or self.not_linearizable or self.outages)
 
 
 class Soak:
-    """One run on a healthy cluster. Without a `deployment`, no write gap is judged."""
+    """One run on a healthy cluster. Without a `deployment`, it has no etcd load, and no write gap is judged."""
 
     def __init__(
         self,
@@ -189,6 +201,7 @@ class Soak:
         self.kinds = tuple(kind for kind in kinds or plan.KINDS if plan.possible(kind, small_disk, nodes, has_witness))
         self.report = Report(seed, nodes, time.monotonic(), clients=clients)
         self.history: Path | None = None
+        self.etcd_load: EtcdLoadProcess | None = None
         self.stop = False  # if set, the present round is the last
         self._logs = [Tail(cluster.lab.path(node, FOOD_LOG), end=True) for node in cluster.hosts]
 
@@ -215,7 +228,7 @@ class Soak:
 
     def play(self, rounds: Iterable[plan.Round]) -> Report:
         """Run these rounds under load, and check the results."""
-        writers, rate, contenders = self.report.clients
+        writers, rate, contenders, _ = self.report.clients
         load_options = ["--contenders", str(contenders), "--contender-rate", str(CALLS_A_SECOND), "--keys", str(KEYS)]
         load_options += ["--shared"]  # the applications write, too
         if "kill_agent" in self.kinds:  # so that the agent is also killed while it is notified
@@ -225,6 +238,7 @@ class Soak:
         with (
             self._unthrottled(),
             self.cluster.load(*load_options, writers=writers, readers=READERS, rate=rate) as running,
+            self._etcd_load(),  # its first compaction must not overtake the applications' watch
             self._applications() as observed,
         ):
             self.history = running.path
@@ -248,6 +262,24 @@ class Soak:
         finally:
             with contextlib.suppress(LabError, IndexError):  # all nodes may be off
                 self.cluster.set_property("load-threshold", None)
+
+    @contextlib.contextmanager
+    def _etcd_load(self) -> Iterator[None]:
+        """Call every node's etcd port during the body, and judge the history afterward."""
+        if self.deployment is None:
+            yield
+            return
+        lab, report = self.cluster.lab, self.report
+        name = f"{applications.ETCD_LOAD}{time.time():.0f}"  # the lab may have the keys of earlier runs
+        path = self.cluster.directory / f"{name}.pickle"
+        endpoints = [f"{lab.address(node)}:{ETCD_PORT}" for node in self.cluster.hosts]
+        options = "--rate", report.clients.etcd_calls_a_second, "--seed", report.seed
+        options += "--certificates", lab.path(lab.nodes[0], "/etc")
+        with EtcdLoadProcess(path, endpoints, *options, start=lab.popen_client) as self.etcd_load:
+            self.etcd_load.wait_for_progress()
+            yield
+            history = self.etcd_load.end()
+        self._check_etcd(history)
 
     @contextlib.contextmanager
     def _applications(self) -> Iterator[Path]:
@@ -303,6 +335,7 @@ class Soak:
         done.took_s = time.monotonic() - done.at
         done.failovers = sum(bool(_PROMOTED.search(line)) for line in lines)
         done.takeovers = sum(takeovers.BEGINS in line for line in lines)
+        done.has_lost_history = any(HISTORY_LOST in line for line in lines)
         self.report.rounds.append(done)
         limit = f" (limit {done.limit_s:.0f} s)" if done.limit_s else ""
         self.log(
@@ -332,6 +365,7 @@ class Soak:
         if done.round.hindered:
             hindrance = draw_hindrance(fault.rng(), is_fenced=kind.fences)
             done.notes.append(str(hindrance))
+        done.is_seamless = kind.seamless and hindrance is None
         is_takeover = kind.promise is plan.TAKEOVER and self.deployment.promises_takeover()
         done.limit_s = TAKEOVER_S if is_takeover else fault.hold_s + self.deployment.failover_limit_s(hindrance)
 
@@ -384,11 +418,15 @@ class Soak:
                 done.notes.append(f"not undone: {first_line(error)}")
 
     def _wait_recovered(self, hasty: bool, gaps: Gaps) -> None:
-        """Wait for a successful write after the faults and, unless `hasty`, for a healthy cluster."""
+        """Wait for a successful write after the faults and, unless `hasty`, for a healthy cluster and etcd ports."""
         ended = time.monotonic()
 
+        def is_healthy() -> bool:
+            since = time.monotonic() - PORTS_SERVED_WITHIN_S
+            return self.cluster.healthy() and (not self.etcd_load or self.etcd_load.is_served(max(ended, since)))
+
         def serves() -> bool:
-            return gaps.acknowledged() > ended + SERVES_WITHIN_S and (hasty or self.cluster.healthy())
+            return gaps.acknowledged() > ended + SERVES_WITHIN_S and (hasty or is_healthy())
 
         self.faults.recover(serves, "the cluster to serve again" if hasty else "the cluster to be healthy")
 
@@ -417,6 +455,15 @@ class Soak:
         self.faults.recover()
         report.state = self.cluster.assert_converged()
 
+    def _check_etcd(self, history: EtcdHistory) -> None:
+        rounds = self.report.rounds
+        self.report.etcd = judge(history, [(one.at, one.at + one.took_s) for one in rounds if one.has_lost_history])
+        unanswered = [call for call in history.calls if not call.is_answered and not call.has_short_deadline]
+        for done in rounds:
+            failed = [call for call in unanswered if done.at < call.start and call.end < done.at + done.took_s]
+            if done.is_seamless and failed:
+                done.outages.append(f"{done.kind}: {failures_text(failed, done.at)}")
+
     def save_artifacts(self, directory: Path) -> None:
         """Copy the history and every node's logs to `directory` for an investigation."""
         directory.mkdir(parents=True, exist_ok=True)
@@ -437,6 +484,12 @@ def changed(history: History) -> Iterator[tuple[int, applications.Changes]]:
     for touch in history.touches:
         if touch.outcome == "ack" and touch.changes:
             yield touch.revision, dict.fromkeys(touch.key.split(), touch.value)
+
+
+def failures_text(calls: Sequence[Call], since: float) -> str:
+    errors = Counter(f"{call.endpoint}: {call.outcome.text[:80]}" for call in calls)
+    period = f"{calls[0].end - since:.1f} to {calls[-1].end - since:.1f} s"
+    return f"{pluralize(len(calls), 'etcd call')} failed after {period}: {errors.most_common(3)}"
 
 
 def first_line(error: LabError) -> str:
@@ -538,4 +591,6 @@ def text(report: Report) -> str:
             f"{report.operations} operations: "
             + (f"NOT linearizable: {report.not_linearizable}" if report.not_linearizable else "linearizable"),
         ]
+    if report.etcd:
+        lines.append(str(report.etcd))
     return "\n".join([*lines, report.state, ""])
