@@ -342,10 +342,13 @@ def files_of_users(sample):
 
 def interface(sample):
     """What programs and scripts call."""
-    from food.guardian.parameters import usage
-
     import food
     from food.foodctl.command_line import parser
+
+    try:
+        from food.shared.parameters import usage
+    except ImportError:  # 0.8.0 and older
+        from food.guardian.parameters import usage
 
     def flags(command, name):
         yield name, sorted(option for action in command._actions for option in action.option_strings)
@@ -882,10 +885,16 @@ def gated_cib(sample):
 
     Before that, n1 has a fencing level from the operator, and n2 has none.
     """
-    from food.foodctl.facts.drill_result import RESULT_ATTRIBUTE, Result, Verdict
-    from food.foodctl.facts.drill_times import config_digest
-    from food.foodctl.facts.model import Facts
-    from food.foodctl.pacemaker.cib import Cib
+    try:
+        from food.pacemaker.cib import Cib
+        from food.pacemaker.facts.drill_result import RESULT_ATTRIBUTE, Result, Verdict
+        from food.pacemaker.facts.drill_times import config_digest
+        from food.pacemaker.facts.model import Facts
+    except ImportError:  # 0.8.0 and older
+        from food.foodctl.facts.drill_result import RESULT_ATTRIBUTE, Result, Verdict
+        from food.foodctl.facts.drill_times import config_digest
+        from food.foodctl.facts.model import Facts
+        from food.foodctl.pacemaker.cib import Cib
 
     from food.foodctl.setup import gate
     from food.foodctl.setup.request import Request
