@@ -2,7 +2,7 @@
 
     /usr/bin/python3 tests/support/etcd_load.py --endpoints host:port,… --name NAME --rate 200 --out FILE
 
-Each call goes to a random node, and some have a deadline that is too short. All keys are under the prefix NAME/:
+Each node has its own clients, and some calls have a deadline that is too short. All keys are under the prefix NAME/:
 
   general/   puts, deletes, ranges, reads at old revisions and nested transactions, on a few keys
   leased/    keys of leases that are renewed for a while, and then revoked or left to expire
@@ -25,6 +25,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import BinaryIO
@@ -41,7 +42,7 @@ from support.etcd_model import MAX_TXN_OPS, TO_END, Compare, Delete, Etcd, Op, P
 
 from food.gateway.proto.messages import Message
 
-CLIENTS = 8  # of each of the two mixes
+CLIENTS = 4  # for each node and each of the two mixes
 LEASE_HOLDERS, WATCH_STREAMS, WATCHES_PER_STREAM = 3, 3, 2
 DEADLINE_S = 10.0  # longer than the gateway waits for a primary
 SHORT_DEADLINE_SHARE, SHORT_DEADLINE_S = 0.02, (0.001, 0.02)
@@ -80,7 +81,7 @@ class EtcdLoad:
         self.r = Random(f"{options.seed}/{options.name}")  # lease IDs must differ from those of earlier loads
         self.connections = [Connection(one, options.certificates) for one in options.endpoints.split(",")]
         self.prefix = f"{options.name}/".encode()
-        self.pause_s = 2 * CLIENTS / options.rate
+        self.pause_s = 2 * CLIENTS * len(self.connections) / options.rate
         self.out = out
         self.stopped = asyncio.Event()
         self.numbers = itertools.count(1)
@@ -97,8 +98,9 @@ class EtcdLoad:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.follow_reference())
             streams = [tasks.create_task(self.follow_random_watches()) for _ in range(WATCH_STREAMS)]
-            clients = [self.repeat(mix, self.pause_s) for mix in [self.general_call, self.kubernetes_call] * CLIENTS]
-            clients += [self.repeat(lambda slot=slot: self.hold_lease(slot), RETRY_S) for slot in range(LEASE_HOLDERS)]
+            mixes = itertools.product([self.general_call, self.kubernetes_call] * CLIENTS, self.connections)
+            clients = [self.repeat(partial(mix, home), self.pause_s) for mix, home in mixes]
+            clients += [self.repeat(partial(self.hold_lease, slot), RETRY_S) for slot in range(LEASE_HOLDERS)]
             clients += [self.repeat(self.bulk_calls, BULK_EVERY_S), self.repeat(self.compact, COMPACT_EVERY_S)]
             await asyncio.gather(*clients)
             async with asyncio.timeout(END_S):
@@ -140,10 +142,13 @@ class EtcdLoad:
     def span(self, directory: bytes) -> tuple[bytes, bytes]:
         return self.prefix + directory, prefix_end(self.prefix + directory)
 
-    def random_connection(self) -> Connection:
-        """Choose a node. Like etcd's clients, mostly avoid those that are known to be down."""
+    def choose_connection(self, home: Connection | None = None) -> Connection:
+        """Choose `home`, or else a random node. Like etcd's clients, mostly avoid nodes that are known to be down.
+
+        If all clients chose at random, they would soon all wait for a silent node, and leave the others without load.
+        """
         usable = [one for one in self.connections if not one.is_down or self.r.random() < DOWN_SHARE]
-        return self.r.choice(usable or self.connections)
+        return home if home in usable else self.r.choice(usable or self.connections)
 
     def unique_value(self) -> bytes:
         return b"#%d" % next(self.numbers)
@@ -158,7 +163,7 @@ class EtcdLoad:
         is_serializable: bool = False,
     ) -> Result | None:
         """Make and record a call, by default at a random node. Return its result if it succeeds."""
-        connection = connection or self.random_connection()
+        connection = connection or self.choose_connection()
         if not deadline_s:
             deadline_s = self.r.uniform(*SHORT_DEADLINE_S) if self.r.random() < SHORT_DEADLINE_SHARE else DEADLINE_S
         start = time.monotonic()
@@ -175,10 +180,12 @@ class EtcdLoad:
             await asyncio.sleep(RETRY_S)
         return result
 
-    async def general_call(self) -> None:
+    async def general_call(self, home: Connection) -> None:
         draw = etcd_requests.some_op if self.r.random() < 0.8 else etcd_requests.some_common_op
         op = self.in_general(draw(self.r, self.general))
-        await self.call(op, is_serializable=isinstance(op, Range) and self.r.random() < 0.2)
+        await self.call(
+            op, self.choose_connection(home), is_serializable=isinstance(op, Range) and self.r.random() < 0.2
+        )
 
     def in_general(self, op: Op | Compare) -> Op | Compare:
         """Move a random request into general/, and give its puts unique values and the load's leases."""
@@ -192,26 +199,27 @@ class EtcdLoad:
             op = op._replace(lease=self.r.choice(self.leases))
         return op if op.ignore_value else op._replace(value=op.value + self.unique_value())
 
-    async def kubernetes_call(self) -> None:
+    async def kubernetes_call(self, home: Connection) -> None:
+        connection = self.choose_connection(home)
         key = self.prefix + b"registry/%02d" % self.r.randrange(OBJECTS)
         known = self.objects.get(key, 0)
         unchanged = [Compare(key, "mod_revision", "=", known)]
         put = Put(key, self.unique_value().ljust(self.r.choice([20, 300, 2_000])))
         chance = self.r.random()
         if chance < 0.05:
-            await self.list_objects()
+            await self.list_objects(connection)
         elif chance < 0.35:
-            await self.call(Range(key))
+            await self.call(Range(key), connection)
         elif not known:
-            await self.call(Txn(unchanged, [put]))
+            await self.call(Txn(unchanged, [put]), connection)
         else:
-            await self.call(Txn(unchanged, [put if chance < 0.85 else Delete(key)], [Range(key)]))
+            await self.call(Txn(unchanged, [put if chance < 0.85 else Delete(key)], [Range(key)]), connection)
 
-    async def list_objects(self) -> int:
-        """Read all objects in pages, and return the list's revision, or 0 if a call fails."""
+    async def list_objects(self, connection: Connection | None = None) -> int:
+        """Read all objects in pages, by default from random nodes. Return the revision, or 0 if a call fails."""
         start, end = self.span(b"registry/")
         revision = 0
-        while page := await self.call(Range(start, end, PAGE_KEYS, revision)):
+        while page := await self.call(Range(start, end, PAGE_KEYS, revision), connection):
             revision = revision or page.revision
             if not page.more:
                 return revision
@@ -281,7 +289,7 @@ class EtcdLoad:
 
     async def stream(self, watchers: Sequence[Watcher], goal: Callable[[], float]) -> None:
         """Run these watches on one stream at a random node, for a random time or until they have reached the goal."""
-        connection = self.random_connection()
+        connection = self.choose_connection()
         records = [Watched(one.request, connection.endpoint, [], one.is_reference) for one in watchers]
 
         async def requests():

@@ -57,7 +57,7 @@ class Clients(NamedTuple):
     etcd_calls_a_second: int
 
 
-FULL_LOAD, LIGHT_LOAD = Clients(8, 20, 200, 250), Clients(2, 5, 8, 200)
+FULL_LOAD, LIGHT_LOAD = Clients(8, 20, 200, 300), Clients(2, 5, 8, 250)
 
 
 class Tail:
