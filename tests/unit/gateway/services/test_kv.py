@@ -10,7 +10,16 @@ from unit.gateway.state_daemons import StateDaemons, message, refusal, served
 
 from food.core.state import transaction
 from food.gateway.api import Services
-from food.gateway.proto.errors import COMPACTED, DENIED, INVALID_ARGUMENT, NO_LEADER, TIMED_OUT, EtcdError, refuse_if
+from food.gateway.proto.errors import (
+    COMPACTED,
+    DENIED,
+    FUTURE_REVISION,
+    INVALID_ARGUMENT,
+    NO_LEADER,
+    TIMED_OUT,
+    EtcdError,
+    refuse_if,
+)
 from food.gateway.services import kv, range_selection
 from food.gateway.services.kv import PAGE_KEYS
 
@@ -44,6 +53,52 @@ async def test_read_restarts_after_compaction_between_pages(services: Services, 
     with pytest.raises(EtcdError) as caught:
         await services.kv.range(message("RangeRequest", **ALL, revision=revision))
     assert caught.value.args == COMPACTED
+
+
+def written_after_the_first_read(state: StateDaemons) -> None:
+    read = state.read
+
+    async def read_and_write(op: str, *args: Any, stale: bool = False) -> Any:
+        state.read = read
+        try:
+            return await read(op, *args, stale=stale)
+        finally:
+            await state.write("put", b"k", b"new")
+
+    state.read = read_and_write
+
+
+@served
+async def test_revision_that_the_compares_see_is_not_in_the_future(services: Services, state: StateDaemons) -> None:
+    put = {"request_put": message("PutRequest", key=b"other")}
+    for success in [put], []:
+        revision = await state.write("put", b"k", b"old")
+        written_after_the_first_read(state)
+        unchanged = message("Compare", key=b"k", target=kv.TARGETS.index("revision"), mod_revision=revision)
+        at_next = {"request_range": message("RangeRequest", key=b"k", revision=revision + 1)}
+        found = await services.kv.txn(message("TxnRequest", compare=[unchanged], success=success, failure=[at_next]))
+        assert not found["succeeded"] and found["responses"][0]["response_range"]["count"] == 1
+
+
+@served
+async def test_transaction_does_not_read_beyond_its_own_revision(services: Services, state: StateDaemons) -> None:
+    revision = await state.write("put", b"k", b"old")
+    written_after_the_first_read(state)
+    ranges = [{"request_range": message("RangeRequest", key=b"k", revision=at)} for at in (0, revision + 1)]
+    with pytest.raises(EtcdError) as caught:
+        await services.kv.txn(message("TxnRequest", success=ranges))
+    assert caught.value.args == FUTURE_REVISION
+
+
+@served
+async def test_transaction_that_writes_makes_no_serializable_read(services: Services, state: StateDaemons) -> None:
+    """A node that lags behind would refuse an existing revision as a future one."""
+    revision = await state.write("put", b"k", b"old")
+    at_revision = {"request_range": message("RangeRequest", key=b"k", revision=revision, serializable=True)}
+    put = {"request_put": message("PutRequest", key=b"other")}
+    with mock.patch.object(state, "read", wraps=state.read) as read:
+        await services.kv.txn(message("TxnRequest", success=[at_revision, put]))
+    assert [call.kwargs["stale"] for call in read.call_args_list] == [False]
 
 
 @served
