@@ -264,7 +264,7 @@ class Judge:
         lease, ttl_s = call.request.lease, call.outcome.total
         if ttl_s:
             require(self._may_exist(lease, call) and ttl_s <= self.leases[lease].ttl_s, HistoryError.LEASE)
-        else:
+        elif not is_slow_renewal(call, self.leases[lease]):
             require(self._may_be_gone(lease, call), HistoryError.LEASE, self.leases[lease])
 
     def _check_ended_leases(self, revision: int) -> None:
@@ -355,6 +355,11 @@ def may_write(step: Request, row: Row, before: Row | None) -> bool:
     return isinstance(step, Delete) and selects(step.key, step.range_end, row.key)
 
 
+def is_slow_renewal(call: Call, times: LeaseTimes) -> bool:
+    """Return whether a renewal took a whole TTL. food then promises no time, even if the lease still exists."""
+    return call.end >= call.start + times.ttl_s
+
+
 def lease_times(calls: Iterable[Call]) -> dict[int, LeaseTimes]:
     leases: dict[int, LeaseTimes] = {}
     for call in calls:
@@ -365,7 +370,7 @@ def lease_times(calls: Iterable[Call]) -> dict[int, LeaseTimes]:
                 times = leases[lease]
                 if call.outcome.total:
                     times.expires_from = max(times.expires_from, call.start + times.ttl_s)
-                elif call.end < call.start + times.ttl_s:  # a slower renewal has no time left even if it succeeds
+                elif not is_slow_renewal(call, times):
                     times.gone_by = min(times.gone_by, call.end)
             case Revoke(lease):
                 times = leases[lease]
