@@ -184,6 +184,10 @@ class Code(Enum):
         "if this lasts, see why with crm_mon -1",
         doc="This node serves all clients after a [takeover](concepts/failover.md#the-takeover). Pacemaker promotes it"
             " once it has fenced the lost node.")
+    INTERIM_SUSPENDED = Entry(Kind.WRITES, CRITICAL, "serves no client: Pacemaker would not promote this node",
+        "see why with foodctl doctor",
+        doc="This node has taken over, but a ticket, a constraint or `target-role` now keeps the Promoted role from it."
+            " It leads only to let its peer rejoin, and serves again within seconds once Pacemaker would promote it.")
     ROLE_LENT = Entry(Kind.ROLE, WARNING, "still promoted, but an interim primary has taken over",
         doc="The other nodes did not hear this one for `takeover_ms`. It takes its role back once it has caught up, or"
             " Pacemaker moves the role.")
@@ -197,7 +201,11 @@ class Code(Enum):
     TAKEOVER_NEEDS_WITNESS = Entry(Kind.FAILOVER, WARNING, "takeover_ms has no effect on two members without a witness",
         "add one, see handbook/guides/third-machine.md", doc="Without a witness, only fencing keeps the writes safe.")
     TAKEOVER_NO_CANDIDATE = Entry(Kind.FAILOVER, WARNING, "no backup node knows that Pacemaker would promote it",
-        doc="This is normal for a second after a start or a move. If it lasts, look for a ban or maintenance mode.")
+        doc="This is normal for a second after a start or a move. If it lasts, run `foodctl doctor`.")
+    SCHEDULER_UNUSABLE = Entry(Kind.PACEMAKER, WARNING, "cannot ask Pacemaker's scheduler ({detail})",
+        "run crm_simulate --live-check --run on this node",
+        doc="This node neither takes over nor accepts a handover, and does not know whether a failover is ready."
+            " Pacemaker's own failover still works.")
 
     # --- The witness. These also block a failover. ---
 
@@ -518,6 +526,11 @@ class Code(Enum):
     BLOCKED_BANNED = Entry(Kind.FAILOVER, WARNING,
         "{constraint} bans {node} from promotion, see pcs constraint; to lift the ban",
         "{command}", doc="A move often leaves such a constraint behind.",
+        traits=Trait.HAS_FINDING)
+    BLOCKED_BY_SCHEDULER = Entry(Kind.FAILOVER, WARNING, "Pacemaker would not promote {node}",
+        "see why with foodctl doctor",
+        doc="`crm_simulate` says so. The cause may be a constraint, a ticket, `target-role`, the node's health or its"
+            " capacity.",
         traits=Trait.HAS_FINDING)
     BLOCKED_UNMANAGED = Entry(Kind.FAILOVER, WARNING, "{clone} is unmanaged or in maintenance, see pcs status", doc="",
         traits=Trait.HAS_FINDING)

@@ -26,12 +26,11 @@ class SizeBounds(NamedTuple):
 
 
 class Promotability(Enum):
-    """Whether Pacemaker would promote this node, according to its recent status. Only the takeover depends on this."""
+    """Whether Pacemaker's scheduler would promote this node. Only the takeover depends on this."""
 
-    UNKNOWN = auto()  # no recent status, an unmanaged clone, no quorum, or this node is leaving the cluster
+    UNKNOWN = auto()  # no takeover begins, and an interim primary stays as it is
     ALLOWED = auto()
-    BANNED = auto()  # a constraint keeps the Promoted role off this node
-    DISABLED = auto()  # target-role keeps it off all nodes
+    REFUSED = auto()  # an interim primary stops serving
 
 
 class Environment(NamedTuple):

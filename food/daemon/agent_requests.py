@@ -363,7 +363,7 @@ class Demote(PendingAction):
         self.step_down_ms = now_ms + int(request.timeout_ms * HANDOVER_SHARE)
 
     def outcome(self, agent: AgentRequests, is_overdue: bool) -> Outcome | None:
-        demoted = agent.replica.role == Role.BACKUP and agent.guardian.score_request_finished
+        demoted = agent.replica.pacemaker_role == Role.BACKUP and agent.guardian.score_request_finished
         return (OCF_SUCCESS, "") if demoted or is_overdue else None
 
 

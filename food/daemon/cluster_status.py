@@ -2,8 +2,9 @@
 
 The daemon alone cannot distinguish a constraint from a slow failover or slow fencing. A backup that has a promotion
 score therefore asks the guardian to poll the cluster status (food/guardian/controllers/cluster_status.py), and polls
-more often while it could be primary and no node is. A primary polls only while a node that is no member does not
-answer, to learn whether food is meant to run there.
+more often while it could be primary and no node is. Each of these polls has a question for the scheduler
+(promotion_outlook.py). A primary polls only while a node that is no member does not answer, to learn whether food is
+meant to run there.
 
 This module does no I/O: the time is passed in, and the core is only read.
 """
@@ -11,13 +12,12 @@ This module does no I/O: the time is passed in, and the core is only read.
 from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
-from food.core.environment import Promotability
-from food.core.failover.transfer import Outlook
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.replica import Replica
 from food.daemon.food_state import NodeHealth
+from food.daemon.promotion_outlook import PromotionOutlook, leadership_question, offer_question
 from food.shared.cluster.deliberate_bans import is_deliberate_ban
-from food.shared.wire.guardian_packets import ClusterStatus
+from food.shared.wire.guardian_packets import ClusterStatus, Question, Scenario
 from food.shared.wire.roles import Role
 
 IDLE_INTERVAL_MS = 10_000  # measured from the end of a poll, so that a slow crm_mon does not run continuously
@@ -25,8 +25,7 @@ IDLE_INTERVAL_MS = 10_000  # measured from the end of a poll, so that a slow crm
 # applies while promotion is blocked, so that the warning clears soon after a move or a short maintenance.
 FAST_INTERVAL_MS = 2_000
 FAST_POLLING_MS = 60_000  # after this long, polling slows to IDLE_INTERVAL_MS again
-TAKEOVER_INTERVAL_MS = 500  # for the first status, without which this node would not take over
-STATUS_AGE_MS_MAX = 3 * IDLE_INTERVAL_MS  # an older status permits no takeover
+TAKEOVER_INTERVAL_MS = 500  # while the last answer is missing or refers to another scenario
 
 
 class ClusterStatusPoller:
@@ -48,21 +47,17 @@ class ClusterStatusPoller:
         # Since when promotion has been blocked by something that an operator may lift.
         self._blocked_since_ms: int | None = None
         self._last_unpromoted: Condition | None = None  # the value of `unpromoted` according to the last poll alone
-        self._promotability: tuple[Promotability, int] | None = None  # from the last status, with its time
-        self._has_polled = False  # since this node became a backup with a score
+        self.outlook = PromotionOutlook(health.replica, now_ms)
+        self.question: Question | None = None  # for the scheduler, in the poll that was started last
+        self._asked_scenario: Scenario | None = None  # the last one since this node became a backup with a score
+        self._is_poll_running = False
         self._was_takeover_near = False
-
-    def promotability(self, now_ms: int) -> Promotability:
-        """Return whether Pacemaker would promote this node, as far as a recent status shows."""
-        if self._promotability is None or now_ms - self._promotability[1] > STATUS_AGE_MS_MAX:
-            return Promotability.UNKNOWN
-        return self._promotability[0]
 
     def start_poll_if_due(self, now_ms: int) -> bool:
         """Return whether to query Pacemaker's cluster status now; if so, restart the polling interval.
 
-        This also clears the results that no longer apply. Call it every tick,
-        and pass each query's result to `on_result`.
+        This also clears the results that no longer apply. Call it every tick, send `question` with the query, and pass
+        each query's result to `on_result`.
         """
         replica = self._health.replica
         is_eligible = _is_backup_with_score(self._health)
@@ -77,22 +72,38 @@ class ClusterStatusPoller:
         if not is_eligible:
             self.promotion_blocker, self._blocked_since_ms = None, None
             self.unfenced, self._last_unfenced = (), {}
-            self._promotability, self._has_polled = None, False
+            self._asked_scenario = None
+        self.outlook.tick(is_eligible, now_ms)
         if not is_eligible and not silent:  # restarting the interval at every tick keeps it from polling
             self._polled_ms = now_ms
-        # The last status may be 10 s old, so ask again before a takeover: an operator may have banned this node since.
-        was_near, self._was_takeover_near = self._was_takeover_near, is_eligible and replica.takeover.is_near(now_ms)
-        if now_ms - self._polled_ms < self._interval_ms(now_ms) and (was_near or not self._was_takeover_near):
-            return False
-        self._polled_ms, self._has_polled = now_ms, True
+        if replica.transfer.start_due_query():
+            self.question = offer_question(replica, now_ms)
+        elif replica.transfer.offering_node or not self._is_poll_due(is_eligible, now_ms):
+            return False  # another question could replace the offer's before the guardian has begun with that
+        else:
+            self.question = leadership_question(replica, now_ms) if is_eligible else None
+            self._asked_scenario = self.question["scenario"] if self.question else None
+        self._polled_ms = now_ms
+        self._is_poll_running = True
         return True
 
-    def _interval_ms(self, now_ms: int) -> int:
+    def _is_poll_due(self, is_eligible: bool, now_ms: int) -> bool:
+        was_near = self._was_takeover_near
+        self._was_takeover_near = is_eligible and self._health.replica.takeover.is_near(now_ms)
+        if self._was_takeover_near and not was_near:
+            return True  # the last answer may be 10 s old, and an operator may have banned this node since
+        waited_ms = now_ms - self._polled_ms
+        return waited_ms >= TAKEOVER_INTERVAL_MS and waited_ms >= self._interval_ms(is_eligible, now_ms)
+
+    def _interval_ms(self, is_eligible: bool, now_ms: int) -> int:
         replica = self._health.replica
-        if replica.environment.takeover_ms and not self._has_polled and _is_backup_with_score(self._health):
+        if self._is_poll_running or not is_eligible:
+            return IDLE_INTERVAL_MS
+        if replica.takeover.is_interim:
+            return FAST_INTERVAL_MS  # it must stop serving within seconds of a change in the configuration
+        if replica.environment.takeover_ms and leadership_question(replica, now_ms)["scenario"] != self._asked_scenario:
             return TAKEOVER_INTERVAL_MS
-        interim_since_ms = replica.role_since_ms if replica.takeover.is_interim else None
-        starts = self._no_primary_since_ms, self._blocked_since_ms, interim_since_ms
+        starts = self._no_primary_since_ms, self._blocked_since_ms
         is_urgent = any(since is not None and now_ms - since < FAST_POLLING_MS for since in starts)
         return FAST_INTERVAL_MS if is_urgent else IDLE_INTERVAL_MS
 
@@ -104,10 +115,8 @@ class ClusterStatusPoller:
         """
         node = self._health.replica.local.member.node
         self._polled_ms = now_ms
-        if status is None:
-            self._health.replica.transfer.on_outlook(None)
-        elif "requested_ms" in status:
-            self._health.replica.transfer.on_outlook(_outlook(status))
+        self._is_poll_running = False
+        self.outlook.on_status(status, now_ms)
         # Require two equal results: a daemon that has just started may not have answered yet.
         running = {name.lower() for name in status.get("running", ())} if status else set()
         unreachable = {name for name in _silent_non_members(self._health.replica, now_ms) if name.lower() in running}
@@ -116,12 +125,13 @@ class ClusterStatusPoller:
             unreachable,
         )
         self.promotion_blocker = _promotion_blocker(status, node) if status else None
+        if not self.promotion_blocker and self.outlook.is_refused(now_ms):
+            self.promotion_blocker = Code.BLOCKED_BY_SCHEDULER(node=node)
         # Require two equal results: no fencing is pending between two attempts, either.
         unfenced = status.get("unfenced", {}) if status else {}
         self.unfenced = tuple(sorted(node for node, _ in unfenced.items() & self._last_unfenced.items()))
         self._last_unfenced = unfenced
         if status:  # a failed poll must not restart fast polling, which may be what overloads the machine
-            self._promotability = _promotability(status), now_ms
             if not self.promotion_blocker or (status["managed"] and is_deliberate_ban(status["ban"])):
                 self._blocked_since_ms = None  # a deliberate ban (its ID ends in -never-leads) is meant to stay
             elif self._blocked_since_ms is None:
@@ -167,29 +177,8 @@ def _has_primary_or_candidate(replica: Replica, now_ms: int) -> bool:
     return any(peer.reply.role != Role.BACKUP for peer in replica.peers.recent(now_ms, RESPONSIVE_MS).values())
 
 
-def _promotability(status: ClusterStatus) -> Promotability:
-    if not status["clone"] or not status["managed"]:  # maintenance mode prevents a takeover, but does not end one
-        return Promotability.UNKNOWN
-    if status.get("demoted_by_target_role"):
-        return Promotability.DISABLED
-    if status["ban"]:
-        return Promotability.BANNED
-    # A node that went on alone and was then stopped would lock its peer out.
-    return Promotability.ALLOWED if status["quorum"] and not status.get("leaving") else Promotability.UNKNOWN
-
-
-def _outlook(status: ClusterStatus) -> Outlook:
-    return Outlook(
-        status["requested_ms"],
-        is_promotable=_promotability(status) is Promotability.ALLOWED,
-        is_idle=status["managed"] and not status["busy"] and not status["promoted"],
-        is_dependent=status["dependent"],
-        is_disabled=_promotability(status) is Promotability.DISABLED,
-    )
-
-
 def _promotion_blocker(status: ClusterStatus, node: str) -> Condition | None:
-    """Return why Pacemaker would not promote `node` (unmanaged clone or a ban), or None."""
+    """Return the reason that crm_mon shows why Pacemaker would not promote `node`: maintenance or a ban. Else None."""
     if not status["clone"]:  # the agent reports this misconfiguration itself
         return None
     if not status["managed"]:

@@ -56,6 +56,7 @@ class NodeHealth:
         self._damage = damage  # returns what the scrubber has found recently, or cannot repair
         self.is_gateway_starting = self.is_port_kept = False
         self.promotion_blocker: Condition | None = None  # why Pacemaker would not promote this backup
+        self.scheduler_fault: Condition | None = None  # why this backup cannot ask Pacemaker's scheduler
         self.unpromoted: Condition | None = None  # set if Pacemaker promotes no node although this one is ready
         self.unfenced: tuple[str, ...] = ()  # the lost nodes that Pacemaker neither has fenced nor is fencing
         self.unreachable_nodes: tuple[str, ...] = ()  # no members, and silent although Pacemaker runs food there
@@ -115,6 +116,7 @@ class NodeHealth:
             self.inode_shortage,
             Code.LOW_MEMORY() if self.low_memory else None,
             self.cib_update_error,
+            self.scheduler_fault,
             *self.guardian_conditions,
         ]
         return [condition for condition in conditions if condition]
@@ -178,7 +180,8 @@ def core_conditions(health: NodeHealth, now_ms: int) -> list[Condition]:
     conditions = [*_role_conditions(health, now_ms)]
     if divergence.differing and not divergence.reason:  # `reason`: this node diverged, as its score's reason says
         conditions.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
-    if replica.role_state is RoleState.INTERIM_PRIMARY or replica.transfer.is_overdue(now_ms):
+    awaits_promote = replica.role_state is RoleState.INTERIM_PRIMARY or replica.transfer.is_overdue(now_ms)
+    if awaits_promote and not replica.takeover.is_suspended:
         conditions.append(Code.INTERIM_PRIMARY())
     if is_primary and _are_leases_kept_by_takeovers(replica, now_ms):
         conditions.append(Code.TAKEOVERS_RENEW_LEASES())
@@ -242,6 +245,8 @@ def write_stall_condition(health: NodeHealth) -> Condition | None:
     If members are silent, this returns the condition that explains the node's promotion score, because that one
     includes the remedy.
     """
+    if health.replica.takeover.is_suspended:
+        return Code.INTERIM_SUSPENDED()
     stall, reason = health.replica.commit_stall, health.score_reason
     return reason if not stall.has_specific_cause and reason.kind is Kind.WRITES else stall.why
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from food.conditions.catalog import Code, Condition
+from food.core.environment import Promotability
 from food.core.failover.promotion_score import DesiredScore
 from food.core.raft import quorum
 from food.core.raft.messages import MemberList
@@ -150,12 +151,12 @@ class GuardianClient:
     def _poll_cluster_status(self, now_ms: int) -> None:
         poller = self.status_poller
         if poller.start_poll_if_due(now_ms) and self.is_adopted:
-            self._pipe.request(survey=True)  # run crm_mon; unrelated to the polls between daemons
-        if self._replica.transfer.start_due_query(now_ms) and self.is_adopted:
-            self._pipe.request(survey=True, requested_ms=now_ms)
+            self._pipe.request(survey=True, question=poller.question)  # unrelated to the polls between daemons
         self.health.promotion_blocker = poller.promotion_blocker or self._pending_restart_blocker()
         self.health.unreachable_nodes = poller.unreachable_nodes
-        environment, promotability = self._replica.environment, poller.promotability(now_ms)
+        self.health.scheduler_fault = poller.outlook.scheduler_fault
+        environment = self._replica.environment
+        promotability = poller.outlook.promotability(now_ms) if self.is_adopted else Promotability.UNKNOWN
         if promotability is not environment.promotability:
             self._replica.environment = environment._replace(promotability=promotability)
         self.health.unpromoted, self.health.unfenced = poller.unpromoted, poller.unfenced

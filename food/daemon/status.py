@@ -148,7 +148,7 @@ def _import_progress(state: State) -> Importing | None:
 
 
 def _primary_address(replica: Replica, transport: Transport) -> PrimaryAddress | None:
-    if replica.role == Role.PRIMARY:
+    if replica.serves_clients:
         return PrimaryAddress(replica.local.member.node, transport.endpoint)
     if replica.backup:
         node = replica.backup.primary.node

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from food.conditions.catalog import Condition
 from food.guardian.adoption import Adoption
 from food.guardian.controllers.attributes import attribute_prefixes
+from food.guardian.controllers.scheduler import check_scenario
 from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
 from food.guardian.pauses import RecentPauses
 from food.guardian.processes import notify_systemd_ready_once
@@ -122,8 +123,10 @@ class DaemonLink:
         elif "look" in message:  # ask Pacemaker and Corosync whether the peer's daemon has terminated
             peer = escape_control_chars(str(message["look"]))
             self._reconciler.request_peer_check(request_id, peer, message.get("began"))
-        elif "survey" in message:  # run crm_mon
-            self._reconciler.request_cluster_status(request_id, message.get("requested_ms"))
+        elif "survey" in message:  # run crm_mon, and ask the scheduler
+            if question := message.get("question"):
+                check_scenario(question["scenario"])
+            self._reconciler.request_cluster_status(request_id, question)
         elif "fail" in message:
             reason = str(message["fail"])
             self._files.write_reason_for_agent(reason)

@@ -19,10 +19,10 @@ from food.guardian.controllers.corosync import NodeListController
 from food.guardian.controllers.default_score import DefaultScoreController
 from food.guardian.controllers.failure_report import ROLE_MOVE_LIMIT_S, FailureReportController
 from food.guardian.controllers.peer_check import PeerCheckController
+from food.guardian.controllers.scheduler import get_plan, parse_plan
 from food.guardian.controllers.score import ScoreController
 from food.guardian.controllers.stall import StallController
 from food.guardian.controllers.watchdog import Watchdog
-from food.guardian.dependencies import get_constraints
 from food.pacemaker import node_state, tools
 from food.pacemaker.fencing_history import get_fencing, parse_fencing
 from food.pacemaker.tools import (
@@ -38,7 +38,7 @@ from food.pacemaker.tools import (
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.wire.guardian_packets import Moment
+    from food.shared.wire.guardian_packets import Moment, Question
 
 CLEANUP_TIMEOUT_S = 2.0  # how long a stop or a release waits for Pacemaker's tools, unless they were seen to be slow
 # With `external`, whoever started the daemon must start it again after it died, even if Pacemaker asks for no stop (in
@@ -54,10 +54,10 @@ CONCURRENT_KINDS = (
     "get_node_names",
     "get_crm_mon",
     "get_fence_events",
-    "get_constraints",
+    "get_plan",
     "get_default_score",
     "set_default_score",
-    "get_bans",
+    "get_stall_successor",
     "get_stall_score",
     "get_fencing",
     "get_node_state",
@@ -151,13 +151,13 @@ class Reconciler:
             "get_history": JobKind(QUERIES, tools.get_history, parse_history, report.on_history_read),
             "get_crm_mon": JobKind(QUERIES, get_crm_mon, parse_xml, self.cluster_status.on_result),
             "get_fence_events": JobKind(QUERIES, get_fencing, parse_fencing, self.cluster_status.on_fence_events),
-            "get_constraints": JobKind(QUERIES, get_constraints, parse_xml, self.cluster_status.on_constraints),
+            "get_plan": JobKind(QUERIES, get_plan, parse_plan, self.cluster_status.on_plan),
             # Whether a peer could replace an isolated primary:
             "get_other_score": JobKind(QUERIES, tools.get_score, parse_score, score.on_peer_score),
-            "get_other_ban": JobKind(QUERIES, get_crm_mon, parse_xml, score.on_peer_ban),
+            "get_successor": JobKind(QUERIES, get_plan, parse_plan, score.on_successor_plan),
             # Whether the peers could replace a stalled daemon. A score shows the mark of a stall:
             "get_stall_score": JobKind(QUERIES, tools.get_score, parse_score, stalls.on_checked),
-            "get_bans": JobKind(QUERIES, get_crm_mon, parse_xml, stalls.on_bans_read),
+            "get_stall_successor": JobKind(QUERIES, get_plan, parse_plan, stalls.on_successor_plan),
             # Whether the peer's daemon has terminated, in a two-member cluster:
             "get_fencing": JobKind(QUERIES, get_fencing, parse_fencing, on_peer_query),
             "get_node_state": JobKind(QUERIES, node_state.get_node_state, node_state.parse_node_state, on_peer_query),
@@ -215,9 +215,9 @@ class Reconciler:
         if self._accept_or_reject(request_id):
             self.peer_checks.request(request_id, node, began)
 
-    def request_cluster_status(self, request_id: int, requested_ms: int | None = None) -> None:
+    def request_cluster_status(self, request_id: int, question: Question | None = None) -> None:
         if self._accept_or_reject(request_id):
-            self.cluster_status.request(request_id, requested_ms)
+            self.cluster_status.request(request_id, question)
 
     def request_release(self, request_id: int, now: float) -> None:
         """Start detaching a daemon that systemd started from its Pacemaker resource, leaving it running.

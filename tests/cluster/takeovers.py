@@ -7,6 +7,7 @@ import re
 
 from cluster import recipes
 from cluster.operations import new_cluster
+from cluster.pairs import FENCE_CALLS, times_logged, wrap_fence_agent
 from lab import layout, witness
 
 from food.conditions.catalog import Code
@@ -14,6 +15,7 @@ from food.foodctl.interface import REFUSED
 
 TAKEOVER = "takeover_ms=1000"
 BEGINS = "tries to become the interim primary"  # in food's log
+TAKES_ROLE = "handover: taking the role"  # in food's log
 SETUPS = ("three-nodes", "pair", "quorum-device")
 
 
@@ -91,3 +93,32 @@ def boot_all(cluster):
         if "device {" in cluster.sh(node, f"cat {layout.COROSYNC_CONF}"):
             witness.start_quorum_device(lab, node)
     lab.wait_online()
+
+
+def lose_primary_with_fencing_held(cluster):
+    """Cut the primary's power, and return it and the interim primary. The fencing ends with `release_fencing`."""
+    old, rest = cluster.primary(), cluster.backups()
+    for node in rest:
+        if "fence_wrapper" not in cluster.sh(node, "ls /run"):
+            wrap_fence_agent(cluster, node)
+        cluster.sh(node, f"rm -f /run/fence-answer; touch /run/fence-hold; truncate --size=0 {FENCE_CALLS}")
+    cluster.lab.kill(old)
+    return old, wait_interim(cluster, *rest)
+
+
+def release_fencing(cluster):
+    for node in cluster.on():
+        cluster.sh(node, "rm -f /run/fence-hold /run/fence-answer")
+
+
+def delete_constraints(cluster):
+    xpath = '//constraints/*[starts-with(@id,"test-") or starts-with(@id,"cli-")]'
+    cluster.operator("cibadmin", "--delete-all", "--force", "--xpath", xpath)
+
+
+def leaders(cluster):
+    return [node for node in cluster.hosts if cluster.wait_status(node)["role"] != "backup"]
+
+
+def handovers(cluster):
+    return sum(times_logged(cluster, node, TAKES_ROLE) for node in cluster.hosts)

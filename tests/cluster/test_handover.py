@@ -6,16 +6,15 @@ import time
 import pytest
 from cluster import takeovers
 from cluster.operations import CLONE, assert_clean
-from cluster.pairs import times_logged, wait_served
-from cluster.takeovers import TAKEOVER, wait_interim, wait_takeover_ready
+from cluster.pairs import wait_served
+from cluster.takeovers import TAKEOVER, delete_constraints, handovers, leaders, wait_interim, wait_takeover_ready
 from support.marks import only_long
 
 from food.conditions.catalog import Code
 
 pytestmark = pytest.mark.cluster
 
-TAKES_ROLE = "handover: taking the role"  # in food's log
-STEP_DOWN_S = 5
+STEP_DOWN_S = 10
 HOLD = "/run/slow-hold"
 # A resource that follows the Promoted role, and must start before the promote. Its start lasts while HOLD exists.
 SLOW_AGENT = f"""
@@ -52,11 +51,6 @@ def ready(pair):
     assert not pair.failures()
 
 
-def delete_constraints(cluster):
-    xpath = '//constraints/*[starts-with(@id,"test-") or starts-with(@id,"cli-")]'
-    cluster.operator("cibadmin", "--delete-all", "--force", "--xpath", xpath)
-
-
 @contextlib.contextmanager
 def move_with_promote_held(cluster):
     """Move the role, and yield the former and the planned primary while another resource delays the promote."""
@@ -78,20 +72,12 @@ def move_with_promote_held(cluster):
         cluster.operator("cibadmin", "--delete", "--xml-text", '<primitive id="slow"/>')
 
 
-def leaders(cluster):
-    return [node for node in cluster.hosts if cluster.wait_status(node)["role"] != "backup"]
-
-
-def handovers(cluster):
-    return sum(times_logged(cluster, node, TAKES_ROLE) for node in cluster.hosts)
-
-
 def test_writes_continue_while_another_resource_delays_the_promote(settled):
     with settled.with_parameters(takeover_ms=1_000), settled.load() as load:
         wait_takeover_ready(settled)
         with move_with_promote_held(settled) as (_, new):
             epoch = settled.epoch(new)
-            time.sleep(STEP_DOWN_S)  # a pending start must not look like an idle Pacemaker
+            time.sleep(STEP_DOWN_S)  # the scheduler must keep permitting it while that start is pending
             wait_served(settled, load)
             assert "Promoted" not in settled.instances().values()
             assert Code.INTERIM_PRIMARY().text not in settled.foodctl("check", node=new).out

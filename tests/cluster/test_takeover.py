@@ -7,8 +7,14 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from cluster import takeovers
 from cluster.operations import CLONE, RESOURCE, assert_clean
-from cluster.pairs import BLOCKED_WRITES_S, FENCE_CALLS, times_logged, wait_served, wrap_fence_agent
-from cluster.takeovers import BEGINS, TAKEOVER, wait_interim, wait_takeover_ready
+from cluster.pairs import BLOCKED_WRITES_S, FENCE_CALLS, times_logged, wait_served
+from cluster.takeovers import (
+    BEGINS,
+    TAKEOVER,
+    lose_primary_with_fencing_held,
+    release_fencing,
+    wait_takeover_ready,
+)
 from cluster.upgrading import daemons
 from lab import packages
 from support.marks import only_long, only_release
@@ -38,22 +44,6 @@ def ready(running):
     wait_takeover_ready(running)
     yield running
     assert not running.failures()
-
-
-def lose_primary_with_fencing_held(cluster):
-    """Cut the primary's power, and return it and the interim primary. The fencing ends with `release_fencing`."""
-    old, rest = cluster.primary(), cluster.backups()
-    for node in rest:
-        if "fence_wrapper" not in cluster.sh(node, "ls /run"):
-            wrap_fence_agent(cluster, node)
-        cluster.sh(node, f"rm -f /run/fence-answer; touch /run/fence-hold; truncate --size=0 {FENCE_CALLS}")
-    cluster.lab.kill(old)
-    return old, wait_interim(cluster, *rest)
-
-
-def release_fencing(cluster):
-    for node in cluster.on():
-        cluster.sh(node, "rm -f /run/fence-hold /run/fence-answer")
 
 
 def test_writes_resume_before_the_fencing_ends_and_the_promote_only_confirms(settled):
@@ -180,7 +170,11 @@ def act_during_takeover(ready, command):
                 ready.boot(old)
                 ready.wait(lambda: "Promoted" in ready.instances().values(), "a promoted node")
                 assert ready.primary() != interim
-            ready.wait(lambda: ready.status(interim).get("role") != "primary", "the interim primary to give way")
+            suspended = Code.INTERIM_SUSPENDED().text
+            ready.wait(
+                lambda: ready.status(interim).get("role") != "primary" or suspended in ready.foodctl("check").out,
+                "the interim primary to stop serving",
+            )
         ready.operator(*undo, node=interim)
         ready.lab.wait_fenced(old) if not ready.lab.on(old) else None
         ready.lab.start(*(node for node in ready.hosts if not ready.lab.on(node)))

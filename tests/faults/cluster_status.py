@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import shutil
 import time
 from collections.abc import Iterable
 
 from support.fake_cli import FakeCli, write_atomically
+from support.paths import ROOT
 
 CIBADMIN = """#!/bin/sh
+[ "$*" = --query ] && exec cat "$FAKE_TOOLS/cib.xml"
 case $* in *--no-children*"@uname='n1'"*) suffix= ;; *--no-children*"@uname='n2'"*) suffix=.n2 ;;
     *--no-children*"@uname='n3'"*) suffix=.n3 ;; *) exit 0 ;; esac
 cd "$FAKE_TOOLS" || exit 1
@@ -28,6 +31,7 @@ def install(cli: FakeCli, nodes: Iterable[str]) -> None:
     )
     (cli.bin / "crm_mon").write_text(f"#!/bin/sh\necho '<pacemaker-result>{status}</pacemaker-result>'\n")
     (cli.bin / "stonith_admin").write_text("#!/bin/sh\necho '<pacemaker-result/>'\n")
+    shutil.copy(ROOT / "tests/scores/3.xml", cli.directory / "cib.xml")  # for the real crm_simulate
     (cli.bin / "cibadmin").write_text(CIBADMIN)
 
 

@@ -21,6 +21,10 @@ DEGRADED = (190, 191)
 LISTED_ACTIONS = ("promote", "demote", "start", "stop")  # the actions on food's instances that a Plan lists
 
 
+class InvalidTransition(AssertionError):
+    """The actions of a transition wait for each other, because the constraints contradict each other."""
+
+
 class Plan(NamedTuple):
     """A transition: its `steps` in execution order, such as "demote n1", and the nodes promoted afterwards."""
 
@@ -197,6 +201,8 @@ class Scheduler:
         environment = {**os.environ, "CIB_shadow_dir": str(self._scratch)}
         argv = ["crm_simulate", *options]
         done = subprocess.run(argv, capture_output=True, text=True, timeout=LIMIT_S, env=environment)
+        if "An invalid transition was produced" in done.stdout + done.stderr:
+            raise InvalidTransition(" ".join(argv))
         assert done.returncode == 0, f"{' '.join(argv)}: {done.stderr}"
         return done.stdout
 

@@ -393,12 +393,12 @@ def offer_before_exit(node: Node) -> None:
 
 
 @process_action
-def answer_query(node: Node, how: str = "busy") -> None:
-    """Answer a handover's query with a Pacemaker that is "busy" or "idle", or with a "failed" tool."""
+def answer_query(node: Node, how: str = "answered") -> None:
+    """Answer a handover's query as the node's promotability says, or with a "failed" tool."""
     if (requested_ms := node.query_ms) is None:
         return
     node.query_ms = None
-    outlook = Outlook(requested_ms, node.core.environment.promotability is Promotability.ALLOWED, how == "idle")
+    outlook = Outlook(requested_ms, node.core.environment.promotability is Promotability.ALLOWED)
     node.core.transfer.on_outlook(None if how == "failed" else outlook)
     node.tick(1)
 

@@ -127,7 +127,7 @@ class Node:
             raise LostWrite(f"{self.name} reports that a primary lacks committed entries")
         if call := self.core.witness.start_due_call(self.now_ms):
             self.witness_calls = [*self.witness_calls, (call, self.process)][-CALLS_MAX:]
-        if self.core.transfer.start_due_query(self.now_ms):
+        if self.core.transfer.start_due_query():
             self.query_ms = self.now_ms
         if self.local.commit != self._read_index:
             self._read_index = self.local.commit

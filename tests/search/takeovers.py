@@ -36,7 +36,7 @@ def takeover_game(world: World, rng: Random) -> Iterator[Action]:
     for _ in range(DISTURBANCES):
         if rng.random() < 0.25:
             name = _likely_leader(nodes, rng).name
-            yield rng.choice([("fill_disk", name), ("fill_disk", name), ("set_promotability", name, "BANNED")])
+            yield rng.choice([("fill_disk", name), ("fill_disk", name), ("set_promotability", name, "REFUSED")])
         yield from _disturb(nodes, rng)
     yield "expect_takeover", _likely_leader(nodes, rng).name
 

@@ -56,7 +56,7 @@ def _basic(node: Node) -> Iterator[list[Action]]:
     if node.leads and node.core.takeover.is_interim:
         yield [("offer_before_exit", name)]
     if node.query_ms is not None:
-        yield [("answer_query", name, how) for how in ("busy", "idle", "idle", "failed")]
+        yield [("answer_query", name, how) for how in ("answered", "answered", "answered", "failed")]
     if senders := [sender for sender, queue in node.inbox.items() if queue]:
         variants = product(("lose_messages", "delay_messages"), senders, (1, QUEUE_MAX))
         yield [(how, name, sender, count) for how, sender, count in variants]

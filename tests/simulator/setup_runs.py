@@ -108,22 +108,21 @@ class SetupRun(Simulation):
             self._states[node.name] = state
             if call := node.running.witness.start_due_call(node.now):
                 self.after(self._witness_delay_ms(), self._execute, node, node.incarnation, call)
-            if node.running.transfer.start_due_query(node.now):
+            if node.running.transfer.start_due_query():
                 self.after(CLI_MS + self._witness_delay_ms(), self._answer_query, node, node.incarnation, node.now)
 
     def _answer_query(self, node: Node, incarnation: int, requested_ms: int) -> None:
         if node.incarnation == incarnation and not node.frozen:
             is_promotable = self._promotability(node) is Promotability.ALLOWED
-            is_idle = not self.manager.is_busy and not any(other.promoted for other in self.nodes)
             fails = self.chaos and self.rng.random() < 0.1
-            node.running.transfer.on_outlook(None if fails else Outlook(requested_ms, is_promotable, is_idle))
+            node.running.transfer.on_outlook(None if fails else Outlook(requested_ms, is_promotable))
 
     def _promotability(self, node: Node) -> Promotability:
         if node.running.promoted or node.running.desired_score.score is None:
             return Promotability.UNKNOWN  # such a daemon does not ask Pacemaker
         if node.name == self.in_standby:
             return Promotability.UNKNOWN
-        return Promotability.BANNED if node.name == self._banned else Promotability.ALLOWED
+        return Promotability.REFUSED if node.name == self._banned else Promotability.ALLOWED
 
     def _witness_delay_ms(self) -> int:
         return 1 + int(300 * self.rng.random() ** 6) if self.chaos else 1

@@ -1,4 +1,4 @@
-"""Decide when a node goes on without waiting for Pacemaker: the parameter takeover_ms (protocol.md, O1 to O9).
+"""Decide when a node goes on without waiting for Pacemaker: the parameter takeover_ms (protocol.md, O1 to O12).
 
 A backup node whose primary has fallen silent starts an election by itself, and leads as the *interim primary* until
 Pacemaker promotes a node. A promoted node that an interim primary has superseded has *lent* its role, and takes it
@@ -37,6 +37,7 @@ FALSE_ALARMS_MAX = 3
 DOUBLINGS_MAX = 6
 TAKE_BACK_DELAY_MS = 10_000  # the first such time, which is enough for Pacemaker to move the role instead
 CALM_MS = 600_000  # without a false alarm, after which they are forgotten
+LOSS_NOTICED_MS = 30_000  # by then, Pacemaker knows whether a silent node is lost, and food stops assuming so
 
 
 class Takeover:
@@ -57,6 +58,9 @@ class Takeover:
         self._has_served = False  # before it lent the role
         self._was_superseded = False  # as a primary, and this node does not know yet by whom
         self._false_alarms, self._false_alarm_ms = 0, now_ms
+        self._exited_stores: set[str] = set()  # the peers whose last message was a goodbye
+        # Whether this interim primary leads only to readmit its peer, and serves no client (O5).
+        self.is_suspended = False
 
     @property
     def is_interim(self) -> bool:
@@ -91,9 +95,11 @@ class Takeover:
         if now_ms - self._false_alarm_ms >= CALM_MS:
             self._false_alarms = 0
         self._pair.is_peer_suspected = self._is_peer_suspected(primary, now_ms)
+        self._update_suspension()
 
     def on_poll_reply(self, sender: Member) -> None:
         """Learn from a recorded poll reply who has superseded this node, or that Pacemaker has ended an epoch."""
+        self._exited_stores.discard(sender.store)
         peer = self._peers.known.get(sender.store)
         if peer is None or peer.reply.promise.number < self._local.promise.number:
             return
@@ -107,15 +113,54 @@ class Takeover:
                 self._postpone_take_back(TAKE_BACK_DELAY_MS)
 
     def on_goodbye(self, sender: Member) -> None:
+        self._exited_stores.add(sender.store)
         if sender.store == self._local.promise.candidate:
             self._ended_epoch = self._local.promise
 
-    def must_disarm(self) -> bool:
+    def on_resign(self, epoch: Epoch) -> None:
+        """Record that this node has left the role in `epoch` because of Pacemaker, and not because of a fault."""
+        self._ended_epoch = epoch
+
+    def must_arm(self, now_ms: int) -> bool:
+        """Return whether this unarmed backup node may take over again (O2)."""
+        return self.has_just_heard_primary or bool(self._failed_nodes(now_ms))
+
+    def must_disarm(self, now_ms: int) -> bool:
         """Return whether Pacemaker is at work, so that this node must leave the next election to it (O2)."""
+        # After a fault, Pacemaker promotes no node until a fencing has ended.
+        return self.has_epoch_ended and not self._failed_nodes(now_ms)
+
+    @property
+    def has_epoch_ended(self) -> bool:
+        """Whether the last primary or candidate was demoted, stopped or restarted."""
         former = self._peers.known.get(self._last_primary.store)
         has_resigned = former is not None and former.polled_ms > self._heard_ms and _has_resigned(former.reply)
         ended = self._ended_epoch
         return has_resigned or (ended is not None and ended.number >= self._local.promise.number)
+
+    def _failed_nodes(self, now_ms: int) -> set[str]:
+        """Return the peers that have fallen silent without a goodbye, so recently that Pacemaker may not know it."""
+        if not self._limit_ms or now_ms - self._running_since_ms < self._limit_ms:
+            return set()  # a node that has stalled has asked its peers nothing
+        return {
+            peer.member.node
+            for store, peer in self._peers.known.items()
+            if store not in self._exited_stores and 0 <= now_ms - peer.polled_ms - self._limit_ms < LOSS_NOTICED_MS
+        }
+
+    def has_lost_quorum(self, now_ms: int) -> bool:
+        """Return whether so many voters have just failed that the others can neither commit nor elect."""
+        failed = self._failed_nodes(now_ms)
+        failed_stores = {store for store, peer in self._peers.known.items() if peer.member.node in failed}
+        return not self._local.is_quorum({*self._local.voters, *self._local.extra_quorum_stores} - failed_stores)
+
+    def nodes_assumed_lost(self, now_ms: int) -> set[str]:
+        """Return the nodes whose loss the scheduler must assume when it decides whether this node may lead (O12)."""
+        nodes = self._failed_nodes(now_ms)
+        was_heard_recently = now_ms - self._heard_ms < self._limit_ms + LOSS_NOTICED_MS
+        if was_heard_recently and not self.has_epoch_ended:
+            nodes.add(self._last_primary.node)
+        return nodes - {self._local.member.node}
 
     def _has_more_space(self, reply: PollReply) -> bool:
         """Return whether the sender has disk space, and this node has none."""
@@ -306,17 +351,30 @@ class Takeover:
         if self._role.state.phase is Phase.PRE_VOTING:
             # Of two takeovers that began at the same moment, exactly one must go on, or both could keep failing.
             must_leave_it_to_sender = reply.role == Role.CANDIDATE and sender.node < self._local.member.node
-            return is_leaderless and not must_leave_it_to_sender and not self.must_disarm()
+            return is_leaderless and not must_leave_it_to_sender and not self.must_disarm(self._now_ms)
         if self.has_lent_role and self._now_ms < self._take_back_at_ms:
             return is_leaderless
         return True
 
     def must_give_way(self) -> bool:
-        """Return whether this interim primary must step down, because Pacemaker would never promote it (O5)."""
-        promotability = self._local.environment.promotability
-        if promotability is Promotability.BANNED:
-            return not self.is_needed_for_rejoin
-        return promotability is Promotability.DISABLED
+        """Return whether this interim primary must step down, because Pacemaker would not promote it (O5)."""
+        is_refused = self.is_suspended or self._local.environment.promotability is Promotability.REFUSED
+        return is_refused and not self.is_needed_for_rejoin
+
+    def _update_suspension(self) -> None:
+        """Suspend an interim primary that Pacemaker would not promote, but that cannot step down yet (O5).
+
+        A missing answer changes nothing, or a failed tool would let this node serve again without its ticket.
+        """
+        promotability, outbox = self._local.environment.promotability, self._local.outbox
+        if not self.is_interim:
+            self.is_suspended = False
+        elif self.is_suspended and promotability is Promotability.ALLOWED:
+            self.is_suspended = False
+            outbox.log("notice", "takeover resumed: Pacemaker would promote this node again")
+        elif not self.is_suspended and promotability is Promotability.REFUSED and self.is_needed_for_rejoin:
+            self.is_suspended = True
+            outbox.log("warning", "takeover suspended: Pacemaker would not promote this node, so it serves no client")
 
     @property
     def is_needed_for_rejoin(self) -> bool:

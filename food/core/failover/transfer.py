@@ -1,4 +1,4 @@
-"""Transfer the leadership to a peer before a primary steps down, as with Raft's TimeoutNow (protocol.md, H1 to H5).
+"""Transfer the leadership to a peer before a primary steps down, as with Raft's TimeoutNow (protocol.md, H1 to H4).
 
 The primary keeps serving, and offers its role to one peer at a time. That peer asks Pacemaker whether it would be
 promoted, and then starts an election. The winner is the *planned primary* until Pacemaker promotes a node.
@@ -15,39 +15,34 @@ from typing import NamedTuple
 
 from food.core.failover.takeover import Takeover
 from food.core.raft.membership import RESPONSIVE_MS
-from food.core.raft.messages import Decline, ElectionNotice, Epoch, Member, Offer, PollReply, TakeoverFlag
+from food.core.raft.messages import Decline, ElectionNotice, Epoch, Member, Offer, TakeoverFlag
 from food.core.raft.peers import Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.roles.backup import Backup
 from food.core.roles.primary import HEARTBEAT_MS, Primary
 from food.core.roles.transitions import RoleMachine, RoleState
 from food.core.two_nodes.pair import SILENT_MS
-from food.shared.wire.roles import Role
 
 ACCEPT_MS = 4_000  # for a peer to ask Pacemaker, whose tools are slow on a busy node; the primary serves meanwhile
 OFFER_MS = ACCEPT_MS + 400  # and for its election
 PRIMARY_HEARD_MS = 2 * HEARTBEAT_MS  # a candidate expects a short election if it has heard the primary this recently
-QUERY_INTERVAL_MS = 1_500  # at which a planned primary asks Pacemaker
-SLOW_QUERY_INTERVAL_MS = 10_000  # while it stays only for its peer, which may be away for days
-IDLE_OUTLOOKS_MAX = 2  # in a row, because Pacemaker also looks idle between two actions
 PLANNED_MS_MAX = 60_000  # after this long, operators are warned that the promote is missing
 
 
 class Outlook(NamedTuple):
-    """What one status of Pacemaker says about the Promoted role and this node."""
+    """The scheduler's answer to the question whether this node may accept an offer."""
 
-    requested_ms: int  # the status is at least that recent
-    is_promotable: bool  # Pacemaker would promote this node, which is neither in standby nor shutting down
-    is_idle: bool = False  # Pacemaker manages food, has nothing to do, and has promoted no node
-    is_dependent: bool = False  # the role depends on a ticket or on another resource
-    is_disabled: bool = False  # Pacemaker may promote no node, for example because of the target role
+    requested_ms: int  # the answer is at least that recent
+    is_promotable: bool  # Pacemaker would promote this node, and would not stop it first
+    is_forbidden: bool = False  # Pacemaker would promote no node
 
 
 class ReceivedOffer(NamedTuple):
     primary: Member
     epoch: Epoch
     received_ms: int
-    is_acceptable: bool | None = None  # None until Pacemaker has been asked
+    is_queried: bool = False
+    is_acceptable: bool | None = None  # None until Pacemaker has answered
     is_forbidden: bool = False  # no node may accept it
 
 
@@ -59,13 +54,8 @@ class Transfer:
         self._offers_until_ms = 0
         self._offered_ms: dict[str, int] = {}  # by store: when that peer got its offer
         self._declined_stores: set[str] = set()
-        # Whether the last promoted primary was demoted. H5 then also applies after a takeover from its successor.
-        self._awaits_promote = False
         self._offer: ReceivedOffer | None = None
         self._accepted_ms = 0
-        self._query_due_ms = 0
-        self._idle_outlooks = 0
-        self._is_dependent = False  # according to the last outlook
 
     @property
     def _is_supported(self) -> bool:
@@ -79,14 +69,7 @@ class Transfer:
         """This node's part of a poll reply."""
         if not self._local.environment.takeover_ms:  # version 0.7.0 takes any flag for the parameter
             return TakeoverFlag(0)
-        return TakeoverFlag.TRANSFER | TakeoverFlag.AWAITS_PROMOTE if self._awaits_promote else TakeoverFlag.TRANSFER
-
-    def on_poll_reply(self, reply: PollReply) -> None:
-        if reply.role == Role.PRIMARY and reply.promise == self._local.promise:
-            self._awaits_promote = bool(reply.takeover & TakeoverFlag.AWAITS_PROMOTE)
-
-    def on_promote(self) -> None:
-        self._awaits_promote = False
+        return TakeoverFlag.TRANSFER
 
     # --- The primary ---
 
@@ -101,7 +84,6 @@ class Transfer:
 
     def begin_offers(self, until_ms: int) -> None:
         self._offers_until_ms, self._offered_ms, self._declined_stores = until_ms, {}, set()
-        self._awaits_promote = True
 
     def advance_offers(self, primary: Primary, now_ms: int) -> bool:
         """Offer the role to the next peer if none is considering it. Return whether a peer may still take it."""
@@ -134,10 +116,15 @@ class Transfer:
     # --- The successor ---
 
     def on_offer(self, sender: Member, offer: Offer, now_ms: int) -> None:
-        self._offer, self._query_due_ms = ReceivedOffer(sender, offer.epoch, now_ms), now_ms
+        self._offer = ReceivedOffer(sender, offer.epoch, now_ms)
+
+    @property
+    def offering_node(self) -> str:
+        """The node whose offer awaits this node's decision, or ""."""
+        return self._offer.primary.node if self._offer else ""
 
     def decide_on_offer(self, backup: Backup | None, has_score: bool, now_ms: int) -> bool:
-        """Decline a pending offer, or accept it once Pacemaker's status allows that. Return whether it is accepted."""
+        """Decline a pending offer, or accept it once the scheduler allows that. Return whether it is accepted."""
         offer = self._offer
         if offer is None:
             return False
@@ -147,8 +134,7 @@ class Transfer:
             return False
         self._offer = None
         if is_fit and offer.is_acceptable:
-            self._accepted_ms, self._query_due_ms = now_ms, now_ms + QUERY_INTERVAL_MS
-            self._awaits_promote = True
+            self._accepted_ms = now_ms
             self._local.outbox.log("notice", f"handover: taking the role from {offer.primary.node}")
             return True
         self._local.outbox.send(offer.primary.node, Decline(offer.epoch, offer.is_forbidden))
@@ -163,45 +149,23 @@ class Transfer:
         self._local.outbox.send(backup.primary.node, ElectionNotice(backup.epoch))
         return True
 
-    # --- Pacemaker's status ---
+    # --- Pacemaker's answer ---
 
-    @property
-    def _leads_until_promote(self) -> bool:
-        """Whether this node is a planned primary, or has taken over from one."""
-        state = self._role.state
-        return state is RoleState.PLANNED_PRIMARY or (state is RoleState.INTERIM_PRIMARY and self._awaits_promote)
-
-    def start_due_query(self, now_ms: int) -> bool:
-        """Return whether to ask Pacemaker now. The caller passes the result to `on_outlook`."""
-        if not self._leads_until_promote:
-            self._idle_outlooks = 0
-        needs_outlook = self._offer is not None or self._leads_until_promote
-        if not needs_outlook or now_ms < self._query_due_ms:
+    def start_due_query(self) -> bool:
+        """Return whether to ask the scheduler about a new offer. The caller passes the result to `on_outlook`."""
+        if self._offer is None or self._offer.is_queried:
             return False
-        is_settled = self._idle_outlooks >= IDLE_OUTLOOKS_MAX
-        self._query_due_ms = now_ms + (SLOW_QUERY_INTERVAL_MS if is_settled else QUERY_INTERVAL_MS)
+        self._offer = self._offer._replace(is_queried=True)
         return True
 
     def on_outlook(self, outlook: Outlook | None) -> None:
         """Record the result of a query, which is None if Pacemaker's tools have failed."""
-        if outlook is None:
-            if self._offer:
-                self._offer = self._offer._replace(is_acceptable=False)
+        if self._offer is None:
             return
-        # An older status may lack the change for which Pacemaker demotes the primary.
-        if self._offer and outlook.requested_ms >= self._offer.received_ms:
-            is_forbidden = outlook.is_dependent or outlook.is_disabled
-            is_acceptable = outlook.is_promotable and not is_forbidden
-            self._offer = self._offer._replace(is_acceptable=is_acceptable, is_forbidden=is_forbidden)
-        self._idle_outlooks = self._idle_outlooks + 1 if outlook.is_idle else 0
-        self._is_dependent = outlook.is_dependent
-
-    def is_unwanted(self) -> bool:
-        """Return whether this interim primary must step down, because Pacemaker is promoting no node (H5)."""
-        if not self._leads_until_promote or self._idle_outlooks < IDLE_OUTLOOKS_MAX:
-            return False
-        # A revoked ticket forbids writes, even if that leaves the peer without a way to rejoin.
-        return self._is_dependent or not self._takeover.is_needed_for_rejoin
+        if outlook is None:
+            self._offer = self._offer._replace(is_acceptable=False)
+        elif outlook.requested_ms >= self._offer.received_ms:  # an older one may lack the reason for the demote
+            self._offer = self._offer._replace(is_acceptable=outlook.is_promotable, is_forbidden=outlook.is_forbidden)
 
     def is_overdue(self, now_ms: int) -> bool:
         """Return whether this planned primary has waited for a promote for so long that operators should know."""

@@ -161,7 +161,7 @@ class TakeoverFlag(IntFlag):
     FENCING_DUE = 128  # that fencing has been in the gate's long wait, which a rejoin or its limit may soon end
     EPOCH_ENDED = 256  # it knows that Pacemaker has ended the epoch that it has promised
     TRANSFER = 512  # it understands Offer, Decline and ElectionNotice
-    AWAITS_PROMOTE = 1024  # Pacemaker has demoted the last promoted primary, and has promoted no node since
+    # 1024 is reserved: version 0.8.0 sends it.
 
 
 class PollReply(NamedTuple):

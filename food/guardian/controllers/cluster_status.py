@@ -1,8 +1,7 @@
-"""Poll crm_mon to learn whether Pacemaker would promote this node, and whether it is about to promote any node.
+"""Poll Pacemaker to learn whether it would promote this node, and whether it is about to promote any node.
 
-food/daemon/cluster_status.py evaluates the result. If a node is unclean, the poll also reads the fencing history, and
-for a handover the constraints. score.py and stall.py reuse `summarize_status` to find out whether a peer could be
-promoted.
+A poll runs crm_mon. It then asks the scheduler the daemon's question, and reads the fencing history if a node is
+unclean. food/daemon/cluster_status.py evaluates the result.
 
 This module does no I/O; base.py explains how controllers are driven.
 """
@@ -12,22 +11,23 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
-from food.guardian.dependencies import has_dependency
+from food.guardian.controllers.scheduler import plan_job
 from food.pacemaker.fencing_history import FencingHistory
 from food.pacemaker.tools import Argv, Element, Fields, Instance
 from food.shared.cluster.cluster_options import INFINITY, PROMOTED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.wire.guardian_packets import ClusterStatus
+    from typing import Any
 
-UNPROMOTED_TARGET_ROLES = ("stopped", "unpromoted", "slave")
+    from food.shared.wire.guardian_packets import ClusterStatus, Question, Scenario
+
 CHANGING_ROLES = ("Starting", "Stopping", "Promoting", "Demoting", "Migrating")  # while that action is pending
 
 
 def get_crm_mon(instance: Instance) -> Argv:
     """Return the crm_mon command line. It excludes the operation and fencing histories, which can be large and slow."""
-    return ["crm_mon", "--output-as=xml", "--exclude=all", "--include=dc,options,nodes,resources,bans"]
+    return ["crm_mon", "--output-as=xml", "--exclude=all", "--include=dc,nodes,resources,bans"]
 
 
 class ClusterStatusController(Controller):
@@ -35,45 +35,66 @@ class ClusterStatusController(Controller):
         super().__init__(outbox)
         self._instance = instance
         self._is_requested = False
-        self._requested_ms: int | None = None  # of a handover's request, until a poll begins after it
-        self._poll_requested_ms: int | None = None  # of the handover's request that the poll in progress answers
-        self._status: ClusterStatus | None = None  # crm_mon's part of the poll in progress
+        self._next_question: Question | None = None  # for the poll that begins next
+        self._question: Question | None = None  # of the poll in progress
+        self._status: ClusterStatus | None = None  # what the poll in progress has found so far
+        self._scenario: Scenario | None = None  # whose plan that poll still needs
         self._unclean_nodes: list[str] = []  # whose fencing history that poll still needs
-        self._backoff = Backoff("asking Pacemaker whether it would promote this node", outbox)
+        self._backoff = Backoff("reading Pacemaker's status", outbox)
+        self._scheduler_backoff = Backoff("asking Pacemaker's scheduler whether it would promote this node", outbox)
 
-    def request(self, request_id: int, requested_ms: int | None = None) -> None:
-        """Schedule a run of crm_mon, and acknowledge the daemon's request `request_id` without waiting for it.
-
-        With `requested_ms`, a poll that has already begun does not count.
-        """
+    def request(self, request_id: int, question: Question | None = None) -> None:
+        """Schedule a poll that begins after this request, and acknowledge the request without waiting for it."""
         self._is_requested = True
-        if requested_ms is not None:
-            self._requested_ms = requested_ms
+        self._next_question = question
         self._outbox.reply(request_id)
 
     def reset(self) -> None:
-        self._is_requested, self._requested_ms, self._status = False, None, None
+        self._is_requested = False
+        self._status = None
 
     def jobs(self, now: float) -> Iterator[Job]:
-        if self._status:
-            yield Job("get_fence_events" if self._unclean_nodes else "get_constraints")
-        elif self._is_requested or self._requested_ms is not None:
+        if self._status and self._scenario:
+            yield plan_job("get_plan", self._scenario)
+        elif self._status:
+            yield Job("get_fence_events")
+        elif self._is_requested:
             yield Job("get_crm_mon")
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind == "get_crm_mon":
-            self._poll_requested_ms, self._requested_ms = self._requested_ms, None
+            self._is_requested = False
+            self._question = self._next_question
 
     def on_result(self, job: Job, result: JobResult, now: float) -> None:
-        self._is_requested = False
         if not isinstance(result.value, list):
             self._backoff.on_failure(now, result.error)
             self._outbox.cluster_statuses.append(None)
             return
         self._backoff.on_success()
-        self._status = summarize_status(result.value, self._instance)
+        self._status, bans = summarize_status(result.value, self._instance)
+        self._scenario = None
+        if question := self._question:
+            self._status["question"] = question
+            # In maintenance, the simulation would promote a node although Pacemaker does nothing.
+            if self._status["clone"] and self._status["managed"]:
+                self._scenario = question["scenario"].copy()
+                self._scenario["ignored_bans"] = bans if question.get("ignores_bans") else []
         nodes = (fields for tag, fields, _ in result.value if tag == "node")
         self._unclean_nodes = [fields.get("name", "") for fields in nodes if fields.get("unclean") == "true"]
+        self._deliver_if_complete()
+
+    def on_plan(self, job: Job, result: JobResult, now: float) -> None:
+        plan: Any = result.value
+        self._scenario = None
+        if self._status is None:
+            return
+        if result.succeeded:
+            self._scheduler_backoff.on_success()
+            self._status["plan"] = plan
+        else:
+            self._scheduler_backoff.on_failure(now, result.error)
+            self._status["scheduler_error"] = result.error
         self._deliver_if_complete()
 
     def on_fence_events(self, job: Job, result: JobResult, now: float) -> None:
@@ -82,16 +103,8 @@ class ClusterStatusController(Controller):
         self._unclean_nodes = []
         self._deliver_if_complete()
 
-    def on_constraints(self, job: Job, result: JobResult, now: float) -> None:
-        if self._status and self._poll_requested_ms is not None:
-            own_ids, elements = {self._instance.resource, self._status["clone"]} - {""}, result.value
-            self._status["requested_ms"] = self._poll_requested_ms
-            self._status["dependent"] = not isinstance(elements, list) or has_dependency(elements, own_ids)
-        self._poll_requested_ms = None
-        self._deliver_if_complete()
-
     def _deliver_if_complete(self) -> None:
-        if self._status and not self._unclean_nodes and self._poll_requested_ms is None:
+        if self._status and not self._unclean_nodes and not self._scenario:
             self._outbox.cluster_statuses.append(self._status)
             self._status = None
 
@@ -113,31 +126,27 @@ def _with_failed_fencing(nodes: list[str], history: FencingHistory) -> dict[str,
     return found
 
 
-def summarize_status(elements: list[Element], instance: Instance) -> ClusterStatus:
-    """Extract from crm_mon's XML the facts that decide whether Pacemaker can promote `instance`."""
+def summarize_status(elements: list[Element], instance: Instance) -> tuple[ClusterStatus, list[str]]:
+    """Extract from crm_mon's XML the state of the cluster and of food's clone, and the IDs of the instance's bans."""
     dc: Fields = {}
-    options: Fields = {}
-    own_node: Fields = {}
     bans: list[Fields] = []
     promoted_resources: list[Fields] = []  # food's promoted instances, on any node
     own_resource: Fields = {}  # food's instance on this node
-    own_ancestors: dict[str, Fields] = {}  # that instance and the group and clone around it, by tag
+    enclosing: dict[str, Fields] = {}  # the group and the clone around food, by tag
     running: list[str] = []
     busy = False  # an action, a fencing or a node's join is pending
     for tag, fields, ancestors in elements:
         parent, parent_fields = ancestors[-1] if ancestors else ("", {})
         if tag == "current_dc":
             dc = fields
-        elif tag == "cluster_options":
-            options = fields
         elif tag == "ban":
             bans.append(fields)
         elif tag == "resource":
             busy = busy or _has_pending_action(fields)
+            if _plain_id(fields) == instance.resource:  # on any node, because a pending demote hides an instance
+                enclosing = dict(ancestors)
         elif tag == "node" and parent == "nodes":
             busy = busy or "true" in (fields.get("unclean"), fields.get("pending"))
-            if fields.get("name", "").lower() == instance.node.lower():
-                own_node = fields
         elif tag == "node" and parent == "resource" and _plain_id(parent_fields) == instance.resource:
             # crm_mon lists each instance as a resource element, with the node that it runs on as a child.
             if parent_fields.get("role") in PROMOTED:
@@ -145,25 +154,22 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
             if not _has_pending_action(parent_fields) and parent_fields.get("failed") != "true":
                 running.append(fields.get("name", ""))
             if fields.get("name", "").lower() == instance.node.lower():
-                own_resource, own_ancestors = parent_fields, dict(ancestors)
-    enclosing_ids = {_plain_id(fields) for fields in own_ancestors.values()}
+                own_resource = parent_fields
+    enclosing_ids = {instance.resource, *map(_plain_id, enclosing.values())}
     bans_here = [ban for ban in bans if ban.get("node", "").lower() == instance.node.lower()]
     own_bans = [ban for ban in bans_here if ban.get("resource") in enclosing_ids]
-    clone = own_ancestors.get("clone", {})
-    own_ban_id = next((ban.get("id", "") for ban in own_bans if ban.get("weight") == str(-INFINITY)), "")
-    target_roles = (fields.get("target_role", "").lower() for fields in (own_resource, clone))
-    is_disabled = any(role in UNPROMOTED_TARGET_ROLES for role in target_roles)
-    return {
+    clone = enclosing.get("clone", {})
+    ban_ids = [ban.get("id", "") for ban in own_bans if ban.get("weight") == str(-INFINITY)]
+    status: ClusterStatus = {
         "clone": _plain_id(clone) if clone.get("multi_state") == "true" else "",
         "managed": all(fields.get("managed") != "false" for fields in (own_resource, *promoted_resources)),
         "busy": busy or dc.get("present") != "true",
         "quorum": dc.get("with_quorum") == "true",
         "promoted": bool(promoted_resources),
-        "ban": own_ban_id,
+        "ban": ban_ids[0] if ban_ids else "",
         "running": running,
-        "demoted_by_target_role": is_disabled or options.get("stop-all-resources") == "true",
-        "leaving": any(own_node.get(name) == "true" for name in ("standby", "standby_onfail", "shutdown")),
     }
+    return status, ban_ids
 
 
 def _has_pending_action(resource: Fields) -> bool:

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import LOST, UNKNOWN, Backoff, Controller, Job, JobResult, Outbox
-from food.guardian.controllers.cluster_status import summarize_status
 from food.guardian.controllers.corosync import NodeListController
-from food.pacemaker.tools import EXIT_NOT_FOUND, Element, Instance
+from food.guardian.controllers.scheduler import may_have_successor, successor_job
+from food.pacemaker.tools import EXIT_NOT_FOUND, Instance
 
 CHECK_S = 2.0
 CHECK_AFTER_WRITE_S = 0.5
@@ -30,12 +30,6 @@ def has_stall_mark(score: object) -> bool:
 def can_take_over(score: object) -> bool:
     """Return whether a peer with this promotion score could take over: it has one, and its daemon is not stalled."""
     return isinstance(score, int) and score >= 0 and not has_stall_mark(score)
-
-
-def is_promotion_blocked(crm_mon_elements: list[Element], resource: str, node: str) -> bool:
-    """Return whether crm_mon's output shows that a ban or an unmanaged resource prevents the promotion of `node`."""
-    status = summarize_status(crm_mon_elements, Instance(resource, node))
-    return bool(status["ban"]) or not status["managed"]
 
 
 class ScoreController(Controller):
@@ -66,7 +60,7 @@ class ScoreController(Controller):
         self._clear_if_replaceable = False
         self._peer_query_at = 0.0
         self._peers_to_query: list[str] = []
-        # The score of the first peer in `_peers_to_query`, while its bans are being queried.
+        # The score of the first peer in `_peers_to_query`, while the scheduler is being asked.
         self._peer_score: int | None = None
 
     # Requests
@@ -172,7 +166,7 @@ class ScoreController(Controller):
             if self._peers_to_query and self._peer_score is None:
                 yield Job("get_other_score", self._peers_to_query[0])
             elif self._peers_to_query:
-                yield Job("get_other_ban")
+                yield successor_job("get_successor", self._instance, {})
         if self.desired is not UNKNOWN and self._is_converged() and now >= self._check_at:
             yield Job("get_score")
 
@@ -251,19 +245,13 @@ class ScoreController(Controller):
         else:
             self._peers_to_query.pop(0)
 
-    def on_peer_ban(self, job: Job, result: JobResult, now: float) -> None:
-        """Handle crm_mon's output: schedule the deletion of this isolated primary's score if the peer can be promoted.
-
-        The peer's score qualifies already, so only a ban or an unmanaged resource can prevent that. A failed query
-        counts as no obstacle.
-        """
+    def on_successor_plan(self, job: Job, result: JobResult, now: float) -> None:
+        """Schedule the deletion of this isolated primary's score if Pacemaker would then promote another node."""
         if not self._clear_if_replaceable or self._peer_score is None:
             return
         node, peer_score = self._peers_to_query.pop(0), self._peer_score
         self._peer_score = None
-        elements = result.value
-        is_blocked = isinstance(elements, list) and is_promotion_blocked(elements, self._instance.resource, node)
-        if not is_blocked:
+        if may_have_successor(result, self._instance):
             self._outbox.log(
                 "warning", f"promotion score deleted, {node} can take over (score {peer_score}); reason: {self._why}"
             )

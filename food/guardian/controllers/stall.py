@@ -4,8 +4,8 @@ If not, the kill would turn a stall into an outage, for example when all nodes w
 promotion score alone does not show that it could continue, because a stalled daemon keeps its score. So each guardian
 marks its score when the heartbeats stop (`Watchdog.stalls_at`), and after half of `watchdog_ms` it reads the scores of
 the other members. The watchdog kills at `watchdog_ms` only if enough of them have an unmarked score. A primary is also
-spared if Pacemaker would promote none of them, because of maintenance mode or a ban. An isolated primary judges its
-peers by the same rules (score.py).
+spared if Pacemaker's scheduler would promote none of them. An isolated primary judges its peers by the same rules
+(score.py).
 
 Legacy versions never mark their score, and so count as healthy. All this decides only when a daemon is killed: no
 acknowledged write depends on it.
@@ -17,13 +17,15 @@ from collections.abc import Iterator
 
 from food.guardian.controllers.base import Controller, Job, JobResult, Outbox
 from food.guardian.controllers.corosync import NodeListController
-from food.guardian.controllers.score import ScoreController, can_take_over, has_stall_mark, is_promotion_blocked
+from food.guardian.controllers.scheduler import may_have_successor, successor_job
+from food.guardian.controllers.score import ScoreController, can_take_over, has_stall_mark
 from food.guardian.controllers.watchdog import EXTENDED_TIMEOUT_S, Watchdog
 from food.pacemaker.tools import Instance
 
 QUERY_INTERVAL_S = 0.2  # interval between two rounds of score queries
 FRESH_S = 0.4  # a kill requires a round that began at most this long before the kill was due
 RESUME_GRACE_S = 1.5  # daemons that stalled together do not resume at the same moment
+ASSUMED_PEER_SCORE = 100  # that of a backup node in sync; the real scores are read again in each round
 NEVER = float("-inf")
 
 
@@ -86,7 +88,7 @@ class StallController(Controller):
     def jobs(self, now: float) -> Iterator[Job]:
         """Yield the next query that helps decide whether other nodes could replace the stalled daemon.
 
-        A primary reads the bans first. Then this node's promotion score is read until the CIB shows it marked as
+        A primary asks the scheduler first. Then this node's promotion score is read until the CIB shows it marked as
         stalled (lowered by one), and then each peer's score. If too few peers can take over, the kill is postponed.
         """
         if self._watchdog.heartbeat_limit_ms >= EXTENDED_TIMEOUT_S * 1000:
@@ -97,7 +99,7 @@ class StallController(Controller):
         if len(voters) < self._voters_needed or self._peers_unpromotable or self.is_indispensable:
             self._postpone_kill(now)
         elif self.is_primary and self._peers_unpromotable is None:
-            yield Job("get_bans")
+            yield successor_job("get_stall_successor", self._instance, dict.fromkeys(voters, ASSUMED_PEER_SCORE))
         elif has_stall_mark(self._score.desired) and not self._own_mark_in_cib:
             if self._score.observed == self._score.desired:  # the marked score has been written
                 yield Job("get_stall_score", self._instance.node)
@@ -110,7 +112,7 @@ class StallController(Controller):
         return [node for node in self._nodes.peer_names() if node in self._voters]
 
     def on_job_started(self, job: Job, now: float) -> None:
-        if job.kind in ("get_bans", "get_stall_score"):
+        if job.kind in ("get_stall_successor", "get_stall_score"):
             self._running_query = job
 
     def on_job_cancelled(self, job: Job) -> None:
@@ -123,15 +125,12 @@ class StallController(Controller):
 
     # Job results
 
-    def on_bans_read(self, job: Job, result: JobResult, now: float) -> None:
-        """Record whether bans or unmanaged resources prevent every peer's promotion. A failed query counts as no."""
+    def on_successor_plan(self, job: Job, result: JobResult, now: float) -> None:
+        """Record whether Pacemaker would promote none of the peers."""
         if job is not self._running_query:
             return
-        self._running_query, self._peers_unpromotable = None, False
-        if isinstance(result.value, list):
-            self._peers_unpromotable = all(
-                is_promotion_blocked(result.value, self._instance.resource, node) for node in self._other_voters()
-            )
+        self._running_query = None
+        self._peers_unpromotable = not may_have_successor(result, self._instance)
 
     def on_checked(self, job: Job, result: JobResult, now: float) -> None:
         """Handle a node's promotion score, read to decide whether other nodes could replace the stalled daemon.

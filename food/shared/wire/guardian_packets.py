@@ -33,6 +33,24 @@ class Report(TypedDict, total=False):
     exiting: str  # the reason
 
 
+class Scenario(TypedDict):
+    """What Pacemaker's scheduler is to assume, in addition to the present CIB."""
+
+    scores: dict[str, int]  # promotion scores by node; -INFINITY rules a node out
+    lost: NotRequired[list[str]]  # these nodes have failed, and can be fenced
+    assumes_quorum: NotRequired[bool]
+    ignored_bans: NotRequired[list[str]]  # IDs of constraints, which only the guardian sets
+
+
+class Question(TypedDict):
+    """The daemon's question whether Pacemaker would promote its node (food/daemon/promotion_outlook.py)."""
+
+    scenario: Scenario
+    ignores_bans: bool  # those of this node
+    purpose: str  # this and the next field only tell the daemon what an answer refers to
+    asked_ms: int
+
+
 class GuardianRequest(TypedDict, total=False):
     """An action that the daemon asks its supervisor, the guardian, to perform in Pacemaker.
 
@@ -47,7 +65,7 @@ class GuardianRequest(TypedDict, total=False):
     look: str  # requests a peer check of this node; sent with `began`
     began: Moment
     survey: bool  # requests a cluster status poll
-    requested_ms: int  # with `survey`, for a handover: the poll must begin after this request, and read constraints
+    question: Question | None  # with `survey`: the poll must begin after this request, and ask the scheduler
     fail: str  # the reason
     adopt: AgentParameters
     release: bool
@@ -107,20 +125,27 @@ class PeerCheck(TypedDict):
     began: Moment | None
 
 
+class Plan(TypedDict):
+    """What Pacemaker would do with food in a scenario."""
+
+    promoted: list[str]  # the nodes that are promoted in the end
+    stopped: list[str]  # the nodes on which it stops food on the way, also for a restart
+
+
 class ClusterStatus(TypedDict):
     """Pacemaker's view of the cluster and of food's clone."""
 
-    clone: str  # the promotable clone that has an instance of food on this node; "" if there is none
-    managed: bool  # neither that instance nor the promoted one is unmanaged or in maintenance
+    clone: str  # the promotable clone around food; "" if there is none
+    managed: bool  # neither this node's instance nor the promoted one is unmanaged or in maintenance
     busy: bool  # an action or fencing is pending, a node is joining, or no DC has been elected
     quorum: bool
     promoted: bool  # an instance counts as promoted, on any node
     ban: str  # the ID of a constraint that bans the Promoted role from this node
     running: NotRequired[list[str]]  # the nodes on which the start of an instance has completed
-    demoted_by_target_role: NotRequired[bool]  # no instance may be promoted; a guardian of 0.6.0 does not send it
-    leaving: NotRequired[bool]  # this node is in standby, or is shutting down
-    requested_ms: NotRequired[int]  # echoed from the request; sent with `dependent`
-    dependent: NotRequired[bool]  # the Promoted role depends on a ticket or on another resource
+    # The request's question. It has neither a plan nor an error if Pacemaker does not manage food.
+    question: NotRequired[Question]
+    plan: NotRequired[Plan]
+    scheduler_error: NotRequired[str]
     # The unclean nodes whose last fencing has failed, each with a text that changes with every attempt.
     unfenced: NotRequired[dict[str, str]]
 

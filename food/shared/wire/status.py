@@ -386,4 +386,5 @@ class NodeStatus:
 
         `primary_node` does not show that: it names the last known primary, which may be dead.
         """
-        return self.reaches_majority and any(member.answers and member.role == Role.PRIMARY for member in self.members)
+        primaries = (member for member in self.members if member.answers and member.role == Role.PRIMARY)
+        return self.reaches_majority and any(Code.INTERIM_SUSPENDED not in one.trouble_codes for one in primaries)

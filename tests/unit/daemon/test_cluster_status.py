@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
+from simulator.witness import witnessed_pair
 
 from food.conditions.catalog import Code, Condition
 from food.core.environment import Promotability
 from food.daemon import cluster_status
-from food.daemon.cluster_status import FAST_INTERVAL_MS, STATUS_AGE_MS_MAX, ClusterStatusPoller
+from food.daemon.cluster_status import FAST_INTERVAL_MS, ClusterStatusPoller
+from food.daemon.promotion_outlook import ANSWER_AGE_MS_MAX
 from food.shared.wire.guardian_packets import ClusterStatus
 
 IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban="")
@@ -40,7 +42,10 @@ class Watched:
         for _ in range(ms // 250):
             self.sim.run(250)
             if self.surveys.start_poll_if_due(self.node.now):
-                self.surveys.on_result(answers[count % len(answers)], self.node.now)
+                answer = answers[count % len(answers)]
+                if answer and self.surveys.question:
+                    answer = answer | {"question": self.surveys.question}
+                self.surveys.on_result(answer, self.node.now)
                 count += 1
             self.said.add(self.surveys.unpromoted)
         return count
@@ -186,33 +191,103 @@ def test_a_primary_names_a_silent_node_that_is_no_member_only_if_pacemaker_runs_
     assert watched.run(IDLE_INTERVAL_MS + 500, survey) == 0 and not watched.surveys.unreachable_nodes
 
 
-def with_takeover() -> Watched:
-    watched = Watched(bootstrapped(3))
-    watched.node.change_environment(takeover_ms=1_000)
+PROMOTES = IDLE | {"plan": {"promoted": ["N2"], "stopped": []}}
+REFUSES = IDLE | {"plan": {"promoted": [], "stopped": []}}
+FAILS = IDLE | {"scheduler_error": "crm_simulate: broken"}
+BARRED = -1_000_000
+
+
+def with_takeover(sim: ScriptedSimulation | None = None) -> Watched:
+    watched = Watched(sim or bootstrapped(3))
+    for node in watched.sim.nodes:
+        node.change_environment(takeover_ms=1_000)
+    watched.sim.run(500)
     return watched
 
 
-@pytest.mark.parametrize(
-    ("status", "expected"),
-    [
-        (IDLE, Promotability.ALLOWED),
-        (BANNED, Promotability.BANNED),
-        (IDLE | {"demoted_by_target_role": True}, Promotability.DISABLED),
-        (BANNED | {"managed": False}, Promotability.UNKNOWN),
-        (IDLE | {"quorum": False}, Promotability.UNKNOWN),
-        (None, Promotability.UNKNOWN),
-    ],
-)
-def test_only_a_recent_status_permits_a_takeover(status: ClusterStatus | None, expected: Promotability) -> None:
+def promotability(watched: Watched, later_ms: int = 0) -> Promotability:
+    return watched.surveys.outlook.promotability(watched.node.now + later_ms)
+
+
+@pytest.mark.parametrize("status", [PROMOTES, REFUSES, FAILS, IDLE | {"managed": False}, None])
+def test_only_a_recent_plan_that_promotes_this_node_permits_a_takeover(status: ClusterStatus | None) -> None:
     watched = with_takeover()
     assert watched.run(1_000, status) == 1
-    assert watched.surveys.promotability(watched.node.now) is expected
-    assert watched.surveys.promotability(watched.node.now + STATUS_AGE_MS_MAX) is Promotability.UNKNOWN
+    scenario = {"scores": {"n1": BARRED, "n2": 1000, "n3": BARRED}, "lost": ["n1"], "assumes_quorum": False}
+    assert watched.surveys.question["scenario"] == scenario
+    assert promotability(watched) is (Promotability.ALLOWED if status is PROMOTES else Promotability.UNKNOWN)
+    assert promotability(watched, ANSWER_AGE_MS_MAX) is Promotability.UNKNOWN
+
+
+def test_without_the_takeover_the_real_score_decides_whether_a_failover_is_ready() -> None:
+    watched = Watched(bootstrapped(3))
+    watched.run(IDLE_INTERVAL_MS, REFUSES)
+    assert watched.surveys.question["scenario"]["scores"]["n2"] == 100
+    assert watched.surveys.promotion_blocker == Code.BLOCKED_BY_SCHEDULER(node="n2")
+    watched.run(FAST_INTERVAL_MS, PROMOTES)
+    assert watched.surveys.promotion_blocker is None
+
+
+def test_a_failed_run_keeps_the_last_answer_and_the_second_one_is_a_warning() -> None:
+    watched = with_takeover()
+    watched.run(1_000, PROMOTES)
+    for fault in (None, Code.SCHEDULER_UNUSABLE(detail="crm_simulate: broken")):
+        assert watched.run(IDLE_INTERVAL_MS, FAILS) == 1
+        assert (promotability(watched), watched.surveys.outlook.scheduler_fault) == (Promotability.ALLOWED, fault)
+    watched.run(IDLE_INTERVAL_MS, PROMOTES)
+    assert watched.surveys.outlook.scheduler_fault is None
 
 
 def test_a_backup_asks_pacemaker_again_before_it_would_take_over() -> None:
     watched = with_takeover()
-    watched.run(1_000, IDLE)
+    watched.run(1_000, PROMOTES)
     watched.sim.node("n1").crash()
-    assert watched.run(750, BANNED) == 1
-    assert watched.surveys.promotability(watched.node.now) is Promotability.BANNED
+    assert watched.run(750, REFUSES) == 1
+    assert promotability(watched) is Promotability.UNKNOWN
+
+
+def test_an_answer_to_a_question_from_before_a_demote_permits_no_takeover() -> None:
+    watched = with_takeover()
+    watched.run(1_000, PROMOTES)
+    late_answer = PROMOTES | {"question": watched.surveys.question}
+    watched.sim.replica("n1").demote(watched.sim.now, 0)
+    watched.run(750, None)
+    watched.surveys.on_result(late_answer, watched.node.now)
+    assert promotability(watched) is Promotability.UNKNOWN
+    watched.run(IDLE_INTERVAL_MS, PROMOTES)
+    assert watched.surveys.question["scenario"]["lost"] == [] and promotability(watched) is Promotability.ALLOWED
+
+
+def test_an_interim_primary_keeps_asking_and_only_two_refusals_in_a_row_stop_it() -> None:
+    watched = with_takeover(witnessed_pair())
+    watched.node.change_environment(promotability=Promotability.ALLOWED)
+    watched.sim.node("n1").crash()
+    watched.run(FAST_POLLING_MS, PROMOTES)
+    question = watched.surveys.question
+    assert question["ignores_bans"] and question["scenario"]["assumes_quorum"]
+    found = []
+    for status in (REFUSES, PROMOTES, REFUSES, FAILS, REFUSES, IDLE | {"managed": False}):
+        assert watched.run(FAST_INTERVAL_MS, status) == 1
+        found.append(promotability(watched).name)
+    assert found == ["UNKNOWN", "ALLOWED", "UNKNOWN", "UNKNOWN", "REFUSED", "UNKNOWN"]
+
+
+@pytest.mark.parametrize(
+    ("status", "leader"),
+    [
+        (PROMOTES, "n2"),
+        (IDLE | {"plan": {"promoted": ["n3"], "stopped": []}}, "n1"),  # it still offers the role to n3
+        (IDLE | {"plan": {"promoted": ["n2"], "stopped": ["n2"]}}, "n1"),
+        (FAILS, "n1"),
+        (None, "n1"),
+        (REFUSES, None),
+    ],
+)
+def test_an_offer_is_accepted_only_if_the_plan_promotes_this_node_without_a_restart(status, leader) -> None:
+    watched = with_takeover()
+    watched.run(1_500, REFUSES)
+    watched.sim.replica("n1").demote(watched.sim.now, 0, 10_000)
+    watched.run(250, status)
+    assert watched.surveys.question["scenario"] == {"scores": {"n1": BARRED, "n2": 100}}
+    watched.run(500, status)
+    assert [node.name for node in watched.sim.nodes if node.running.primary] == ([leader] if leader else [])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 from simulator.shell.cli import SCORE, NodeState, run_command
 
 from food.guardian.controllers.base import Job
@@ -22,7 +24,7 @@ class Guardians:
         self.failing: set[str] = set()  # kinds of jobs, or "KIND NAME"
         self.hanging: set[str] = set()  # kinds of jobs
         self.cib = {name: NodeState(role="backup") for name in self.names}
-        self.crm_mon_output = "<pacemaker-result/>"  # what crm_mon prints
+        self.unpromotable: set[str] = set()  # the nodes that the scheduler would not promote, whatever their scores
         self.jobs: list[tuple[float, str, str]] = []  # when, on which node, which
         self.killed: dict[str, float] = {}
         self._stalls: dict[str, float] = {}  # by node: when its daemon's pause ends
@@ -88,8 +90,10 @@ class Guardians:
             status, error = 1, "tool: broken"
         elif job.kind in ("set_score", "delete_score"):
             self._writes.append((self.now + self.lag_s, name, argv))
-        elif argv[0] == "crm_mon":
-            output = self.crm_mon_output
+        elif job.kind.endswith("successor"):
+            scores = self.scores | json.loads(job.value)["scores"]
+            candidates = [node for node, score in scores.items() if (score or 0) > 0 and node not in self.unpromotable]
+            output = json.dumps({"promoted": candidates[:1], "stopped": []})
         else:
             status, output = run_command(self.cib, name, argv)
         self.of[name].on_job_done(job, status, output, error, self.now)

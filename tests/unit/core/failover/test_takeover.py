@@ -1,7 +1,8 @@
-"""Scripted tests of the takeover (protocol.md, O1 to O9)."""
+"""Scripted tests of the takeover (protocol.md, O1 to O12)."""
 
 from unittest.mock import Mock, patch
 
+import msgpack
 import pytest
 from simulator.scripted import bootstrapped, paired
 from simulator.witness import witnessed_pair
@@ -19,14 +20,16 @@ from food.core.failover.takeover import (
     CALM_MS,
     FALSE_ALARMS_MAX,
     LENT_MS_MAX,
+    LOSS_NOTICED_MS,
     TAKE_BACK_DELAY_MS,
     YIELD_INTERVAL_MS_MAX,
     YIELD_INTERVAL_MS_MIN,
     Takeover,
 )
-from food.core.raft.messages import Append, FetchReply, PollReply, Seal, Sealed
+from food.core.raft.messages import COMMAND, Append, FetchReply, PollReply, Seal, Sealed
 from food.core.replica import REELECTION_TIMEOUT_MS
 from food.core.roles.primary import HEARTBEAT_MS
+from food.core.roles.transitions import RoleState
 from food.core.two_nodes.witness import CALL_INTERVAL_MS
 from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, AgentRequests
 from food.daemon.handover import Handover
@@ -134,7 +137,7 @@ def test_one_of_two_simultaneous_takeovers_wins_the_next_epoch():
 
 def test_a_node_that_would_not_take_over_is_not_waited_for():
     sim = three()
-    sim.node("n2").change_environment(promotability=Promotability.BANNED)
+    sim.node("n2").change_environment(promotability=Promotability.REFUSED)
     sim.node("n1").crash()
     sim.run(TAKEOVER_MS // 2)
     assert sim.replica("n3").takeover.is_near(sim.now + HEARTBEAT_MS)
@@ -187,7 +190,7 @@ def test_a_backup_that_is_cut_off_from_the_primary_alone_does_not_take_over():
 
 
 @pytest.mark.parametrize("make", [three, two])
-@pytest.mark.parametrize("how", ["demoted", "stopped", "banned", "unknown", "not enabled"])
+@pytest.mark.parametrize("how", ["demoted", "stopped", "refused", "unknown", "not enabled"])
 def test_no_takeover_happens_against_pacemaker_or_an_older_member(make, how):
     sim = make()
     if how == "demoted":
@@ -198,10 +201,13 @@ def test_no_takeover_happens_against_pacemaker_or_an_older_member(make, how):
         for name in backups(sim):
             sim.node(name).change_environment(promotability=Promotability[how.upper()])
     sim.run(600)
-    if how in ("banned", "unknown", "not enabled"):
+    if how in ("refused", "unknown", "not enabled"):
         expected = Code.TAKEOVER_NO_CANDIDATE if how != "not enabled" else Code.TAKEOVER_NOT_ENABLED
         assert sim.replica("n2" if how == "not enabled" else "n1").takeover.blocker(sim.now).code is expected
-    sim.node("n1").stop() if how == "stopped" else sim.node("n1").crash()
+    if how == "stopped":
+        sim.node("n1").stop()
+    elif how != "demoted":
+        sim.node("n1").crash()
     sim.run(3 * DONE_MS)
     assert not primaries(sim)
 
@@ -304,22 +310,89 @@ def test_a_takeover_never_outbids_another_candidate():
 
 @pytest.mark.parametrize(
     ("make", "promotability", "gives_way"),
-    [
-        (three, Promotability.BANNED, True),
-        (three, Promotability.UNKNOWN, False),
-        (two, Promotability.BANNED, False),
-        (two, Promotability.DISABLED, True),
-    ],
+    [(three, Promotability.REFUSED, True), (three, Promotability.UNKNOWN, False), (two, Promotability.REFUSED, False)],
 )
 def test_an_interim_primary_gives_way_if_pacemaker_would_not_promote_it(make, promotability, gives_way):
     sim = after_a_takeover(make)
-    sim.node("n2").change_environment(promotability=promotability)
+    for name in backups(sim):
+        sim.node(name).change_environment(promotability=promotability)
     for _ in range(3 * DONE_MS // 50):
         sim.run(50, *backups(sim))
         assert sim.replica("n2").pacemaker_role == "backup"
     assert [sim.role(name) for name in backups(sim)].count("primary") == (not gives_way)
-    sim.run(DONE_MS)  # the promoted node returns
-    assert primaries(sim) == ([] if promotability is Promotability.DISABLED else ["n1"])
+    sim.run(2 * DONE_MS)  # the promoted node returns
+    assert primaries(sim) == ["n1"]
+
+
+def set_promotability(sim, name, promotability):
+    sim.node(name).change_environment(promotability=promotability)
+    sim.run(100, name)
+
+
+def test_a_refused_interim_primary_that_is_alone_serves_no_client_until_it_is_allowed_again():
+    sim = after_a_takeover(two)
+    n2 = sim.replica("n2")
+    n2.watch("watch", [n2.local.log.members.cluster, b"k", None, n2.local.state.revision], sim.now)
+    for promotability in (Promotability.REFUSED, Promotability.UNKNOWN):
+        set_promotability(sim, "n2", promotability)
+        read = sim.read_key("n2")
+        assert not writes(sim, "n2") and sim.read_result(read).status == "not_primary"
+        assert Code.INTERIM_SUSPENDED in codes(sim, "n2") and not n2.serves_clients
+    sim.run(2 * DONE_MS, "n2")
+    assert sim.status("watch") == "no_quorum"
+    set_promotability(sim, "n2", Promotability.ALLOWED)
+    assert writes(sim, "n2") and Code.INTERIM_SUSPENDED not in codes(sim, "n2")
+
+
+def test_a_promote_ends_the_suspension_at_once():
+    sim = after_a_takeover(two)
+    set_promotability(sim, "n2", Promotability.REFUSED)
+    sim.replica("n2").promote(sim.now, sim.now + 1_000)
+    assert sim.replica("n2").serves_clients and writes(sim, "n2")
+
+
+def test_a_suspended_primary_readmits_its_peer_and_then_steps_down_even_without_a_further_answer():
+    sim = after_a_takeover(two)
+    sim.node("n1").crash()
+    set_promotability(sim, "n2", Promotability.REFUSED)
+    set_promotability(sim, "n2", Promotability.UNKNOWN)
+    sim.start("n1")
+    sim.show_running("n2", "n1")
+    sim.run(5_000)
+    assert len(sim.invariants.members.members) == 2 and not primaries(sim)
+
+
+@pytest.mark.parametrize("is_revoke_in_flight", [False, True])
+def test_no_lease_expires_during_a_suspension_and_each_has_its_full_ttl_afterward(is_revoke_in_flight):
+    sim = after_a_takeover(two)
+    n2, ttl_ms = sim.replica("n2"), 2_000
+    n2.primary._append(COMMAND, msgpack.packb([0, 0, 0, "grant", 7, ttl_ms]))
+    sim.run(ttl_ms - 500, "n2")
+    set_promotability(sim, "n2", Promotability.REFUSED)
+    sim.run(2 * ttl_ms, "n2")
+    if is_revoke_in_flight:
+        with patch.object(n2.primary, "_last_expiry_index", n2.local.commit + 1):
+            set_promotability(sim, "n2", Promotability.ALLOWED)
+            assert n2.primary.leases.needs_tick(sim.now)  # the timers are kept
+    set_promotability(sim, "n2", Promotability.ALLOWED)
+    sim.run(ttl_ms - 300, "n2")
+    assert 7 in n2.local.state.leases
+    sim.run(1_000, "n2")
+    assert 7 not in n2.local.state.leases
+
+
+def test_the_scheduler_is_to_assume_the_loss_of_the_primary_and_of_nodes_that_have_just_failed():
+    sim = enable(bootstrapped(5))
+    takeover = sim.replica("n2").takeover
+    assert takeover.nodes_assumed_lost(sim.now) == {"n1"}
+    sim.node("n4").crash()
+    sim.node("n5").stop()
+    sim.run(2 * TAKEOVER_MS)
+    assert takeover.nodes_assumed_lost(sim.now) == {"n1", "n4"}
+    assert takeover.nodes_assumed_lost(sim.now + TAKEOVER_MS + LOSS_NOTICED_MS) == set()
+    sim.replica("n1").demote(sim.now, 0)
+    sim.run(500)
+    assert takeover.nodes_assumed_lost(sim.now) <= {"n4"}
 
 
 def test_of_two_members_that_lose_each_other_the_primary_continues_and_its_peer_rejoins_without_a_restart():
@@ -435,7 +508,7 @@ def test_a_takeover_whose_barrier_times_out_is_tried_again_by_another_node():
 def test_a_takeover_lasts_as_long_as_a_survivor_catches_up(winner):
     sim = three()
     sim.node("n2").change_environment(bounds=SizeBounds(message_bytes=1))
-    sim.node({"n2": "n3", "n3": "n2"}[winner]).change_environment(promotability=Promotability.BANNED)
+    sim.node({"n2": "n3", "n3": "n2"}[winner]).change_environment(promotability=Promotability.REFUSED)
     for number in range(30):
         sim.propose("n1", b"%d" % number)
         sim.flow("n1", "n2")
@@ -571,13 +644,14 @@ def test_a_canceled_candidacy_that_the_primary_never_noticed_does_not_disarm_its
     assert primaries(sim) == ["n2"]
 
 
-def test_a_demote_also_disarms_a_node_that_does_not_hear_the_primary():
+def test_a_node_that_does_not_hear_the_primary_learns_of_its_demote_from_a_peer():
     sim = three()
     sim.demote("n1")
-    for _ in range(2 * DONE_MS // 50):
+    for _ in range(TAKEOVER_MS // 2 // 50):
         sim.flow_except("n1", "n3")
         sim.tick()
-    assert not primaries(sim)
+    n3 = sim.replica("n3")
+    assert n3.takeover.has_epoch_ended and n3.role_state is RoleState.BACKUP
 
 
 def test_a_promoted_node_that_must_not_lead_loses_its_lent_role():

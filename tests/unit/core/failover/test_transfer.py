@@ -1,4 +1,4 @@
-"""Scripted tests of the handover (protocol.md, H1 to H5)."""
+"""Scripted tests of the handover (protocol.md, H1 to H4)."""
 
 from functools import cache
 from io import BytesIO
@@ -11,7 +11,7 @@ from unit.core.clusters import Unpickler, pickled
 from food.conditions.catalog import Code
 from food.core.environment import Promotability
 from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_PRIMARY
-from food.core.failover.transfer import ACCEPT_MS, OFFER_MS, PLANNED_MS_MAX, QUERY_INTERVAL_MS, Outlook
+from food.core.failover.transfer import ACCEPT_MS, OFFER_MS, PLANNED_MS_MAX, Outlook
 from food.core.raft.messages import Decline, ElectionNotice, Epoch, Member, Offer, Refused, Seal, TakeoverFlag
 from food.core.requests import hold
 from food.core.requests.hold import HOLD_MS_MAX
@@ -53,7 +53,7 @@ def demote(sim, offer_ms=OFFERS_MS):
 def answer(sim, name, **fields):
     """Answer the query that is due on a node, and leave its next messages in flight."""
     transfer = sim.replica(name).transfer
-    assert transfer.start_due_query(sim.now) and not transfer.start_due_query(sim.now)
+    assert transfer.start_due_query() and not transfer.start_due_query()
     transfer.on_outlook(Outlook(sim.now, is_promotable=True)._replace(**fields))
     sim.tick(name)
 
@@ -101,14 +101,12 @@ def test_the_primary_serves_until_its_successor_does_and_the_promote_only_confir
     assert n2.primary_tracker.confirmed_at_ms is None
 
 
-@pytest.mark.parametrize("why", ["no parameter", "no witness", "older peer", "no time", "silent peer", "disabled"])
+@pytest.mark.parametrize("why", ["no parameter", "no witness", "older peer", "no time", "silent peer"])
 def test_no_offer_is_made(why):
     sim = enable(paired()) if why == "no witness" else cluster(2 if why == "silent peer" else 3)
     n1 = sim.replica("n1")
     if why == "no parameter":
         sim.node("n1").change_environment(takeover_ms=0)
-    elif why == "disabled":
-        sim.node("n1").change_environment(promotability=Promotability.DISABLED)
     elif why == "older peer":
         store, peer = n1.peers.known.popitem()
         n1.peers.known[store] = peer._replace(reply=peer.reply._replace(takeover=int(TakeoverFlag.ENABLED)))
@@ -134,12 +132,11 @@ def test_if_all_peers_decline_no_node_leads_until_a_promote(outlook):
     assert not primaries(sim)
 
 
-@pytest.mark.parametrize("reason", ["is_dependent", "is_disabled"])
-def test_a_reason_that_applies_to_every_node_ends_the_offers_at_the_first_peer(reason):
+def test_a_reason_that_applies_to_every_node_ends_the_offers_at_the_first_peer():
     sim = demote(cluster(3))
-    answer(sim, "n2", **{reason: True})
+    answer(sim, "n2", is_promotable=False, is_forbidden=True)
     sim.run(150)
-    assert not primaries(sim) and not sim.replica("n3").transfer.start_due_query(sim.now)
+    assert not primaries(sim) and not sim.replica("n3").transfer.start_due_query()
     sim.run(NO_TAKEOVER_MS)
     assert not primaries(sim)
 
@@ -169,7 +166,7 @@ def test_the_best_score_gets_the_first_offer_and_a_silent_peer_is_passed_over():
 def test_a_peer_that_is_busy_for_a_moment_keeps_its_offer():
     sim = demote(cluster(3))
     sim.run(800, "n1", "n3")
-    assert primaries(sim) == ["n1"] and not sim.replica("n3").transfer.start_due_query(sim.now)
+    assert primaries(sim) == ["n1"] and not sim.replica("n3").transfer.start_due_query()
     sim.run(100)
     answer(sim, "n2")
     sim.flow()
@@ -184,11 +181,52 @@ def test_the_offers_end_with_their_time_or_with_the_peers_exit():
         assert not primaries(sim) and len(sim.replica("n1").local.voters) == 2
 
 
-def test_a_primary_that_offers_its_role_never_goes_on_alone():
-    sim = demote(cluster(2))
-    sim.power_off("n2", "n1", "fenced")
-    sim.run(NO_TAKEOVER_MS)
+def lose_target(nodes, moment, source_promotability=Promotability.ALLOWED):
+    """Return a cluster in which n2, the target of a move from n1, has died at a step of the handover."""
+    sim = cluster(nodes)
+    for node in sim.nodes[2:]:
+        node.change_environment(promotability=Promotability.UNKNOWN)
+    sim.node("n1").change_environment(promotability=source_promotability)
+    if moment == "before the demote":
+        sim.node("n2").crash()
+        sim.run(500)
+    demote(sim)
+    if moment == "after the vote":
+        answer(sim, "n2")
+        sim.flow_until("n2", "n1", Seal)
+        sim.deliver_next("n2", "n1", Seal)
+    elif moment == "after its decline":
+        answer(sim, "n2", is_promotable=False, is_forbidden=True)
+        sim.run(500)
+    if sim.node("n2").up:
+        sim.node("n2").crash()
+    sim.drop()
+    sim.run(OFFER_MS + 2 * NO_TAKEOVER_MS if nodes > 2 else NO_TAKEOVER_MS + 500)
+    return sim
+
+
+MOMENTS = ["before the demote", "during the offer", "after the vote", "after its decline"]
+
+
+@pytest.mark.parametrize("moment", MOMENTS)
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_the_source_takes_over_if_the_target_of_a_move_dies(nodes, moment):
+    sim = lose_target(nodes, moment)
+    assert sim.replica("n1").role_state is RoleState.INTERIM_PRIMARY and writes(sim, "n1")
+
+
+@pytest.mark.parametrize("moment", MOMENTS)
+def test_a_source_that_pacemaker_would_not_promote_does_not_lock_the_dead_target_out(moment):
+    sim = lose_target(2, moment, Promotability.UNKNOWN)
     assert not primaries(sim) and len(sim.replica("n1").local.voters) == 2
+
+
+def test_a_source_leaves_the_election_to_pacemaker_again_once_the_silent_node_is_back():
+    sim = lose_target(2, "during the offer", Promotability.UNKNOWN)
+    assert sim.replica("n1").role_state is RoleState.ARMED_BACKUP
+    sim.start("n2")
+    sim.run(500)
+    assert sim.replica("n1").role_state is RoleState.BACKUP
 
 
 def test_a_successor_takes_over_if_the_primary_is_lost_after_the_offer():
@@ -263,41 +301,18 @@ def test_a_promote_during_the_offers_opens_a_new_epoch():
     assert primaries(sim) == ["n1"] and sim.replica("n1").local.promise.number == 2
 
 
-def report_idle(sim, *are_idle, name="n2", **fields):
-    for is_idle in are_idle:
-        sim.run(QUERY_INTERVAL_MS)
-        answer(sim, name, is_idle=is_idle, **fields)
-    sim.run(100)
-
-
 @pytest.mark.parametrize("nodes", [2, 3])
-def test_a_planned_primary_steps_down_if_pacemaker_stays_idle_and_no_takeover_follows(nodes):
+def test_a_planned_primary_steps_down_if_pacemaker_would_promote_no_node_and_no_takeover_follows(nodes):
     sim = handed_over(nodes)
-    report_idle(sim, True, False, True)
+    sim.run(1_500)
     sim.replica("n2").transfer.on_outlook(None)
     assert primaries(sim) == ["n2"]
-    report_idle(sim, True)
+    sim.node("n2").change_environment(promotability=Promotability.REFUSED)
+    sim.run(100)
+    answer(sim, "n1", is_promotable=False, is_forbidden=True)
+    sim.run(200)
     assert not primaries(sim)
     sim.run(NO_TAKEOVER_MS)
-    assert not primaries(sim)
-
-
-@pytest.mark.parametrize("is_dependent", [False, True])
-def test_a_planned_primary_that_is_alone_stays_for_its_peer_unless_a_ticket_may_be_revoked(is_dependent):
-    sim = handed_over(2)
-    sim.node("n1").stop()
-    report_idle(sim, True, True, is_dependent=is_dependent)
-    assert primaries(sim) == ([] if is_dependent else ["n2"])
-
-
-def test_a_node_that_takes_over_from_a_planned_primary_steps_down_too():
-    sim = handed_over(3)
-    sim.node("n1").change_environment(promotability=Promotability.BANNED)
-    sim.run(500)
-    sim.node("n2").crash()
-    sim.run(NO_TAKEOVER_MS)
-    assert primaries(sim) == ["n3"]
-    report_idle(sim, True, True, name="n3")
     assert not primaries(sim)
 
 
@@ -332,7 +347,7 @@ def test_an_interim_primary_that_must_give_way_offers_its_role(how):
     sim.run(1_500)
     stop, began_ms = Handover(sim.replica("n2"), sim.now), sim.now
     if how == "banned":
-        sim.node("n2").change_environment(promotability=Promotability.BANNED)
+        sim.node("n2").change_environment(promotability=Promotability.REFUSED)
     while not sim.is_in_flight("n2", "n1", Offer):
         assert how == "banned" or stop.advance_stop(sim.now)
         sim.flow()

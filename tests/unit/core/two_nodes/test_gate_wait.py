@@ -219,7 +219,7 @@ def test_a_peers_report_of_no_witness_is_void_once_the_witness_has_answered():
     race.sim.cut_from_witness = set(PEER)
     race.run(EVIDENCE_MS)
     race.is_cut, race.sim.cut_from_witness = True, {"n1"}
-    race.sim.node("n2").change_environment(promotability=Promotability.BANNED)
+    race.sim.node("n2").change_environment(promotability=Promotability.REFUSED)
     race.run(EVIDENCE_MS)
     race.sim.cut_from_witness = {"n2"}
     fencing = race.request_fencing("n2")

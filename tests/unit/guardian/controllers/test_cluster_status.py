@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -20,8 +21,6 @@ IDLE = ClusterStatus(
     promoted=False,
     ban=BAN,
     running=["n2"],
-    demoted_by_target_role=False,
-    leaving=False,
 )
 BOTH_RUN = {"running": ["n1", "n2"]}
 
@@ -70,12 +69,6 @@ def test_recorded_output_is_parsed(name: str, survey: ClusterStatus) -> None:
         ('resource="food-clone"', 'resource="database-clone"', {"ban": ""}),
         ('node="n2"', 'node="n1"', {"ban": ""}),
         ('weight="-1000000"', 'weight="-5"', {"ban": ""}),
-        ('unique="false"', 'unique="false" target_role="Unpromoted"', {"demoted_by_target_role": True}),
-        ('id="food"', 'id="food" target_role="Slave"', {"demoted_by_target_role": True}),
-        ('id="food"', 'id="food" target_role="Started"', {}),
-        ("</summary>", '<cluster_options stop-all-resources="true"/></summary>', {"demoted_by_target_role": True}),
-        ('standby="false"', 'standby="true"', {"leaving": True}),
-        ('shutdown="false"', 'shutdown="true"', {"leaving": True}),
         ('id="food"', 'id="food:0"', {}),
         ('"n2"', '"N2"', {"running": ["N2"]}),
         ('role="Unpromoted"', 'role="Starting"', {"busy": True, "running": []}),
@@ -115,15 +108,41 @@ def test_an_unclean_node_is_unfenced_only_if_the_history_ends_with_a_failed_fenc
     assert once != twice
 
 
-@pytest.mark.parametrize(("status", "dependent"), [(0, False), (102, True)])
-def test_a_handover_gets_a_poll_that_began_after_its_request_and_has_the_constraints(status, dependent) -> None:
+QUESTION = {"scenario": {"scores": {"n2": 100}}, "ignores_bans": False, "purpose": "offer", "asked_ms": 1234}
+PLAN = {"promoted": ["n2"], "stopped": []}
+
+
+@pytest.mark.parametrize(
+    ("status", "output", "answer"),
+    [(0, json.dumps(PLAN), {"plan": PLAN}), (1, "", {"scheduler_error": "why"}), (0, "{", {"scheduler_error": "why"})],
+)
+def test_a_question_is_answered_by_a_poll_that_began_after_it(status, output, answer) -> None:
     reconciler, job = asking()
-    reconciler.request_cluster_status(8, requested_ms=1234)
-    for tool_status, output in ((0, printed("banned")), (0, printed("banned")), (status, "<constraints/>")):
-        reconciler.on_job_done(job, tool_status, output, "", 0.1)
+    reconciler.request_cluster_status(8, QUESTION)
+    for tool_status, tool_output in ((0, printed("banned")), (0, printed("banned")), (status, output)):
+        reconciler.on_job_done(job, tool_status, tool_output, "why", 0.1)
         job = reconciler.next_job(0.1)
     assert job is None
-    assert reconciler.outbox.cluster_statuses == [IDLE, IDLE | {"requested_ms": 1234, "dependent": dependent}]
+    assert reconciler.outbox.cluster_statuses == [IDLE, IDLE | {"question": QUESTION} | answer]
+
+
+def job_after(overview: str, question: dict) -> Job | None:
+    reconciler, job = asking()
+    reconciler.request_cluster_status(8, question)
+    for _ in range(2):
+        reconciler.on_job_done(job, 0, printed(overview), "", 0.1)
+        job = reconciler.next_job(0.1)
+    return job
+
+
+@pytest.mark.parametrize(("ignores_bans", "ids"), [(False, []), (True, [BAN])])
+def test_the_scheduler_ignores_only_the_bans_that_crm_mon_shows_and_only_on_request(ignores_bans, ids) -> None:
+    question = QUESTION | {"ignores_bans": ignores_bans, "scenario": {"scores": {}, "ignored_bans": ["other"]}}
+    assert json.loads(job_after("banned", question).value) == {"scores": {}, "ignored_bans": ids}
+
+
+def test_the_scheduler_is_not_asked_during_maintenance() -> None:
+    assert job_after("maintenance", QUESTION) is None
 
 
 def test_another_promoted_resource_is_not_food() -> None:
@@ -139,8 +158,8 @@ def test_maintenance_of_the_promoted_instance_alone_counts() -> None:
     assert not surveyed('role="Unpromoted"'.join(output))["managed"]
 
 
-def test_a_node_without_an_instance_has_no_clone() -> None:
-    assert surveyed(printed("banned"), "n1") == IDLE | {"clone": "", "ban": ""}
+def test_the_clone_is_found_even_if_this_nodes_instance_is_not_shown() -> None:
+    assert surveyed(printed("banned"), "n1") == IDLE | {"ban": ""}
 
 
 @pytest.mark.parametrize(("status", "output"), [(102, ""), (0, ""), (0, printed("banned")[:900])])

@@ -34,8 +34,8 @@ def test_late_results_about_a_peer_do_not_delete_a_score_that_was_requested_agai
     score.on_peer_score(query, JobResult(True, 100, 0, ""), 1.0)
     query = next(score.jobs(1.0))
     score.request(4, 1000, "primary", 1.0)
-    score.on_peer_ban(query, JobResult(True, [], 0, ""), 1.0)
-    assert query.kind == "get_other_ban" and guardians.run(1.0).scores["n1"] == 1000
+    score.on_successor_plan(query, JobResult(True, {"promoted": ["n2"]}, 0, ""), 1.0)
+    assert query.kind == "get_successor" and guardians.run(1.0).scores["n1"] == 1000
 
 
 def test_a_lost_score_is_still_deleted_first_after_a_failed_deletion():

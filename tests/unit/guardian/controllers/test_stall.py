@@ -5,8 +5,6 @@ A stalled daemon is killed early only if that lets the other nodes continue.
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 from support.long import size
 from unit.guardian.guardians import Guardians
@@ -111,26 +109,25 @@ def test_a_member_without_a_score_could_not_take_over():
 
 
 @pytest.mark.parametrize(
-    ("overview", "nodes", "name", "killed"),
+    ("unpromotable", "nodes", "name", "killed"),
     [
-        ("maintenance", 2, "n1", False),
-        ("maintenance", 3, "n1", False),
-        ("maintenance", 2, "n2", True),  # the primary continues alone
-        ("promoted", 2, "n1", False),  # n2 is banned
-        ("promoted", 3, "n1", True),
+        ("n2 n3", 3, "n1", False),
+        ("n1 n2", 2, "n2", True),  # the primary continues alone
+        ("n2", 2, "n1", False),
+        ("n2", 3, "n1", True),
     ],
 )
-def test_a_primary_is_spared_if_pacemaker_would_promote_nobody(overview, nodes, name, killed):
+def test_a_primary_is_spared_if_pacemaker_would_promote_nobody(unpromotable, nodes, name, killed):
     guardians = Guardians(nodes).run(BEGIN_S)
-    guardians.crm_mon_output = (Path(__file__).parent / "cib" / f"overview-{overview}.xml").read_text()
+    guardians.unpromotable = set(unpromotable.split())
     guardians.stall(4.0, name)
     assert killed_after(guardians.run(5.0)) == ({name: LIMIT_S} if killed else {})
 
 
-@pytest.mark.parametrize(("nodes", "failing", "score"), [(2, "", 1000), (3, "", None), (2, "get_other_ban", None)])
+@pytest.mark.parametrize(("nodes", "failing", "score"), [(2, "", 1000), (3, "", None), (2, "get_successor", None)])
 def test_an_isolated_primary_keeps_its_score_if_only_a_banned_node_shows_one(nodes, failing, score):
     guardians = Guardians(nodes).run(BEGIN_S)
-    guardians.crm_mon_output = (Path(__file__).parent / "cib" / "overview-promoted.xml").read_text()  # n2 is banned
+    guardians.unpromotable = {"n2"}
     guardians.failing = {failing}
     guardians.of["n1"].request_score(2, None, "isolated", True, guardians.now)
     assert guardians.run(5.0).scores["n1"] == score
@@ -145,19 +142,17 @@ def test_an_isolated_primary_yields_only_to_a_peer_that_is_not_stalled(watchdog_
     assert guardians.run(4.0).scores["n1"] == (1000 if stalled == "n2 n3" else None)
 
 
-@pytest.mark.parametrize("overview", ["maintenance", "promoted"])
 @pytest.mark.parametrize("banned", ["n2", "n7"])
 @pytest.mark.parametrize("score", size([9, 10], *[[None, -1, 9, 10, 99, 100]] * 2))
-def test_a_stalled_and_an_isolated_primary_judge_their_peer_alike(overview, banned, score):
-    text = (Path(__file__).parent / "cib" / f"overview-{overview}.xml").read_text()
+def test_a_stalled_and_an_isolated_primary_judge_their_peer_alike(banned, score):
     stalled, isolated = Guardians(2).run(BEGIN_S), Guardians(2).run(BEGIN_S)
     for guardians in (stalled, isolated):
-        guardians.crm_mon_output = text.replace('node="n2" weight', f'node="{banned}" weight')
+        guardians.unpromotable = {banned}
         guardians.of["n2"].request_score(2, score, "test", False, guardians.now)
         guardians.run(0.5)
     stalled.stall(4.0, "n1")
     isolated.of["n1"].request_score(2, None, "isolated", True, isolated.now)
-    replaceable = (overview, banned) == ("promoted", "n7") and score in (10, 100)
+    replaceable = banned == "n7" and score in (10, 100)
     assert ("n1" in stalled.run(3.0).killed) == (isolated.run(3.0).scores["n1"] is None) == replaceable
 
 
@@ -168,9 +163,9 @@ def test_an_early_mark_does_not_bring_the_queries_or_the_kill_forward():
     assert killed_after(guardians.run(5.0)) == {"n1": 8.0}
 
 
-def test_without_crm_mon_the_scores_decide():
+def test_without_the_scheduler_the_scores_decide():
     guardians = Guardians(2).run(BEGIN_S)
-    guardians.failing = {"get_bans"}
+    guardians.failing = {"get_stall_successor"}
     guardians.stall(4.0, "n1")
     assert killed_after(guardians.run(5.0)) == {"n1": LIMIT_S}
 
@@ -245,5 +240,5 @@ def test_a_cancelled_query_of_the_bans_is_repeated_and_its_late_result_ignored()
     stall.on_job_started(query, now)
     assert not [*stall.jobs(now)]
     stall.on_job_cancelled(query)
-    stall.on_bans_read(query, JobResult(True, [], 0, ""), now)
-    assert [query.kind, *(job.kind for job in stall.jobs(now))] == ["get_bans"] * 2
+    stall.on_successor_plan(query, JobResult(True, {"promoted": []}, 0, ""), now)
+    assert [query.kind, *(job.kind for job in stall.jobs(now))] == ["get_stall_successor"] * 2

@@ -1,0 +1,151 @@
+"""The questions that a node asks Pacemaker's scheduler before it leads without a promote, and what the answers mean.
+
+Invariant: a node leads without a promote only where the scheduler would promote it (protocol.md, O12). food interprets
+no constraint. cluster_status.py decides when to ask, and the guardian runs crm_simulate.
+
+This module does no I/O: the time is passed in.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from food.conditions.catalog import Code, Condition
+from food.core.environment import Promotability
+from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_PRIMARY
+from food.core.failover.transfer import Outlook
+from food.core.replica import Replica
+from food.core.roles.transitions import Mandate
+from food.shared.cluster.cluster_options import INFINITY
+from food.shared.wire.guardian_packets import ClusterStatus, Plan, Question, Scenario
+
+ANSWER_AGE_MS_MAX = 30_000  # a late or failed run leaves the last answer in force for this long
+REFUSALS_MAX = 2  # in a row, because one CIB may show a change that is only half done
+FAILURES_MAX = 2  # in a row, after which operators are warned
+
+
+class Purpose(StrEnum):
+    FAILOVER = "failover"  # would this backup node be promoted if the primary's node were lost?
+    OFFER = "offer"  # will it be promoted in place of the primary that offers its role?
+    INTERIM = "interim"  # may it go on leading?
+
+
+def offer_question(replica: Replica, now_ms: int) -> Question:
+    """Return the question whether this node may accept the pending offer."""
+    # The source keeps its score during the demote. After a failure, the plan would restart and promote it.
+    scores = {replica.transfer.offering_node: -INFINITY, replica.local.member.node: _real_score(replica)}
+    return Question(scenario={"scores": scores}, ignores_bans=False, purpose=Purpose.OFFER, asked_ms=now_ms)
+
+
+def leadership_question(replica: Replica, now_ms: int) -> Question:
+    """Return the question whether this node may take over, or go on leading if it has."""
+    takeover = replica.takeover
+    # Another node's better score is no obstacle, because any node that Pacemaker could promote may serve meanwhile.
+    scores = dict.fromkeys(replica.local.nodes, -INFINITY)
+    scores[replica.local.member.node] = _assumed_score(replica)
+    # An interim primary has a majority or the witness's claim, while Corosync's votes may still be on their way.
+    scenario = Scenario(
+        scores=scores, lost=sorted(takeover.nodes_assumed_lost(now_ms)), assumes_quorum=takeover.is_interim
+    )
+    return Question(
+        scenario=scenario,
+        ignores_bans=takeover.is_interim and takeover.is_needed_for_rejoin,  # O5
+        purpose=Purpose.INTERIM if takeover.is_interim else Purpose.FAILOVER,
+        asked_ms=now_ms,
+    )
+
+
+def _assumed_score(replica: Replica) -> int:
+    """Return the lowest score with which Pacemaker must promote this node, and then keep it promoted."""
+    if replica.role_state.mandate is Mandate.PLANNED:
+        return SCORE_IN_SYNC
+    if replica.takeover.is_interim or replica.takeover.is_in_effect:
+        return SCORE_PRIMARY  # not the interim primary's higher score, which ends with the promote
+    return _real_score(replica)
+
+
+def _real_score(replica: Replica) -> int:
+    score = replica.desired_score.score
+    return -INFINITY if score is None else score
+
+
+def offer_outlook(question: Question, plan: Plan | None, node: str) -> Outlook:
+    """Return what the answer to an `offer_question` means for `node`. Without a plan, the offer is declined."""
+    if plan is None:
+        return Outlook(question["asked_ms"], is_promotable=False)
+    # A node that went on alone and was then stopped would lock its peer out.
+    is_promotable = _has_node(plan["promoted"], node) and not _has_node(plan["stopped"], node)
+    return Outlook(question["asked_ms"], is_promotable, is_forbidden=not plan["promoted"])
+
+
+def _has_node(nodes: list[str], node: str) -> bool:
+    return node.lower() in map(str.lower, nodes)
+
+
+class PromotionOutlook:
+    """The scheduler's recent answers to one node."""
+
+    def __init__(self, replica: Replica, now_ms: int) -> None:
+        self._replica = replica
+        self._is_promoted: bool | None = None  # in the last plan; None without one
+        self._answered_ms = now_ms
+        self._valid_from_ms = now_ms  # the answers to older questions do not count
+        self._refusals = 0  # in a row, of this node as an interim primary
+        self._failures = 0  # in a row
+        self._error = ""
+        self._has_epoch_ended = False  # at the last tick
+
+    def tick(self, is_eligible: bool, now_ms: int) -> None:
+        """Forget what no longer applies. `is_eligible` says whether this node is unpromoted and has a score."""
+        takeover = self._replica.takeover
+        has_just_ended = takeover.has_epoch_ended and not self._has_epoch_ended
+        self._has_epoch_ended = takeover.has_epoch_ended
+        # An answer from before a demote may lack its reason, such as a revoked ticket.
+        if not is_eligible or has_just_ended:
+            self._is_promoted = None
+            self._valid_from_ms = now_ms
+        if not is_eligible:
+            self._failures = 0
+        if not takeover.is_interim:
+            self._refusals = 0
+
+    def on_status(self, status: ClusterStatus | None, now_ms: int) -> None:
+        """Record the answer in a poll's result, which is None if crm_mon has failed."""
+        replica = self._replica
+        if status is None:
+            replica.transfer.on_outlook(None)
+            return
+        question, plan = status.get("question"), status.get("plan")
+        if question is None:
+            return
+        self._error = status.get("scheduler_error", "")
+        self._failures = self._failures + 1 if self._error else 0
+        if question["purpose"] == Purpose.OFFER:
+            replica.transfer.on_outlook(offer_outlook(question, plan, replica.local.member.node))
+            return
+        if self._error or question["asked_ms"] < self._valid_from_ms:
+            return
+        self._is_promoted = _has_node(plan["promoted"], replica.local.member.node) if plan else None
+        self._answered_ms = now_ms
+        # The refusal of a failover says nothing about a node that has accepted an offer since.
+        is_refusal = self._is_promoted is False and question["purpose"] == Purpose.INTERIM
+        self._refusals = self._refusals + 1 if is_refusal else 0
+
+    def _recent_answer(self, now_ms: int) -> bool | None:
+        return self._is_promoted if now_ms - self._answered_ms <= ANSWER_AGE_MS_MAX else None
+
+    def promotability(self, now_ms: int) -> Promotability:
+        answer = self._recent_answer(now_ms)
+        if answer:
+            return Promotability.ALLOWED
+        if answer is False and self._refusals >= REFUSALS_MAX:
+            return Promotability.REFUSED
+        return Promotability.UNKNOWN
+
+    def is_refused(self, now_ms: int) -> bool:
+        """Return whether the scheduler's last answer was that it would not promote this node."""
+        return self._recent_answer(now_ms) is False
+
+    @property
+    def scheduler_fault(self) -> Condition | None:
+        return Code.SCHEDULER_UNUSABLE(detail=self._error) if self._failures >= FAILURES_MAX else None

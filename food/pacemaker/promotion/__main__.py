@@ -1,0 +1,22 @@
+"""Print the scheduler's plan for a scenario as JSON, for food/guardian/controllers/scheduler.py.
+
+The arguments are the resource's ID, this node's name, and the scenario as JSON.
+"""
+
+import json
+import sys
+from xml.etree import ElementTree
+
+from food.pacemaker.promotion.simulation import ToolFailed, run, simulate
+
+
+def main() -> int:
+    resource, node, scenario = sys.argv[1:]
+    try:
+        cib = ElementTree.fromstring(run("cibadmin", "--query"))
+        plan = simulate(cib, resource, node, json.loads(scenario))
+    except (ToolFailed, OSError, ElementTree.ParseError) as error:
+        sys.stderr.write(f"{error}\n")
+        return 1
+    sys.stdout.write(json.dumps(plan))
+    return 0

@@ -1,0 +1,96 @@
+"""Run crm_simulate on a copy of the CIB until the cluster has settled, and report what becomes of one resource.
+
+Nothing here interprets a constraint. The copies are anonymous files in memory, because a CIB has passwords, and
+because the disk may be full or hung.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from xml.etree import ElementTree
+from xml.etree.ElementTree import Element
+
+from food.pacemaker.cib_copy import FEATURE_SET, drop_unchecked_digests, set_attribute
+from food.shared.cluster.cluster_options import PROMOTED
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from food.shared.wire.guardian_packets import Plan, Scenario
+
+TRANSITIONS_MAX = 5  # a promote may follow a probe, a restart or another resource's move only in a later transition
+
+
+class ToolFailed(Exception):
+    """One of Pacemaker's tools has failed, or its output lacks what was asked for."""
+
+
+def simulate(cib: Element, resource: str, own_node: str, scenario: Scenario) -> Plan:
+    """Return where Pacemaker would promote and stop `resource` in a scenario. This changes `cib`."""
+    names = {node.get("uname", "").lower(): node.get("uname", "") for node in cib.iterfind("configuration/nodes/node")}
+    cib.set("crm_feature_set", FEATURE_SET)
+    _remove_locations(cib, set(scenario.get("ignored_bans", ())))
+    for node, score in scenario["scores"].items():
+        set_attribute(cib, names.get(node.lower(), node), f"master-{resource}", str(score))
+    # While this node joins a new DC, the CIB shows it as pending, and the scheduler would place nothing on it.
+    events = [f"--node-up={names[own_node.lower()]}"] if own_node.lower() in names else []
+    events += [f"--node-fail={names[node.lower()]}" for node in scenario.get("lost", ()) if node.lower() in names]
+    if scenario.get("assumes_quorum"):
+        events.append("--quorum=true")
+    # This run has no XML output, because that of Pacemaker 3.0.0 ends after the events.
+    cib, graph, _ = _run_transition(cib, *events)
+    stopped = _stopped_nodes(graph, resource)
+    for _ in range(TRANSITIONS_MAX - 1):
+        cib, graph, output = _run_transition(cib, "--output-as=xml")
+        stopped |= _stopped_nodes(graph, resource)
+        if all(action.get("operation") == "monitor" for action in graph.iterfind("synapse/action_set/rsc_op")):
+            break
+    return {"promoted": sorted(_promoted_nodes(output, resource)), "stopped": sorted(stopped)}
+
+
+def _remove_locations(cib: Element, ids: set[str]) -> None:
+    """Remove the location constraints that have one of `ids`, or whose rule has it."""
+    for constraints in cib.iterfind("configuration/constraints"):
+        for location in constraints.findall("rsc_location"):
+            if any(element.get("id") in ids for element in location.iter()):
+                constraints.remove(location)
+
+
+def _run_transition(cib: Element, *options: str) -> tuple[Element, Element, bytes]:
+    """Simulate one transition, and return the resulting CIB, the transition graph, and crm_simulate's output."""
+    drop_unchecked_digests(cib)
+    with open(os.memfd_create("cib"), "w+b", 0) as cib_file, open(os.memfd_create("graph"), "rb") as graph_file:
+        cib_file.write(ElementTree.tostring(cib))
+        descriptors = cib_file.fileno(), graph_file.fileno()
+        cib_path, graph_path = (f"/proc/self/fd/{descriptor}" for descriptor in descriptors)
+        files = f"--xml-file={cib_path}", f"--save-output={cib_path}", f"--save-graph={graph_path}"
+        output = run("crm_simulate", "--simulate", *files, *options, descriptors=descriptors)
+        return ElementTree.parse(cib_path).getroot(), ElementTree.parse(graph_path).getroot(), output
+
+
+def _stopped_nodes(graph: Element, resource: str) -> set[str]:
+    stops = graph.iterfind("synapse/action_set/rsc_op[@operation='stop']")
+    return {stop.get("on_node", "") for stop in stops if any(_is_instance(child, resource) for child in stop)}
+
+
+def _promoted_nodes(output: bytes, resource: str) -> set[str]:
+    result = ElementTree.fromstring(output)
+    statuses = [*result.iterfind("cluster_status"), *result.iterfind("revised_cluster_status")]
+    if not statuses:
+        raise ToolFailed("crm_simulate's output has no cluster status")
+    instances = (element for element in statuses[-1].iter("resource") if _is_instance(element, resource))
+    promoted = (instance for instance in instances if instance.get("role") in PROMOTED)
+    return {node.get("name", "") for instance in promoted for node in instance.iterfind("node")}
+
+
+def _is_instance(element: Element, resource: str) -> bool:
+    return element.get("id", "").partition(":")[0] == resource
+
+
+def run(*argv: str, descriptors: tuple[int, ...] = ()) -> bytes:
+    """Run a tool that inherits `descriptors`, and return its output. The guardian kills one that hangs."""
+    process = subprocess.run(argv, capture_output=True, pass_fds=descriptors, check=False)
+    if process.returncode:
+        last_line = process.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        raise ToolFailed(f"{argv[0]} exited with status {process.returncode}: {last_line}".removesuffix(": "))
+    return process.stdout

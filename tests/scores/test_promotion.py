@@ -1,0 +1,183 @@
+"""A node leads without a promote only where Pacemaker promotes a node in the end, and takes over wherever it could.
+
+food decides with its own code, from the daemon's question to the guardian's child process, on a generated CIB. The
+oracle plays the real event with crm_simulate, and changes the scores as food's nodes do, until nothing changes. The
+exceptions of protocol.md, O12, are maintenance and a banned node that is alone, which have their own tests here.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import os
+import subprocess
+import xml.etree.ElementTree as ET
+from functools import cache
+from random import Random
+
+import pytest
+from scores.configurations import FOOD, Generator
+from scores.scheduler import InvalidTransition, Scheduler
+from simulator.scripted import bootstrapped
+from simulator.witness import witnessed_pair
+from support.long import SEED, size
+
+from food.core.environment import Promotability
+from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_INTERIM, SCORE_PRIMARY
+from food.daemon.promotion_outlook import leadership_question, offer_outlook, offer_question
+from food.guardian.reconciler import Reconciler
+from food.pacemaker.tools import Instance
+
+TRANSITIONS_MAX = 8
+POLL_JOBS = ("get_crm_mon", "get_plan", "get_fence_events")
+
+
+@cache
+def questions(nodes):
+    """Return what the daemon on n2 asks: as a backup node, at an offer, as a planned and as an interim primary."""
+
+    def new_cluster():
+        sim = witnessed_pair() if nodes == 2 else bootstrapped(nodes)
+        for node in sim.nodes:
+            node.change_environment(takeover_ms=1_000, promotability=Promotability.ALLOWED)
+        sim.run(1_500)
+        return sim, sim.replica("n2")
+
+    sim, n2 = new_cluster()
+    found = {"backup": leadership_question(n2, sim.now)}
+    sim.replica("n1").demote(sim.now, 0, 10_000)
+    sim.run(50)
+    found["offer"] = offer_question(n2, sim.now)
+    n2.transfer.on_outlook(offer_outlook(found["offer"], {"promoted": ["n2"], "stopped": []}, "n2"))
+    sim.run(500)
+    assert n2.primary
+    found["planned"] = leadership_question(n2, sim.now)
+    sim, n2 = new_cluster()
+    sim.node("n1").crash()
+    sim.run(2_000)
+    assert n2.primary
+    found["interim"] = leadership_question(n2, sim.now)
+    return found
+
+
+class Cluster(Scheduler):
+    """Pacemaker's scheduler with food's nodes around it."""
+
+    def poll(self, question):
+        """Run a poll of the guardian on n2 with the real tools on this CIB, and return its status."""
+        path = self._scratch / "live.xml"
+        ET.ElementTree(self.root).write(path)
+        guardian = Reconciler(0.0, 1_500, Instance("food", "n2"))
+        guardian.request_cluster_status(1, question)
+        while not guardian.outbox.cluster_statuses:
+            job = next(job for job in iter(lambda: guardian.next_job(0.0), None) if job.kind in POLL_JOBS)
+            argv = ["false"] if job.kind == "get_fence_events" else guardian.command(job)  # there is no fencer
+            done = subprocess.run(argv, capture_output=True, text=True, env=os.environ | {"CIB_file": str(path)})
+            guardian.on_job_done(job, done.returncode, done.stdout, done.stderr, 0.0)
+        return guardian.outbox.cluster_statuses[0]
+
+    def allows(self, situation):
+        """Return whether food lets n2 lead in one of the situations of `questions`."""
+        question = questions(len(self.nodes))[situation]
+        status = self.poll(question)
+        plan = status.get("plan")
+        if situation == "offer":
+            return offer_outlook(question, plan, "n2").is_promotable
+        return plan is not None and "n2" in plan["promoted"]
+
+    def plan(self):
+        for entry in self.root.iter("lrm_rsc_op"):  # the simulation would restart food for its parameters
+            entry.attrib.pop("op-restart-digest", None)
+        return super().plan()
+
+    def settle(self, *, lost=(), interim=""):
+        """Run transitions, and let the scores follow the roles. Return the nodes that are promoted in the end."""
+        last = None
+        for _ in range(TRANSITIONS_MAX):
+            plan = self.plan()
+            interim = "" if plan.promoted else interim
+            for node in self.nodes:
+                score = SCORE_INTERIM if node == interim else SCORE_IN_SYNC
+                self.set_score(node, None if node in lost else SCORE_PRIMARY if node in plan.promoted else score)
+            if plan == last and not plan.steps:
+                break
+            last = plan
+        return plan.promoted
+
+    def fork(self):
+        other = copy.copy(self)
+        other.root = copy.deepcopy(self.root)
+        other.injected = []
+        return other
+
+
+def healthy(nodes, scratch):
+    cluster = Cluster(nodes, scratch)
+    for node in cluster.nodes:
+        cluster.set_score(node, SCORE_PRIMARY if node == "n1" else SCORE_IN_SYNC)
+    return cluster
+
+
+def generated(rng, scratch):
+    """Return a cluster in which n1 is promoted and all instances run, just after a change, and its description."""
+    while True:
+        cluster = healthy(rng.choice([2, 2, 3]), scratch)
+        generator = Generator(cluster.root, rng)
+        generator.configure()
+        try:
+            plan = cluster.plan()
+            if plan.promoted == ("n1",) and not plan.steps and not cluster.plan().steps:
+                break
+        except InvalidTransition:
+            continue
+    generator.root = cluster.root
+    generator.change()
+    return cluster, "\n".join([f"{len(cluster.nodes)} nodes", *generator.description])
+
+
+def check_loss_of_the_primary(cluster):
+    takes_over = cluster.allows("backup")
+    lost = cluster.fork()
+    lost.fail_node("n1")
+    lost.set_score("n1", None)
+    lost.set_score("n2", SCORE_INTERIM)
+    promoted = lost.settle(lost=["n1"], interim="n2")
+    assert promoted or not takes_over, "n2 takes over, although Pacemaker promotes no node"
+    assert takes_over or "n2" not in promoted, "n2 does not take over, although Pacemaker would promote it"
+    if len(cluster.nodes) > 2:  # of two nodes, a banned one goes on
+        assert promoted or not lost.allows("interim"), "an interim primary goes on, although no node is promoted"
+    if takes_over:
+        assert cluster.allows("interim"), "an interim primary stops before Pacemaker has noticed the loss"
+
+
+def check_planned_change(cluster):
+    changed = cluster.fork()
+    if "demote n1" not in changed.fork().plan().steps:
+        return
+    accepts = changed.allows("offer")
+    if not changed.settle():
+        assert not accepts, "n2 accepts an offer, although Pacemaker promotes no node"
+        assert not changed.allows("planned"), "a planned primary goes on, although no node is promoted"
+
+
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(6, 150, 400)))
+def test_food_and_the_scheduler_agree_on_a_generated_configuration(seed, tmp_path):
+    cluster, description = generated(Random(seed), tmp_path)
+    print(description)
+    for check in (check_loss_of_the_primary, check_planned_change):
+        with contextlib.suppress(InvalidTransition):  # Pacemaker would get stuck, so there is no final state
+            check(cluster)
+
+
+def test_a_revoked_ticket_ends_a_takeover_but_a_ban_does_not_while_the_node_is_alone(tmp_path):
+    cluster = healthy(2, tmp_path)
+    cluster.prefer("n2", "-INFINITY")
+    assert cluster.allows("interim") and not cluster.allows("backup")
+    ET.SubElement(next(cluster.root.iter("constraints")), "rsc_ticket", id="t", rsc=FOOD, ticket="site")
+    assert not cluster.allows("interim")
+
+
+def test_maintenance_of_the_primarys_node_prevents_a_takeover(tmp_path):
+    cluster = healthy(2, tmp_path)
+    cluster._set_permanent("n1", "maintenance", "true")
+    assert "plan" not in cluster.poll(questions(2)["backup"])
