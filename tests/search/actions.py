@@ -47,7 +47,8 @@ def perform(world: World, step: Action) -> None:
     if node.is_up or not needs_process:
         if step[0] in DISARMING_ACTIONS:
             world.expects_takeover = False
-        function(node, *step[2:])
+        with world.limits():
+            function(node, *step[2:])
 
 
 def describe_action(step: Action) -> str:
@@ -75,6 +76,12 @@ def process_action(function: Callable[..., None]) -> Callable[..., None]:
 @process_action
 def tick(node: Node, passed_ms: int) -> None:
     node.tick(passed_ms)
+
+
+@process_action
+def iterate(node: Node) -> None:
+    """Continue with the work for which the last iteration had no budget."""
+    node.finish_iteration()
 
 
 @process_action
@@ -146,8 +153,16 @@ def update(node: Node, keys: tuple[bytes, ...], value_bytes: int | None, with_le
 
 @process_action
 def write_in_session(node: Node) -> None:
-    node.core.propose(*node.world.clients.session_write())
+    node.core.propose(*node.world.clients.session_write(is_bulk=node.world.is_overloaded))
     node.finish_iteration()
+
+
+@process_action
+def abandon_session(node: Node) -> None:
+    """Give up on the session's write, and close that session. The next write opens another."""
+    if node.world.is_overloaded:
+        node.core.propose(*node.world.clients.abandon_session())
+        node.finish_iteration()
 
 
 @process_action
@@ -349,6 +364,12 @@ def free_disk(node: Node) -> None:
 def limit_memory(node: Node, history_bytes: int, reply_bytes: int) -> None:
     """Shorten the history, and limit the bytes of an iteration's replies, so that a few changes reach both limits."""
     node.budget = node.local.budget = node.budget._replace(history=history_bytes, replies=4 * reply_bytes)
+
+
+@action
+def overload(node: Node) -> None:
+    """Give all nodes the small limits of limits.py, for good."""
+    node.world.is_overloaded = True
 
 
 # --- Pacemaker ---

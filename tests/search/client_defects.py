@@ -12,6 +12,8 @@ from simulator.defects import replaced
 from food.core.requests import watches
 from food.core.roles.backup import Backup
 from food.core.roles.primary import Primary
+from food.core.state.callers import ROOT
+from search.clients import Request
 
 
 @contextmanager
@@ -60,7 +62,17 @@ def waiting_watch_skips_a_gap(original, self, *args):
     original(self, *args)
 
 
+def expiry_is_deferred(original, self, now_ms, *args):
+    def defer_or_append(append, primary, kind, data):
+        is_deferred = primary.bulk_writes.try_defer(Request("expiry"), data, ROOT, b"")
+        return primary._last_expiry_index if is_deferred else append(primary, kind, data)
+
+    with replaced(Primary, "_append", defer_or_append):
+        return original(self, now_ms, *args)
+
+
 CLIENT_DEFECTS = {
+    "expiry_is_deferred": lambda: replaced(Primary, "revoke_due_leases", expiry_is_deferred),
     "read_round_survives_epoch": read_round_survives_epoch,
     "oldest_round_confirms_all": lambda: replaced(Primary, "_serve_reads", oldest_round_confirms_all),
     "learner_confirms_reads": lambda: replaced(Primary, "on_ack", learner_confirms_reads),

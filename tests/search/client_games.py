@@ -15,10 +15,11 @@ from search.end_games import ROUND_MS, fail_over
 from search.healthy import exchange, healthy_round
 from search.locks import TTL_MS
 from search.node import QUEUE_MAX, Node
-from search.walks import lease_requests, updates, watch_requests
+from search.walks import bulk_requests, lease_requests, updates, watch_requests
 from search.world import World
 
 MOVE_COUNTS = (1, 1, 1, 1, 2, 3, 6)
+LOAD_SHARE = 0.5  # of games
 EXPIRY_ROUNDS = 5
 LONG_ROUND_MS = 900  # too short for a takeover
 RETURN_ROUNDS = 4
@@ -30,7 +31,9 @@ Move = Callable[[Node, list[Node], Random], Iterator[Action]]  # it gets the pri
 
 
 def client_game(world: World, rng: Random) -> Iterator[Action]:
-    return rng.choice((_lease_game, _lease_game, _watch_game))(world, rng)
+    if rng.random() < LOAD_SHARE:
+        yield "overload", "n1"
+    yield from rng.choice((_lease_game, _lease_game, _watch_game))(world, rng)
 
 
 def _lease_game(world: World, rng: Random) -> Iterator[Action]:
@@ -42,7 +45,8 @@ def _lease_game(world: World, rng: Random) -> Iterator[Action]:
             for kind in ("lock", "renew") if rng.random() < 0.7 else ("lock",):
                 yield kind, node.name, holder
                 yield from exchange(nodes)
-    moves = [_wait, _await_expiry, _leave_behind, _move_role_and_back] + [_move_role] * 2 + [_lose_primary] * 3
+    moves = [_wait, _await_expiry, _leave_behind, _move_role_and_back]
+    moves += [_precede_expiry, _move_role] * 2 + [_lose_primary] * 3
     for move in (*rng.choices(moves, k=rng.choice(MOVE_COUNTS)), _outlast_hold):
         yield from _play_move(move, _requests, nodes, rng)
 
@@ -86,6 +90,7 @@ def _burst(primary: Node, nodes: list[Node], rng: Random) -> Iterator[Action]:
 def _requests(primary: Node, nodes: list[Node], rng: Random) -> Iterator[Action]:
     """Send a few requests, and leave some of them unfinished."""
     for _ in range(rng.choice((1, 1, 2, 3))):
+        yield from _backlog(primary, rng)
         if rng.random() < 0.6:
             yield rng.choice(lease_requests(primary))
         else:
@@ -125,6 +130,25 @@ def _await_expiry(primary: Node, nodes: list[Node], rng: Random) -> Iterator[Act
             yield rng.choice(lease_requests(primary))
             return
         yield from exchange(nodes)
+
+
+def _precede_expiry(primary: Node, nodes: list[Node], rng: Random) -> Iterator[Action]:
+    """Wait until a lease is about to expire, and let that race with requests that are not finished yet."""
+    for _ in range(EXPIRY_ROUNDS):
+        yield from healthy_round(nodes, LONG_ROUND_MS)
+        if not primary.leads or primary.core.primary.leases.needs_tick(primary.now_ms + LONG_ROUND_MS):
+            break
+    yield from _backlog(primary, rng)
+    requests = lease_requests(primary)
+    kinds = sorted({kind for kind, *_ in requests})
+    for kind in rng.sample(kinds, min(len(kinds), rng.randint(1, 3))):
+        yield rng.choice([request for request in requests if request[0] == kind])
+    yield from [("tick", node.name, LONG_ROUND_MS) for node in nodes]
+    yield from exchange(nodes)
+
+
+def _backlog(primary: Node, rng: Random) -> list[Action]:
+    return rng.choices(bulk_requests(primary), k=rng.choice((0, 2, 3, 4, 8))) if primary.world.is_overloaded else []
 
 
 def _move_role(primary: Node, nodes: list[Node], rng: Random) -> Iterator[Action]:

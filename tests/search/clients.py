@@ -18,6 +18,7 @@ from search.locks import TTL_MS, Hold, Locks
 from search.shared_keys import SharedKeys
 
 READ_ALL = "rows", [b"", None, 10_000, True, 0]
+AFTER_ALL_KEYS = b"\xff"
 UNKNOWN_OUTCOMES = ("unknown", "session")
 
 
@@ -55,6 +56,7 @@ class Clients:
         self.requested_keys: set[bytes] = set()  # all but the shared ones
         self._refused_keys: set[bytes] = set()
         self._session, self._seq = 0, 1
+        self._abandoned_count = 0  # of sessions
         self._last_seen: dict[bytes, int] = {}  # by lock: the newest revision that is known to have it
 
     @property
@@ -89,12 +91,25 @@ class Clients:
         self.requested_keys.add(key := self.locks.new_key(prefix, lease_id))
         return key
 
-    def session_write(self) -> tuple[Request, bytes]:
+    def session_write(self, *, is_bulk: bool) -> tuple[Request, bytes]:
         """Return the session's next write, which stays the same until it is acknowledged."""
         if not self._session:
             return Request("open"), command("open")
-        self.requested_keys.add(key := b"s%d" % self._seq)
-        return Request("session write", key), command("put", key, b"", session=self._session, seq=self._seq)
+        self.requested_keys.add(key := self._session_key)
+        put = ["put", key, b""]
+        # Each attempt may have either form: they have the same effect.
+        op, *args = ["txn", [["version", "<", 2**62, b"", None]], [[*put, 0]], []] if is_bulk else put
+        return Request("session write", key), command(op, *args, session=self._session, seq=self._seq)
+
+    @property
+    def _session_key(self) -> bytes:
+        return b"s%d.%d" % (self._abandoned_count, self._seq)
+
+    def abandon_session(self) -> tuple[Request, bytes]:
+        close = command("close", self._session)
+        self._session, self._seq = 0, 1
+        self._abandoned_count += 1
+        return Request("close"), close
 
     def lock(self, boot: bytes, clocks_ms: tuple[int, ...], lease_id: int = 0) -> list[tuple[Request, bytes]]:
         """Return the commands that grant a lease, by default with a new ID, and attach a key to it."""
@@ -118,6 +133,8 @@ class Clients:
         if result.status != 0:
             if request.kind in ("write", "update") and result.status not in UNKNOWN_OUTCOMES:
                 self._refused_keys.add(request.key)
+            elif result.status == "session" and request.key == self._session_key:  # it was evicted
+                self.abandon_session()
             return
         match request.kind:
             case "open":
@@ -125,12 +142,13 @@ class Clients:
             case "write":
                 self.on_write_seen(request.key, result.value)
             case "session write":
-                self.on_write_seen(request.key, result.value)
-                self._seq += request.key == b"s%d" % self._seq
+                self.on_write_seen(request.key, result.value if type(result.value) is int else result.value[0])
+                self._seq += request.key == self._session_key
             case "read":
                 self.on_read(result.value, request.revision, clocks_ms)
             case "older read":
-                self._check_rows(result.value[0], request.revision, clocks_ms)
+                page, next_key, _ = result.value
+                self._check_rows(page, request.revision, clocks_ms, next_key or AFTER_ALL_KEYS)
             case "get" if result.value is None and self.exists(request.key, request.revision):
                 raise LostWrite(f"a get does not find {request.key.decode()}")
             case "lock" | "update":
@@ -155,7 +173,10 @@ class Clients:
         self._check_rows(page, revision, clocks_ms)
         self.revision = max(self.revision, revision)
 
-    def _check_rows(self, page: list[Any], revision: int, clocks_ms: tuple[int, ...]) -> None:
+    def _check_rows(
+        self, page: list[Any], revision: int, clocks_ms: tuple[int, ...], end: bytes = AFTER_ALL_KEYS
+    ) -> None:
+        """Check a page that must have all keys before `end`."""
         rows = {row[0]: row[2] for row in page}
         for key, created in rows.items():
             if key not in self.requested_keys:
@@ -166,11 +187,12 @@ class Clients:
                 raise WrongRead(f"a read at revision {revision} has {key.decode()}, which did not exist then")
             if key in self._last_seen:
                 self._last_seen[key] = max(self._last_seen[key], revision)
-        for key in [key for key, created in self.writes.items() if created <= revision and key not in rows]:
+        absent_keys = [key for key, created in self.writes.items() if created <= revision and key not in rows]
+        for key in [key for key in absent_keys if key < end]:
             if self.exists(key, revision):
                 raise LostWrite(f"a read at revision {revision} lacks {key.decode()}")
             self.locks.on_deleted(key, revision, clocks_ms)
-        self.shared.check_rows(rows, revision)
+        self.shared.check_rows(rows, revision, end)
 
     def on_write_seen(self, key: bytes, revision: int) -> None:
         if key in self.locks.lease_ids and key not in self.writes:

@@ -37,7 +37,7 @@ class Configuration(NamedTuple):
 FENCED_LEASES = (("fenced_prefixes", (LOCK_PREFIX,)),)
 TAKEOVER = (("takeover_ms", TAKEOVER_MS), ("isolation_ms", 1_500), ("promotability", Promotability.ALLOWED))
 SHARE_PER_TURN = 3  # in the rotation of the setups
-COMMON_THEMES = ("members", "disks", "clients", "lost saves")
+COMMON_THEMES = ("members", "disks", "clients", "load", "lost saves")
 
 
 def _configuration_for(setup: Setup) -> Configuration:

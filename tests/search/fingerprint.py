@@ -20,7 +20,7 @@ PERIODIC_MESSAGES = frozenset({Poll, PollReply, Digest, SupportedVersion, Heartb
 class Fingerprint(NamedTuple):
     """The parts of a world's abstraction, from coarse to fine."""
 
-    rights: Any  # who votes, who may continue alone, and whether a lock is held
+    rights: Any  # who votes, who may continue alone, whether a lock is held, and whether there is load
     logs: Any
     processes: Any
     in_flight: Any
@@ -102,7 +102,8 @@ class Fingerprinter:
             process = (*facts.process, promises.index(facts.promise), facts.commit < facts.last.index)
             ranked.append((rights, log, process, (*facts.pending, positions.index(facts.last), needs_snapshot)))
         all_rights, logs, processes, pending = zip(*sorted(ranked), strict=True)
-        return Fingerprint((all_rights, world.clients.holds_lock), (logs, recorded_rank), processes, pending)
+        clients = world.clients.holds_lock, world.is_overloaded
+        return Fingerprint((all_rights, clients), (logs, recorded_rank), processes, pending)
 
 
 def _membership(members: MemberList | None, node: Node, numbers: list[int]) -> tuple[Any, ...]:
@@ -142,7 +143,7 @@ def _facts(node: Node) -> NodeFacts:
     core, local, status = node.core, node.local, node.pacemaker.status
     members, environment = local.committed_members, core.environment
     process: tuple[Any, ...] = (False,)
-    pending: tuple[Any, ...] = (status.off, status.process is None)
+    pending: tuple[Any, ...] = (status.off, status.process is None, node.world.is_overloaded)
     if node.is_up:
         peer = core.pair.paired_peer()
         process = (
@@ -159,6 +160,7 @@ def _facts(node: Node) -> NodeFacts:
             _leases(node),
         )
         pending += (core.promoted, bool(node.witness_reply), bool(node.delayed), _reads(node), _watches(node))
+        pending += (local.commit < local.commit_target, bool(core.primary and core.primary.bulk_writes.deferred))
     return NodeFacts(
         members,
         local.log.members,

@@ -37,6 +37,7 @@ def exchange(nodes: Sequence[Node]) -> Iterator[Action]:
     for _ in range(EXCHANGES_MAX):
         pending = [("receive", to.name, by.name) for to in nodes for by in nodes if to.is_up and to.inbox.get(by.name)]
         pending += [("call_witness", node.name) for node in nodes if node.witness_calls or node.witness_reply]
+        pending += [("iterate", node.name) for node in nodes if node.is_busy]
         if not pending:
             return
         yield from pending

@@ -69,6 +69,15 @@ class Node:
     def leads(self) -> bool:
         return self.is_up and self.core.primary is not None
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether the node is so loaded that the daemon's loop would go on without sleeping."""
+        if not self.is_up or not self.world.is_overloaded:
+            return False
+        with self.world.limits():
+            has_writes = self.core.has_due_writes
+        return has_writes or self.local.iteration.budget_exhausted or self.core.watches.budget_exhausted
+
     def override(self, **fields: Any) -> None:
         self.overrides.update(fields)
         self.core.environment = self.environment()

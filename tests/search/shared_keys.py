@@ -54,9 +54,9 @@ class SharedKeys:
     def _at(self, key: bytes, revision: int) -> Version:
         return max((version for version in self._versions[key] if version.revision <= revision), default=NEVER_WRITTEN)
 
-    def check_rows(self, row_revisions: dict[bytes, int], revision: int) -> None:
+    def check_rows(self, row_revisions: dict[bytes, int], revision: int, end: bytes) -> None:
         for key in SHARED_KEYS:
-            if not self._at(key, revision).matches(row_revisions.get(key)):
+            if key < end and not self._at(key, revision).matches(row_revisions.get(key)):
                 raise WrongRead(f"a read at revision {revision} has the wrong version of {key.decode()}")
 
     def check_event(self, key: bytes, value: bytes | None, revision: int) -> None:

@@ -72,6 +72,8 @@ def _client_requests(node: Node) -> list[Action]:
     requests: list[Action] = [(kind, node.name) for kind in ("write", "write", "write_in_session", "read")]
     if node.world.clients.holds_lock:
         requests += [("renew", node.name, client_node) for client_node in (REMOTE, node.name, *node.peers)]
+    if node.world.is_overloaded:
+        requests += bulk_requests(node)
     return requests
 
 
@@ -131,6 +133,20 @@ def _clients(node: Node) -> Iterator[list[Action]]:
         yield [step for kind in watch_requests(node) for step in kind]
 
 
+def bulk_requests(node: Node) -> list[Action]:
+    """Return the possible requests that are deferred or refused under load, or end a deferral."""
+    kinds = ["write_in_session"] * 3 + ["write", "read", "abandon_session"]
+    return [*updates(node), *product(kinds, [node.name])]
+
+
+def _load(node: Node) -> Iterator[list[Action]]:
+    if not node.world.is_overloaded:
+        yield [("overload", node.name)]
+    elif node.leads:
+        yield from [bulk_requests(node)] * 3
+        yield lease_requests(node)
+
+
 def _lost_saves(node: Node) -> Iterator[list[Action]]:
     yield [("lose_saves", node.name)] * 4 + [("checkpoint_disk", node.name)]
 
@@ -161,6 +177,7 @@ THEMES: dict[str, Callable[[Node], Iterator[list[Action]]]] = {
     "disks": _disks,
     "witnesses": _witnesses,
     "clients": _clients,
+    "load": _load,
     "lost saves": _lost_saves,
     "eligibility": _eligibility,
     "misleading reports": _misleading_reports,
@@ -263,6 +280,7 @@ def _phase(world: World, rng: Random) -> Iterator[Action]:
         ready += [("call_witness", node.name) for node in callers if node.witness_calls or node.witness_reply]
         ready += [("check_peer", node.name, node.wanted_check) for node in checkers if node.wanted_check]
         ready += [("answer_query", node.name) for node in checkers if node.query_ms is not None]
+        ready += [("iterate", node.name) for node in clocks if node.is_busy]
         ready += [("start", node.name) for node in restarted if not node.is_up]
         ready += [step for node in managed if (step := _pacemaker_action(node))]
         if not ready or random() < 0.1:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager, nullcontext
+
+from simulator.limits import bounded
 from simulator.witness import Witnesses
 
 from food.core.raft.messages import START, MemberList
@@ -9,6 +12,7 @@ from food.core.state.machine import Result
 from food.shared.wire.witness import Record, unpack_record
 from search.clients import Clients, Request
 from search.configurations import WITNESSES, Configuration
+from search.limits import UNDER_LOAD
 from search.node import Node
 
 
@@ -19,6 +23,7 @@ class World:
         self.clients = Clients()
         self.newest_write = START  # a log that holds this position has every write that clients have seen
         self.expects_takeover = False  # since the cluster was healthy, nothing has happened that may disarm it
+        self.is_overloaded = False
         self.witnesses = Witnesses()
         for _ in WITNESSES:
             self.witnesses.add()
@@ -28,6 +33,10 @@ class World:
     @property
     def clocks_ms(self) -> tuple[int, ...]:
         return tuple(node.now_ms for node in self.nodes.values())
+
+    def limits(self) -> AbstractContextManager[None]:
+        """Return a context in which the core has this world's limits."""
+        return bounded(UNDER_LOAD) if self.is_overloaded else nullcontext()
 
     def memberships(self) -> list[MemberList]:
         """Return each node's committed and latest membership."""
