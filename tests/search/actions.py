@@ -34,8 +34,8 @@ LOST_DISKS_MAX = 2
 SHOWN_FIELDS = ("after", "matched", "commit")  # of messages, in a trace
 # After these, the cluster may need Pacemaker to get a primary (protocol.md, O1 and O2).
 DISARMING_ACTIONS = frozenset({
-    "start", "stop", "promote", "demote", "change_members", "lose_disk", "lose_saves", "set_takeover", "set_witness",
-    "erase_witness", "report_false_fencing", "set_isolation", "offer_before_exit",
+    "start", "stop", "promote", "change_members", "lose_disk", "lose_saves", "set_takeover", "set_witness",
+    "erase_witness", "report_false_fencing", "set_isolation",
 })  # fmt: skip
 
 _ACTIONS: dict[str, tuple[Callable[..., None], bool]] = {}  # by name: the function, and whether it needs a process
@@ -402,8 +402,8 @@ def promote(node: Node) -> None:
 
 
 @process_action
-def demote(node: Node) -> None:
-    node.core.demote(node.now_ms, DRAIN_MS, OFFER_MS)
+def demote(node: Node, offer_ms: int = OFFER_MS) -> None:
+    node.core.demote(node.now_ms, DRAIN_MS, offer_ms)
     node.tick(TICK_MS)
 
 

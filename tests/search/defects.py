@@ -14,6 +14,7 @@ from simulator.witness import Witnesses
 
 from food.core.failover.lost_saves import LostSaves
 from food.core.failover.promotion_score import ScoreKeeper
+from food.core.failover.takeover import Takeover
 from food.core.raft.local_metadata import MembershipId
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
@@ -193,7 +194,17 @@ def step_down_disarms():
     return patch.dict(table, {old: RoleState.BACKUP for old, new in table.items() if new is RoleState.ARMED_BACKUP})
 
 
+def leaving_primary_claims(original, self, now_ms):
+    original(self, now_ms)
+    if self.role_state.is_leaving and self.pair.is_peer_gone(now_ms):
+        is_takeover = self.pair.is_peer_only_suspected(now_ms)
+        self.witness.tick(now_ms, wants_claim=True, is_serving=self.role == "primary", is_takeover=is_takeover)
+
+
 TAKEOVER_DEFECTS = {
+    "leaving_primary_claims": lambda: replaced(Replica, "_tick_witness", leaving_primary_claims),
+    "demote_disarms_despite_a_fault": lambda: patch.object(Takeover, "_failed_nodes", lambda *_: set()),
+    "refused_primary_keeps_serving": lambda: patch.object(Takeover, "_update_suspension", lambda *_: None),
     "step_down_disarms": step_down_disarms,
     "full_disk_keeps_leading": lambda: patch.object(ScoreKeeper, "has_successor", lambda *_: False),
     "interim_commits_alone": lambda: replaced(Replica, "saved", interim_commits_alone),

@@ -18,6 +18,7 @@ from search.end_games import end_game, has_disagreement, is_pair
 from search.fault_games import fault_game
 from search.fingerprint import Fingerprint, Fingerprinter
 from search.healthy import new_world
+from search.planned_changes import planned_change_game
 from search.runs import Failure, Origin, Run
 from search.takeovers import possible_losses, takeover_game
 from search.walks import sample_interruptions, walk, with_eager_reads
@@ -34,7 +35,7 @@ END_GAMES_MIN = 2  # for each durable state
 STEPS_PER_FURTHER_END_GAME = 60
 STEPS_PER_THEMED_END_GAME = 60  # themes multiply the states, which get their end games at a later visit if need be
 STEPS_PER_REPAIR, STEPS_PER_CLIENT_GAME, STEPS_PER_TAKEOVER_GAME = 500, 200, 500
-STEPS_PER_FAULT_GAME = 200
+STEPS_PER_FAULT_GAME = STEPS_PER_PLANNED_CHANGE = 200
 HEALTHY_GAME_SHARE = 0.7  # of client games and takeover games, which begin in the healthy cluster
 GC_THRESHOLDS = (50_000, 50, 1_000)  # the archive only grows, and scanning it often would take most of the time
 
@@ -48,6 +49,7 @@ class Explorer:
         self._rng = Random(f"{configuration.name} {seed}")
         self._game_rng = Random(f"{configuration.name} {seed} games")  # so a change of those leaves the walks alone
         self._fault_rng = Random(f"{configuration.name} {seed} faults")
+        self._change_rng = Random(f"{configuration.name} {seed} changes")
         self._archives = defaultdict[tuple[str, ...], Archive](Archive)  # by the themes that their traces may use
         self._end_game_counts: dict[object, int] = {}  # by durable state; it has all that were seen
         self._tried_losses: set[object] = set()
@@ -81,6 +83,8 @@ class Explorer:
                 run.perform(("repair_everything", "n1"))
         if self.configuration.has_takeover and self._take_turn("takeover", STEPS_PER_TAKEOVER_GAME):
             self._play(self._this_or_healthy(run), takeover_game, self._game_rng)
+        if self.configuration.has_takeover and self._take_turn("planned change", STEPS_PER_PLANNED_CHANGE):
+            self._play(Run(self.configuration, self._start), planned_change_game, self._change_rng)
         if self.configuration.rare_themes and self._take_turn("faults", STEPS_PER_FAULT_GAME):
             self._play(Run(self.configuration, self._start), fault_game, self._fault_rng)
 

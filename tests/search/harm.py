@@ -33,6 +33,10 @@ class NoTakeover(Harm):
     """No node takes writes without Pacemaker, although a takeover is promised."""
 
 
+class UnwantedPrimary(Harm):
+    """A node keeps taking writes although Pacemaker would not promote it."""
+
+
 class WrongRead(Harm):
     """A read shows a key that did not exist at its revision."""
 

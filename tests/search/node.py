@@ -120,6 +120,8 @@ class Node:
     def tick(self, passed_ms: int) -> None:
         self.now_ms += passed_ms
         self.core.tick(self.now_ms)
+        if self.world.service:
+            self.world.service.manager.poll(self)
         self.watchers.resume()
         self.wanted_check = self.core.pair.start_due_peer_check(self.now_ms) or self.wanted_check
         self.finish_iteration()
@@ -136,7 +138,7 @@ class Node:
             raise LostWrite(f"{self.name} reports that a primary lacks committed entries")
         if call := self.core.witness.start_due_call(self.now_ms):
             self.witness_calls = [*self.witness_calls, (call, self.process)][-CALLS_MAX:]
-        if self.core.transfer.start_due_query():
+        if not self.world.service and self.core.transfer.start_due_query():
             self.query_ms = self.now_ms
         if self.local.commit != self._read_index:
             self._read_index = self.local.commit

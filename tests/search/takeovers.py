@@ -1,7 +1,8 @@
 """The end game and the oracle for availability without Pacemaker (protocol.md, the takeover's invariant 4).
 
 The oracle never asks a node whether it is armed, because that would excuse a takeover that has given up. Instead,
-`World.expects_takeover` records that only faults have happened since the cluster was healthy.
+`World.expects_takeover` records that only faults and demotes have happened since the cluster was healthy.
+planned_changes.py has the oracles for a Pacemaker that keeps acting.
 """
 
 from __future__ import annotations
@@ -47,8 +48,9 @@ def possible_losses(world: World) -> Iterator[tuple[str, object]]:
         return
     nodes = world.nodes.values()
     roles = {node: (node.is_up, node.core.role_state.name, _may_lead(node), len(node.local.voters)) for node in nodes}
+    is_demoted = not any(node.core.promoted for node in nodes)
     for node in nodes:
-        if node.core.promoted or node.core.takeover.is_interim:
+        if node.core.promoted or node.core.takeover.is_interim or (is_demoted and node.is_up):
             yield node.name, (roles[node], *sorted(roles.values()))
 
 
@@ -89,6 +91,8 @@ def expect_takeover(victim: Node) -> None:
         if any(node.core.desired_score.score is not None for node in heirs):  # one that flaps is held back
             waited_ms += ROUND_MS
         for node in survivors:
+            if node.core.deposed:  # its monitor action fails
+                perform(world, ("demote", node.name))
             if node.leads:
                 perform(world, ("write", node.name))
         for step in healthy_round(survivors, ROUND_MS):
@@ -104,23 +108,24 @@ def _heirs(world: World) -> list[Node]:
         return []
     if any(node.core.promoted and node.core.environment.no_space and node.leads for node in running):
         return []  # only Pacemaker takes the role from a promoted node
-    return [node for node in running if _may_lead(node) and _has_quorum(node, running)]
+    return [node for node in running if _may_lead(node) and has_quorum(node, running)]
 
 
 def _may_lead(node: Node) -> bool:
     environment = node.core.environment
-    is_allowed = environment.promotability is Promotability.ALLOWED and not node.core.deposed
+    is_allowed = environment.promotability is Promotability.ALLOWED
     return is_allowed and node.local.is_voter and not environment.no_space
 
 
-def _has_quorum(node: Node, running: list[Node]) -> bool:
+def has_quorum(node: Node, running: list[Node]) -> bool:
     world, members = node.world, node.local.log.members
     if has_majority(members.stores, [other.local.store for other in running]):
         return True
     if len(members.members) != 2 or not members.witness:
         return False
-    # The lost peer must not have won this membership, nor be able to have undone it (T14, T21).
+    # The lost peer must not have won this membership, nor be able to have undone it (T14, T18, T21).
     record = world.witness_record(members)
     is_lost = record.number == members.number and record.claimant not in ("", node.local.store)
     is_newest = members == max(world.memberships())
-    return is_newest and not is_lost and node.local.metadata.confirmed.number == members.number
+    has_right = node.local.metadata.confirmed.number == members.number != node.local.metadata.renounced.number
+    return is_newest and not is_lost and has_right

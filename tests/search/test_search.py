@@ -21,7 +21,7 @@ from search.actions import perform
 from search.configurations import ALL_CONFIGURATIONS
 from search.defects import DEFECTS, TAKEOVER_DEFECTS, configuration_for
 from search.explorer import DEFAULT_STEPS, search
-from search.harm import Harm, NoTakeover
+from search.harm import Harm, NoTakeover, UnwantedPrimary
 from search.healthy import new_world
 from search.runs import Failure
 from search.traces import describe, replay, shrink
@@ -129,12 +129,29 @@ def test_the_command_ends_when_its_minutes_are_over():
 
 
 @pytest.mark.parametrize("name", ["takeover-two", "takeover-three"])
-def test_a_takeover_is_expected_after_a_crash_but_not_after_a_demote(name):
+def test_a_takeover_is_expected_after_a_crash_even_during_a_demote(name):
     healthy, crash = checkpoints.save(new_world(ALL_CONFIGURATIONS[name])), ("expect_takeover", "n1")
-    assert replay(healthy.restore(), [crash]) is None
-    with patch.object(Takeover, "advance_turn", lambda *_: False):
-        assert isinstance(replay(healthy.restore(), [crash]), NoTakeover)
-        assert replay(healthy.restore(), [("demote", "n1"), crash]) is None
+    for actions in ([crash], [("demote", "n1", 0), ("expect_takeover", "n2")]):
+        assert replay(healthy.restore(), actions) is None
+        with patch.object(Takeover, "advance_turn", lambda *_: False):
+            assert isinstance(replay(healthy.restore(), actions), NoTakeover)
+
+
+@pytest.mark.parametrize(
+    ("defect", "fault", "change", "harm"),
+    [
+        ("demote_disarms_despite_a_fault", ("n2", "power loss"), ("n2", "move"), NoTakeover),
+        ("refused_primary_keeps_serving", ("n1", "power loss"), ("n1", "revoke ticket"), UnwantedPrimary),
+    ],
+)
+def test_exactly_the_nodes_that_pacemaker_would_promote_are_expected_to_serve(defect, fault, change, harm):
+    steps = [("configure", *change), ("await_events", "n1", 1), ("strike", *fault)]
+    if harm is UnwantedPrimary:
+        steps = [steps[-1], ("expect_service", "n1"), steps[0]]
+    actions = [("let_pacemaker_manage", "n1", 400, 200), *steps, ("expect_service", "n1")]
+    assert replay(new_world(ALL_CONFIGURATIONS["takeover-two"]), actions) is None
+    with TAKEOVER_DEFECTS[defect]():
+        assert isinstance(replay(new_world(ALL_CONFIGURATIONS["takeover-two"]), actions), harm)
 
 
 @only_long
@@ -156,7 +173,7 @@ def test_the_search_finds_the_undone_rejoin_with_nearly_every_seed():
 
 @only_long
 @pytest.mark.timeout(3_600)
-def test_the_search_finds_a_stale_read_round_with_nearly_every_seed():
-    defect = "read_round_survives_epoch"
+@pytest.mark.parametrize("defect", ["read_round_survives_epoch", "expiry_is_deferred", "leaving_primary_claims"])
+def test_the_search_finds_a_defect_that_needs_a_race_with_nearly_every_seed(defect):
     failures = [first_failure_in_any_configuration(defect, 100_000, seed) for seed in range(1, 11)]
     assert sum(failure is not None and isinstance(failure.error, Harm) for failure in failures) >= 9

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING
 
 from simulator.limits import bounded
 from simulator.witness import Witnesses
@@ -15,6 +16,9 @@ from search.configurations import WITNESSES, Configuration
 from search.limits import UNDER_LOAD
 from search.node import Node
 
+if TYPE_CHECKING:
+    from search.planned_changes import Service
+
 
 class World:
     def __init__(self, configuration: Configuration) -> None:
@@ -24,6 +28,7 @@ class World:
         self.newest_write = START  # a log that holds this position has every write that clients have seen
         self.expects_takeover = False  # since the cluster was healthy, nothing has happened that may disarm it
         self.is_overloaded = False
+        self.service: Service | None = None  # set once a correct Pacemaker manages the cluster
         self.witnesses = Witnesses()
         for _ in WITNESSES:
             self.witnesses.add()
