@@ -100,8 +100,8 @@ class PromotionOutlook:
         takeover = self._replica.takeover
         has_just_ended = takeover.has_epoch_ended and not self._has_epoch_ended
         self._has_epoch_ended = takeover.has_epoch_ended
-        # An answer from before a demote may lack its reason, such as a revoked ticket.
-        if not is_eligible or has_just_ended:
+        # An answer from before a demote may lack its reason, such as a revoked ticket. An offer is its first sign.
+        if not is_eligible or has_just_ended or self._replica.transfer.offering_node:
             self._is_promoted = None
             self._valid_from_ms = now_ms
         if not is_eligible:

@@ -258,6 +258,16 @@ def test_an_answer_to_a_question_from_before_a_demote_permits_no_takeover() -> N
     assert watched.surveys.question["scenario"]["lost"] == [] and promotability(watched) is Promotability.ALLOWED
 
 
+def test_an_answer_from_before_an_offer_permits_no_takeover() -> None:
+    watched = with_takeover()
+    watched.run(1_000, PROMOTES)
+    watched.sim.replica("n1").demote(watched.sim.now, 0, 10_000)
+    assert watched.run(250, REFUSES) == 1
+    watched.sim.node("n1").crash()  # so its peers never see the demote end
+    watched.run(1_000, None)
+    assert promotability(watched) is Promotability.UNKNOWN
+
+
 def test_an_interim_primary_keeps_asking_and_only_two_refusals_in_a_row_stop_it() -> None:
     watched = with_takeover(witnessed_pair())
     watched.node.change_environment(promotability=Promotability.ALLOWED)
