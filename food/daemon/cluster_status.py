@@ -60,7 +60,8 @@ class ClusterStatusPoller:
         each query's result to `on_result`.
         """
         replica = self._health.replica
-        is_eligible = _is_backup_with_score(self._health)
+        # An isolated interim primary has no score. It must ask anyway, or it would serve again without its ticket.
+        is_eligible = _is_backup_with_score(self._health) or replica.takeover.is_interim
         is_ready = is_eligible and _has_termination_proof_if_needed(replica, now_ms)
         if not is_ready or _has_primary_or_candidate(replica, now_ms):
             self.unpromoted, self._last_unpromoted, self._no_primary_since_ms = None, None, None

@@ -96,7 +96,7 @@ class PromotionOutlook:
         self._has_epoch_ended = False  # at the last tick
 
     def tick(self, is_eligible: bool, now_ms: int) -> None:
-        """Forget what no longer applies. `is_eligible` says whether this node is unpromoted and has a score."""
+        """Forget what no longer applies. `is_eligible` says whether this node has a reason to ask the scheduler."""
         takeover = self._replica.takeover
         has_just_ended = takeover.has_epoch_ended and not self._has_epoch_ended
         self._has_epoch_ended = takeover.has_epoch_ended

@@ -268,6 +268,18 @@ def test_an_answer_from_before_an_offer_permits_no_takeover() -> None:
     assert promotability(watched) is Promotability.UNKNOWN
 
 
+def test_an_interim_primary_that_has_lost_its_majority_and_score_still_learns_of_a_refusal() -> None:
+    watched = with_takeover()
+    watched.node.change_environment(promotability=Promotability.ALLOWED)
+    watched.sim.node("n1").crash()
+    watched.run(2_000, PROMOTES)
+    watched.sim.node("n3").crash()
+    watched.run(watched.node.running.environment.isolation_ms + 500, PROMOTES)
+    assert watched.node.running.takeover.is_interim and watched.node.running.desired_score.score is None
+    watched.run(2 * FAST_INTERVAL_MS + 500, REFUSES)
+    assert promotability(watched) is Promotability.REFUSED
+
+
 def test_an_interim_primary_keeps_asking_and_only_two_refusals_in_a_row_stop_it() -> None:
     watched = with_takeover(witnessed_pair())
     watched.node.change_environment(promotability=Promotability.ALLOWED)
