@@ -86,6 +86,7 @@ class Http2:
         self._rest = b""  # an incomplete frame from the last read
         self._begun = self._failed = False
         self._last_stream_id = 0  # the highest stream ID so far
+        self._goaway_stream_id = LOW_31_BITS  # the one that the last GOAWAY named
         self._headers: tuple[int, int, bytes] | None = None  # flags, stream and block, if CONTINUATION must follow
         self._unread = 0
         self._window_changed = self._initial_window_changed = False  # set by the frames being processed
@@ -103,9 +104,7 @@ class Http2:
                 self._use_windows()
         except Http2ConnectionError as error:
             code, cause = error.args
-            streams.write(
-                frame(GOAWAY, 0, 0, NUMBER.pack(self._last_stream_id) + NUMBER.pack(code) + f"food: {cause}".encode())
-            )
+            self._go_away(self._last_stream_id, code, f"food: {cause}")
             streams.flush()
             self._failed = True
             self.lost()  # no response could be sent, so no call may start
@@ -121,16 +120,23 @@ class Http2:
         """
         streams, before, self._stage = self._streams, self._stage, max(stage, self._stage)
         if before is Stage.SERVING:
-            streams.write(frame(GOAWAY, 0, 0, NUMBER.pack(LOW_31_BITS) + NUMBER.pack(NO_ERROR)))
+            self._go_away(LOW_31_BITS, NO_ERROR)
             streams.write(frame(PING, 0, 0, DRAIN_PING))
         if before < Stage.ACKNOWLEDGED <= self._stage:
-            streams.write(frame(GOAWAY, 0, 0, NUMBER.pack(self._last_stream_id) + NUMBER.pack(NO_ERROR)))
+            self._go_away(self._last_stream_id, NO_ERROR)
         for stream in [*streams.open.values()]:
             if not streams.is_answered(stream):
                 self._interrupt_if_due(stream)
         streams.flush()
         if self._stage >= Stage.CLOSING and not streams.open:
             self._transport.close()
+
+    def _go_away(self, last_stream_id: int, code: int, text: str = "") -> None:
+        """Send GOAWAY. It never names a higher stream than an earlier one did, which clients reject (RFC 9113, 6.8)."""
+        self._goaway_stream_id = min(self._goaway_stream_id, last_stream_id)
+        self._streams.write(
+            frame(GOAWAY, 0, 0, NUMBER.pack(self._goaway_stream_id) + NUMBER.pack(code) + text.encode())
+        )
 
     def _interrupt_if_due(self, stream: Stream) -> None:
         if stream.task is None:  # its request is incomplete, so the client can safely send it elsewhere

@@ -45,6 +45,18 @@ def test_http2_answers_every_call_that_was_on_its_way_and_refuses_later_ones():
     asyncio.run(test())
 
 
+def test_an_error_after_the_final_goaway_names_no_higher_stream():
+    async def test():
+        wire = Wire(put=UNARY)
+        wire.connection.receive(wire.headers(1, "/put"))
+        wire.connection.drain_calls(Stage.ACKNOWLEDGED)
+        wire.connection.receive(wire.headers(3, "/put") + frame(frames.PUSH_PROMISE, 0, 1))
+        named = [NUMBER.unpack(payload[:4])[0] for kind, _, payload in wire.take() if kind == GOAWAY]
+        assert named == [2**31 - 1, 1, 1] and wire.closed
+
+    asyncio.run(test())
+
+
 def start_grpc(method):
     wire = Wire(call=method)
     wire.call(1, "/call")
