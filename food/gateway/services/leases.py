@@ -18,7 +18,7 @@ from food.shared.wire import queries
 TTL_S_MIN, TTL_S_MAX = 2, 9_000_000_000
 RENEWALS_MAX = 128  # per stream, in flight or with an unread response
 
-Renewal = asyncio.Task[tuple[int, float]]  # returns the lease ID and its expiry time
+Renewal = asyncio.Task[tuple[Message, float]]  # returns the response without its TTL, and the expiry time
 
 
 class Leases:
@@ -29,8 +29,11 @@ class Leases:
         ttl_s = max(request["TTL"], TTL_S_MIN)
         refuse_if(ttl_s > TTL_S_MAX, TTL_TOO_LARGE)
         lease_id = request["ID"] or random.randrange(1, 2**63)
+        # The reply to a grant has no revision, and the cached one may lack writes that went through other gateways.
+        with acting_as(GATEWAY):
+            _, _, revision = await self._daemons.query(queries.CURRENT_REVISION)
         await self._daemons.execute(queries.grant(lease_id, ttl_s * 1000))
-        return {"header": self._identity.header(), "ID": lease_id, "TTL": ttl_s}
+        return {"header": self._identity.header(max(revision, self._identity.revision)), "ID": lease_id, "TTL": ttl_s}
 
     async def revoke(self, request: Message) -> Message:
         return {"header": self._identity.header(await self._daemons.execute(queries.revoke(request["ID"])))}
@@ -54,10 +57,10 @@ class Leases:
         reader = asyncio.create_task(start_renewals())
         try:
             while renewal := await renewals.get():
-                lease_id, expires_s = await renewal
+                response, expires_s = await renewal
                 # etcd clients count the TTL from the response, which may be late: it may have waited for others, or
                 # this machine may have been suspended.
-                yield {"header": self._identity.header(), "ID": lease_id, "TTL": max(0, math.ceil(expires_s - now_s()))}
+                yield response | {"TTL": max(0, math.ceil(expires_s - now_s()))}
                 slots.release()
             await reader  # it raises if a request could not be decoded
         finally:
@@ -68,8 +71,8 @@ class Leases:
             renewal = None  # a failed task holds its exception, whose traceback holds this frame
             del reader
 
-    async def _renew(self, lease_id: int) -> tuple[int, float]:
-        """Renew a lease, retrying during a failover, and return its ID and expiry time.
+    async def _renew(self, lease_id: int) -> tuple[Message, float]:
+        """Renew a lease, retrying during a failover, and return the response without its TTL, and the expiry time.
 
         An expired login token is accepted, as it is on a stream that was opened before the expiry. The daemons still
         authorize its user. Patroni 3.0 does not log in again when a renewal is refused, so it would demote PostgreSQL
@@ -81,9 +84,11 @@ class Leases:
             left_ms = await self._daemons.query(queries.renew(lease_id))
             return sent_s + left_ms / 1000
 
+        # As in etcd, the header comes first. A later revision could be one at which the lease was already revoked.
+        response = {"header": self._identity.header(), "ID": lease_id}
         caller = CALLER.get()
         with acting_as(Caller(caller.expired) if caller.expired else caller):
-            return lease_id, await self._identity.connectivity.retry_during_failover(renew)
+            return response, await self._identity.connectivity.retry_during_failover(renew)
 
     async def time_to_live(self, request: Message) -> Message:
         lease_id = request["ID"]

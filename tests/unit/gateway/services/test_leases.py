@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
+from support.etcd_requests import only
 from unit.gateway.state_daemons import StateDaemons, served
 
 from food.gateway.api import Services
@@ -59,3 +60,20 @@ async def test_renewals_of_stream_run_concurrently_and_are_answered_in_order(ser
         assert [(one["ID"], one["TTL"] > 0) for one in found] == [(number, number % 2 == 1) for number in numbers]
     with pytest.raises(InvalidMessage):
         await anext(stream)
+
+
+@served
+async def test_a_grant_reports_the_revision_of_a_write_through_another_gateway(services, state):
+    revision = await state.write("put", b"key", b"value")
+    assert revision > services.identity.revision
+    assert (await services.leases.grant({"TTL": 60, "ID": 0}))["header"]["revision"] == revision
+
+
+@served
+async def test_a_renewal_reports_no_revision_from_after_it(services, state):
+    async def renew_and_revoke(op, number, stale):
+        services.identity.header(before + 1)
+        return 60_000
+
+    before, state.read = services.identity.revision, renew_and_revoke
+    assert [one["header"]["revision"] async for one in services.leases.keep_alive(only({"ID": 7}))] == [before]
