@@ -20,8 +20,9 @@ from food.gateway.memory.request_buffers import RequestBuffers
 from food.gateway.proto.errors import NO_LEADER, UNIMPLEMENTED, EtcdError, refuse_if
 from food.gateway.proto.headers import RequestHeaders
 from food.gateway.proto.messages import SCHEMAS, Message, Schema
-from food.gateway.proto.methods import WAITING, grpc_name
+from food.gateway.proto.methods import BIDIRECTIONAL, WAITING, grpc_name
 from food.gateway.reports import Refusals
+from food.gateway.scheduler import Scheduler
 from food.gateway.services import health
 from food.gateway.services.auth.logins import Logins
 from food.gateway.services.auth.service import Auth
@@ -58,7 +59,6 @@ REQUIRED_ACCESS = {
     **dict.fromkeys(("Maintenance/Hash", "Maintenance/Defragment"), ROOT),
     **dict.fromkeys(("Maintenance/HashKV", "Maintenance/Snapshot"), BY_DAEMONS),
 }
-BIDIRECTIONAL = ("Watch/Watch", "Lease/LeaseKeepAlive")  # the requests are a stream too
 MONITORING_BUFFER_BYTES_MAX = 4 * 1024 * 1024
 
 
@@ -76,6 +76,7 @@ class Method:
     leader_variant: Method | None = None  # used instead if the client sends `hasleader`
     fast_path: Start | None = None  # gRPC tries this before `unary`
     count: Callable[[int, float], None] | None = None  # records a call that does not reach `unary`
+    name: str = ""  # such as "KV/Put"
 
     def for_request(self, headers: RequestHeaders) -> Method:
         return self.leader_variant if headers.needs_leader and self.leader_variant else self
@@ -108,6 +109,7 @@ class Services:
         self.snapshots = Snapshots(daemons, identity)
         self.budget = Budget(memory.limits(), lambda: identity.status.resident_bytes or 0)
         self.request_buffers = RequestBuffers(min(REQUEST_BUFFER_BYTES_MAX, self.budget.bytes_max))
+        self.scheduler = Scheduler(self.request_buffers)
         self.refusals = Refusals()
         self.logins = Logins(daemons, identity, self.refusals)
         self.auth = Auth(daemons, identity, self.logins)
@@ -129,6 +131,7 @@ class Api:
         self.identity = identity = services.identity
         self.metrics, self.request_buffers, self.budget = services.metrics, services.request_buffers, services.budget
         self.begin_call, self.caller = services.logins.begin_call, services.logins.tokens.caller
+        self.scheduler = services.scheduler
         self.connections = 0
         kv, leases, watches, locks, auth = services.kv, services.leases, services.watches, services.locks, services.auth
         self.by_path: dict[str, Method] = {}  # by gRPC path
@@ -188,7 +191,9 @@ class Api:
         for line, handler in table.items():
             name, json_path, request, response = line.split()
             service = name.partition("/")[0]
-            method = Method(SCHEMAS[request], SCHEMAS[response], waits=name in WAITING, fast_path=starts.get(name))
+            method = Method(
+                SCHEMAS[request], SCHEMAS[response], waits=name in WAITING, fast_path=starts.get(name), name=name
+            )
             need = REQUIRED_ACCESS[name if name in REQUIRED_ACCESS else service]  # a call without a rule fails here
             if isasyncgenfunction(handler):
                 assert need == BY_DAEMONS
@@ -202,7 +207,8 @@ class Api:
                 if self.metrics and variant.unary:
                     variant.unary, variant.count = self.metrics.counted(name, variant.unary), self.metrics.counter(name)
             self.by_path[f"/{grpc_name(name)}"] = self.by_json_path[json_path] = method
-        checks = partial(Method, SCHEMAS["HealthCheckRequest"], SCHEMAS["HealthCheckResponse"])  # for load balancers
+        # For load balancers.
+        checks = partial(Method, SCHEMAS["HealthCheckRequest"], SCHEMAS["HealthCheckResponse"], name="Health")
         self.by_path["/grpc.health.v1.Health/Check"] = checks(partial(health.check, identity))
         self.by_path["/grpc.health.v1.Health/Watch"] = checks(
             None, partial(health.watch, identity), server_streaming=True, waits=True

@@ -90,6 +90,7 @@ from food.gateway.api import Method
 from food.gateway.memory.request_buffers import RequestBuffers
 from food.gateway.proto import messages
 from food.gateway.proto.messages import SCHEMAS, InvalidMessage
+from food.gateway.scheduler import Scheduler
 from food.gateway.transport import frames
 from food.gateway.transport.header_blocks import literal
 from food.gateway.transport.http1 import Http1
@@ -1010,6 +1011,8 @@ def _exchange(kind: type[Http1 | Http2], data: bytes) -> _FakeTransport:
         calls = {"by_json_path": METHODS, "begin_call": lambda *_: None}
         calls["by_path"] = {f"/{name}": method for name, method in METHODS.items()}
         api = SimpleNamespace(**calls, metrics=None, identity=identity, request_buffers=RequestBuffers())
+        api.scheduler = Scheduler(api.request_buffers)
+        api.scheduler.has_time = lambda: True  # even on a busy machine
         connection = kind(cast(Any, client), cast(Any, api), Peer(loopback=True))
         connection.receive(data[: len(data) // 2])
         if not client.closed:

@@ -12,6 +12,7 @@ from food.gateway.api import Method
 from food.gateway.memory.request_buffers import RequestBuffers
 from food.gateway.proto.errors import NO_KEY, EtcdError
 from food.gateway.proto.messages import SCHEMAS
+from food.gateway.scheduler import Scheduler
 from food.gateway.transport import frames
 from food.gateway.transport.frames import frame
 from food.gateway.transport.http2 import Http2
@@ -33,7 +34,11 @@ def api_of(methods, shared=None):
     by_path = {f"/{name}": method for name, method in methods.items()}
     request_buffers = shared or RequestBuffers()
     return SimpleNamespace(
-        by_path=by_path, by_json_path=methods, request_buffers=request_buffers, begin_call=lambda *_: None
+        by_path=by_path,
+        by_json_path=methods,
+        request_buffers=request_buffers,
+        scheduler=Scheduler(request_buffers),
+        begin_call=lambda *_: None,
     )
 
 

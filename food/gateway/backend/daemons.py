@@ -25,6 +25,7 @@ from food.conditions.refusals import Reason
 from food.gateway.backend.caller import CALLER, GATEWAY, IS_LOCAL
 from food.gateway.backend.fast_channel import FastChannel
 from food.gateway.proto.errors import EtcdError, to_etcd_error
+from food.gateway.scheduler import yield_if_busy
 from food.shared.files.boot_token import BootTokenReader
 from food.shared.wire import queries
 from food.shared.wire.queries import Command, Query, ReplyT
@@ -119,9 +120,11 @@ class Daemons:
 
     async def _run(self, request: Request) -> Any:
         try:
-            return await self._channels.run(request, TIMEOUT_S)
+            reply = await self._channels.run(request, TIMEOUT_S)
         except FoodError as error:
             raise to_etcd_error(error) from None
+        await yield_if_busy(request.op)  # many long replies may arrive together
+        return reply
 
     async def query_auth(self, query: Query[ReplyT], *, stale: bool = False) -> ReplyT | None:
         """Run a query about users, or return None if the daemon is too old to support users."""

@@ -15,6 +15,7 @@ from food.gateway.listen.handshakes import TLS_AT_PLAIN_PORT
 from food.gateway.listen.local_users import LocalUsers, peer_uid
 from food.gateway.listen.revocation import Chain, ClientTrust
 from food.gateway.memory.budget import Account
+from food.gateway.memory.tasks import cancel_and_free
 from food.gateway.proto.responses import text
 from food.gateway.reports import Refusals
 from food.gateway.transport.drain_stages import Stage
@@ -25,6 +26,7 @@ if find_spec("hpack"):  # metrics_port alone works without it
     from food.gateway.transport.http2 import Http2
 
 GUESTS_MAX = 200  # unauthenticated connections per listener; beyond this, the longest idle one is closed
+SMALL_READ_BYTES_MAX = 1_024  # such a read is parsed at once, even if the event loop is busy
 HTTP2_PREFIX, TLS_PREFIX = b"PRI ", b"\x16\x03"
 
 
@@ -77,6 +79,8 @@ class Connection(asyncio.Protocol):
         self._first_bytes = b""
         self._protocol: Http1 | Http2 | None = None
         self._closed = self._is_paused = False
+        self._postponed: list[bytes] = []  # data that waits until the event loop has time
+        self._resumption: asyncio.Task[None] | None = None  # the task that waits for that
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports do not derive from this class
@@ -150,6 +154,8 @@ class Connection(asyncio.Protocol):
         """Do what this stage of the gateway's exit requires. Call this repeatedly, because calls begin and end."""
         if self._transport.is_closing():
             return
+        if self._postponed and stage is Stage.CLOSING:  # it may have a request, so the connection is not idle
+            stage = Stage.ANNOUNCED
         if self._protocol:
             self._protocol.drain_calls(stage)
         elif stage >= Stage.CLOSING:
@@ -188,13 +194,36 @@ class Connection(asyncio.Protocol):
             grpc = self._first_bytes.startswith(HTTP2_PREFIX) and self._policy.api is not self._policy.monitoring_api
             self._protocol = (Http2 if grpc else Http1)(self._transport, self._api, self.peer)
             data, self._first_bytes = self._first_bytes, b""
-        self._protocol.receive(data)
+        if self._postponed or (len(data) > SMALL_READ_BYTES_MAX and not self._policy.api.scheduler.has_time()):
+            self._postpone(data)
+        else:
+            self._protocol.receive(data)
+
+    def _postpone(self, data: bytes) -> None:
+        """Stop reading until the event loop has time for `data`: an iteration can read megabytes from each client."""
+        self._postponed.append(data)
+        self._transport.pause_reading()
+        self._resumption = self._resumption or asyncio.create_task(self._resume())
+
+    async def _resume(self) -> None:
+        await self._policy.api.scheduler.wait_for_time("read")
+        self._resumption = None
+        is_backed_up = self._is_paused and not isinstance(self._protocol, Http1)  # see Http2.paused
+        if self._postponed and not is_backed_up and not self._transport.is_closing():
+            self._transport.resume_reading()
+        self._receive_postponed()
+
+    def _receive_postponed(self) -> None:
+        if self._postponed and self._protocol and not self._closed:
+            data, self._postponed = b"".join(self._postponed), []
+            self._protocol.receive(data)
 
     def eof_received(self) -> bool:
         """Handle the client's half-close, and return whether to keep the connection open for a pending response.
 
         That is possible only for HTTP/1 without TLS: asyncio's TLS does not support half-open connections.
         """
+        self._receive_postponed()
         return isinstance(self._protocol, Http1) and not self.peer.tls and self._protocol.on_eof()
 
     def pause_writing(self) -> None:
@@ -214,5 +243,8 @@ class Connection(asyncio.Protocol):
         self._policy.certified.pop(self, None)
         if self._api:
             self._api.connections -= 1
+        if self._resumption:
+            cancel_and_free(self._resumption)
+            self._resumption = None
         if self._protocol:
             self._protocol.lost()

@@ -126,10 +126,15 @@ def begin_call(account: Account | None, copies: int) -> None:
     """Count the memory of the current task, and of the tasks that it starts, against the budget of `account`.
 
     `copies` is how many copies of its data the call keeps in memory. If `account` is None, nothing is counted. Use this
-    only for unary calls that do not wait for other clients.
+    only for unary calls.
     """
     if account and (task := asyncio.current_task()):
         _CALL.set((account, weakref.ref(task), copies))
+
+
+def stop_charging() -> None:
+    """Count no further data of the current call. One that waits for other clients drops what it reads meanwhile."""
+    _CALL.set(None)
 
 
 def charge(size: int, refusable: bool = True) -> None:

@@ -1,9 +1,10 @@
-"""Facts about etcd's API methods that both the routing table and the metrics need. Names have the form "KV/Put"."""
+"""Facts about etcd's API methods that several modules need. Names have the form "KV/Put"."""
 
 from __future__ import annotations
 
 PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}  # by service
 WAITING = ("Watch/Watch", "Election/Observe", "Election/Campaign", "Lock/Lock")  # these block until another client acts
+BIDIRECTIONAL = ("Watch/Watch", "Lease/LeaseKeepAlive")  # the requests are a stream too
 
 
 def grpc_name(name: str) -> str:

@@ -18,6 +18,7 @@ from food.gateway.backend.connectivity import OUTAGE_S_MAX, RETRY_S, Connectivit
 from food.gateway.backend.daemons import RETRY_UNTIL_KNOWN, TIMEOUT_S
 from food.gateway.proto.errors import COMPACTED, TIMED_OUT, UNAVAILABLE, UNKNOWN, EtcdError, refuse_if
 from food.gateway.proto.messages import SCHEMAS, Message
+from food.gateway.scheduler import release_slot
 from food.gateway.services.kv import Kv
 from food.gateway.services.leases import Leases
 from food.gateway.services.range_selection import ASCEND, DESCEND
@@ -25,6 +26,7 @@ from food.gateway.services.watch.events import PUT
 from food.gateway.services.watch.service import Watches
 
 LEASE_S = 60  # for a client that names no lease, as in etcd
+OBSERVED_MAX = 16  # the oldest keys of an election that each observer keeps in memory
 BY_CREATION = 2  # SortTarget
 CREATION = 1  # CompareTarget
 NO_LEADER = UNKNOWN, "election: no leader"
@@ -57,6 +59,28 @@ async def retry_during_outage(step: Callable[[], Awaitable[Message]]) -> Message
             if error.code != UNAVAILABLE or clock() >= deadline:
                 raise
         await asyncio.sleep(RETRY_S)
+
+
+class QueueFront:
+    """The oldest keys of an election, as a range response lists them and as watch events then change them."""
+
+    def __init__(self, response: Message):
+        self.header: Message = response["header"]
+        self.has_more: bool = response["more"]  # there may be newer keys, which are not kept
+        self._kvs: dict[bytes, Message] = {kv["key"]: kv for kv in response["kvs"]}  # the oldest one first
+
+    @property
+    def leader(self) -> Message | None:
+        return next(iter(self._kvs.values()), None)
+
+    def apply(self, event: Message) -> None:
+        key = event["kv"]["key"]
+        if event["type"] != PUT:
+            self._kvs.pop(key, None)
+        elif key in self._kvs or (not self.has_more and len(self._kvs) < OBSERVED_MAX):
+            self._kvs[key] = event["kv"]
+        else:
+            self.has_more = True
 
 
 class Locks:
@@ -117,30 +141,32 @@ class Locks:
         error.
         """
         async for request in requests:
-            found = await self._connectivity.retry_during_failover(partial(self._oldest, request["name"], limit=0))
-            waiting = {kv["key"]: kv for kv in found["kvs"]}  # the oldest one first
-            if last_sent := next(iter(waiting.values()), None):
-                yield {"header": found["header"], "kv": last_sent}
-            async with aclosing(self._watch(queue(request["name"]), found["header"]["revision"])) as responses:
+            front = await self._read_front(request["name"], 0)
+            if last_sent := front.leader:
+                yield {"header": front.header, "kv": last_sent}
+            async with aclosing(self._watch(queue(request["name"]), front.header["revision"])) as responses:
                 async for response in responses:
                     if response.get("canceled"):
                         await self._oldest(request["name"])  # raises if the user has lost read permission
                         raise EtcdError(*COMPACTED)
                     for revision, events in groupby(response.get("events", ()), lambda event: event.revision):
                         for event in sorted(events, key=lambda event: event["kv"]["key"]):
-                            if event["type"] == PUT:
-                                waiting[event["kv"]["key"]] = event["kv"]
-                            else:
-                                del waiting[event["kv"]["key"]]
-                        if (leader := next(iter(waiting.values()), last_sent)) is not last_sent:
-                            last_sent = leader
+                            front.apply(event)
+                        if not front.leader and front.has_more:
+                            front = await self._read_front(request["name"], revision)
+                        if front.leader and front.leader is not last_sent:
+                            last_sent = front.leader
                             yield {"header": response["header"] | {"revision": revision}, "kv": last_sent}
 
     # --- The queue ---
 
-    async def _oldest(self, name: bytes, limit: int = 1) -> Message:
+    async def _oldest(self, name: bytes, limit: int = 1, revision: int = 0) -> Message:
         order = {"sort_order": ASCEND, "sort_target": BY_CREATION, "limit": limit}
-        return await self._kv.range(message("RangeRequest", **queue(name), **order))
+        return await self._kv.range(message("RangeRequest", **queue(name), **order, revision=revision))
+
+    async def _read_front(self, name: bytes, revision: int) -> QueueFront:
+        read = partial(self._oldest, name, OBSERVED_MAX, revision)
+        return QueueFront(await self._connectivity.retry_during_failover(read))
 
     async def _reach_front(self, name: bytes, lease: int, value: bytes) -> tuple[Message, Message]:
         """Acquire the lock or win the election `name`, and return a response header and the LeaderKey.
@@ -245,4 +271,5 @@ class Locks:
         async def only() -> AsyncIterator[Message]:
             yield {"create_request": message("WatchCreateRequest", **fields, start_revision=after + 1)}
 
+        release_slot()
         return self._watches.watch(only())

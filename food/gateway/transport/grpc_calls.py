@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import math
 import zlib
-from collections.abc import AsyncGenerator, Coroutine
+from collections.abc import AsyncGenerator, Awaitable, Coroutine
 from contextlib import aclosing
 from contextvars import Context
+from functools import partial
 from struct import Struct
 from time import monotonic
 from typing import Any
@@ -34,6 +35,7 @@ from food.gateway.proto.errors import (
     error_for_client,
 )
 from food.gateway.proto.messages import InvalidMessage, Message, decode, encode
+from food.gateway.scheduler import Slot
 from food.gateway.services.watch.events import EventsResponse
 from food.gateway.transport.frames import CANCEL, DATA, END_HEADERS, END_STREAM, ENHANCE_YOUR_CALM, HEADERS, frame
 from food.gateway.transport.header_blocks import literal
@@ -78,11 +80,13 @@ class FastPathCall:
     def done(self, result: Message | bytes | EtcdError | None) -> None:
         if self.stop:
             self.stop = self.stream.task = None
+            self.calls.scheduler.fast_calls -= 1
             self._count(self.calls.end_fast_path(self.stream, result))
 
     def cancel(self) -> None:
         if stop := self.stop:
             self.stop = None
+            self.calls.scheduler.fast_calls -= 1
             stop()
             self._count(cancellation_code(self.stream.late_at))
 
@@ -95,6 +99,7 @@ class FastPathCall:
 class GrpcCalls:
     def __init__(self, streams: Streams, api: Api, peer: Peer):
         self._streams, self._api, self._peer = streams, api, peer
+        self.scheduler = api.scheduler
         self._loop = asyncio.get_running_loop()
         self._large_calls = asyncio.Semaphore(LARGE_CALLS_MAX)
         # One timer for all calls, which stays when they end. A timer for each would cost a tenth of a call.
@@ -143,13 +148,17 @@ class GrpcCalls:
         # The common case: one complete, uncompressed message.
         if is_whole and PREFIX.unpack_from(data) == (0, len(data) - 5):
             stream.requests.append(data)
-            return None if self._start_fast_path(stream, data) else self._start(stream)
+            if self._start_fast_path(stream, data):
+                return None
+            stream.waiting = REQUEST_BYTES + len(data) - 5
+            self._start(stream)
+            return self._streams.track_buffered(stream, self._abort)
         if refusal := self._split(stream, data):
             return self._abort(stream, refusal)
         if stream.request_event:
             stream.request_event.set()
         elif stream.ended:
-            return self._start(stream)  # its task takes the request in the next loop iteration
+            self._start(stream)  # its task takes the request in the next loop iteration
         self._streams.send_window_update(stream)
         return self._streams.track_buffered(stream, self._abort)
 
@@ -197,7 +206,7 @@ class GrpcCalls:
         """
         method = stream.method
         assert method
-        if not method.fast_path or not self._streams.can_send:
+        if not method.fast_path or not self._streams.can_send or not self.scheduler.admits_fast_call():
             return False
         call = FastPathCall(self, stream)
         try:
@@ -207,6 +216,7 @@ class GrpcCalls:
             return False
         if call.stop:
             stream.task = call
+            self.scheduler.fast_calls += 1
         return call.stop is not None
 
     def end_fast_path(self, stream: Stream, result: Message | bytes | EtcdError | None) -> int | None:
@@ -276,31 +286,39 @@ class GrpcCalls:
         assert method and method.unary
         self._api.begin_call(stream.headers.token, self._peer.common_name, self._peer.loopback)
         LATE_AT.set(stream.late_at)
-        budget.begin_call(None if method.waits else self._peer.account, budget.GRPC_COPIES)
+        budget.begin_call(self._peer.account, budget.GRPC_COPIES)
+        slot = self._new_slot(method)
         try:
             sent = stream.requests.pop()
             if stream.kept:
                 self._streams.release(stream)  # from here on the request may be executed, so it must not be evicted
             budget.charge(len(sent))
+            if method.waits:
+                budget.stop_charging()
             if sent[0]:
-                response = await self._call_compressed(method, sent)
+                response = await self._call_compressed(method, sent, slot)
             else:
-                response = await method.unary(decode(method.request, sent, 5))
+                response = await method.unary(await _decode_in_turn(method, sent, 5, slot))
             message = await convert_response(encode, method.response, response)
         except Exception as error:
             self._refuse(stream, _as_status(error))
             return 0
+        finally:
+            slot.release()
         self._respond(stream, message)
         return len(message)
 
-    async def _call_compressed(self, method: Method, sent: bytes) -> Message:
+    def _new_slot(self, method: Method) -> Slot:
+        return Slot(self.scheduler, method.name, id(self._peer), method.count)
+
+    async def _call_compressed(self, method: Method, sent: bytes, slot: Slot) -> Message:
         assert method.unary
         if (small := _decompress(sent, SMALL_BYTES_MAX)) is not None:
-            return await method.unary(decode(method.request, small))
+            return await method.unary(await _decode_in_turn(method, small, 0, slot))
         async with self._large_calls:
             message = await _decompress_in_thread(sent)
             budget.charge(len(message))
-            return await method.unary(decode(method.request, message))
+            return await method.unary(await _decode_in_turn(method, message, 0, slot))
 
     def _respond(self, stream: Stream, message: bytes) -> None:
         streams, stream_id, size = self._streams, stream.id, len(message) + 5
@@ -318,9 +336,11 @@ class GrpcCalls:
         assert method and method.streaming
         schema = method.response
         self._api.begin_call(stream.headers.token, self._peer.common_name, self._peer.loopback)
+        slot = self._new_slot(method)
         try:
-            async with method.scope(), aclosing(method.streaming(self._requests(stream))) as responses:
+            async with method.scope(), aclosing(method.streaming(self._requests(stream, slot))) as responses:
                 async for response in responses:
+                    slot.release()
                     if not streams.writable.is_set():
                         await streams.wait_writable()
                     data = response.protobuf() if type(response) is EventsResponse else encode(schema, response)
@@ -331,12 +351,14 @@ class GrpcCalls:
             self._refuse(stream, _as_status(error))
         else:
             self._end(stream, SUCCESS)
+        finally:
+            slot.release()
 
-    async def _requests(self, stream: Stream) -> AsyncGenerator[Message, None]:
+    async def _requests(self, stream: Stream, slot: Slot) -> AsyncGenerator[Message, None]:
         """Yield the stream's decoded requests as they arrive. Raises EtcdError."""
         while True:
             while stream.requests:
-                yield await self._next_request(stream)
+                yield await self._next_request(stream, slot)
             if stream.ended:
                 return
             self._streams.send_window_update(stream)
@@ -344,19 +366,18 @@ class GrpcCalls:
             stream.request_event.clear()
             await stream.request_event.wait()
 
-    async def _next_request(self, stream: Stream) -> Message:
+    async def _next_request(self, stream: Stream, slot: Slot) -> Message:
         assert stream.method
         sent = stream.requests.popleft()
-        # A request that arrived whole was never counted.
-        stream.waiting = max(0, stream.waiting - REQUEST_BYTES - len(sent) + 5)
+        stream.waiting -= REQUEST_BYTES + len(sent) - 5
         self._streams.track_buffered(stream, self._abort)
         try:
             if not sent[0]:
-                return decode(stream.method.request, sent, 5)
+                return await _decode_in_turn(stream.method, sent, 5, slot)
             if (small := _decompress(sent, SMALL_BYTES_MAX)) is not None:
-                return decode(stream.method.request, small)
+                return await _decode_in_turn(stream.method, small, 0, slot)
             async with self._large_calls:
-                return decode(stream.method.request, await _decompress_in_thread(sent))
+                return await _decode_in_turn(stream.method, await _decompress_in_thread(sent), 0, slot)
         except InvalidMessage as error:
             raise _as_status(error) from None
 
@@ -391,6 +412,11 @@ class GrpcCalls:
 
     def _end(self, stream: Stream, trailers: bytes) -> None:
         self._streams.send(stream, HEADERS, END_HEADERS | END_STREAM, trailers if stream.begun else RESPONSE + trailers)
+
+
+def _decode_in_turn(method: Method, data: bytes, begin: int, slot: Slot) -> Awaitable[Message]:
+    """Decode the request that starts at offset `begin`, once the scheduler admits it."""
+    return slot.admit(len(data), partial(decode, method.request, data, begin))
 
 
 def _as_status(error: Exception) -> EtcdError:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable
 from contextlib import aclosing
 from decimal import Decimal
+from functools import partial
 from typing import Protocol
 
 from food.gateway.api import Api, Method, convert_response, unknown_method_error
@@ -16,6 +17,7 @@ from food.gateway.proto.errors import INVALID_ARGUMENT, NOT_FOUND, EtcdError, er
 from food.gateway.proto.headers import RequestHeaders
 from food.gateway.proto.messages import InvalidMessage, Message, Schema, from_json, to_json
 from food.gateway.proto.responses import JSON, STATUS, Response, encode_json, error_fields, error_response
+from food.gateway.scheduler import Slot
 from food.gateway.services.watch.events import EventsResponse
 from food.gateway.services.watch.permissions import Denial
 from food.gateway.transport import http_endpoints
@@ -48,12 +50,27 @@ class Reply(Protocol):
 class StreamedBody(Protocol):
     """The body of a bidirectional call, which is handled while it arrives."""
 
-    def messages(self, method: Method) -> AsyncGenerator[Message, None]:
-        """Yield the messages as they arrive. Raises EtcdError."""
+    def messages(self, method: Method, slot: Slot) -> AsyncGenerator[Message, None]:
+        """Yield the messages as they arrive, each once `slot` is admitted. Raises EtcdError."""
 
     @property
     def is_single(self) -> bool:
         """Whether the body has ended, and had only one message."""
+
+
+class WholeBody:
+    """The parsed body of a streaming call that had arrived before the call began (implements StreamedBody)."""
+
+    def __init__(self, messages: list[Message]):
+        self._messages = messages
+
+    async def messages(self, method: Method, slot: Slot) -> AsyncGenerator[Message, None]:
+        for message in self._messages:
+            yield message
+
+    @property
+    def is_single(self) -> bool:
+        return len(self._messages) == 1
 
 
 async def handle_request(
@@ -74,53 +91,54 @@ async def handle_request(
         method = method.for_request(headers)
         left_s = parse_timeout(timeout) if timeout else None
         refuse_if(timeout and left_s is None, (INVALID_ARGUMENT, INVALID_TIMEOUT))
-        if not isinstance(body, bytes):
-            api.begin_call(headers.token, peer.common_name, peer.loopback)
-            return await _stream(method, body.messages(method), lambda: body.is_single, left_s, reply)
-        if method.unary and not method.waits:
+        api.begin_call(headers.token, peer.common_name, peer.loopback)
+        with Slot(api.scheduler, method.name, id(peer), method.count) as slot:
+            if method.streaming:
+                return await _stream(method, body, slot, left_s, reply)
+            assert isinstance(body, bytes)
             budget.begin_call(peer.account, budget.JSON_COPIES)
             budget.charge(len(body))
-        messages = parse_body(method, body)
-        api.begin_call(headers.token, peer.common_name, peer.loopback)
-        if method.streaming:
-            return await _stream(method, _each(messages), lambda: len(messages) == 1, left_s, reply)
-        assert method.unary
-        LATE_AT.set(late_from(left_s))
-        if left_s:  # as in etcd's JSON API, 0 means no limit
-            async with asyncio.timeout(left_s):
-                response = await method.unary(messages[0])
-        else:
-            response = await method.unary(messages[0])
-        found = Response(200, JSON, await convert_response(_encode, method.response, response))
+            if method.waits:
+                budget.stop_charging()
+            LATE_AT.set(late_from(left_s))
+            if left_s:  # as in etcd's JSON API, 0 means no limit
+                async with asyncio.timeout(left_s):
+                    response = await _call(method, body, slot)
+            else:
+                response = await _call(method, body, slot)
+            found = Response(200, JSON, await convert_response(_encode, method.response, response))
     except Exception as error:
         found = error_response(_as_status(error))
     return reply.send_response(found)
 
 
-async def _stream(
-    method: Method, requests: AsyncIterator[Message], is_single: Callable[[], bool], left_s: float | None, reply: Reply
-) -> None:
-    """Run a streaming call, and send each response as one line of JSON.
+async def _call(method: Method, body: bytes, slot: Slot) -> Message:
+    assert method.unary
+    (request,) = await parse_in_turn(method, body, slot)
+    return await method.unary(request)
 
-    `is_single` returns whether the client has ended its request after one message.
-    """
+
+async def _stream(method: Method, body: bytes | StreamedBody, slot: Slot, left_s: float | None, reply: Reply) -> None:
+    """Run a streaming call, and send each response as one line of JSON."""
     assert method.streaming
     begun = False
     try:
-        responses = method.streaming(requests)
-        async with asyncio.timeout(left_s or None), method.scope(), aclosing(responses):
-            async for response in responses:
-                await reply.wait_writable()
-                if not begun:
-                    reply.begin()
-                    begun = True
-                as_json = response.json() if type(response) is EventsResponse else to_json(method.response, response)
-                reply.write_chunk(encode_json({"result": as_json}) + b"\n")
-                is_over = response.get("compact_revision") or isinstance(response.get("cancel_reason"), Denial)
-                if is_over and is_single():
-                    break  # nothing more can come, and Patroni before 4.0.7 would keep waiting with stale keys
-                del response, as_json  # an idle stream must not retain a large response
-                await reply.drain()
+        async with asyncio.timeout(left_s or None):
+            if isinstance(body, bytes):
+                body = WholeBody(await parse_in_turn(method, body, slot))
+            async with method.scope(), aclosing(method.streaming(body.messages(method, slot))) as responses:
+                async for response in responses:
+                    slot.release()
+                    await reply.wait_writable()
+                    if not begun:
+                        reply.begin()
+                        begun = True
+                    reply.write_chunk(_result_line(method.response, response))
+                    is_over = response.get("compact_revision") or isinstance(response.get("cancel_reason"), Denial)
+                    if is_over and body.is_single:
+                        break  # nothing more can come, and Patroni before 4.0.7 would keep waiting with stale keys
+                    del response  # an idle stream must not retain a large response
+                    await reply.drain()
     except Exception as raised:
         if not begun:
             raise
@@ -139,6 +157,11 @@ def interrupt(reply: Reply, has_begun: bool, error: EtcdError) -> None:
         reply.send_response(error_response(error))
 
 
+def _result_line(schema: Schema, response: Message) -> bytes:
+    as_json = response.json() if type(response) is EventsResponse else to_json(schema, response)
+    return encode_json({"result": as_json}) + b"\n"
+
+
 def _error_line(error: EtcdError) -> bytes:
     codes = {"grpc_code": error.code, "http_code": STATUS.get(error.code, 500)}  # Patroni reads both
     return encode_json({"error": error_fields(error) | codes}) + b"\n"
@@ -155,6 +178,11 @@ def _as_status(error: Exception) -> EtcdError:
 
 def _encode(schema: Schema, message: Message) -> bytes:
     return encode_json(to_json(schema, message))
+
+
+def parse_in_turn(method: Method, body: bytes, slot: Slot) -> Awaitable[list[Message]]:
+    """Parse a JSON body once the scheduler admits it. Raises InvalidMessage or EtcdError."""
+    return slot.admit(len(body), partial(parse_body, method, body))
 
 
 def parse_body(method: Method, body: bytes) -> list[Message]:
@@ -179,8 +207,3 @@ def parse_body(method: Method, body: bytes) -> list[Message]:
     except ValueError as error:
         raise InvalidMessage(f"the request body is not JSON in UTF-8: {error}") from None
     return found
-
-
-async def _each(messages: Sequence[Message]) -> AsyncGenerator[Message, None]:
-    for message in messages:
-        yield message

@@ -10,8 +10,9 @@ from collections.abc import AsyncGenerator, Callable
 from food.gateway.api import Method
 from food.gateway.proto.errors import INVALID_ARGUMENT, EtcdError
 from food.gateway.proto.messages import InvalidMessage, Message
+from food.gateway.scheduler import Slot
 from food.gateway.transport.http2_streams import Stream
-from food.gateway.transport.json_api import parse_body
+from food.gateway.transport.json_api import parse_in_turn
 
 SCAN_BYTES_MAX = 16 * 1024  # then other clients are served
 SPACE = re.compile(rb"\s*")
@@ -35,7 +36,7 @@ class MessageReader:
     def is_single(self) -> bool:
         return self._stream.ended and self._count == 1 and not self._stream.received
 
-    async def messages(self, method: Method) -> AsyncGenerator[Message, None]:
+    async def messages(self, method: Method, slot: Slot) -> AsyncGenerator[Message, None]:
         stream = self._stream
         assert stream.request_event
         arrived = stream.request_event
@@ -43,7 +44,7 @@ class MessageReader:
             if not self._scanned:
                 self._consume(0)
             if size := self._scan():
-                for message in self._parse(method, size):
+                for message in await self._parse(method, size, slot):
                     yield message
                 await asyncio.sleep(0)  # a flood of small messages must not keep other clients waiting
             elif self._scanned < len(stream.received):
@@ -52,7 +53,7 @@ class MessageReader:
                 arrived.clear()
                 await arrived.wait()
             elif stream.received or not self._count:  # a truncated message, or an empty body, which means {}
-                for message in self._parse(method, len(stream.received)):
+                for message in await self._parse(method, len(stream.received), slot):
                     yield message
             else:
                 return
@@ -76,13 +77,13 @@ class MessageReader:
         self._scanned = max(self._scanned, stop)
         return 0
 
-    def _parse(self, method: Method, size: int) -> list[Message]:
+    async def _parse(self, method: Method, size: int, slot: Slot) -> list[Message]:
         """Remove `size` bytes from the buffer, and return the messages in them. Raises EtcdError."""
         body = bytes(self._stream.received[:size])
         self._scanned = self._depth = 0
         self._consume(size)
         try:
-            messages = parse_body(method, body)
+            messages = await parse_in_turn(method, body, slot)
         except InvalidMessage as error:
             raise EtcdError(INVALID_ARGUMENT, str(error)) from None
         self._count += len(messages)

@@ -17,8 +17,9 @@ from unittest import mock
 
 from support.http2_wire import grpc_fields, prefixed
 
-from food.gateway.api import BIDIRECTIONAL, Api
+from food.gateway.api import Api
 from food.gateway.proto.messages import Message, encode, to_json
+from food.gateway.proto.methods import BIDIRECTIONAL
 from food.gateway.transport import frames
 from food.gateway.transport.frames import NUMBER, frame
 from food.gateway.transport.header_blocks import literal
@@ -33,7 +34,7 @@ SILENCE_S = 0.15  # a reader gives up after this long; that is one more way to e
 
 _API = Api(mock.MagicMock(), str)
 METHODS = {path.rpartition(".")[2]: (path, method) for path, method in _API.by_path.items()}
-del METHODS["Auth/AuthEnable"]  # it would lock out the calls that follow
+DRAWN_METHODS = [name for name in METHODS if name != "Auth/AuthEnable"]  # that would lock out the calls that follow
 JSON_PATHS = {id(method): f"/v3/{path}" for path, method in _API.by_json_path.items()}
 
 _PUT = {"key": b"scratch", "value": VALUE}
@@ -96,7 +97,7 @@ def draw_call(random: Random) -> Call:
     if random.random() < 0.8:
         method, request = random.choice(REQUESTS)
     else:
-        method, request = random.choice([*METHODS, *PAGES]), {}
+        method, request = random.choice([*DRAWN_METHODS, *PAGES]), {}
     how = map(random.choice, (PROTOCOLS, BODIES, ENDINGS, (True, False), (0, 0.002, 0.01, 0.05), (True, False)))
     return Call(method, request, *how)
 

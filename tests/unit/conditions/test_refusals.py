@@ -161,7 +161,7 @@ def test_a_json_watch_ends_when_it_is_denied_and_not_because_of_a_text(is_denied
 
     method = mock.Mock(streaming=responses, scope=nullcontext, response=SCHEMAS["WatchResponse"])
     sink = mock.Mock(wait_writable=mock.AsyncMock(), drain=mock.AsyncMock())
-    asyncio.run(json_api._stream(method, [{}], lambda: True, None, sink))
+    asyncio.run(json_api._stream(method, json_api.WholeBody([{}]), mock.Mock(), None, sink))
     assert sink.write_chunk.call_count == (1 if is_denied else 2)
 
 

@@ -133,6 +133,20 @@ async def test_a_slow_observer_gets_every_value_of_every_leader(locks: Locks, st
 
 
 @with_locks
+async def test_an_observer_follows_more_candidates_than_it_keeps(locks: Locks, state: StateDaemons) -> None:
+    keys = [b"e/%d" % number for number in range(3 * locks_module.OBSERVED_MAX)]
+    observer = locks.observe(only({"name": b"e"}))
+    for key in keys:
+        await state.write("put", key, b"")
+        if key == keys[1]:
+            assert (await anext(observer))["kv"]["key"] == keys[0]
+    for key in [*keys[1::4], *keys]:  # some leave before they lead
+        await state.write("del", key)
+    leaders = [key for key in keys[1:] if key not in keys[1::4]]
+    assert [(await anext(observer))["kv"]["key"] for _ in leaders] == leaders
+
+
+@with_locks
 async def test_an_observer_is_told_if_values_were_compacted(locks: Locks, state: StateDaemons) -> None:
     one = (await locks.campaign({"name": b"e", "lease": 1, "value": b"one"}))["leader"]
     observer = locks.observe(only({"name": b"e"}))
