@@ -12,7 +12,7 @@ import signal
 
 from food.gateway.api import Services
 from food.gateway.backend.daemons import Daemons
-from food.gateway.listen.drain import HANDOVER_GRACE_S, STOP_GRACE_S, announce_in_turns, drain
+from food.gateway.listen.drain import announce_in_turns, drain, finish_calls
 from food.gateway.listen.listeners import Listeners
 from food.gateway.listen.port_handover import Lingering
 from food.gateway.reports import LINGERING, NOTICE_PREFIX, STDERR, report
@@ -40,15 +40,14 @@ class Shutdown:
     async def run(self, parent_monitor: asyncio.Task[None]) -> None:
         """Wait for a signal, finish the clients' calls, and end the process."""
         await self._is_requested.wait()
-        grace_s = STOP_GRACE_S
         if not self._must_end.is_set() and (lingering := self._leave_guardian(parent_monitor)):
             if await lingering.serve_until_replaced(self._listeners, self._services.identity, self._must_end):
-                grace_s = HANDOVER_GRACE_S
                 await announce_in_turns(self._listeners, self._must_end)
+                await finish_calls(self._listeners, self._must_end)
         else:
             await self._listeners.stop_listening()
         _exit_within(DRAIN_S_MAX)
-        await drain(self._listeners, grace_s, self._daemons.knows_primary)
+        await drain(self._listeners, self._daemons.knows_primary)
         if self._daemons.knows_primary():
             await self._services.locks.wait_for_clean_ups(LOCK_CLEAN_UP_S_MAX)
         os._exit(0)  # a normal exit would wait for threads, and for the daemons
@@ -59,7 +58,7 @@ class Shutdown:
             null = os.open(os.devnull, os.O_WRONLY)
             lingering = Lingering(self._run_dir)
         except OSError as error:
-            report(NOTICE_PREFIX, f"cannot keep the ports open during the restart: {error}")
+            report(NOTICE_PREFIX, f"cannot keep the ports open for the next gateway: {error}")
             return None
         _exit_within(LINGER_S_MAX)
         asyncio.get_running_loop().call_later(LINGER_S_MAX - DRAIN_S_MAX, self._end_soon)

@@ -51,7 +51,7 @@ class Identity:
         self._daemons = daemons
         self.status: NodeStatus = parse(None)  # empty while the daemon does not reply
         self._last_status = self.status
-        self.is_lingering = False  # the gateway outlives its daemon (port_handover.py)
+        self.is_lingering = False  # the gateway awaits its successor, and may outlive its daemon (port_handover.py)
         self._stand_in: NodeStatus | None = None  # the status of another node's daemon that serves it meanwhile
         self.connectivity = Connectivity(daemons)
         self.cluster = self.node = ""

@@ -1,4 +1,4 @@
-"""Finish the accepted calls of a gateway that no longer listens, within a bounded time (rule G4)."""
+"""Finish the accepted calls of a gateway that no longer listens, within a bounded time (rules G3 and G4)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from food.gateway.listen.connection import Connection
 from food.gateway.listen.listeners import Listeners
 from food.gateway.transport.drain_stages import Stage
 
-LIMIT_S = 1.5  # for the calls; the guardian kills the gateway after 2 s
+LIMIT_S = 1.5  # for the calls in a stop; the guardian kills the gateway after 2 s
 # How long an idle connection stays open, in case a request is on its way. It is short in a stop, because Pacemaker may
 # be waiting to promote another node.
 STOP_GRACE_S, HANDOVER_GRACE_S = 0.25, 1.0
@@ -35,29 +35,44 @@ async def announce_in_turns(listeners: Listeners, must_end: asyncio.Event) -> No
         await asyncio.sleep(TURN_S)
 
 
-async def drain(listeners: Listeners, grace_s: float, knows_primary: Callable[[], bool]) -> None:
+async def finish_calls(listeners: Listeners, must_end: asyncio.Event) -> None:
+    """Close each connection once its calls have ended, until none is left or `must_end` is set (rule G3).
+
+    Nothing waits for a gateway that was replaced, so its calls may take their time, and may wait out a failover.
+    """
+    clock = asyncio.get_running_loop().time
+    closing_at = clock() + HANDOVER_GRACE_S
+    while not must_end.is_set():
+        if await _advance(listeners, Stage.ANNOUNCED if clock() < closing_at else Stage.CLOSING):
+            return
+
+
+async def drain(listeners: Listeners, knows_primary: Callable[[], bool]) -> None:
     """Take all connections through the stages of drain_stages.py, and return once none has a call left.
 
-    Calls get LIMIT_S, but only `grace_s` without a primary, whose promotion may be waiting for this very stop.
+    Calls get LIMIT_S, but only STOP_GRACE_S without a primary, whose promotion may be waiting for this very stop.
     """
     clock = asyncio.get_running_loop().time
     began = primary_seen_at = clock()
     stage = Stage.ANNOUNCED
-    while True:
-        for connection in listeners.connections:
-            connection.drain(stage)
-        was_drained = _is_drained(listeners, stage)
-        await asyncio.sleep(POLL_S)
-        # One look is not enough: uvloop may send a response only at the end of the iteration in which its call ended.
-        if stage is Stage.OVERDUE or (was_drained and _is_drained(listeners, stage)):
-            return
+    while not await _advance(listeners, stage) and stage is not Stage.OVERDUE:
         now = clock()
         if knows_primary():
             primary_seen_at = now
-        if now - began >= LIMIT_S or now - primary_seen_at >= grace_s:
+        if now - began >= LIMIT_S or now - primary_seen_at >= STOP_GRACE_S:
             stage = Stage.OVERDUE
-        elif now - began >= grace_s:
+        elif now - began >= STOP_GRACE_S:
             stage = Stage.CLOSING
+
+
+async def _advance(listeners: Listeners, stage: Stage) -> bool:
+    """Do what `stage` requires on all connections, wait a moment, and return whether they are drained."""
+    for connection in listeners.connections:
+        connection.drain(stage)
+    was_drained = _is_drained(listeners, stage)
+    await asyncio.sleep(POLL_S)
+    # One look is not enough: uvloop may send a response only at the end of the iteration in which its call ended.
+    return was_drained and _is_drained(listeners, stage)
 
 
 def _is_drained(listeners: Listeners, stage: Stage) -> bool:

@@ -1,4 +1,4 @@
-"""Keep the ports open through `foodctl restart`: a gateway lingers, and passes its listening sockets to the next one.
+"""Keep the ports open while a gateway is replaced: it lingers, and passes its listening sockets to the next one.
 
 Rules G1 to G3 in protocol.md apply. The two gateways may be of different versions, and share these files in the run
 directory:
@@ -57,7 +57,7 @@ def _stat_fields(pid: int) -> list[bytes]:
 
 
 class Lingering:
-    """The side of the gateway that outlives its guardian."""
+    """The side of the gateway that is replaced, and that may outlive its guardian."""
 
     def __init__(self, run_dir: str):
         """Take the lock, which is held until the process exits, and listen for the next gateway. Raises OSError."""

@@ -16,6 +16,8 @@ from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from processes.gateway.call_kinds import KINDS, SMALL, Calls, prepare
+from processes.gateway.call_outcomes import METHODS
 from support.agent_node import launcher
 from support.certificates import issue
 from support.daemons import serving
@@ -25,14 +27,14 @@ from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 from support.wheel import SYSTEM_PYTHON
 
 from food.gateway.listen import port_handover
-from food.gateway.proto.errors import STOPPED
+from food.gateway.proto.errors import STOPPED, TIMED_OUT, UNAVAILABLE
 from food.guardian import locks
 from food.guardian.gateway_process import INHERITED_LINE, LINGERING_LINE, LISTENING_LINE
 
 PORT = 19_310
 # On a busy machine, the real limits would cut calls off.
 PATIENT = {"shutdown.DRAIN_S_MAX": HOUR_S, "shutdown.LINGER_S_MAX": 2 * HOUR_S, "listen.drain.LIMIT_S": HOUR_S}
-PATIENT |= {"shutdown.LOCK_CLEAN_UP_S_MAX": HOUR_S, "shutdown.HANDOVER_GRACE_S": 3}
+PATIENT |= {"shutdown.LOCK_CLEAN_UP_S_MAX": HOUR_S, "listen.drain.HANDOVER_GRACE_S": 3}
 PRELUDE = """
 import os
 os.dup2(log := os.open({log!r}, os.O_WRONLY | os.O_CREAT), 2)
@@ -58,6 +60,25 @@ def linger(*arguments, linger=Lingering.__init__):
     linger(*arguments)
 Lingering.__init__ = linger
 """
+# While the file exists, calls pause once they have begun. Each one adds a byte to it.
+HOLD_CALLS = """
+import asyncio
+from food.gateway.scheduler import Slot
+from food.gateway.services.snapshots import _SnapshotProcess
+def held(step, path={path!r}):
+    async def run(*arguments):
+        result = await step(*arguments)
+        if os.path.exists(path):
+            with open(path, "a") as file:
+                file.write(".")
+        while os.path.exists(path):
+            await asyncio.sleep(0.02)
+        return result
+    return run
+Slot.admit, _SnapshotProcess.start = held(Slot.admit), held(_SnapshotProcess.start)
+"""
+# These calls may need their own node's daemon.
+LOCAL_METHODS = {f"Maintenance/{name}" for name in ("Alarm", "Hash", "HashKV", "Defragment")}
 ASK_FOR_SOCKETS = """
 import socket, sys
 with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
@@ -150,6 +171,59 @@ def test_clients_notice_nothing_while_the_daemon_and_the_gateway_are_replaced(gu
     assert events.read_text().split()[2::3] == [*map(str, range(int(last) + 1))]
 
 
+@pytest.mark.parametrize("is_restart", [True, pytest.param(False, marks=only_long)], ids=["restart", "stop"])
+def test_each_kind_of_call_in_flight_gets_its_real_answer_or_is_sent_to_another_gateway(guardians, is_restart):
+    node, hold = guardians.node, guardians.node.run_dir / "hold"
+    # The calls outlast a stop's limit in the restart. In the stop, those that need the local daemon may time out.
+    constants = {"scheduler.FAST_CALLS_MAX": 0, "listen.drain.HANDOVER_GRACE_S": 0.1}
+    constants |= {"listen.drain.LIMIT_S": 0} if is_restart else {}
+    old = guardians.listening(constants, prelude=HOLD_CALLS.format(path=str(hold)))
+    prepare(old)
+    names = [*SMALL]
+    endless = {name for name, (_, method) in METHODS.items() if method.waits} | {"Lease/LeaseKeepAlive"}
+    with contextlib.closing(Calls(old)) as calls:
+        calls.send(calls.encode((KINDS[name], 2 * position) for position, name in enumerate(names)))
+        expected = dict(zip(names, calls.wait(), strict=True))
+    expected |= dict.fromkeys(endless, UNAVAILABLE)
+    hold.touch()
+    with contextlib.closing(Calls(old)) as calls:
+        calls.send(calls.encode((KINDS[name], 2 * position + 1) for position, name in enumerate(names)))
+        eventually("all calls are in flight", lambda: hold.stat().st_size == len(names))
+        if is_restart:
+            guardians.linger(old)
+            node.kill(signal.SIGTERM)
+            node.start()
+            guardians.wait_for(guardians.start(), INHERITED_LINE)
+        else:
+            node.kill(signal.SIGTERM)
+            old.process.terminate()
+        eventually(
+            "the endless calls have ended", lambda: {names[position] for position in [*calls.statuses]} >= endless
+        )
+        hold.unlink()
+        eventually("the end of the connection", lambda: calls.is_broken)
+    found = {names[position]: status for position, status in calls.statuses.items()}
+    if not is_restart:
+        expected |= {name: UNAVAILABLE for name in LOCAL_METHODS if found[name] == UNAVAILABLE}
+    assert calls.is_going_away and found == expected
+    guardians.assert_exits(old)
+
+
+@only_long
+def test_a_stop_ends_a_replaced_gateway_that_still_has_calls(guardians):
+    hold = guardians.node.run_dir / "hold"
+    old = guardians.listening({"listen.drain.LIMIT_S": 0}, prelude=HOLD_CALLS.format(path=str(hold)))
+    hold.touch()
+    with ThreadPoolExecutor(1) as thread:
+        call = thread.submit(old.error, "kv/put", key=b"lamp")
+        eventually("the call is in flight", hold.read_text)
+        guardians.linger(old)
+        guardians.wait_for(guardians.start(), INHERITED_LINE)
+        old.process.terminate()
+        assert call.result() == TIMED_OUT[1]
+    guardians.assert_exits(old)
+
+
 def test_a_stopped_gateway_ends_its_watches_and_takes_its_waiters_out_of_a_locks_queue(guardians):
     gateway, foodctl = guardians.listening(), guardians.node.cluster.foodctl
     held = gateway.ok("lock/lock", name=b"door")["key"]
@@ -173,7 +247,7 @@ def test_the_last_response_over_tls_is_sent_before_the_exit(guardians, tmp_path,
     monkeypatch.setattr(sys, "executable", SYSTEM_PYTHON)  # newer versions of uvloop than Debian's send at once
     issue(tmp_path, guardians.node.address)
     options = "--local=certificate", *tls_options(tmp_path)
-    gateway = guardians.listening({"shutdown.STOP_GRACE_S": HOUR_S}, options=options, prelude=SLOW_LOOP)
+    gateway = guardians.listening({"listen.drain.STOP_GRACE_S": HOUR_S}, options=options, prelude=SLOW_LOOP)
     tls = ssl.create_default_context(cafile=tmp_path / "ca.pem")
     tls.load_cert_chain(tmp_path / "client.pem", tmp_path / "client.key")
     with contextlib.closing(http.client.HTTPSConnection(gateway.endpoint, context=tls)) as connection:
