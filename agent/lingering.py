@@ -14,6 +14,7 @@ from agent.run_directory import (
     GUARDIAN_LOCK,
     RUN_DIRECTORY,
     is_daemon_running,
+    is_guardian_external,
     is_guardian_running,
     lock_holder,
     read_run_file,
@@ -36,7 +37,9 @@ def request_lingering() -> bool:
         has_gateway = read_run_file("gateway.parent") == str(guardian)
     except OSError:
         return False
-    if not has_gateway or is_manual_run() or not is_daemon_running() or not is_banned_for_restart():
+    if not has_gateway or is_guardian_external():
+        return False
+    if is_manual_run() or not is_daemon_running() or not is_banned_for_restart():
         return False
     from signal import SIGUSR1  # slow to import, but this signal's number depends on the architecture
 

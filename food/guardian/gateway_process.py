@@ -1,6 +1,7 @@
 """Supervise the etcd gateway, the guardian's second child, and restart it whenever it exits. Nothing here blocks.
 
 Role, score and monitor do not depend on the gateway. If it is down, the `food-state` node attribute says so.
+A gateway whose command line is outdated lingers, and passes its ports to the next one (protocol.md, G3).
 """
 
 import contextlib
@@ -11,6 +12,7 @@ import signal
 from collections.abc import Callable, Sequence
 
 from food.conditions.catalog import Code, Condition
+from food.guardian import locks
 from food.guardian.controllers.base import Backoff, Outbox
 from food.guardian.daemon_process import STDERR_LINES_PER_ITERATION, start_child
 from food.guardian.processes import Owner, describe_exit_status, set_oom_score
@@ -23,7 +25,7 @@ NOTICE_PREFIX = "note: "  # marks a line that is only logged, and never used as 
 EXPIRES_PREFIX = "expires: "  # followed by the certificates' expiry times as JSON
 LISTENING_LINE = "note: listening"  # follows the first attempt to open each port, and its warnings
 INHERITED_LINE = "note: inherited the ports"  # precedes that line if the etcd port has stayed open through a restart
-LINGERING_LINE = "note: lingering"  # the gateway will not die with the guardian
+LINGERING_LINE = "note: lingering"  # the gateway waits for its successor, and will not die with the guardian
 DRAIN_S_MAX = 2.0  # a gateway that was told to exit or to linger is killed after this long
 EXIT_S_MAX = 1.0  # how long the guardian then waits for its exit, which a hung disk may delay
 LEAVING_POLL_S = 0.01  # its standard error does not wake the guardian's loop
@@ -33,15 +35,20 @@ OOM_EARLY = 1000  # if memory runs out, the kernel kills the gateway before a da
 
 
 class GatewayProcess:
-    def __init__(self, owner: Owner, outbox: Outbox, log: Callable[[str, str], None]) -> None:
+    def __init__(self, owner: Owner, outbox: Outbox, log: Callable[[str, str], None], lock_path: str) -> None:
+        """Prepare to start a gateway. `lock_path` is the file that a lingering one locks."""
         self.pid = 0  # 0 while it does not run
+        self.predecessor_pid = 0  # a child that this guardian has replaced, and that has not exited yet
         self.condition: Condition | None = None  # why the gateway is down or degraded
         self.is_starting = False  # it should run, but has not opened its ports yet
+        self.is_outdated = False  # it runs with another command line than it should
         self.has_inherited_port = False
         self.may_linger = False  # `foodctl restart` has asked for the guardian's stop (G1)
         self.cert_expiries: object = None
-        self._is_lingering = False
+        self._should_linger = self._is_lingering = False
         self._kill_at = math.inf  # finite once the running gateway was told to leave
+        self._predecessor_kill_at = math.inf
+        self._lock_path = lock_path
         self._warning_until = 0.0
         self._owner = owner
         self._log = log
@@ -56,21 +63,23 @@ class GatewayProcess:
 
         Call this in every loop iteration. It also kills a gateway whose heartbeats have stopped.
         """
+        self.is_outdated = bool(self.pid and argv) and argv != self._argv
+        if self.predecessor_pid and not argv and not self.may_linger:
+            self._end_predecessor(now)
         if self.pid:
             self._read_stderr(now)
             is_stalled = now > self._heartbeat_deadline
             if is_stalled:
                 self._last_error = "it stalled"
             if self._is_lingering:
-                self._log("notice", f"the etcd gateway keeps its ports open for the restart, as process {self.pid}")
-                self._forget_process()
+                self._let_linger(argv, now)
             elif now >= self._kill_at or (is_stalled and argv != self._argv):
-                self.kill(now)
+                self._kill_current(now)
             elif is_stalled:
                 os.kill(self.pid, signal.SIGKILL)  # it is started again after `on_exit`
                 self.is_starting = True
             elif argv != self._argv:
-                self._dismiss(now)
+                self._dismiss(bool(argv), now)
             elif self._backoff.failures and now - self._started_at > RECOVERED_AFTER_S:
                 self._backoff.on_success()  # it has recovered from an earlier exit
             elif not self._backoff.failures and now > self._warning_until:
@@ -80,25 +89,65 @@ class GatewayProcess:
         elif not argv:
             self.condition, self.is_starting = None, False
 
-    def _dismiss(self, now: float) -> None:
+    def problem(self) -> Condition | None:
+        """Return why etcd's clients cannot count on this node's ports, or None if they can."""
+        is_closed = self.is_starting and self._kill_at == math.inf and not self._is_any_lingering()
+        return self.condition or (Code.GATEWAY_STARTING() if is_closed else None)
+
+    def _is_any_lingering(self) -> bool:
+        """Return whether a former gateway, perhaps of another guardian, still has the ports or finishes its calls."""
+        try:
+            return locks.holder(self._lock_path) is not None
+        except OSError:  # the gateway's user has put something else there, so no gateway can linger
+            return False
+
+    def _let_linger(self, argv: Sequence[str], now: float) -> None:
+        """Stop supervising the gateway, which now waits for its successor, and start that if one should run."""
+        if self.may_linger:
+            self._log("notice", f"the etcd gateway keeps its ports open for the restart, as process {self.pid}")
+        else:
+            self._log("notice", f"replacing the etcd gateway because its settings have changed: process {self.pid}")
+            self.predecessor_pid = self.pid
+        self._forget_process()
+        self.reconcile(argv, now)
+
+    def _end_predecessor(self, now: float) -> None:
+        if self._predecessor_kill_at == math.inf:
+            os.kill(self.predecessor_pid, signal.SIGTERM)
+            self._predecessor_kill_at = now + DRAIN_S_MAX
+        elif now >= self._predecessor_kill_at:
+            os.kill(self.predecessor_pid, signal.SIGKILL)
+
+    def on_predecessor_exit(self) -> None:
+        self.predecessor_pid, self._predecessor_kill_at = 0, math.inf
+
+    def _dismiss(self, is_replaced: bool, now: float) -> None:
         """Tell the gateway to drain and exit, or to linger, unless it was told so already."""
         if self._kill_at < math.inf:
             return
+        if is_replaced and (self.predecessor_pid or self._is_any_lingering()):
+            return  # only one can linger, and ending that one would close the ports or cut its calls off
         if self.is_starting:  # it has no clients, and may still have the guardian's signal handlers
-            self.kill(now)
+            self._kill_current(now)
         else:
-            os.kill(self.pid, signal.SIGUSR1 if self.may_linger else signal.SIGTERM)
+            self._should_linger = is_replaced or self.may_linger
+            os.kill(self.pid, signal.SIGUSR1 if self._should_linger else signal.SIGTERM)
             self._kill_at, self.is_starting = now + DRAIN_S_MAX, True
 
     def kill(self, now: float) -> None:
-        """End the gateway at once, if it runs. That does not count as its failure."""
+        """End the gateway and its predecessor at once, if they run. That does not count as a failure."""
+        if self.predecessor_pid:
+            os.kill(self.predecessor_pid, signal.SIGKILL)
+        self._kill_current(now)
+
+    def _kill_current(self, now: float) -> None:
         if self.pid:
             os.kill(self.pid, signal.SIGKILL)
             self._kill_at, self.is_starting = min(now, self._kill_at), True
 
     def is_leaving(self, now: float) -> bool:
         """Return whether the guardian must wait for a gateway that was told to exit or to linger."""
-        return self._kill_at < math.inf and now < self._kill_at + EXIT_S_MAX
+        return any(now < kill_at + EXIT_S_MAX < math.inf for kill_at in (self._kill_at, self._predecessor_kill_at))
 
     def wake_at(self, now: float) -> float:
         return now + LEAVING_POLL_S if self.is_leaving(now) else math.inf
@@ -136,7 +185,8 @@ class GatewayProcess:
 
     def _forget_process(self) -> None:
         os.close(self._stderr)
-        self.pid, self._kill_at, self._is_lingering = 0, math.inf, False
+        self.pid, self._kill_at = 0, math.inf
+        self._should_linger = self._is_lingering = False
 
     def _failed(self, why: str, now: float) -> None:
         self._backoff.on_failure(now, why)
@@ -162,7 +212,7 @@ class GatewayProcess:
                     self._log("notice", "the etcd gateway has taken over the former gateway's ports")
                     continue
                 if line == LINGERING_LINE:
-                    self._is_lingering = self.may_linger
+                    self._is_lingering = self._should_linger
                     continue
                 if line.startswith(NOTICE_PREFIX):
                     self._log("warning", f"etcd gateway: {line.removeprefix(NOTICE_PREFIX)}")

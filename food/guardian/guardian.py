@@ -124,7 +124,7 @@ class Guardian:
         self.pauses = PauseDetector(read_clocks())  # of the whole machine, such as a suspended VM
         self.cli_runner = CliRunner(self.reconciler, self.poller)
         self.daemon = DaemonProcess(self.poller, self.log)
-        self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log)
+        self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log, self.files.file(locks.GATEWAY_LOCK))
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
         self.reloader = Reload(self.last_good, self.instance_id)
         self.drill_watch = DrillWatch(self.instance, self.log)
@@ -179,12 +179,12 @@ class Guardian:
             raise StartRefused(
                 EXIT_GENERIC, "start aborted: Pacemaker's start action that launched food is no longer running"
             )
+        if self.has_gateway:  # first, or a lingering gateway would take this guardian for one without a gateway
+            self.files.write_gateway_parent(os.getpid())
         if self.external:
             # "clearing" tells the agent not to expect a daemon yet.
             locks.write_holder(self.lock, os.getpid(), "external clearing")
             self.adoption.clear_predecessor(self.instance_id)
-        elif self.has_gateway:  # first, or a lingering gateway would take this guardian for one without a gateway
-            self.files.write_gateway_parent(os.getpid())
         with refuse_on_os_error(self.files.path):
             locks.write_holder(self.lock, os.getpid(), "external" if self.external else "")
         for condition in self.parameter_conditions:
@@ -271,7 +271,7 @@ class Guardian:
         return bool(self.parameters["etcd_port"] or self.parameters["metrics_port"])
 
     def gateway_command(self) -> list[str]:
-        """Return the gateway's command line, or [] if none should run now. Any change ends the running gateway."""
+        """Return the gateway's command line, or [] if none should run now. Any change replaces the running one."""
         parameters = self.parameters
         peers = dict(self.daemon_link.addresses)  # comma-separated addresses by node
         own_addresses = peers.pop(self.instance.node, "")
@@ -363,6 +363,8 @@ class Guardian:
             self.daemon_died(status, now)
         elif pid == self.gateway.pid:
             self.gateway.on_exit(status, self.gateway_command(), now)
+        elif pid == self.gateway.predecessor_pid:
+            self.gateway.on_predecessor_exit()
         elif write_error := self.last_good.on_child_exit(pid, now):
             self.log("warning", write_error)
         elif (conditions := self.start_check.on_child_exit(pid)) is not None:  # would a restart succeed?
@@ -397,7 +399,7 @@ class Guardian:
         self.bootstrap_record.persist_if_due(now)
         if self.reconciler.attributes.must_retry_persist(now):
             self.daemon_link.persist_attribute_names(now)
-        is_gateway_starting = self.gateway.is_starting or self.reloader.is_pending
+        is_gateway_starting = self.gateway.is_starting or self.gateway.is_outdated or self.reloader.is_pending
         self.daemon_link.send_health_changes(
             self.conditions(), self.gateway.cert_expiries, is_gateway_starting, self.gateway.has_inherited_port
         )
@@ -588,7 +590,7 @@ class Guardian:
         """
         nodes = self.reconciler.nodes
         node_list_error = Code.START_WOULD_FAIL(detail=nodes.address_error) if nodes.address_error else None
-        others = self.reloader.condition, self.gateway.condition, node_list_error, self.bootstrap_record.condition
+        others = self.reloader.condition, self.gateway.problem(), node_list_error, self.bootstrap_record.condition
         watched = self.witness_watch.condition, *self.drill_watch.conditions, *self.fencing_watch.conditions
         return [*self.parameter_conditions, *filter(None, (*others, *watched))]
 

@@ -1,4 +1,4 @@
-"""etcd's clients through `foodctl restart` on the recommended pair, and the stops that must leave nothing running."""
+"""etcd's clients through restarts and changes on the recommended pair, and stops that must leave nothing running."""
 
 import contextlib
 import json
@@ -81,13 +81,14 @@ class Clients:
         self._cluster, self._node, self._stack, self._processes = cluster, node, stack, []
         self._lease = json.loads(self._etcdctl("--write-out=json", "lease", "grant", str(TTL_S)))["ID"]
         self._start("lease", "lease", "keep-alive", f"{self._lease:x}")
-        self._events = self._start("watch", "watch", "--rev=1", node)
-        holder = self._start("holder", "lock", f"--ttl={TTL_S}", f"{node}-door")
+        self._name = name = f"{node}-{self._lease:x}"  # of the key, and the prefix of the lock
+        self._events = self._start("watch", "watch", "--rev=1", name)
+        holder = self._start("holder", "lock", f"--ttl={TTL_S}", f"{name}-door")
         cluster.wait(holder.read_text, "the lock")
-        self._waiter = self._start("waiter", "lock", f"--ttl={TTL_S}", f"{node}-door")
+        self._waiter = self._start("waiter", "lock", f"--ttl={TTL_S}", f"{name}-door")
         cluster.wait(lambda: len(self._queue()) == 2, "the waiter")
         self._first_queue = self._queue()
-        argv = ["python3", "-c", WRITER, node]
+        argv = ["python3", "-c", WRITER, name]
         self._writer = stack.enter_context(cluster.lab.popen(node, argv, stdin=PIPE, stdout=PIPE, text=True))
         cluster.wait(self._events.read_text, "the first event")
 
@@ -95,7 +96,7 @@ class Clients:
         return self._cluster.lab.run(self._node, [*ETCDCTL, *words], env=ETCDCTL_ENVIRONMENT).stdout
 
     def _queue(self):
-        return self._etcdctl("get", "--prefix", "--keys-only", f"{self._node}-door/").split()
+        return self._etcdctl("get", "--prefix", "--keys-only", f"{self._name}-door/").split()
 
     def _start(self, name, *words):
         with (log := self._cluster.directory / f"{self._node}-{name}").open("w") as file:
@@ -128,6 +129,25 @@ def test_a_client_of_one_node_keeps_its_watch_lease_and_lock_through_a_restart(p
         for one in clients:
             one.assert_undisturbed()
     assert all(pair.daemon(node) != pid and pair.wait_status(node)["port_kept"] for node, pid in before.items())
+    assert not pair.failures()
+
+
+def test_clients_notice_nothing_while_a_node_enters_and_leaves_corosyncs_list(pair):
+    def replace_gateways(sed_script):
+        before = {node: pair.lab.pids_of(node, GATEWAY) for node in pair.hosts}
+        for node in pair.hosts:
+            pair.lab.run(node, ["sed", "-i", sed_script, "/etc/corosync/corosync.conf"])
+        pair.operator("corosync-cfgtool", "-R")
+        for node, (old,) in before.items():
+            pair.wait(lambda: old not in pair.lab.pids_of(node, GATEWAY), "the next gateway")  # noqa: B023
+        wait_served(pair)
+
+    with contextlib.ExitStack() as stack:
+        clients = [Clients(pair, node, stack) for node in pair.hosts]
+        replace_gateways(r"/^nodelist/a node {\nring0_addr: 10.77.0.3\nname: n3\nnodeid: 3\n}")
+        replace_gateways(r"/^node {$/,/^}$/d")
+        for one in clients:
+            one.assert_undisturbed()
     assert not pair.failures()
 
 

@@ -1,24 +1,31 @@
-"""Which stops leave the etcd gateway running. tests/scores/test_restart_plan.py has the query of the CIB."""
+"""When the etcd gateway lingers for its successor. tests/scores/test_restart_plan.py has the query of the CIB."""
 
 import os
 import signal
+import socket
 from pathlib import Path
 
 import pytest
 from support.agent_node import PYTHON, launcher
 from support.fake_cli import write_atomically
-from support.gateways import Endpoint
+from support.gateways import Endpoint, unfailing_writes
 from support.marks import only_long
 from support.older_versions import checkout
 from support.paths import ROOT
 from support.real_node import ADDRESS
 from support.waiting import HOUR_S, eventually
 
+from food.conditions.catalog import Code
 from food.gateway.shutdown import LINGER_S_MAX
 
 PORT = 23_797
 GATEWAY = Endpoint(f"{ADDRESS}:{PORT}")
 ALWAYS_CLOSES_PORT = "60c5c856"  # 0.7.0
+DELAY_GATEWAY = """
+from food.guardian import guardian
+usual, wait = guardian.package_command, ["/bin/sh", "-c", 'until [ -e {gate} ]; do sleep 0.02; done; exec "$@"', "-"]
+guardian.package_command = lambda name: wait * (name == "food.gateway") + usual(name)
+"""
 
 
 def wait_listening(node):
@@ -58,6 +65,46 @@ def test_only_the_stop_of_a_restart_leaves_the_gateway_running(served):
     next(watch)
     assert served("stop") == 0
     assert not served.running("food.gateway") and [one["error"]["code"] for one in watch] == [14]
+
+
+def reload_addresses(node, addresses):
+    assert node("reload-agent", OCF_RESKEY_client_addresses=addresses) == 0
+
+
+def test_changed_settings_replace_the_gateway_without_closing_its_port(served):
+    old = served.gateway()
+    with unfailing_writes(GATEWAY.endpoint):
+        for address in ("127.0.3.8", "127.0.3.9"):  # the second change comes in the middle of the first handover
+            reload_addresses(served, address)
+            eventually("a successor", lambda: served.running(address))  # noqa: B023
+        assert wait_listening(served) is True
+        eventually("one gateway", lambda: len(served.running("food.gateway")) == 1)
+    assert served.gateway() != old and Endpoint(f"127.0.3.9:{PORT}").ready()
+    assert not served.conditions(Code.GATEWAY_DOWN)
+
+
+@only_long
+@pytest.mark.parametrize("lock", ["guardian.lock", "daemon.lock"])
+def test_a_replaced_gateway_that_still_has_a_call_ends_with_food(served, lock):
+    old = served.gateway()
+    with socket.create_connection((ADDRESS, PORT)) as connection:
+        connection.sendall(b"POST /v3/kv/put HTTP/1.1\r\n")
+        reload_addresses(served, "127.0.3.8")
+        eventually("the successor listens", Endpoint(f"127.0.3.8:{PORT}").ready)
+        assert served.pid("gateway.lock") == old
+        os.kill(served.pid(lock), signal.SIGTERM if lock == "guardian.lock" else signal.SIGKILL)
+        eventually("no gateway", lambda: not served.running("food.gateway"), LINGER_S_MAX / 3)  # before its own limit
+
+
+def test_a_node_warns_until_its_gateway_listens(real):
+    gate = real.directory / "gate"
+    real.environment["OCF_RESKEY_etcd_port"] = str(PORT)
+    real.set_constants({}, DELAY_GATEWAY.format(gate=str(gate)))
+    real.up()
+    eventually("the warning", lambda: real.conditions(Code.GATEWAY_STARTING))
+    gate.touch()
+    eventually("no warning", lambda: not real.conditions(Code.GATEWAY_STARTING))
+    assert GATEWAY.get("/version")[0] == 200
 
 
 @pytest.mark.parametrize("is_stalled", [False, pytest.param(True, marks=only_long)])

@@ -19,6 +19,8 @@ from food.guardian.controllers.base import Outbox
 from food.guardian.gateway_process import WARNING_TTL_S, GatewayProcess
 from food.guardian.processes import Owner
 
+NO_LOCK = "/nonexistent/gateway.lock"
+
 
 def test_failed_gateway_fork_does_not_crash_the_guardian(monkeypatch: pytest.MonkeyPatch) -> None:
     """The daemon would die with the guardian."""
@@ -29,7 +31,7 @@ def test_failed_gateway_fork_does_not_crash_the_guardian(monkeypatch: pytest.Mon
 
     tries: list[int] = []
     monkeypatch.setattr(os, "fork", fork)
-    gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None)
+    gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None, NO_LOCK)
     for now in (1.0, 1.1):
         gateway.reconcile(["gateway"], now)
     assert len(tries) == 1, "not at once again"
@@ -40,7 +42,7 @@ def test_failed_gateway_fork_does_not_crash_the_guardian(monkeypatch: pytest.Mon
 
 def test_gateway_warning_is_shown_while_it_is_repeated() -> None:
     logged: list[str] = []
-    gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: logged.append(text))
+    gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: logged.append(text), NO_LOCK)
     command = ["/bin/sh", "-c", "printf 'trouble: no key\\ntrouble: no key\\n' >&2; exec sleep 3600"]
     gateway.reconcile(command, 1.0)
     try:
@@ -62,7 +64,7 @@ def test_a_gateway_is_starting_until_it_listens_and_does_not_inherit_a_warning()
 
     listening = NOTICE_PREFIX + LISTENING
     broken, repaired = command("trouble: no key", listening), command(listening)
-    gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None)
+    gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None, NO_LOCK)
     for argv, condition, following in (
         (broken, Code.GATEWAY_DEGRADED(detail="no key"), repaired),
         (repaired, None, []),
@@ -81,7 +83,7 @@ def test_a_gateway_is_starting_until_it_listens_and_does_not_inherit_a_warning()
 
 def test_a_restarted_gateway_is_reported_as_down_until_it_runs_steadily(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gateway_process, "START_S_MAX", 3600.0)
-    gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None)
+    gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None, NO_LOCK)
     command = ["/bin/sleep", "3600"]
 
     def kill(now: float) -> None:
