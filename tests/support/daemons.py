@@ -69,6 +69,7 @@ class Node:
         self.more_settings: dict[str, Any] = {}  # for the next start
         self.witness: dict[str, Any] | None = None  # the guardian's packet about the witness file, for the next start
         self.on_packet: Callable[[dict[str, Any]], None] | None = None
+        self._question: dict[str, Any] | None = None  # the daemon's last one for the scheduler
         self._pipe: socket.socket | None = None
         self._thread: threading.Thread | None = None
 
@@ -111,6 +112,7 @@ class Node:
         with contextlib.suppress(OSError):
             while data := _receive(pipe):
                 packet = json.loads(data)
+                self._question = packet.get("question", self._question)
                 if self.on_packet:
                     self.on_packet(packet)
                 if "order" in packet:
@@ -138,8 +140,11 @@ class Node:
         return {"node": self.name, "fenced": "", "fencing_failed": "", **what}
 
     def send(self, **packet: Any) -> None:
-        """Send the daemon a packet as its guardian would."""
+        """Send the daemon a packet as its guardian would. A cluster status gets a plan that promotes this node."""
         assert self._pipe
+        if packet.get("survey") and self._question:
+            answer = {"question": self._question, "plan": {"promoted": [self.name], "stopped": []}}
+            packet["survey"] = answer | packet["survey"]
         self._pipe.send(json.dumps(packet).encode())
 
     def request(self, action: str, timeout_ms: int = HANG_TIMEOUT_MS, **more: Any) -> dict[str, Any]:
