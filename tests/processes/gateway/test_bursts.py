@@ -15,7 +15,6 @@ from processes.gateway.call_kinds import KINDS, SMALL, Calls, prepare
 from processes.gateway.call_outcomes import METHODS
 from support.agent_node import launcher
 from support.gateways import Endpoint
-from support.long import size
 from support.marks import only_long
 from support.memory import MIB, Growth
 from support.real_node import ADDRESS, RealNode
@@ -25,8 +24,7 @@ from food.gateway.proto.deadlines import DEADLINE_EXCEEDED
 from food.gateway.proto.errors import INTERNAL, RESOURCE_EXHAUSTED, UNAVAILABLE
 
 PORT = 23_798
-CONNECTIONS, LEASE_S = 32, 5
-DEADLINE_S, CALLS_MAX = size(1, 5, 5), size(2_048, 8_192, 8_192)
+CONNECTIONS, DEADLINE_S, LEASE_S = 32, 5, 5
 BUDGET_MIB = 64  # as on a node with 512 MiB; large calls get that much, and waiting requests as much again
 GROWTH_MIB_MAX = 3 * BUDGET_MIB  # with the one call that may exceed the budget, and the open streams
 ITERATION_S_MAX = 1.0  # of processor time. The guardian kills the gateway after 2.5 to 3.5 s
@@ -115,7 +113,7 @@ def send_burst(gateway, kind):
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(CONNECTIONS) as threads:
         connections = [stack.enter_context(contextlib.closing(Calls(gateway, DEADLINE_S))) for _ in range(CONNECTIONS)]
         bursts = [
-            calls.encode((kind, number) for number in range(first, min(kind.count, CALLS_MAX), CONNECTIONS))
+            calls.encode((kind, number) for number in range(first, kind.count, CONNECTIONS))
             for first, calls in enumerate(connections)
         ]
         with bystanders(gateway):
@@ -130,7 +128,7 @@ def test_every_method_has_a_request():
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=() if name == "transactions of 128 puts" else only_long) for name in KINDS]
+    "name", [pytest.param(name, marks=() if name == "nested transactions" else only_long) for name in KINDS]
 )
 def test_a_burst_harms_no_process_and_no_other_client(real, name):
     gateway = start_gateway(real)
