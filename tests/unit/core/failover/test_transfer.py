@@ -81,6 +81,7 @@ def test_the_primary_serves_until_its_successor_does_and_the_promote_only_confir
     sim = demote(cluster(nodes))
     n1, n2 = sim.replica("n1"), sim.replica("n2")
     assert writes(sim, "n1") and (n1.pacemaker_role, n1.desired_score.score) == ("primary", SCORE_PRIMARY)
+    assert (n1.transfer.offering_node, n2.transfer.offering_node) == ("", "n1")
     answer(sim, "n2")
     sim.deliver_next("n2", "n1", ElectionNotice)
     sim.propose("n1", b"at the old one")
@@ -360,6 +361,21 @@ def test_an_interim_primary_that_must_give_way_offers_its_role(how):
     while how == "stopped" and stop.advance_stop(sim.now):
         sim.run(50)
     assert sim.now - began_ms < INTERIM_STOP_MS_MAX
+
+
+def test_an_interim_primary_that_is_stopped_during_its_offers_does_not_begin_them_again():
+    sim = handed_over(2)
+    sim.run(1_500)
+    n2 = sim.replica("n2")
+    n2.offer_role_before_exit(sim.now, OFFERS_MS)
+    state = n2.role_state
+    assert state.is_leaving
+    n2.offer_role_before_exit(sim.now, OFFERS_MS)
+    sim.run(50)
+    assert n2.role_state is state and writes(sim, "n2")
+    answer(sim, "n1")
+    sim.flow()
+    assert writes(sim, "n1")
 
 
 def test_a_process_that_exits_answers_its_watches_and_its_held_requests():
