@@ -54,7 +54,7 @@ def ready(pair):
 @contextlib.contextmanager
 def move_with_promote_held(cluster):
     """Move the role, and yield the former and the planned primary while another resource delays the promote."""
-    old, new = cluster.primary(), cluster.backups()[0]  # the first peer gets the first offer
+    old, new = cluster.primary(), cluster.backups()[-1]  # on three nodes, the other peer gets the first offer
     for node in cluster.hosts:
         cluster.sh(node, SLOW_AGENT)
     cluster.operator("cibadmin", "--create", "--scope", "resources", "--xml-text", SLOW_RESOURCE)
@@ -75,8 +75,10 @@ def move_with_promote_held(cluster):
 def test_writes_continue_while_another_resource_delays_the_promote(settled):
     with settled.with_parameters(takeover_ms=1_000), settled.load() as load:
         wait_takeover_ready(settled)
+        epoch_before = settled.epoch(settled.primary())
         with move_with_promote_held(settled) as (_, new):
             epoch = settled.epoch(new)
+            assert epoch == epoch_before + 1, "only the target of the move may be elected"
             time.sleep(STEP_DOWN_S)  # the scheduler must keep permitting it while that start is pending
             wait_served(settled, load)
             assert "Promoted" not in settled.instances().values()
