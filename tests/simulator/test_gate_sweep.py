@@ -128,6 +128,11 @@ def test_a_dead_node_is_fenced_a_serving_one_is_spared_and_never_both_go_off(fau
         check(case)
 
 
+@pytest.mark.parametrize("return_ms", size([84_000], range(76_000, 92_000, 1_000), range(70_000, 105_000, STEP_MS)))
+def test_the_claim_of_a_busy_dc_does_not_end_its_wait_as_the_peer_reaches_its_limit(return_ms):
+    check(Case(dict.fromkeys(PEER, "running"), BOTH, False, "cut link", "n1", ("witness",), return_ms))
+
+
 def check(case):
     race = play(case)
     assert len(race.off) == 1, case

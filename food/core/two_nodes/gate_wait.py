@@ -36,6 +36,7 @@ class GateWait:
         self._checked_ms: int | None = None  # the end of the last reads that would have shown evidence
         self._is_blind = False  # final once the bound has passed
         self._claim_shown_since_ms: int | None = None  # since when the peer can see that this node serves alone
+        self._peer_began_ms_min: int | None = None  # the earliest start of a gate on the peer; often negative
 
     def on_daemon_reply(self, activity: RecordActivity, elapsed_ms: int) -> None:
         self._own_reads = RecordHistory()  # a change between two runs of reads may be this node's own write
@@ -52,6 +53,8 @@ class GateWait:
     def _observe(self, activity: RecordActivity, elapsed_ms: int) -> None:
         self._track_evidence(activity, elapsed_ms)
         self._track_own_claim(activity, elapsed_ms)
+        if activity.peer_gate_age_ms_max is not None:
+            self._peer_began_ms_min = elapsed_ms - activity.peer_gate_age_ms_max
         read_ms = elapsed_ms - activity.read_ago_ms
         if min(activity.answered_ms, read_ms) >= WRITE_SEEN_MS:
             self._checked_ms = read_ms
@@ -93,10 +96,11 @@ class GateWait:
 
     def _has_won(self, elapsed_ms: int) -> bool:
         """Return whether this node's claim ends its blind wait."""
-        if self._claim_shown_since_ms is None:
+        if self._claim_shown_since_ms is None or self._peer_began_ms_min is None:
             return False
-        if elapsed_ms > self._limit_ms - self._bound_ms:
-            return False  # the peer's gate may be at its limit already
+        # The gate of a busy DC begins late, so the peer's may reach its limit while this node's device acts.
+        if elapsed_ms - self._peer_began_ms_min > self._limit_ms - self._bound_ms:
+            return False
         # A gate on the peer that ended just before the claim needs up to one bound to turn this node off.
         return elapsed_ms - self._claim_shown_since_ms >= self._bound_ms
 

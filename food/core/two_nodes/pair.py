@@ -110,6 +110,7 @@ class Pair:
         self._dropped: Peer | None = None  # the process that this one has continued without, until there is proof
         self._hold = FencingHold()
         self._lone_primary: tuple[int, int] | None = None  # (membership number, time) when the peer last served alone
+        self._peer_not_fencing_ms: int | None = None  # when the peer last replied without a pending fencing
         self.unpaired_reason = ""  # why this process lost its pairing
         self.forced_membership: MemberList | None = None  # an operator's command `survive`: lead with this list
 
@@ -419,6 +420,8 @@ class Pair:
         if self._lone_primary:
             number, replied_ms = self._lone_primary
             activity = activity.with_lone_primary(number, now_ms - replied_ms)
+        if self._peer_not_fencing_ms is not None:
+            activity = activity._replace(peer_gate_age_ms_max=now_ms - self._peer_not_fencing_ms)
         if self.has_peer_announced(TakeoverFlag.FENCING, now_ms):  # both devices could act at the same moment
             return activity._replace(can_survive_peer=False)
         return activity
@@ -676,6 +679,8 @@ class Pair:
         self.witness.on_poll_reply(sender, reply)
         if reply.alone and reply.role == Role.PRIMARY:
             self._lone_primary = reply.membership_number, now_ms
+        if not reply.takeover & TakeoverFlag.FENCING:
+            self._peer_not_fencing_ms = now_ms
         if reply.incarnation == self._local.incarnation:
             self._refute(sender, reply, now_ms)
             self._on_verdict(sender, reply)
