@@ -8,6 +8,7 @@ from typing import NamedTuple
 from xml.etree import ElementTree
 
 from food.pacemaker.parameters import CIB_BYTES_MAX, read_clones, resolve
+from food.shared.cluster.cmap import parse_cmap
 from food.shared.files.text_file import UnreadableFile, read_bytes
 from food.shared.parameters import UNKNOWN_PATH
 
@@ -24,7 +25,7 @@ class GateSettings(NamedTuple):
 
 def read_gate_settings(resource: str, target: str) -> GateSettings | None:
     """Return the settings, or None if no witness decides this fencing. An empty `target` means the other node."""
-    here = _read_node_name()
+    here = _run("crm_node", "--name") or os.uname().nodename
     if target.lower() == here.lower():  # Pacemaker's last resort, which is no race
         return None
     try:
@@ -32,7 +33,7 @@ def read_gate_settings(resource: str, target: str) -> GateSettings | None:
         cib = ElementTree.fromstring(read_bytes(CIB_FILE, CIB_BYTES_MAX)[0])
     except (UnreadableFile, ElementTree.ParseError):
         return GateSettings(here, target or "its peer", UNKNOWN_PATH)
-    nodes = [node.get("uname", "") for node in cib.iterfind("configuration/nodes/node") if node.get("type") != "remote"]
+    nodes = _cluster_nodes(cib)
     if given is None or len(nodes) != 2:
         return None
     values = resolve(resource, given).values
@@ -41,9 +42,21 @@ def read_gate_settings(resource: str, target: str) -> GateSettings | None:
     return GateSettings(here, target or next(node for node in nodes if node != here), values["witness"])
 
 
-def _read_node_name() -> str:
+def _cluster_nodes(cib: ElementTree.Element) -> list[str]:
+    """Return the names of the nodes in Corosync's list. The CIB may still have one that was removed from there."""
+    entries = [node for node in cib.iterfind("configuration/nodes/node") if node.get("type") != "remote"]
+    if len(entries) > 2:
+        cmap = parse_cmap(_run("corosync-cmapctl", "nodelist.node."))
+        ids = {value for key, value in cmap.items() if key.endswith(".nodeid")}
+        if len(ids) == 2:
+            entries = [node for node in entries if node.get("id") in ids]
+    return [node.get("uname", "") for node in entries]
+
+
+def _run(*argv: str) -> str:
+    """Return a tool's output, or "" if it fails."""
     try:
-        done = subprocess.run(["crm_node", "--name"], capture_output=True, timeout=TOOL_TIMEOUT_S, check=True)
+        done = subprocess.run(argv, capture_output=True, timeout=TOOL_TIMEOUT_S, check=True)
     except (OSError, subprocess.SubprocessError):
-        return os.uname().nodename
+        return ""
     return os.fsdecode(done.stdout).strip()

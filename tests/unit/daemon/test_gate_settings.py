@@ -23,7 +23,8 @@ def write_cib(tmp_path, monkeypatch):
     def write(parameters, nodes=("n1", "n2")):
         pairs = "".join(f'<nvpair name="{name}" value="{value}"/>' for name, value in parameters.items())
         food = f'<primitive id="food" provider="food" type="food"><instance_attributes>{pairs}</instance_attributes>'
-        listed = "".join(f'<node uname="{node}"/>' for node in nodes) + '<node uname="guest" type="remote"/>'
+        listed = "".join(f'<node id="{node[1:]}" uname="{node}"/>' for node in nodes)
+        listed += '<node uname="guest" type="remote"/>'
         text = f"<cib><configuration><nodes>{listed}</nodes>{food}</primitive></configuration></cib>"
         (tmp_path / "cib.xml").write_text(text)
 
@@ -48,6 +49,15 @@ def test_it_decides_nothing_for_another_resource_for_this_node_itself_or_among_t
     assert read_gate_settings("other", "n2") is read_gate_settings("food", "N1") is None
     write_cib(GATED, nodes=("n1", "n2", "n3"))
     assert read_gate_settings("food", "n2") is None
+
+
+@pytest.mark.parametrize(("ids", "settings"), [("13", GateSettings("n1", "n3", "/w")), ("123", None)])
+def test_a_node_that_has_left_corosync_does_not_count(write_cib, tmp_path, ids, settings):
+    lines = "".join(f"echo 'nodelist.node.{position}.nodeid (u32) = {one}'\n" for position, one in enumerate(ids))
+    (tool := tmp_path / "corosync-cmapctl").write_text(f"#!/bin/sh\n{lines}")
+    tool.chmod(0o755)
+    write_cib(GATED, nodes=("n1", "n2", "n3"))
+    assert read_gate_settings("food", "") == settings
 
 
 def test_a_configuration_that_cannot_be_read_is_no_permission(write_cib):
