@@ -43,10 +43,10 @@ def leadership_question(replica: Replica, now_ms: int) -> Question:
     # Another node's better score is no obstacle, because any node that Pacemaker could promote may serve meanwhile.
     scores = dict.fromkeys(replica.local.nodes, -INFINITY)
     scores[replica.local.member.node] = _assumed_score(replica)
+    lost = sorted(takeover.nodes_assumed_lost(now_ms))
     # An interim primary has a majority or the witness's claim, while Corosync's votes may still be on their way.
-    scenario = Scenario(
-        scores=scores, lost=sorted(takeover.nodes_assumed_lost(now_ms)), assumes_quorum=takeover.is_interim
-    )
+    # Later, no-quorum-policy must apply to it as to a promoted node.
+    scenario = Scenario(scores=scores, lost=lost, assumes_quorum=takeover.is_interim and bool(lost))
     return Question(
         scenario=scenario,
         ignores_bans=takeover.is_interim and takeover.is_needed_for_rejoin,  # O5
@@ -118,6 +118,8 @@ class PromotionOutlook:
         question, plan = status.get("question"), status.get("plan")
         if question is None:
             return
+        if not status["managed"] and question["purpose"] != Purpose.INTERIM:
+            plan = None  # no node begins to lead while an instance is blocked
         self._error = status.get("scheduler_error", "")
         self._failures = self._failures + 1 if self._error else 0
         if question["purpose"] == Purpose.OFFER:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from food.shared.wire.guardian_packets import ClusterStatus, Question, Scenario
 
 CHANGING_ROLES = ("Starting", "Stopping", "Promoting", "Demoting", "Migrating")  # while that action is pending
+HISTORY_WAIT_S = 2.0  # a fencer that hangs must not hold back the scheduler's refusal of an interim primary
 
 
 def get_crm_mon(instance: Instance) -> Argv:
@@ -40,6 +41,8 @@ class ClusterStatusController(Controller):
         self._status: ClusterStatus | None = None  # what the poll in progress has found so far
         self._scenario: Scenario | None = None  # whose plan that poll still needs
         self._unclean_nodes: list[str] = []  # whose fencing history that poll still needs
+        self._history: FencingHistory | None = None  # that no poll has used yet
+        self._history_due_at = 0.0  # when that poll ends without its own history
         self._backoff = Backoff("reading Pacemaker's status", outbox)
         self._scheduler_backoff = Backoff("asking Pacemaker's scheduler whether it would promote this node", outbox)
 
@@ -54,12 +57,17 @@ class ClusterStatusController(Controller):
         self._status = None
 
     def jobs(self, now: float) -> Iterator[Job]:
+        self._deliver_if_complete(now)
         if self._status and self._scenario:
             yield plan_job("get_plan", self._scenario)
         elif self._status:
             yield Job("get_fence_events")
         elif self._is_requested:
             yield Job("get_crm_mon")
+
+    def wake_times(self) -> Iterator[float]:
+        if self._status and not self._scenario:
+            yield self._history_due_at
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind == "get_crm_mon":
@@ -77,15 +85,17 @@ class ClusterStatusController(Controller):
         if question := self._question:
             self._status["question"] = question
             # In maintenance, the simulation would promote a node although Pacemaker does nothing.
-            if self._status["clone"] and self._status["managed"]:
+            if self._status["clone"] and not _is_in_maintenance(result.value, self._instance):
                 self._scenario = question["scenario"].copy()
                 self._scenario["ignored_bans"] = bans if question.get("ignores_bans") else []
         nodes = (fields for tag, fields, _ in result.value if tag == "node")
         self._unclean_nodes = [fields.get("name", "") for fields in nodes if fields.get("unclean") == "true"]
-        self._deliver_if_complete()
+        self._history_due_at = now + HISTORY_WAIT_S
+        self._deliver_if_complete(now)
 
     def on_plan(self, job: Job, result: JobResult, now: float) -> None:
         plan: Any = result.value
+        self._history_due_at = now + HISTORY_WAIT_S
         self._scenario = None
         if self._status is None:
             return
@@ -95,18 +105,23 @@ class ClusterStatusController(Controller):
         else:
             self._scheduler_backoff.on_failure(now, result.error)
             self._status["scheduler_error"] = result.error
-        self._deliver_if_complete()
+        self._deliver_if_complete(now)
 
     def on_fence_events(self, job: Job, result: JobResult, now: float) -> None:
-        if self._status and isinstance(result.value, FencingHistory):
-            self._status["unfenced"] = _with_failed_fencing(self._unclean_nodes, result.value)
-        self._unclean_nodes = []
-        self._deliver_if_complete()
+        self._history = result.value if isinstance(result.value, FencingHistory) else None
+        self._history_due_at = now
+        self._deliver_if_complete(now)
 
-    def _deliver_if_complete(self) -> None:
-        if self._status and not self._unclean_nodes and not self._scenario:
-            self._outbox.cluster_statuses.append(self._status)
-            self._status = None
+    def _deliver_if_complete(self, now: float) -> None:
+        """Deliver the status once it has its plan and history. A history that is late serves the next poll."""
+        if not self._status or self._scenario:
+            return
+        if self._unclean_nodes and now < self._history_due_at:
+            return
+        if self._unclean_nodes and self._history:
+            self._status["unfenced"] = _with_failed_fencing(self._unclean_nodes, self._history)
+        self._outbox.cluster_statuses.append(self._status)
+        self._status = self._history = None
 
 
 def _with_failed_fencing(nodes: list[str], history: FencingHistory) -> dict[str, str]:
@@ -170,6 +185,21 @@ def summarize_status(elements: list[Element], instance: Instance) -> tuple[Clust
         "running": running,
     }
     return status, ban_ids
+
+
+def _is_in_maintenance(elements: list[Element], instance: Instance) -> bool:
+    """Return whether an operator has made this node's instance, or a promoted one, unmanaged.
+
+    Pacemaker also shows an instance as unmanaged if a failure or a frozen ticket blocks it.
+    """
+    for tag, fields, ancestors in elements:
+        parent, resource = ancestors[-1] if ancestors else ("", {})
+        if tag != "node" or parent != "resource" or _plain_id(resource) != instance.resource:
+            continue
+        is_relevant = resource.get("role") in PROMOTED or fields.get("name", "").lower() == instance.node.lower()
+        if is_relevant and resource.get("managed") == "false" and resource.get("blocked") != "true":
+            return True
+    return False
 
 
 def _has_pending_action(resource: Fields) -> bool:

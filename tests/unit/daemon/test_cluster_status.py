@@ -8,6 +8,7 @@ from simulator.witness import witnessed_pair
 
 from food.conditions.catalog import Code, Condition
 from food.core.environment import Promotability
+from food.core.failover.takeover import LOSS_NOTICED_MS
 from food.daemon import cluster_status
 from food.daemon.cluster_status import FAST_INTERVAL_MS, ClusterStatusPoller
 from food.daemon.promotion_outlook import ANSWER_AGE_MS_MAX
@@ -238,6 +239,12 @@ def test_a_failed_run_keeps_the_last_answer_and_the_second_one_is_a_warning() ->
     assert watched.surveys.outlook.scheduler_fault is None
 
 
+def test_a_blocked_instance_prevents_a_takeover_whatever_the_plan() -> None:
+    watched = with_takeover()
+    watched.run(1_000, PROMOTES | {"managed": False})
+    assert promotability(watched) is Promotability.UNKNOWN
+
+
 def test_a_backup_asks_pacemaker_again_before_it_would_take_over() -> None:
     watched = with_takeover()
     watched.run(1_000, PROMOTES)
@@ -284,9 +291,11 @@ def test_an_interim_primary_keeps_asking_and_only_two_refusals_in_a_row_stop_it(
     watched = with_takeover(witnessed_pair())
     watched.node.change_environment(promotability=Promotability.ALLOWED)
     watched.sim.node("n1").crash()
-    watched.run(FAST_POLLING_MS, PROMOTES)
+    watched.run(10_000, PROMOTES)
+    assert watched.surveys.question["scenario"]["assumes_quorum"]
+    watched.run(LOSS_NOTICED_MS, PROMOTES)
     question = watched.surveys.question
-    assert question["ignores_bans"] and question["scenario"]["assumes_quorum"]
+    assert question["ignores_bans"] and not question["scenario"]["assumes_quorum"]
     found = []
     for status in (REFUSES, PROMOTES, REFUSES, FAILS, REFUSES, IDLE | {"managed": False}):
         assert watched.run(FAST_INTERVAL_MS, status) == 1

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from food.guardian.controllers.base import Job
+from food.guardian.controllers.cluster_status import HISTORY_WAIT_S
 from food.guardian.reconciler import Reconciler
 from food.pacemaker.tools import Instance
 from food.shared.wire.guardian_packets import ClusterStatus
@@ -143,6 +144,28 @@ def test_the_scheduler_ignores_only_the_bans_that_crm_mon_shows_and_only_on_requ
 
 def test_the_scheduler_is_not_asked_during_maintenance() -> None:
     assert job_after("maintenance", QUESTION) is None
+
+
+def test_the_scheduler_is_asked_while_an_instance_is_blocked() -> None:
+    reconciler, job = asking()
+    reconciler.request_cluster_status(8, QUESTION)
+    for _ in range(2):
+        reconciler.on_job_done(job, 0, printed("maintenance").replace('blocked="false"', 'blocked="true"'), "", 0.1)
+        job = reconciler.next_job(0.1)
+    assert job.kind == "get_plan"
+
+
+def test_a_slow_fencing_history_does_not_hold_back_the_status_and_serves_the_next_poll_once() -> None:
+    reconciler, job = asking()
+    failed = '<fence_event target="n1" status="failed" action="reboot" completed="2026-10-25 02:00:00 +01:00"/>'
+    for now in (0.0, 10.0, 20.0):
+        reconciler.on_job_done(job, 0, printed("unclean"), "", now)
+        history = reconciler.next_job(now)
+        assert history.kind == "get_fence_events" and reconciler.wake_at(now + 1.5) == now + HISTORY_WAIT_S
+        reconciler.request_cluster_status(8)
+        job = reconciler.next_job(now + HISTORY_WAIT_S)
+        reconciler.on_job_done(history, 0 if now == 0.0 else -9, f"<history>{failed}</history>", "", now + 3)
+    assert [[*status.get("unfenced", {})] for status in reconciler.outbox.cluster_statuses] == [[], ["n1"], []]
 
 
 def test_another_promoted_resource_is_not_food() -> None:
