@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from http import HTTPStatus
 
 from food.gateway.api import Api
@@ -16,6 +17,7 @@ from food.gateway.transport.http1_requests import Request, RequestParser
 from food.gateway.transport.peer import Peer
 
 LINGER_S = 10.0
+HALF_CLOSE_S_MAX = 0.1  # a client that only half-closes does so right after its request
 REASONS = {status.value: status.phrase for status in HTTPStatus}
 
 
@@ -33,6 +35,7 @@ class Http1:
         self._request: Request | None = None  # the request being handled
         self._task: asyncio.Task[None] | None = None
         self._tracked_bytes = 0  # bytes last reported to `RequestBuffers`
+        self._received_at = 0.0
         self._continued = False
         self._eof_received = self._discards = False
         self._is_draining = False  # the next response is the last
@@ -45,6 +48,7 @@ class Http1:
         if self._transport.is_closing() or self._discards:
             return
         self._requests.buffer += data
+        self._received_at = time.monotonic()
         if self._task is None:
             self._next()
         elif len(self._requests.buffer) > HEADER_BYTES_MAX:
@@ -77,10 +81,15 @@ class Http1:
     def on_eof(self) -> bool:
         """Handle the client's half-close, and return whether the connection must stay open for a pending response.
 
-        The client may have disconnected entirely. So return False for a call that waits for other clients, which ends
-        it: a lock must not go to a client that is gone.
+        The client may have disconnected entirely. One that has first waited for the response has timed out, so its call
+        ends, which withdraws a deferred write (protocol.md, C5).
         """
         self._eof_received = True
+        has_given_up = not self._has_begun and time.monotonic() - self._received_at > HALF_CLOSE_S_MAX
+        return not has_given_up and self._has_call_to_finish()
+
+    def _has_call_to_finish(self) -> bool:
+        """Return whether a call is running that outlasts a half-close. A lock must not go to a client that is gone."""
         method = self._request and self._api.by_json_path.get(self._request.headers.call)
         return self._task is not None and not (method and method.waits)
 
@@ -141,7 +150,7 @@ class Http1:
             if self._requests.buffer:
                 self._next()
                 self._track_buffered()
-            if self._eof_received and not self.on_eof():
+            if self._eof_received and not self._has_call_to_finish():
                 self._transport.close()
 
     # --- The json_api.Reply methods ---

@@ -1,18 +1,23 @@
 """Tests for TLS handshakes: accepted certificates, logged refusals, protocol mismatches and half-closed sockets."""
 
+import asyncio
 import contextlib
 import http.client
 import socket
 import ssl
 import subprocess
+import threading
+import time
 
 import pytest
 from support.certificates import revoke
 from support.waiting import HANG_TIMEOUT_S, eventually
 from unit.gateway.listen.listening import visit
+from unit.gateway.state_daemons import StateDaemons
 
 from food.gateway.listen.handshakes import TLS_AT_PLAIN_PORT
 from food.gateway.listen.listeners import LOOPBACK
+from food.gateway.transport import http1
 
 CA = "basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign,cRLSign"
 CLIENT = "extendedKeyUsage=clientAuth", "keyUsage=digitalSignature"
@@ -111,11 +116,34 @@ def sent_and_closed(port, requests):
         return file.read()
 
 
-def test_half_closed_client_gets_responses_but_does_not_wait_for_lock(either_loop):
+def test_half_closed_client_gets_responses_but_does_not_wait_for_lock(either_loop, monkeypatch):
+    monkeypatch.setattr(http1, "HALF_CLOSE_S_MAX", HANG_TIMEOUT_S)  # a busy machine may delay this client
+
     def client(port):
         assert sent_and_closed(port, post(b"kv/put", b'{"key": "YS8x"}') * 3).count(b"200 OK") == 3
         assert not sent_and_closed(port, post(b"lock/lock", b'{"name": "YQ=="}'))
         queue = post(b"kv/range", b'{"key": "YS8=", "range_end": "YTA="}')
         eventually("it has left the queue", lambda: b'"count":"1"' in sent_and_closed(port, queue))
 
+    visit(client)
+
+
+def test_a_client_that_times_out_and_closes_cancels_its_call(either_loop, monkeypatch):
+    has_begun, is_cancelled = threading.Event(), threading.Event()
+
+    async def deferred(*_):
+        has_begun.set()
+        try:
+            await asyncio.Future()
+        finally:
+            is_cancelled.set()
+
+    def client(port):
+        with socket.create_connection((LOOPBACK, port)) as connection:
+            connection.sendall(post(b"kv/deleterange", b'{"key": "YS8=", "range_end": "YTA="}'))
+            assert has_begun.wait(HANG_TIMEOUT_S)
+            time.sleep(2 * http1.HALF_CLOSE_S_MAX)
+        assert is_cancelled.wait(HANG_TIMEOUT_S)
+
+    monkeypatch.setattr(StateDaemons, "execute", deferred)
     visit(client)

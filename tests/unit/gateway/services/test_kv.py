@@ -91,6 +91,14 @@ async def test_transaction_does_not_read_beyond_its_own_revision(services: Servi
 
 
 @served
+async def test_range_at_a_negative_revision_sees_the_put_before_it(services: Services, state: StateDaemons) -> None:
+    put = {"request_put": message("PutRequest", key=b"k")}
+    at_negative = {"request_range": message("RangeRequest", key=b"k", revision=-1)}
+    found = await services.kv.txn(message("TxnRequest", success=[put, at_negative]))
+    assert found["responses"][1]["response_range"]["count"] == 1
+
+
+@served
 async def test_transaction_that_writes_makes_no_serializable_read(services: Services, state: StateDaemons) -> None:
     """A node that lags behind would refuse an existing revision as a future one."""
     revision = await state.write("put", b"k", b"old")
