@@ -16,7 +16,7 @@ from processes.gateway.call_outcomes import METHODS
 from support.agent_node import launcher
 from support.gateways import Endpoint
 from support.marks import only_long
-from support.memory import MIB, Growth
+from support.memory import MIB, Growth, mib
 from support.real_node import ADDRESS, RealNode
 from support.waiting import eventually
 
@@ -25,7 +25,8 @@ from food.gateway.proto.errors import INTERNAL, RESOURCE_EXHAUSTED, UNAVAILABLE
 
 PORT = 23_798
 CONNECTIONS, DEADLINE_S, LEASE_S = 32, 5, 5
-BUDGET_MIB = 64  # as on a node with 512 MiB; large calls get that much, and waiting requests as much again
+NODE_MIB = 512
+BUDGET_MIB = NODE_MIB // 8  # the gateway's large calls get that much, and waiting requests as much again
 GROWTH_MIB_MAX = 3 * BUDGET_MIB  # with the one call that may exceed the budget, and the open streams
 ITERATION_S_MAX = 1.0  # of processor time. The guardian kills the gateway after 2.5 to 3.5 s
 UNSERVED = {DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, UNAVAILABLE, 429, 503, 504}
@@ -42,6 +43,8 @@ def tick(before, longest=0.0):
 last_step = serve.keep_threads_from_preempting
 serve.keep_threads_from_preempting = lambda: last_step() or tick(time.thread_time())
 """
+# The daemon derives its budget from this limit, and would fail if it went beyond it.
+LIMIT_MEMORY = f"import resource; resource.setrlimit(resource.RLIMIT_DATA, ({NODE_MIB * MIB},) * 2)"
 USE_GATEWAY = """
 from food.guardian import guardian
 usual = guardian.package_command
@@ -61,6 +64,7 @@ def start_gateway(node):
     script = node.directory / "gateway.py"
     script.write_text(launcher("food.gateway", constants, MEASURE.format(path=str(node.directory / "iterations"))))
     node.set_constants({}, USE_GATEWAY.format(argv=[sys.executable, str(script), "--hosts", "food.gateway"]))
+    node.set_daemon_constants({}, LIMIT_MEMORY)
     node.environment["OCF_RESKEY_etcd_port"] = str(PORT)
     node.up()
     gateway = Endpoint(f"{ADDRESS}:{PORT}")
@@ -137,5 +141,9 @@ def test_a_burst_harms_no_process_and_no_other_client(real, name):
     statuses = send_burst(gateway, KINDS[name])
     assert (real.gateway(), real.pid("daemon.lock")) == processes
     assert statuses.keys() - UNSERVED and not statuses.keys() & {INTERNAL, 500}, statuses
-    assert growth.mib < GROWTH_MIB_MAX
-    assert float((real.directory / "iterations").read_text().split()[-1]) < ITERATION_S_MAX
+    gateway_mib, daemon_mib = growth.mib, mib(real.pid("daemon.lock"), "VmHWM")
+    iteration_s = float((real.directory / "iterations").read_text().split()[-1])
+    print(f"gateway +{gateway_mib:.0f} MiB, daemon {daemon_mib:.0f} MiB, iteration {iteration_s:.2f} s, {statuses}")
+    assert gateway_mib < GROWTH_MIB_MAX
+    assert daemon_mib + gateway_mib < NODE_MIB
+    assert iteration_s < ITERATION_S_MAX
