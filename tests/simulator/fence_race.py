@@ -105,6 +105,7 @@ class FenceRace(Fencers):
         for name in PEER:
             self.sim.replica(name).pair.expedite_peer_check(self.sim.now)
         self.is_cut = False
+        self.confirmed: set[str] = set()  # the nodes that Pacemaker shows as fenced
         for name in PEER:
             self._enable(name)
         self.run(1_500)
@@ -152,4 +153,5 @@ class FenceRace(Fencers):
         if self.is_working(name) and (peer := sim.replica(name).pair.start_due_peer_check(sim.now)):
             disk, is_pending = sim.node(peer).disk, name in self.fencings and self.fencings[name].is_pending
             check = sim.peer_check(peer)._replace(process=ProcessId(disk.member.store, disk.starts))
-            sim.replica(name).pair.on_peer_check(check._replace(fencing_pending=is_pending), sim.now)
+            check = check._replace(fencing_pending=is_pending, off=peer in self.confirmed)
+            sim.replica(name).pair.on_peer_check(check, sim.now)

@@ -21,6 +21,7 @@ from food.shared.wire.witness import WitnessReply
 BOUNDS_AFTER_EVIDENCE_MIN = 2
 WRITE_SEEN_MS = 4_500  # reads that span this time show a write of any primary that reaches the witness
 CHECKED_MS_MAX = 10_000  # how long such reads count. The gate needs this long to replace those of a daemon that hangs
+PEER_HEARD_MS = 1_000  # a peer that has replied so recently has not yet claimed
 DUE_BOUNDS = 2  # this close to the limit, a claim by the peer would no longer end its wait in time
 
 
@@ -37,6 +38,8 @@ class GateWait:
         self._is_blind = False  # final once the bound has passed
         self._claim_shown_since_ms: int | None = None  # since when the peer can see that this node serves alone
         self._peer_began_ms_min: int | None = None  # the earliest start of a gate on the peer; often negative
+        self._was_peer_unfenced = False
+        self._is_peer_fenced = False  # since this gate began, as when an operator confirms it
 
     def on_daemon_reply(self, activity: RecordActivity, elapsed_ms: int) -> None:
         self._own_reads = RecordHistory()  # a change between two runs of reads may be this node's own write
@@ -53,6 +56,7 @@ class GateWait:
     def _observe(self, activity: RecordActivity, elapsed_ms: int) -> None:
         self._track_evidence(activity, elapsed_ms)
         self._track_own_claim(activity, elapsed_ms)
+        self._track_fencing(activity)
         if activity.peer_gate_age_ms_max is not None:
             self._peer_began_ms_min = elapsed_ms - activity.peer_gate_age_ms_max
         read_ms = elapsed_ms - activity.read_ago_ms
@@ -78,16 +82,27 @@ class GateWait:
         elif self._claim_shown_since_ms is None:
             self._claim_shown_since_ms = elapsed_ms
 
+    def _track_fencing(self, activity: RecordActivity) -> None:
+        # A peer that was fenced before this gate began may have booted behind a cut link, and serve alone.
+        if activity.is_peer_off is False:
+            self._was_peer_unfenced = True
+        elif activity.is_peer_off and self._was_peer_unfenced:
+            self._is_peer_fenced = True
+
     def _lacks_knowledge(self, activity: RecordActivity, elapsed_ms: int) -> bool:
         """Return whether nothing tells if the peer serves alone."""
         if self._awaited_number or activity.is_permitted or activity.peer_lacks_witness:
             return False
+        if activity.peer_gate_age_ms_max is not None and activity.peer_gate_age_ms_max <= PEER_HEARD_MS:
+            return False  # the peer runs no gate, and its reply would be evidence if it served alone
         return self._checked_ms is None or elapsed_ms - self._checked_ms > CHECKED_MS_MAX
 
     def is_extended(self, elapsed_ms: int) -> bool:
         """Return whether the gate must wait now, even if its bound has passed."""
         if elapsed_ms >= self._limit_ms:
             return False
+        if self._is_peer_fenced:
+            return False  # Pacemaker keeps this request, which would turn the peer off again after its boot
         if self._is_blind:
             return not self._has_won(elapsed_ms)
         if not self._awaited_number:

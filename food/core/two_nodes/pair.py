@@ -420,6 +420,8 @@ class Pair:
         if self._lone_primary:
             number, replied_ms = self._lone_primary
             activity = activity.with_lone_primary(number, now_ms - replied_ms)
+        if check := self._last_checks.get(self._gated_node()):
+            activity = activity._replace(is_peer_off=check.off)
         if self._peer_not_fencing_ms is not None:
             activity = activity._replace(peer_gate_age_ms_max=now_ms - self._peer_not_fencing_ms)
         if self.has_peer_announced(TakeoverFlag.FENCING, now_ms):  # both devices could act at the same moment

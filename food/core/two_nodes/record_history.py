@@ -30,6 +30,7 @@ class RecordActivity(NamedTuple):
     peer_lacks_witness: bool = False  # the peer last said so, and cannot continue without a claim
     peer_saw_no_witness: bool = False  # this node lacked the witness when it last heard its peer
     peer_gate_age_ms_max: int | None = None  # since the peer last replied without a pending fencing; None if never
+    is_peer_off: bool | None = None  # whether Pacemaker showed the peer as fenced at the last peer check, if any
 
     def with_lone_primary(self, number: int, ago_ms: int) -> RecordActivity:
         """Count a poll reply from the sole member of the membership `number` as a change of the record."""

@@ -154,6 +154,30 @@ def test_a_claim_is_evidence_before_the_record_shows_the_next_membership():
     assert race.sim.record().claimant_node == "n1" and fencing.wait.is_extended(BOUND_MS)
 
 
+def test_a_gate_without_the_witness_ends_at_its_bound_while_it_hears_its_peer():
+    race = FenceRace()
+    race.sim.cut_from_witness = {"n1"}
+    race.run(EVIDENCE_MS)
+    fencing = race.request_fencing("n1")
+    race.run(BOUND_MS + STEP_MS)
+    assert fencing.waited_ms == BOUND_MS
+
+
+@pytest.mark.parametrize("is_confirmed_before", [False, True])
+def test_only_a_confirmation_during_the_wait_ends_it(is_confirmed_before):
+    race = FenceRace()
+    race.sim.cut_from_witness = set(PEER)
+    race.power_off("n1")
+    race.confirmed = {"n1"} if is_confirmed_before else set()
+    race.run(6_000)
+    fencing = race.request_fencing("n2")
+    race.run(2 * BOUND_MS)
+    assert fencing.passed_ms is None
+    race.confirmed = {"n1"}
+    race.run(2_000)
+    assert (fencing.passed_ms is None) == is_confirmed_before
+
+
 def blind_race():
     """Return a race whose only switch has failed, and both fencings. n1 has the head start of the usual delays."""
     race = FenceRace()
