@@ -177,6 +177,25 @@ def test_a_revoked_ticket_ends_a_takeover_but_a_ban_does_not_while_the_node_is_a
     assert not cluster.allows("interim")
 
 
+@pytest.mark.parametrize("has_ticket", [True, False])
+def test_an_ordering_loop_among_other_resources_does_not_hide_the_answer(has_ticket, tmp_path):
+    cluster = healthy(2, tmp_path)
+    resources, constraints = next(cluster.root.iter("resources")), next(cluster.root.iter("constraints"))
+    for first, then in ("ab", "ba"):
+        ET.SubElement(resources, "primitive", {"class": "ocf"}, id=first, provider="pacemaker", type="Dummy")
+        ET.SubElement(constraints, "rsc_order", id=first + then, first=first, then=then)
+    if not has_ticket:
+        ET.SubElement(constraints, "rsc_ticket", id="t", rsc=FOOD, ticket="site")
+    assert cluster.poll(questions(2)["backup"])["plan"]["promoted"] == ["n2"] * has_ticket
+
+
+def test_a_node_that_has_only_joined_corosync_does_not_hide_the_answer(tmp_path):
+    cluster = healthy(2, tmp_path)
+    ET.SubElement(next(cluster.root.iter("nodes")), "node", id="3", uname="n3")
+    ET.SubElement(cluster.root.find("status"), "node_state", id="3", in_ccm="true", crmd="offline", join="down")
+    assert cluster.allows("backup")
+
+
 def test_maintenance_of_the_primarys_node_prevents_a_takeover(tmp_path):
     cluster = healthy(2, tmp_path)
     cluster._set_permanent("n1", "maintenance", "true")

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from food.shared.wire.guardian_packets import Plan, Scenario
 
 TRANSITIONS_MAX = 5  # a promote may follow a probe, a restart or another resource's move only in a later transition
+EXIT_ERROR = 1
 
 
 class ToolFailed(Exception):
@@ -29,6 +30,7 @@ def simulate(cib: Element, resource: str, own_node: str, scenario: Scenario) -> 
     """Return where Pacemaker would promote and stop `resource` in a scenario. This changes `cib`."""
     names = {node.get("uname", "").lower(): node.get("uname", "") for node in cib.iterfind("configuration/nodes/node")}
     cib.set("crm_feature_set", FEATURE_SET)
+    _name_joining_nodes(cib)
     _remove_locations(cib, set(scenario.get("ignored_bans", ())))
     for node, score in scenario["scores"].items():
         set_attribute(cib, names.get(node.lower(), node), f"master-{resource}", str(score))
@@ -48,6 +50,14 @@ def simulate(cib: Element, resource: str, own_node: str, scenario: Scenario) -> 
     return {"promoted": sorted(_promoted_nodes(output, resource)), "stopped": sorted(stopped)}
 
 
+def _name_joining_nodes(cib: Element) -> None:
+    """Give each node's state a name. A node that is only in Corosync has none, on which crm_simulate aborts."""
+    names = {node.get("id"): node.get("uname", "") for node in cib.iterfind("configuration/nodes/node")}
+    for state in cib.iterfind("status/node_state"):
+        if not state.get("uname") and names.get(state.get("id")):
+            state.set("uname", names[state.get("id")])
+
+
 def _remove_locations(cib: Element, ids: set[str]) -> None:
     """Remove the location constraints that have one of `ids`, or whose rule has it."""
     for constraints in cib.iterfind("configuration/constraints"):
@@ -64,8 +74,12 @@ def _run_transition(cib: Element, *options: str) -> tuple[Element, Element, byte
         descriptors = cib_file.fileno(), graph_file.fileno()
         cib_path, graph_path = (f"/proc/self/fd/{descriptor}" for descriptor in descriptors)
         files = f"--xml-file={cib_path}", f"--save-output={cib_path}", f"--save-graph={graph_path}"
-        output = run("crm_simulate", "--simulate", *files, *options, descriptors=descriptors)
-        return ElementTree.parse(cib_path).getroot(), ElementTree.parse(graph_path).getroot(), output
+        process = _execute(("crm_simulate", "--simulate", *files, *options), descriptors)
+        # After an ordering loop, the tool fails, but has run all other actions, as Pacemaker would.
+        has_planned = process.returncode == EXIT_ERROR and os.fstat(graph_file.fileno()).st_size > 0
+        if not has_planned:
+            _check(process)
+        return ElementTree.parse(cib_path).getroot(), ElementTree.parse(graph_path).getroot(), process.stdout
 
 
 def _stopped_nodes(graph: Element, resource: str) -> set[str]:
@@ -87,10 +101,18 @@ def _is_instance(element: Element, resource: str) -> bool:
     return element.get("id", "").partition(":")[0] == resource
 
 
-def run(*argv: str, descriptors: tuple[int, ...] = ()) -> bytes:
-    """Run a tool that inherits `descriptors`, and return its output. The guardian kills one that hangs."""
-    process = subprocess.run(argv, capture_output=True, pass_fds=descriptors, check=False)
+def run(*argv: str) -> bytes:
+    """Run a tool, and return its output. The guardian kills one that hangs."""
+    process = _execute(argv)
+    _check(process)
+    return process.stdout
+
+
+def _execute(argv: tuple[str, ...], descriptors: tuple[int, ...] = ()) -> subprocess.CompletedProcess[bytes]:
+    return subprocess.run(argv, capture_output=True, pass_fds=descriptors, check=False)
+
+
+def _check(process: subprocess.CompletedProcess[bytes]) -> None:
     if process.returncode:
         last_line = process.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        raise ToolFailed(f"{argv[0]} exited with status {process.returncode}: {last_line}".removesuffix(": "))
-    return process.stdout
+        raise ToolFailed(f"{process.args[0]} exited with status {process.returncode}: {last_line}".removesuffix(": "))
