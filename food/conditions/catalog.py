@@ -477,6 +477,8 @@ class Code(Enum):
     GATEWAY_STARTING = Entry(Kind.GUARDIAN, WARNING, "the etcd gateway does not listen yet",
         doc="This is normal for a moment after food has started, and until the node has joined a cluster. Do not stop"
             " another node meanwhile, because etcd's clients could not move to this one.")
+    GATEWAY_OUTDATED = Entry(Kind.GUARDIAN, WARNING, "the etcd gateway does not have its new settings yet",
+        doc="They apply once the gateway that the previous change replaced has finished its calls, within a minute.")
     GATEWAY_DEGRADED = Entry(Kind.GUARDIAN, WARNING, "the etcd gateway has a problem: {detail}",
         doc="The gateway runs, but has a fault, such as a certificate file that it cannot load.",
         traits=Trait.GATEWAY_FAULT | Trait.NOT_IN_EFFECT)

@@ -92,7 +92,11 @@ class GatewayProcess:
     def problem(self) -> Condition | None:
         """Return why etcd's clients cannot count on this node's ports, or None if they can."""
         is_closed = self.is_starting and self._kill_at == math.inf and not self._is_any_lingering()
-        return self.condition or (Code.GATEWAY_STARTING() if is_closed else None)
+        if self.condition:
+            return self.condition
+        if self.is_outdated and not self.is_starting:  # `_dismiss` waits for the predecessor
+            return Code.GATEWAY_OUTDATED()
+        return Code.GATEWAY_STARTING() if is_closed else None
 
     def _is_any_lingering(self) -> bool:
         """Return whether a former gateway, perhaps of another guardian, still has the ports or finishes its calls."""

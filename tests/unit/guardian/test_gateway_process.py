@@ -81,6 +81,21 @@ def test_a_gateway_is_starting_until_it_listens_and_does_not_inherit_a_warning()
     assert not gateway.is_starting
 
 
+def test_settings_that_wait_for_the_predecessor_are_reported() -> None:
+    argv = ["/bin/sh", "-c", f"echo '{NOTICE_PREFIX}{LISTENING}' >&2; exec sleep 3600"]
+    gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None, NO_LOCK)
+    gateway.reconcile(argv, 1.0)
+    try:
+        eventually("it listens", lambda: gateway.reconcile(argv, 2.0) or not gateway.is_starting)
+        assert gateway.problem() is None
+        gateway.predecessor_pid = gateway.pid  # any process will do, because none gets a signal
+        gateway.reconcile([*argv, "changed"], 2.0)
+        assert gateway.problem() == Code.GATEWAY_OUTDATED()
+    finally:
+        os.kill(gateway.pid, signal.SIGKILL)
+        gateway.on_exit(os.waitpid(gateway.pid, 0)[1], [], 2.0)
+
+
 def test_a_restarted_gateway_is_reported_as_down_until_it_runs_steadily(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gateway_process, "START_S_MAX", 3600.0)
     gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None, NO_LOCK)
