@@ -173,17 +173,19 @@ def read(node: Node) -> None:
 
 @process_action
 def get(node: Node) -> None:
-    """Read the newest key that has no lease."""
+    """Read the newest key that has no lease, with each query for single keys."""
     clients = node.world.clients
     key = next(key for key in reversed(clients.writes) if key not in clients.locks.lease_ids)
-    node.core.read(Request("get", key, clients.revision), "get", [key], node.now_ms)
+    for op, args in (("get", [key]), ("gets", [key]), ("txn", [[], [["get", key]], []])):
+        node.core.read(Request(op, key, clients.revision), op, args, node.now_ms)
     node.finish_iteration()
 
 
 @process_action
 def read_older(node: Node, revisions_back: int) -> None:
     revision, (op, args) = _older_revision(node, revisions_back), READ_ALL
-    node.core.read_stale(Request("older read", revision=revision), op, [*args[:-1], revision])
+    queries = [[op, *args[:-1], revision], ["count", b"", None, revision]]
+    node.core.read_stale(Request("older read", revision=revision), "together", queries)
     node.finish_iteration()
 
 
@@ -362,8 +364,9 @@ def free_disk(node: Node) -> None:
 
 @action
 def limit_memory(node: Node, history_bytes: int, reply_bytes: int) -> None:
-    """Shorten the history, and limit the bytes of an iteration's replies, so that a few changes reach both limits."""
-    node.budget = node.local.budget = node.budget._replace(history=history_bytes, replies=4 * reply_bytes)
+    """Limit the history, an iteration's replies and the rows that snapshots retain, so that a few changes reach all."""
+    budget = node.budget._replace(history=history_bytes, replies=4 * reply_bytes, views=reply_bytes)
+    node.budget = node.local.budget = budget
 
 
 @action

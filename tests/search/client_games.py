@@ -20,6 +20,7 @@ from search.world import World
 
 MOVE_COUNTS = (1, 1, 1, 1, 2, 3, 6)
 LOAD_SHARE = 0.5  # of games
+BACKLOGS = (2, 3, 4, 8)  # numbers of requests, under load
 EXPIRY_ROUNDS = 5
 LONG_ROUND_MS = 900  # too short for a takeover
 RETURN_ROUNDS = 4
@@ -47,6 +48,8 @@ def _lease_game(world: World, rng: Random) -> Iterator[Action]:
                 yield from exchange(nodes)
     moves = [_wait, _await_expiry, _leave_behind, _move_role_and_back]
     moves += [_precede_expiry, _move_role] * 2 + [_lose_primary] * 3
+    if world.is_overloaded:  # the other moves let the backlog drain before a timer fires
+        moves += [_await_expiry, _precede_expiry, _precede_expiry] * 2
     for move in (*rng.choices(moves, k=rng.choice(MOVE_COUNTS)), _outlast_hold):
         yield from _play_move(move, _requests, nodes, rng)
 
@@ -148,7 +151,7 @@ def _precede_expiry(primary: Node, nodes: list[Node], rng: Random) -> Iterator[A
 
 
 def _backlog(primary: Node, rng: Random) -> list[Action]:
-    return rng.choices(bulk_requests(primary), k=rng.choice((0, 2, 3, 4, 8))) if primary.world.is_overloaded else []
+    return rng.choices(bulk_requests(primary), k=rng.choice(BACKLOGS)) if primary.world.is_overloaded else []
 
 
 def _move_role(primary: Node, nodes: list[Node], rng: Random) -> Iterator[Action]:

@@ -147,10 +147,14 @@ class Clients:
             case "read":
                 self.on_read(result.value, request.revision, clocks_ms)
             case "older read":
-                page, next_key, _ = result.value
+                (page, next_key, _), count = result.value
+                if not next_key and count != len(page):
+                    raise WrongRead(f"revision {request.revision} has {len(page)} keys, but a count of {count}")
                 self._check_rows(page, request.revision, clocks_ms, next_key or AFTER_ALL_KEYS)
-            case "get" if result.value is None and self.exists(request.key, request.revision):
-                raise LostWrite(f"a get does not find {request.key.decode()}")
+            case "get" | "gets" | "txn" if self.exists(request.key, request.revision):
+                row = result.value if request.kind == "get" else result.value[-1][0]
+                if row is None:
+                    raise LostWrite(f"a {request.kind} does not find {request.key.decode()}")
             case "lock" | "update":
                 self.on_write_seen(request.key, result.value[0])
             case "renew" | "time to live" if not result.value:

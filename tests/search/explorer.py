@@ -18,7 +18,7 @@ from search.end_games import end_game, has_disagreement, is_pair
 from search.fault_games import fault_game
 from search.fingerprint import Fingerprint, Fingerprinter
 from search.healthy import new_world
-from search.planned_changes import planned_change_game
+from search.planned_changes import await_outcome, planned_change_game, possible_strikes
 from search.runs import Failure, Origin, Run
 from search.takeovers import possible_losses, takeover_game
 from search.walks import sample_interruptions, walk, with_eager_reads
@@ -53,6 +53,7 @@ class Explorer:
         self._archives = defaultdict[tuple[str, ...], Archive](Archive)  # by the themes that their traces may use
         self._end_game_counts: dict[object, int] = {}  # by durable state; it has all that were seen
         self._tried_losses: set[object] = set()
+        self._tried_strikes: set[object] = set()
         self._turn_counts = Counter[str]()
         try:
             self._start = Origin(checkpoints.save(new_world(configuration)), (), 0)
@@ -103,6 +104,22 @@ class Explorer:
             run.perform(step)
             if game is takeover_game:
                 self._try_new_losses(run)
+            elif game is planned_change_game:
+                self._try_new_strikes(run)
+
+    def _try_new_strikes(self, run: Run) -> None:
+        """Cause each fault on a copy of the world, once for each stage of each change.
+
+        A game has only one fault, so chance alone would need hundreds of games to meet most combinations.
+        """
+        for strike, situation in possible_strikes(run.world):
+            if situation in self._tried_strikes:
+                continue
+            self._tried_strikes.add(situation)
+            branch = run.branch()
+            branch.perform(strike)
+            for step in await_outcome(branch.world, strike[1]):
+                branch.perform(step)
 
     def _try_new_losses(self, run: Run) -> None:
         """Expect a takeover on a copy of the world, once for each combination of roles."""

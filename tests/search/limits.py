@@ -13,13 +13,13 @@ from food.core.integrity import memory_scrubber
 from food.core.raft import iteration_budget, ready, replica_state
 from food.core.requests import bulk_writes, hold, watches
 from food.core.roles import primary
-from food.core.state import historical_reads, leases, machine, recent_changes
+from food.core.state import historical_reads, leases, machine, recent_changes, transaction
 
 DELAYED_BYTES_MIN = 40  # between the sizes of a put and of a transaction
 
 UNDER_LOAD: Limits = {
     # Requests that wait
-    (bulk_writes, "BULK_WORK_MIN"): 2,
+    (bulk_writes, "BULK_WORK_MIN"): 1,  # most leases have one key, and their revokes must wait too
     (bulk_writes, "UNAPPLIED_WORK_MAX"): 2,
     (bulk_writes, "RELEASED_MAX"): 2,
     (primary, "PENDING_MAX"): 10,
@@ -41,6 +41,7 @@ UNDER_LOAD: Limits = {
     (recent_changes, "DROPPED_BLOCKS_MAX"): 1,
     (recent_changes, "INDEXED_CHANGES_MAX"): 2,
     (historical_reads, "FORMER_ROWS_MAX"): 2,
+    (transaction, "CREATIONS_MIN"): 1,
     # Flushes
     (replica_state, "FLUSH_ENTRIES"): 3,
     (replica_state, "FLUSH_BYTES"): 200,

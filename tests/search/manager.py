@@ -46,6 +46,10 @@ class Manager:
         name, until_ms = self.stall
         return name if self.now_ms < until_ms else ""
 
+    @property
+    def acts_at_once(self) -> bool:
+        return not self._action_ms
+
     # --- The scheduler ---
 
     def would_promote(self, name: str, *, ignores_bans: bool = False) -> bool:

@@ -10,6 +10,7 @@ They judge by the clients' writes, and by whom Pacemaker would promote (protocol
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import product
 from random import Random
 
 from food.core.failover.promotion_score import HOLD_MS_MAX
@@ -27,6 +28,7 @@ FAULTS = ("kill", "kill", "power loss", "power loss", "cut link", "stall")
 ACTION_MS, POLL_MS = (0, 400, 2_000), (0, 200, 800)
 EVENTS_AFTER_CHANGE, EVENTS_AFTER_FAULT = (0, 0, 1, 1, 2, 2, 3, 4, 5, 6, 8, 12), (0, 1, 2, 3, 5, 8, 12, 12)
 FAULT_FIRST_SHARE, SECOND_CHANGE_SHARE = 0.3, 0.3
+EARLY_UNDO_SHARE = 0.3  # of games, in which the operator undoes the changes before a lost node is fenced
 STALL_MS = 2_000  # long enough for a takeover, and too short for Corosync to notice
 WARM_UP_MS = 1_600  # until every backup node has an answer of the scheduler
 EVENTS_MS_MAX = 6_000
@@ -51,10 +53,32 @@ def planned_change_game(world: World, rng: Random) -> Iterator[Action]:
     for step in steps[:-1]:
         yield step
         yield "await_events", primary, rng.choice(EVENTS_AFTER_FAULT if step is fault else EVENTS_AFTER_CHANGE)
-    yield from [steps[-1], ("expect_service", primary)]
-    if world.service and world.service.manager.lost:
-        yield from [("fence_lost_node", primary), ("expect_service", primary)]
+    yield steps[-1]
+    if rng.random() < EARLY_UNDO_SHARE:
+        yield from [("expect_service", primary), ("configure", primary, "undo")]
+    yield from await_outcome(world, primary)
     yield from [("configure", primary, "undo"), ("expect_service", primary)]
+
+
+def await_outcome(world: World, name: str) -> Iterator[Action]:
+    """Judge who serves after a fault, and again after the fencing if a node was lost."""
+    yield "expect_service", name
+    if world.service and world.service.manager.lost:
+        yield from [("fence_lost_node", name), ("expect_service", name)]
+
+
+def possible_strikes(world: World) -> Iterator[tuple[Action, object]]:
+    """Yield each fault that could be the first during a single change, with an abstraction of that situation.
+
+    This is only for two nodes, where every fault costs the majority. For three, it would take most of a search's time.
+    """
+    service = world.service
+    if not service or service.has_fault or len(service.changes) != 1 or len(world.nodes) > 2:
+        return
+    roles = tuple(node.core.role_state for node in world.nodes.values())
+    stage = service.changes[0], roles, service.manager.acts_at_once
+    for name, fault in product(world.nodes, dict.fromkeys(FAULTS)):
+        yield ("strike", name, fault), (stage, name, fault)
 
 
 class Service:
@@ -69,6 +93,8 @@ class Service:
         self._wrong_claimants: set[str] = set()
         self._demoted_alone = ""  # the node whose peer did not rejoin in time for its demote
         self._late_starters: set[str] = set()  # started after a node was lost, so they wait for its fencing (O2)
+        self.changes: list[str] = []  # that the operator has made
+        self.has_fault = False
         self.settled_ms = 0  # for how long nothing has been left to happen
 
     def round(self) -> Iterator[None]:
@@ -193,6 +219,7 @@ def configure(node: Node, change: str) -> None:
     """Make one of the CHANGES, for this node if it concerns one, or "undo" all."""
     if not node.world.service:
         return
+    node.world.service.changes.append(change)
     manager = node.world.service.manager
     if change == "standby":
         manager.standby.add(node.name)
@@ -212,6 +239,7 @@ def strike(node: Node, fault: str) -> None:
     world = node.world
     if not world.service or world.service.manager.lost:
         return
+    world.service.has_fault = True
     manager = world.service.manager
     if fault in ("kill", "power loss"):
         perform(world, ("crash", node.name))
