@@ -312,6 +312,27 @@ def test_a_node_that_dies_with_the_witness_is_fenced_after_either_remedy_of_stat
 
 
 @only_long
+def test_a_confirmation_ends_the_wait_so_that_the_node_can_come_back(pair):
+    dead, survivor = victim_and_survivor(pair, "primary")
+    witness.stop(pair.lab)
+    pair.lab.kill(dead)
+    wait_until_gate_waits(pair, survivor)
+    pair.sh(survivor, f"pcs stonith confirm {dead} --force")
+    assert_only_survivor(pair, survivor)
+    pair.lab.start(dead)
+    pair.wait(lambda: pair.foodctl("put", "k", "v", node=survivor).code == 0, "a write")
+
+
+@only_long
+def test_a_primary_without_the_witness_fences_a_backup_node_that_it_hears_at_the_bound(pair):
+    primary, backup = victim_and_survivor(pair, "primary")
+    cut_off_from_witness(pair, primary)
+    fence_in_background(pair, primary)
+    pair.wait(lambda: not pair.lab.on(backup), "the fencing")
+    assert_only_survivor(pair, primary)
+
+
+@only_long
 def test_the_repair_of_a_dead_switch_ends_neither_wait_and_the_usual_delays_decide(pair):
     primary, backup = victim_and_survivor(pair, "primary")
     set_long_wait(pair, 60)

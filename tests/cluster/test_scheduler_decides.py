@@ -30,6 +30,13 @@ TICKET = f'<rsc_ticket id="test-ticket" rsc="{CLONE}" rsc-role="Promoted" ticket
 SCORE = f'<rsc_location id="test-score" rsc="{CLONE}" role="Promoted" node="%s" score="-5000"/>'
 RED_NODE = """<node id="{0}"><instance_attributes id="health{0}">
 <nvpair id="red{0}" name="#health-x" value="red"/></instance_attributes></node>"""
+DISK_AGENT = """#!/bin/sh
+case "$* $(test $# = 0 && cat)" in
+*metadata*) echo '<resource-agent name="fence_disk"><parameters/><actions>
+    <action name="on" on_target="1" automatic="1"/><action name="off"/></actions></resource-agent>';;
+*action=off* | *action=reboot*) exit 1;;
+esac
+"""
 HANG_SCHEDULER = (
     "cd /usr/sbin; mv crm_simulate real; printf '#!/bin/sh\\nsleep 60' >crm_simulate; chmod +x crm_simulate"
 )
@@ -121,6 +128,21 @@ def test_a_role_that_has_its_ticket_is_handed_over(ready):
     ready.operator("pcs", "resource", "move", CLONE, target, "--promoted")
     ready.settle()
     assert (ready.primary(), handovers(ready)) == (target, before + 1) and not ready.failures()
+
+
+def test_a_role_is_handed_over_beside_a_device_that_unfences(ready):
+    for node in ready.hosts:
+        ready.lab.run(node, ["sh", "-c", "cat >/usr/sbin/fence_disk; chmod 755 /usr/sbin/fence_disk"], input=DISK_AGENT)
+        # First, because the fencer of Pacemaker 2.1.5 can hang if such a device is on no level.
+        ready.sh(node, f"pcs stonith level add 3 {node} disk --force")
+    ready.sh("n1", "pcs stonith create disk fence_disk pcmk_host_list='n1 n2' meta provides=unfencing --force")
+    ready.operator("crm_resource", "--wait")
+    ready.settle()
+    wait_takeover_ready(ready)
+    before, (target,) = handovers(ready), ready.backups()
+    ready.foodctl("switchover", target, code=0)
+    assert handovers(ready) == before + 1
+    ready.sh("n1", "pcs stonith delete disk")
 
 
 def test_no_role_is_handed_over_if_both_nodes_turn_unhealthy(ready):
