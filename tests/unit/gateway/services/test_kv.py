@@ -15,7 +15,9 @@ from food.gateway.proto.errors import (
     DENIED,
     FUTURE_REVISION,
     INVALID_ARGUMENT,
+    KEY_NOT_FOUND,
     NO_LEADER,
+    NO_LEASE,
     TIMED_OUT,
     EtcdError,
     refuse_if,
@@ -88,6 +90,16 @@ async def test_transaction_does_not_read_beyond_its_own_revision(services: Servi
     with pytest.raises(EtcdError) as caught:
         await services.kv.txn(message("TxnRequest", success=ranges))
     assert caught.value.args == FUTURE_REVISION
+
+
+@served
+async def test_put_does_not_report_an_overdue_lease_as_missing(services: Services, state: StateDaemons) -> None:
+    lease = (await services.leases.grant(message("LeaseGrantRequest", TTL=5)))["ID"]
+    with mock.patch.object(state.leases, "renewed", return_value=0):
+        for lease_id, error in ((lease, KEY_NOT_FOUND), (lease + 1, NO_LEASE)):
+            with pytest.raises(EtcdError) as caught:
+                await services.kv.put(message("PutRequest", key=b"k", lease=lease_id, ignore_value=True))
+            assert caught.value.args == error
 
 
 @served
