@@ -15,6 +15,8 @@ from dataclasses import replace
 from food.client.client import Client
 from food.client.errors import OutcomeUnknown, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus
+from food.conditions.catalog import Code
+from food.conditions.entry import Trait
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
 from food.foodctl.interface import SWITCHOVER_S
@@ -28,6 +30,12 @@ from food.pacemaker.facts.queries import read_cib, read_cluster
 from food.pacemaker.facts.scheduler import Scheduler
 
 CHECK_EVERY_S = 0.1
+# A node that has caught up keeps reporting these until its score has risen, a second later.
+ON_THE_WAY = (Code.STARTING, Code.REJOINING, Code.MEMBER_LIST_OUTDATED, Code.LOST_SAVES_CATCHING_UP)
+
+
+class CatchingUp(Refused):
+    """No node can become the primary now, but one is catching up, and so may be able to soon."""
 
 
 def read_clone(options: argparse.Namespace, purpose: Purpose) -> tuple[Facts, Resource]:
@@ -86,7 +94,7 @@ def choose_target(facts: Facts, resource: Resource, primary: NodeStatus, named: 
     """Return the node to promote: `named`, or else the eligible member with the least lag.
 
     A node is eligible if it is in sync and a simulation shows that Pacemaker would keep it promoted. Raise Refused,
-    with the reasons, if the named node is not eligible, or if no member is.
+    with the reasons, if the named node is not eligible, or if no member is. That is CatchingUp if waiting may help.
     """
     others = [member for member in primary.stores if (member.voting or member.away) and member.node != primary.node]
     chosen = [member for member in others if named is None or member.node.lower() == named.lower()]
@@ -99,7 +107,22 @@ def choose_target(facts: Facts, resource: Resource, primary: NodeStatus, named: 
         if not (why := _readiness_blocker(facts, member) or _promotion_blocker(facts, resource, primary, member.node)):
             return member.node
         reasons.append(joined(causes.of_node(facts, resource, member.node)) or why)
-    raise Refused(joined(causes.against_any_move(facts, resource, primary.node or "")) or "; ".join(reasons))
+    if obstacles := causes.against_any_move(facts, resource, primary.node or ""):
+        raise Refused(joined(obstacles))
+    if any(_is_catching_up(member) and not causes.against_start(facts, resource, [member.node]) for member in chosen):
+        raise CatchingUp("; ".join(reasons))
+    raise Refused("; ".join(reasons))
+
+
+def _is_catching_up(member: MemberStatus) -> bool:
+    """Return whether a member is on its way to being in sync, and to the promotion score that follows."""
+    if not member.answers or member.differs:
+        return False
+    if any(condition.code.has(Trait.INCOMPARABLE_LOG) for condition in member.conditions):
+        return False
+    if not (member.voting and member.in_sync):
+        return True
+    return member.score is None and any(condition.code in ON_THE_WAY for condition in member.conditions)
 
 
 def _readiness_blocker(facts: Facts, member: MemberStatus) -> str:

@@ -3,42 +3,74 @@
 from __future__ import annotations
 
 import argparse
+import math
+import time
 from dataclasses import replace
 
+from food.client.client import Client
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import from_status
 from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
+from food.foodctl.messages import warn
 from food.foodctl.pacemaker.temporary_constraints import Purpose, command_in_progress, delete_leftovers
-from food.foodctl.promoted_role import choose_target, describe_interim, move, read_clone
+from food.foodctl.promoted_role import CatchingUp, choose_target, describe_interim, move, read_clone
+from food.pacemaker.cib import Resource
 from food.pacemaker.facts.queries import read_cluster
+
+CHECK_EVERY_S = 0.5  # while the target is catching up
 
 
 def do_switchover(options: argparse.Namespace) -> int:
-    facts, resource = read_clone(options, Purpose.SWITCHOVER)
+    _, resource = read_clone(options, Purpose.SWITCHOVER)
     wait_s = options.timeout or SWITCHOVER_S
+    deadline = time.monotonic() + wait_s
     options.id, options.timeout = resource.id, None
     with make_client(options) as client:
-        status = client.status(everybody=True)
-        primary, food = status.primary, from_status(resource, status)
-        if primary is None or primary.node is None:
-            reasons = causes.of_outage(read_cluster(), food)
-            raise Unavailable(f"there is no primary to move: {joined(reasons) or 'foodctl status says why'}")
-        source = primary.node
-        if primary.interim:  # the role may return to the promoted node at any moment, even if `source` was asked for
-            raise Refused(f"{describe_interim(source)}. Nothing was moved: wait until it has promoted a node")
-        if (options.node or "").lower() == source.lower():
-            print_result(options, f"{source} is the primary already", {"primary": source, "former": source})
-            return 0
-        if broken := [one for one in status.conditions.get(source, ()) if one.code is Code.AGENT_BROKEN]:
-            raise Refused(f"the demote would fail, and Pacemaker would stop food on {source}: {joined(broken)}")
-        if other := command_in_progress(facts.cib, resource):
-            raise Refused(f"{other}: wait for it")
-        delete_leftovers(facts.cib, resource)
-        food = food._replace(members=[member.node for member in primary.stores if member.voting])
-        target = choose_target(replace(read_cluster(), foods=[food]), resource, primary, options.node)
-        move(client, resource, Purpose.SWITCHOVER, source, target, wait_s)
-    print_result(options, f"{target} is the primary, in place of {source}", {"primary": target, "former": source})
+        source, target, has_waited = _wait_for_target(client, resource, options.node, deadline)
+        if target != source:
+            left_s = math.ceil(max(deadline - time.monotonic(), 1)) if has_waited else wait_s
+            move(client, resource, Purpose.SWITCHOVER, source, target, left_s)
+    text = f"{source} is the primary already" if target == source else f"{target} is the primary, in place of {source}"
+    print_result(options, text, {"primary": target, "former": source})
     return 0
+
+
+def _wait_for_target(client: Client, resource: Resource, named: str | None, deadline: float) -> tuple[str, str, bool]:
+    """Return the primary, the node to promote, and whether that node first had to catch up."""
+    has_waited = False
+    while True:
+        try:
+            return *_choose_move(client, resource, named), has_waited
+        except CatchingUp as error:
+            if time.monotonic() >= deadline:
+                raise Refused(f"nothing was moved within the timeout: {error}") from None
+            if not has_waited:
+                warn(f"waiting for up to {deadline - time.monotonic():.0f} s until {named or 'a member'} has caught up")
+        has_waited = True
+        time.sleep(CHECK_EVERY_S)
+
+
+def _choose_move(client: Client, resource: Resource, named: str | None) -> tuple[str, str]:
+    """Return the primary and the node to promote, which are the same if `named` is the primary already."""
+    status = client.status(everybody=True)
+    facts = read_cluster()
+    primary, food = status.primary, from_status(resource, status)
+    if primary is None or primary.node is None:
+        reasons = causes.of_outage(facts, food)
+        raise Unavailable(f"there is no primary to move: {joined(reasons) or 'foodctl status says why'}")
+    source = primary.node
+    if primary.interim:  # the role may return to the promoted node at any moment, even if `source` was asked for
+        raise Refused(f"{describe_interim(source)}. Nothing was moved: wait until it has promoted a node")
+    if (named or "").lower() == source.lower():
+        return source, source
+    if broken := [one for one in status.conditions.get(source, ()) if one.code is Code.AGENT_BROKEN]:
+        raise Refused(f"the demote would fail, and Pacemaker would stop food on {source}: {joined(broken)}")
+    if other := command_in_progress(facts.cib, resource):
+        raise Refused(f"{other}: wait for it")
+    if delete_leftovers(facts.cib, resource):
+        facts = read_cluster()
+    food = food._replace(members=[member.node for member in primary.stores if member.voting])
+    return source, choose_target(replace(facts, foods=[food]), resource, primary, named)

@@ -68,7 +68,7 @@ class Model:
         self.invalid = ""  # the error of the agent's validate-all on n1, where foodctl runs
         self.application = lambda: "start"  # the last operation of another resource, which runs on n1
         self._action, self._action_ends, self._disturbed = None, 0, False
-        for module in (command, promoted_role, temporary_constraints):
+        for module in (command, promoted_role, switchover, temporary_constraints):
             monkeypatch.setattr(module, "time", self)
         for module in (command, promoted_role):
             monkeypatch.setattr(module, "holding", self._holding)
