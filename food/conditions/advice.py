@@ -25,7 +25,7 @@ SURVIVOR_IS_EMPTY = "{node} has no data: run foodctl member survive on a node th
 SURVIVOR_IS_COPY = "this data directory belongs to {node}: if that node is lost for good, remove it from Corosync first"
 ABANDON_STEPS = (
     "run pcs node standby NODE --wait for each other node with data, and repeat this command;"
-    " then move their data directories away before pcs node unstandby NODE"
+    " then run foodctl reinit NODE on each of them before pcs node unstandby NODE"
 )
 OTHERS_HAVE_DATA = (
     "cannot continue without nodes that still run and have data: {nodes}. If you accept the loss of any writes that"

@@ -130,7 +130,7 @@ class Code(Enum):
     SURVIVING = Entry(Kind.ROLE, WARNING, "this node continues without the others, as an operator requested",
         doc="An operator ran `foodctl member survive`. Pacemaker promotes this node next.")
     SPLIT_BRAIN = Entry(Kind.ROLE, WARNING, "split brain: this node and {node} have both written alone",
-        "move one data directory away, which loses the writes that only it holds",
+        "run foodctl reinit NODE on one of them, which loses the writes that only it holds",
         doc="See [after a split brain](guides/two-node-recovery.md#after-a-split-brain).",
         traits=Trait.INCOMPARABLE_LOG)
     FALSE_FENCING_REPORT = Entry(Kind.FENCING, WARNING,
@@ -293,8 +293,8 @@ class Code(Enum):
     NOT_ADOPTED = Entry(Kind.ROLE, WARNING, "resource not started: food runs, but is not adopted by Pacemaker",
         doc="With `external=true`: let Pacemaker start the resource on this node.")
     FOREIGN_STORE = Entry(Kind.ROLE, WARNING, "this data directory is from a different cluster than {nodes}",
-        doc="Decide which cluster has the right data. On the other cluster's nodes, move the data directory away, which"
-            " loses the writes that only they hold. They then start again as learners.",
+        doc="Decide which cluster has the right data. On the other cluster's nodes, run `foodctl reinit NODE`, which"
+            " loses the writes that only they hold.",
         traits=Trait.INCOMPARABLE_LOG)
     MISPLACED_STORE = Entry(Kind.ROLE, WARNING, "this data directory belongs to {node}",
         "return it there, without overwriting the one there; if {node} has a copy, move this one away, which loses the"
@@ -304,8 +304,7 @@ class Code(Enum):
             " `food-store`), or if the other node has the same store.",
         traits=Trait.INCOMPARABLE_LOG)
     DIVERGED = Entry(Kind.ROLE, WARNING, "the data differs from {primary}'s {difference}: not voting",
-        "while {primary} is primary, move the data directory away but keep it, which loses writes if its data was"
-        " right, then foodctl member replace {node}",
+        "while {primary} is primary, run foodctl reinit {node} on {node}, which loses writes if its data was right",
         doc=_DIVERGED,
         traits=Trait.INCOMPARABLE_LOG)
     DIVERGED_EARLIER = Entry(Kind.ROLE, WARNING, "the data differed from {node}'s, so this node is not promoted",

@@ -19,7 +19,7 @@ from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.storage import watermark
 from food.daemon.storage.errors import StoreBroken, salvage_advice
-from food.daemon.storage.store import latest_quarantined
+from food.shared.files.quarantine import latest_quarantined
 from food.shared.unit_options import PATH as OPTIONS_PATH
 from food.shared.unit_options import VARIABLE
 from food.shared.wire.guardian_packets import Hello

@@ -60,6 +60,7 @@ the cluster:
   history       show the last promotions
   switchover    make another node the primary
   restart       restart food on one node at a time
+  reinit        replace this node's store with a copy of the primary's
   member        show and change the voting members
   collect       gather diagnostics for a bug report
   bench         measure writes or reads per second
@@ -193,7 +194,7 @@ def _add_common_options(command: argparse.ArgumentParser) -> None:
         help=f"timeout for each request (default: the cluster's parameter failover_s plus {MARGIN_S}, and at least "
         f"{TIMEOUT_S:g}; check, doctor, history, collect and bench ignore failover_s); "
         "for the whole command in the case of `member` "
-        f"(default: {WAIT_S:g}) and switchover (default: {SWITCHOVER_S:g}); for each wait of restart",
+        f"(default: {WAIT_S:g}) and switchover (default: {SWITCHOVER_S:g}); for each wait of restart and reinit",
     )
     command.add_argument(
         "-w", "--output", choices=["text", "json"], help="output format: text, or json for scripts (default: text)"

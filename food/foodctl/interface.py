@@ -16,12 +16,14 @@ from food.client.errors import OutcomeUnknown, Refused, Unavailable
 from food.client.text import display_text, escape_line, printable
 from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.messages import warn
+from food.foodctl.progress import is_in_background
 from food.shared.wire.codec import short_repr
 
 NOT_FOUND, USAGE, UNAVAILABLE, OUTCOME_UNKNOWN, COMPARE, REFUSED, INTERRUPTED = 1, 2, 3, 4, 5, 6, 130
 SWITCHOVER_S = 60.0
 SETUP_S = 300.0  # a restart may have to load the whole store
 RESTART_S = 300.0  # for each wait of `foodctl restart`, in which a node may have to load and fetch the whole store
+REINIT_S = 3600.0  # for the new store of `foodctl reinit` to copy the data
 STANDARD_STREAM = "-"  # in place of a file or a value
 
 
@@ -64,6 +66,16 @@ def confirm(options: argparse.Namespace, question: str) -> None:
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
         raise Refused("nothing was changed: the answer was not yes")
+
+
+def is_interactive() -> bool:
+    """Return whether this process can ask a question on a terminal.
+
+    Reading the answer would stop it with SIGTTIN in a background job, or under a script's `timeout`.
+    """
+    if not all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)):
+        return False
+    return not is_in_background(sys.stdin.fileno())
 
 
 def standard_input() -> IO[bytes]:

@@ -344,10 +344,7 @@ def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> Membe
     abandoned = ", ".join(map(printable, client.survive(endpoint))) or "none"
     warn(f"{names} will become the only member once it is promoted (to be removed: {abandoned})")
     for node in sorted(map(printable, copies)):
-        warn(
-            f"the copy on {node} belongs to the abandoned cluster: afterward, run pcs node standby {node} --wait, move"
-            f" its data directory away, and run pcs node unstandby {node}"
-        )
+        warn(f"the copy on {node} belongs to the abandoned cluster: afterward, run foodctl reinit {node} there")
     while True:
         if primary := _status_after_change(client).primary:
             return MembershipView.of(primary)

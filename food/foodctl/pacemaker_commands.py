@@ -1,4 +1,4 @@
-"""The arguments of `foodctl setup`, `doctor`, `switchover` and `restart`.
+"""The arguments of `foodctl setup`, `doctor`, `switchover`, `restart` and `reinit`.
 
 They are apart from the commands' code, which is slow to load, and so is imported only by the command that runs.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import argparse
 
 from food.foodctl.arguments import Commands, duration
-from food.foodctl.interface import RESTART_S, SETUP_S
+from food.foodctl.interface import REINIT_S, RESTART_S, SETUP_S
 from food.pacemaker.facts.limits import FENCE_S_MAX
 
 
@@ -67,8 +67,8 @@ def add_commands(commands: Commands) -> None:
     switchover = commands.add(
         "switchover",
         _switchover,
-        "Asks Pacemaker to promote another node that is in sync, and waits until it serves. It leaves no "
-        "constraint behind. Run it as root on a node.",
+        "Asks Pacemaker to promote another node that is in sync, and waits until it serves. If that node is catching "
+        "up, it first waits for that. It leaves no constraint behind. Run it as root on a node.",
         example="n2",
     )
     switchover.add_argument("node", nargs="?", help="the new primary (default: any node that may be promoted)")
@@ -82,6 +82,22 @@ def add_commands(commands: Commands) -> None:
     )
     restart.add_argument("nodes", nargs="*", metavar="node", help="restart only these nodes (default: all)")
     restart.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    reinit = commands.add(
+        "reinit",
+        _reinit,
+        "Replaces this node's store with a new copy of the primary's data. It stops food here, moves the store into a "
+        f"subdirectory set-aside-* of the data directory, and waits for up to {REINIT_S:g} s or --timeout until the "
+        "new store has taken its place. If food cannot start here, as in standby, it only moves the store. Another "
+        "node must be the primary. It deletes no store, leaves no constraint behind, and can be run again after an "
+        "interruption. Run it as root on that node.",
+        example="n2",
+    )
+    reinit.add_argument("node", help="this node's name, which guards against running the command on the wrong node")
+    reinit.add_argument(
+        "--abandon-writes",
+        action="store_true",
+        help="continue even if the store may hold writes that the primary lacks; they then remain only in its files",
+    )
 
 
 def _setup(options: argparse.Namespace) -> int:
@@ -106,3 +122,9 @@ def _restart(options: argparse.Namespace) -> int:
     from food.foodctl.restart.command import do_restart
 
     return do_restart(options)
+
+
+def _reinit(options: argparse.Namespace) -> int:
+    from food.foodctl.reinit.command import do_reinit
+
+    return do_reinit(options)

@@ -40,7 +40,7 @@ from food.core.raft.local_metadata import LocalMetadata
 from food.core.state.commands import LOG_VERSION
 from food.daemon.scrub.disk_scrubber import PASS
 from food.daemon.scrub.record import MEMORY, ScrubRecord
-from food.daemon.storage.store import FORMATS_READ, Store, latest_quarantined
+from food.daemon.storage.store import FORMATS_READ, Store
 from food.foodctl.backups import alarm
 from food.foodctl.backups import directory as backup_directory
 from food.foodctl.backups.file import KINDS
@@ -57,6 +57,7 @@ from food.pacemaker.facts.fence_delays import remembered_power_off_s
 from food.pacemaker.facts.model import Facts
 from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status
 from food.shared.files.boot_token import KERNEL_BOOT_ID, ensure_boot_token
+from food.shared.files.quarantine import latest_quarantined
 from food.shared.parameter_files import read_json
 from food.shared.parameters import InvalidParameter
 from food.shared.wire.roles import TAKEN_OVER

@@ -17,6 +17,7 @@ from support.marks import only_long
 from food.client.errors import Refused
 from food.client.status import Promotion
 from food.conditions.catalog import Code
+from food.foodctl import interface
 from food.foodctl.doctor.checks import drills, failover_s
 from food.foodctl.drill import command, limits
 from food.foodctl.drill import report as drill_report
@@ -129,7 +130,7 @@ def test_the_result_offers_the_plan_only_in_the_foreground(monkeypatch, is_foreg
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(os, "tcgetpgrp", lambda _: os.getpgrp() if is_foreground else os.getpgrp() + 1)
     terminal = Namespace(isatty=lambda: True, fileno=lambda: 0)
-    monkeypatch.setattr(command, "sys", Namespace(stdin=terminal, stdout=terminal, stderr=terminal))
+    monkeypatch.setattr(interface, "sys", Namespace(stdin=terminal, stdout=terminal, stderr=terminal))
     assert command.do_drill(Namespace(endpoints=None, key_file=None, clear=False, result=True, output="text")) == 0
     assert bool(offered) == is_foreground
 

@@ -24,8 +24,8 @@ from food.daemon.storage.errors import (
     is_damage,
     is_read_error,
 )
+from food.shared.files.quarantine import FILES as FILES
 
-FILES = ("food.db", "food.db-wal", "food.db-shm", "food.db-journal")
 PAGE_BYTES = 4096  # SQLite's default
 READ_BYTES = 1024 * 1024  # bytes read from a file between two watchdog heartbeats
 # A checkpoint copies the write-ahead log into the database. It runs between saves, so its two fsyncs delay no reply.

@@ -53,9 +53,7 @@ def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
 
 def _full_vacuum(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
     """Rewrite the whole file with a blocking VACUUM. Raise CannotDefragment if it is too large for that."""
-    remedy = (
-        "if the other members are in sync, replace this node's data as for a lost disk (handbook/guides/recovery.md)"
-    )
+    remedy = "while this node is a backup node, replace its store with foodctl reinit NODE"
     if used_bytes > REWRITE_BYTES_MAX:
         raise CannotDefragment(
             f"cannot defragment a database that food 0.2.0 or older created and that holds more than"

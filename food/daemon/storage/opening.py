@@ -11,10 +11,10 @@ from food.daemon.storage import watermark
 from food.daemon.storage.database import FILES, Database, check_not_emptied
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, describe, salvage_advice
 from food.daemon.storage.mending import MendedStore
-from food.daemon.storage.rewrite import STAMP_FORMAT
-from food.daemon.storage.store import REWRITTEN_FILE, Store, latest_quarantined, quarantine
+from food.daemon.storage.store import Store, quarantine
 from food.daemon.storage.trial_start import TrialStart
 from food.shared.files.durable import sync_path
+from food.shared.files.quarantine import REWRITTEN_FILE, STAMP_FORMAT, finish_interrupted
 from food.shared.logger import Logger
 
 
@@ -57,12 +57,7 @@ def _prepare_files(directory: Path, logger: Logger) -> None:
         sync_path(directory)
         logger.notice(f"damage repaired: {database} was written again from memory before this start")
         return
-    location = latest_quarantined(directory)
-    if location and not database.exists() and {path.name for path in location.glob("*")} == {FILES[0]}:
-        for path in directory.glob(f"{FILES[0]}-*"):
-            path.rename(location / path.name)
-        (location / "why").write_text("a crash interrupted this quarantine, so its reason is unknown\n")
-        sync_path(directory)
+    finish_interrupted(directory)
     check_not_emptied(database)
 
 

@@ -28,12 +28,12 @@ from food.daemon.storage.database import WAL_KEPT_BYTES_MAX
 from food.daemon.storage.defragmenter import feeding_watchdog
 from food.daemon.storage.errors import StoreBroken, describe
 from food.daemon.storage.segments import KEY, ROW_BYTES, VALUE
-from food.daemon.storage.store import QUARANTINE_PREFIX, REWRITE_DIRECTORY, Store
+from food.daemon.storage.store import REWRITE_DIRECTORY, Store
 from food.shared.files.durable import sync_path
+from food.shared.files.quarantine import QUARANTINE_PREFIX, STAMP_FORMAT
 
 STEP_BYTES = MIB
 RESCUE_DIRECTORY = "rescued"  # holds the rows that verified, if some had no good copy
-STAMP_FORMAT = "%Y%m%d-%H%M%S"  # in the name of a quarantined store
 
 
 class CannotRewrite(Exception):

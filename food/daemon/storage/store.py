@@ -61,6 +61,7 @@ from food.daemon.storage.segments import Segments
 from food.daemon.storage.staging import SEGMENTS, SESSIONS, Staging
 from food.daemon.storage.watermark import Watermark, WatermarkFile
 from food.shared.files.durable import sync_path
+from food.shared.files.quarantine import REWRITTEN_FILE, WAS_EMPTY_FILE, move_aside
 from food.shared.host.blake2b_check import blake2b_error
 from food.shared.wire.codec import pack
 
@@ -95,10 +96,7 @@ SCHEMA = (
 )
 META_DEFAULTS = {"starts": 0, "promise": NO_EPOCH, "commit": 0, "base": [START, None], "state": [0, 0, "0"]}
 PROMOTION_HISTORY = "promotions"  # in `meta`: the most recent promotions, for operators
-QUARANTINE_PREFIX = "set-aside-"  # prefix of the directories of quarantined stores
-WAS_EMPTY_FILE = "was-empty"  # marker file in such a directory: the store held no log
 REWRITE_DIRECTORY = "rewriting"  # holds the unfinished result of food/daemon/storage/rewrite.py
-REWRITTEN_FILE = "food.db.new"  # the finished result, for the moment in which it replaces the database
 METADATA_PREFIX = "seen "  # in `meta`, before each key of the local metadata: food/core/raft/local_metadata.py
 
 
@@ -702,29 +700,14 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
     """
     _run_storage_self_test(directory)
     try:
-        candidates = (directory / f"{QUARANTINE_PREFIX}{stamp}-{suffix}" for suffix in range(100))
-        target = next(path for path in candidates if not path.exists())
-        target.mkdir(mode=0o700)
-        # The database goes first, and each move is synced. A database left behind without its write-ahead log would
-        # open as an older version of this store, and vote; a new database must not find the old one's journals.
-        for name in (*FILES, *(path.name for path in watermark.files(directory))):
-            if (directory / name).exists():
-                os.rename(directory / name, target / name)
-                sync_path(directory)
-        (target / "why").write_text(why + "\n")
+        target = move_aside(directory, why, stamp)
         if empty:
             (target / WAS_EMPTY_FILE).touch()
-    except (OSError, StopIteration) as error:
+    except OSError as error:
         raise StoreBroken(
             f"{why}; moving the database to a quarantine directory also failed: {describe(directory, error)}"
         ) from error
     return target
-
-
-def latest_quarantined(directory: Path) -> Path | None:
-    """Return the directory of the newest quarantined store that may hold data, or None."""
-    paths = (path for path in directory.glob(f"{QUARANTINE_PREFIX}*") if not os.path.exists(path / WAS_EMPTY_FILE))
-    return max(paths, default=None)
 
 
 def _record_name(number: int) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -33,13 +32,13 @@ from food.foodctl.interface import (
     OUTCOME_UNKNOWN,
     SWITCHOVER_S,
     confirm,
+    is_interactive,
     make_client,
     print_result,
     report_error,
 )
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker.temporary_constraints import Purpose, delete_leftovers
-from food.foodctl.progress import is_in_background
 from food.foodctl.promoted_role import choose_target, move, read_clone
 from food.foodctl.restart.command import RollingRestart
 from food.foodctl.setup.command import offer_plan
@@ -96,20 +95,10 @@ def do_drill(options: argparse.Namespace) -> int:
             return _drill(options, lock)
         reported = print_drill_result(options, lock)
     # The question may wait for hours, so it must not hold the lock. A script gets neither a plan nor a question.
-    if options.output == "text" and _is_interactive():
+    if options.output == "text" and is_interactive():
         for resource in reported.resources:
             offer_plan(resource)
     return reported.exit_code
-
-
-def _is_interactive() -> bool:
-    """Return whether this process can ask a question on a terminal.
-
-    Reading the answer would stop it with SIGTTIN in a background job, or under a script's `timeout`.
-    """
-    if not all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)):
-        return False
-    return not is_in_background(sys.stdin.fileno())
 
 
 def _drill(options: argparse.Namespace, lock: int) -> int:

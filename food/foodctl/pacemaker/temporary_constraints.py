@@ -40,6 +40,7 @@ class Purpose(StrEnum):
 
     SWITCHOVER = "switchover"
     RESTART = "restart"
+    REINIT = "reinit"
 
 
 class ConstraintExists(Refused):
@@ -51,9 +52,11 @@ def preference(resource: Resource, purpose: Purpose, node: str, lifetime_s: floa
     return _constraint(resource, purpose, {"role": "Promoted", "score": "INFINITY"}, {"#uname": node}, lifetime_s)
 
 
-def ban(resource: Resource, node: str, attributes: Mapping[str, str], lifetime_s: float) -> Element:
+def ban(
+    resource: Resource, node: str, attributes: Mapping[str, str], lifetime_s: float, purpose: Purpose = Purpose.RESTART
+) -> Element:
     """Build a location constraint that keeps the resource off `node` while that node's attributes have these values."""
-    return _constraint(resource, Purpose.RESTART, {"score": "-INFINITY"}, {"#uname": node, **attributes}, lifetime_s)
+    return _constraint(resource, purpose, {"score": "-INFINITY"}, {"#uname": node, **attributes}, lifetime_s)
 
 
 def _constraint(
@@ -94,7 +97,7 @@ def is_in_effect(cib: Cib, resource: Resource, purpose: Purpose) -> bool:
 
 
 def command_in_progress(cib: Cib, resource: Resource) -> str:
-    """Describe the switchover or restart whose constraint is in effect, or return "" if there is none."""
+    """Describe the command whose constraint is in effect, or return "" if there is none."""
     for purpose in Purpose:
         if is_in_effect(cib, resource, purpose):
             return f"another {purpose} is in progress, until {_expiry(cib, resource, purpose)} at the latest"

@@ -18,6 +18,7 @@ from food.foodctl.facts.causes import joined
 from food.foodctl.interface import RESTART_S, SWITCHOVER_S, confirm, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import agent
+from food.foodctl.pacemaker.controller import is_idle
 from food.foodctl.pacemaker.temporary_constraints import (
     ConstraintExists,
     Purpose,
@@ -30,7 +31,7 @@ from food.foodctl.pacemaker.temporary_constraints import (
 from food.foodctl.promoted_role import move, read_clone
 from food.foodctl.restart.plan import choose_successor, describe, in_order, make_plan
 from food.foodctl.restart.view import View, lasting_obstacles
-from food.pacemaker import cli, instances
+from food.pacemaker import instances
 from food.pacemaker.cib import Cib, Resource
 from food.pacemaker.facts.model import Facts, food_resources
 from food.pacemaker.facts.queries import read_cib
@@ -39,7 +40,6 @@ from food.pacemaker.parameters import is_external
 
 CHECK_EVERY_S = 0.3
 REPORT_EVERY_S = 10.0  # how often a wait prints its reason
-DC_TIMEOUT_S = 5.0  # a DC that has just died never replies
 # gRPC's delay between attempts to connect begins at 1 s, and grows by 60% each time, up to 120 s.
 GRPC_FIRST_DELAY_S, GRPC_DELAY_GROWTH, GRPC_DELAY_S_MAX = 1.0, 0.6, 120.0
 STEPS_PER_NODE_MAX = 6  # a switchover and a stop, which a failover or another foodctl may each undo
@@ -97,14 +97,6 @@ def _validate_here(view: View, nodes: Collection[str]) -> None:
         agent.validate(resource)
     except ValueError as error:
         raise Refused(f"nothing was restarted, because food would not work on {here} afterwards: {error}") from None
-
-
-def _is_idle(cib: Cib) -> bool:
-    """Ask the DC whether it is idle. The CIB shows an action only after it has begun."""
-    if not (dc := cib.names.get(cib.root.get("dc-uuid", ""))):
-        return False
-    answer = ElementTree.fromstring(cli.run("crmadmin", "--status", dc, "--output-as=xml", timeout_s=DC_TIMEOUT_S))
-    return any(element.get("state") == "S_IDLE" for element in answer.iter())
 
 
 class RollingRestart:
@@ -202,7 +194,7 @@ class RollingRestart:
         cib = self._read_cib()
         if delete_leftovers(cib, self._resource):
             return "an earlier command has left a constraint"
-        view = self._view = View(self._facts, self._resource, _is_idle(cib), self._client.status(everybody=True))
+        view = self._view = View(self._facts, self._resource, is_idle(cib), self._client.status(everybody=True))
         nodes = sorted({*self._nodes, *view.nodes})
         self._check_lasting_obstacles(nodes or self._facts.nodes)
         why = command_in_progress(cib, self._resource) or view.why_not_ready(nodes)

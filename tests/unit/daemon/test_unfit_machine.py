@@ -21,8 +21,9 @@ from support.stores import applied, reopen, save_and_reopen
 from food.core.state import leases, rows
 from food.core.state import machine as state_machine
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreOutOfMemory, classify, is_damage
-from food.daemon.storage.store import Store, latest_quarantined, quarantine
+from food.daemon.storage.store import Store, quarantine
 from food.foodctl.backups import file as backup_file
+from food.shared.files.quarantine import latest_quarantined
 
 KEYS = 49
 

@@ -16,6 +16,7 @@ from food.daemon.storage import store
 from food.daemon.storage.checks import CHECKS
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.opening import open_store
+from food.shared.files.quarantine import QUARANTINE_PREFIX, REWRITTEN_FILE, latest_quarantined
 
 VALUES = {b"key %d" % number: b"the value of %d." % number * 2_000 for number in range(8)}
 
@@ -62,7 +63,7 @@ def test_exactly_one_complete_store_remains_and_no_start_opens_it(tmp_path, loss
     if is_repairing and "old" in loss:  # the moved store is damaged, so memory has the only good copy
         shutil.rmtree(tmp_path / "old")
     place = the_only_store(tmp_path)
-    assert place == tmp_path / "old" or (place.name.startswith(store.QUARANTINE_PREFIX) and str(place) in reason)
+    assert place == tmp_path / "old" or (place.name.startswith(QUARANTINE_PREFIX) and str(place) in reason)
 
 
 @only_long
@@ -90,7 +91,7 @@ def crashes_during_a_repair(top, damage, monkeypatch):
     crashes, sync_path = [], store.sync_path
 
     def crash_and_sync(path):
-        if any(path.glob(store.REWRITTEN_FILE)):
+        if any(path.glob(REWRITTEN_FILE)):
             crashes.append(shutil.copytree(path, top / f"crash {len(crashes)}"))
         sync_path(path)
 
@@ -111,18 +112,18 @@ def test_a_start_finishes_an_interrupted_repair_and_reports_no_loss(tmp_path, mo
     assert (crashes[0] / "food.db").exists()
     for directory in crashes:
         with RestartedNode(directory) as node:
-            assert (node.values, node.errors, store.latest_quarantined(directory)) == (VALUES, [], None)
+            assert (node.values, node.errors, latest_quarantined(directory)) == (VALUES, [], None)
 
 
 def test_a_leftover_of_an_earlier_repair_never_replaces_the_database(tmp_path, monkeypatch):
     directory = crashes_during_a_repair(tmp_path, lambda data: None, monkeypatch)[0]
-    leftover = (directory / store.REWRITTEN_FILE).read_bytes()
+    leftover = (directory / REWRITTEN_FILE).read_bytes()
     with RestartedNode(directory) as node:
         node.write("put", b"later", b"v")
-    (directory / store.REWRITTEN_FILE).write_bytes(leftover)
+    (directory / REWRITTEN_FILE).write_bytes(leftover)
     with RestartedNode(directory) as node:
         assert node.values == VALUES | {b"later": b"v"}
-    (directory / store.REWRITTEN_FILE).write_bytes(leftover)
+    (directory / REWRITTEN_FILE).write_bytes(leftover)
     os.truncate(directory / "food.db", 10_000)
     with RestartedNode(directory) as node:
         assert node.values == {} and node.errors
@@ -131,8 +132,8 @@ def test_a_leftover_of_an_earlier_repair_never_replaces_the_database(tmp_path, m
 def test_a_start_finishes_an_interrupted_quarantine(tmp_path):
     with filled(tmp_path / "data"):
         directory = shutil.copytree(tmp_path / "data", tmp_path / "crashed")
-    (location := directory / f"{store.QUARANTINE_PREFIX}20000101-000000-0").mkdir()
+    (location := directory / f"{QUARANTINE_PREFIX}20000101-000000-0").mkdir()
     (directory / "food.db").rename(location / "food.db")
     with RestartedNode(directory):
-        assert store.latest_quarantined(directory) == location
+        assert latest_quarantined(directory) == location
     the_only_store(location)

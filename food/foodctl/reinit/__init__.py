@@ -1,0 +1,14 @@
+"""`foodctl reinit`: set this node's store aside, so that the node copies the primary's data into a new one.
+
+command.py runs the steps, decision.py chooses them, and data_directory.py moves the files.
+
+Invariants:
+- No file of a store is deleted or overwritten. The old store stays whole, in a subdirectory of the data directory.
+- The store is moved only while no food process runs here, and while another node is a primary that commits without it.
+- Without --abandon-writes, that primary has confirmed in the same epoch that the store holds only a part of its log. So
+  the cluster keeps every acknowledged write.
+- The primary is never stopped, and neither is a member that the others need for a majority.
+- The ban that stops food ends with the command, so Pacemaker starts food again after any interruption: with the whole
+  old store, or with a new one. A new store has a new ID, and so cannot vote in place of the old one.
+- Each step is chosen from the present state, so running the command again finishes an interrupted run.
+"""

@@ -1,0 +1,383 @@
+"""`foodctl reinit` with real stores, against a model of Pacemaker and the daemons in virtual time.
+
+Each call that foodctl makes, to the cluster or to the file system, is a point at which the model advances, and at which
+a test can kill foodctl or inject a fault. The model opens the store as the daemon does, and asserts the invariants.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import shutil
+from collections import Counter
+from pathlib import Path
+from types import SimpleNamespace
+from xml.etree import ElementTree
+
+import pytest
+from support.foodctl import Foodctl
+from support.stores import bootstrap_entry, put_entries
+
+from food.client.status import MemberStatus, NodeStatus, Status, Trouble
+from food.conditions.catalog import Code
+from food.core.raft.ready import Save
+from food.daemon.storage.opening import open_store
+from food.daemon.storage.store import Store
+from food.foodctl import members, promoted_role
+from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, USAGE
+from food.foodctl.reinit import command
+from food.foodctl.reinit.data_directory import DataDirectory
+from food.pacemaker.cib import Cib
+from food.pacemaker.facts.model import Facts
+from food.shared.wire.schema import to_wire
+
+FLAG = "--abandon-writes"
+ACTION_POINTS, CATCH_UP_POINTS = 3, 6
+FOREIGN = Code.FOREIGN_STORE(nodes="n1")
+CIB = """<cib dc-uuid="n1" have-quorum="1"><configuration><crm_config/><nodes>{nodes}</nodes><resources>
+<clone id="food-clone"><meta_attributes id="meta"><nvpair id="p" name="promotable" value="true"/></meta_attributes>
+<primitive id="food" class="ocf" provider="food" type="food"><instance_attributes id="parameters">
+<nvpair id="d" name="data_dir" value="{root}/data"/><nvpair id="r" name="run_dir" value="{root}/run"/>
+</instance_attributes></primitive></clone></resources><constraints/></configuration><status>{states}</status></cib>"""
+NODE = """<node id="{0}" uname="{0}"><instance_attributes id="{0}-attributes">
+<nvpair id="{0}-standby" name="standby" value="{1}"/></instance_attributes></node>"""
+STATE = """<node_state uname="{0}" in_ccm="true" crmd="online"><lrm><lrm_resources><lrm_resource id="food">
+<lrm_rsc_op operation="{1}" rc-code="0" call-id="1"/></lrm_resource></lrm_resources></lrm></node_state>"""
+
+
+class Killed(BaseException):
+    """Raised in foodctl in place of SIGKILL."""
+
+
+@pytest.fixture(scope="module")
+def old(tmp_path_factory):
+    """Provide the files of a killed daemon, whose writes are only in food.db-wal, and the ID of its store."""
+    directory, files = tmp_path_factory.mktemp("old"), {"changes-000000000001": b"history"}
+    with contextlib.closing(Store(directory, "n2")) as store:
+        store.save(Save(entries=[bootstrap_entry(), *put_entries(2, 3)]))
+        files |= {path.name: path.read_bytes() for path in directory.glob("food.db*")}
+        return SimpleNamespace(files=files, id=store.recovered.member.store)
+
+
+class Model:
+    """A cluster whose primary is n1. foodctl runs on n2, which begins with the `old` store."""
+
+    def __init__(self, monkeypatch, root, old, size, conflict=None, standby=False):
+        self.root, self.data, self.old = root, root / "data", old
+        shutil.rmtree(root, ignore_errors=True)
+        self.data.mkdir(parents=True)
+        for name, content in old.files.items():
+            (self.data / name).write_bytes(content)
+        self.nodes = [f"n{place + 1}" for place in range(size)]
+        self.primary, self.epoch, self.down, self.size_bytes = "n1", 1, set(), 0
+        self.listed = old.id  # the store with which n2 is a member
+        self.away = False
+        self.running = "" if standby else old.id  # the store with which n2's daemon runs
+        self.conflict, self.standby, self.banned, self.behind = conflict, standby, False, 0
+        self.point, self.faults, self.stops, self.is_killed = 0, {}, 0, False
+        self._waited, self._is_inside = 0, False
+        for module in (command, members):
+            monkeypatch.setattr(module, "time", self)
+        monkeypatch.setattr(os, "geteuid", lambda: 0)
+        monkeypatch.setattr(os, "fsync", lambda _: self.call())
+        monkeypatch.setattr(os, "rename", self._rename)
+        monkeypatch.setattr(promoted_role, "read_cluster", self._read_cluster)
+        monkeypatch.setattr(command, "read_cib", self._read_cib)
+        monkeypatch.setattr(command, "holding", self._holding)
+        monkeypatch.setattr(command, "is_idle", lambda _: bool(self.running) == self._should_run)
+        for name in ("make_client", "_client_of_all_nodes"):
+            monkeypatch.setattr(command, name, lambda _: contextlib.nullcontext(self))
+
+    def reinit(self, *flags, code=None):
+        self.is_killed = False
+        return Foodctl()("--timeout=60", "reinit", "n2", *flags, code=code)
+
+    def kill(self):
+        self.is_killed = True
+
+    def call(self):
+        """Let time pass before one of foodctl's calls. A killed foodctl makes no further call."""
+        if not self._is_inside:
+            self.advance()
+            if self.is_killed:
+                raise Killed
+
+    # --- Pacemaker and the daemons ---
+
+    @property
+    def _should_run(self):
+        return not self.banned and not self.standby
+
+    def advance(self):
+        self.point += 1
+        self.behind = max(0, self.behind - 1)
+        self._waited = self._waited + 1 if bool(self.running) != self._should_run else 0
+        if self._waited == ACTION_POINTS:
+            self._waited = 0
+            self._stop() if self.running else self._start()
+        if self.away and self.running and not self.behind and not self._condition:
+            self.listed, self.away = self.running, False
+        self.faults.pop(self.point, lambda: None)()
+
+    def settle(self):
+        for _ in range(ACTION_POINTS + CATCH_UP_POINTS):
+            self.advance()
+
+    def _stop(self):
+        assert self.primary != "n2", "the primary is stopped"
+        self.running, self.stops = "", self.stops + 1
+        if len(self.nodes) == 2 and self.primary:
+            self.listed, self.away = "", True
+
+    def _start(self):
+        self._is_inside = True
+        if (self.data / "food.db").exists() and (self.data / "food.db").read_bytes() == self.old.files["food.db"]:
+            assert self.places_of_old_store() == [self.data], "the old store starts without its write-ahead log"
+            self.running = self.old.id  # opening it would change the files that the test compares
+        else:
+            logger = SimpleNamespace(error=pytest.fail, notice=pytest.fail)
+            with contextlib.closing(
+                open_store(self.data, lambda kind: kind(self.data, "n2"), logger, pytest.fail)
+            ) as new:
+                self.running = new.recovered.member.store
+        self.behind, self._is_inside = CATCH_UP_POINTS, False
+
+    @property
+    def _condition(self):
+        return self.conflict if self.running == self.old.id else None
+
+    def places_of_old_store(self):
+        """Return the directories that have the old database together with its write-ahead log."""
+        return [
+            path.parent
+            for path in self.data.rglob("food.db")
+            if all(_content(path.with_name(name)) == self.old.files[name] for name in ("food.db", "food.db-wal"))
+        ]
+
+    def assert_replaced(self):
+        (place,) = self.places_of_old_store()
+        assert place.parent == self.data
+        assert self.running == self.listed != self.old.id
+        assert not self.banned and not self.behind
+
+    # --- What foodctl calls ---
+
+    def monotonic(self):
+        return float(self.point)
+
+    def sleep(self, _):
+        """Do nothing: time passes at the other calls."""
+
+    def _rename(self, source, target, rename=os.rename):
+        self.call()
+        if not self._is_inside and Path(source).name.startswith("food.db"):
+            assert not os.path.lexists(target), "a file is overwritten"
+            assert not self.running, "the store is moved while food runs"
+        rename(source, target)
+
+    @contextlib.contextmanager
+    def _holding(self, _):
+        self.call()
+        self.banned = True
+        try:
+            self.call()
+            yield
+        finally:
+            self.banned = False
+
+    def _read_cluster(self):
+        names = {f"nodelist.node.{place}.name": name for place, name in enumerate(self.nodes)}
+        return Facts(self._read_cib(), names | {"nodelist.local_node_pos": "1"}, (), 0.0, "1.0")
+
+    def _read_cib(self):
+        self.call()
+        last = {node: "start" if self._answers(node) else "stop" for node in self.nodes} | {self.primary: "promote"}
+        nodes = "".join(NODE.format(node, self.standby and node == "n2") for node in self.nodes)
+        states = "".join(STATE.format(node, last[node]) for node in self.nodes)
+        return Cib(ElementTree.fromstring(CIB.format(nodes=nodes, states=states, root=self.root)))
+
+    def _answers(self, node):
+        return bool(self.running) if node == "n2" else node not in self.down
+
+    def status(self, everybody=False):
+        self.call()
+        rows = [self._row(node, node) for node in self.nodes if node != "n2"]
+        rows += [self._row("n2", store) for store in dict.fromkeys((self.listed, self.running)) if store]
+        common = {"members": tuple(rows), "cluster": "ours", "promise": (self.epoch, ""), "last": 4}
+        common |= {"size_bytes": self.size_bytes, "failover": {"n2": "too few"} if self.down else {}}
+        answers = {
+            node: to_wire(NodeStatus(node=node, store=self.running if node == "n2" else node, **common))
+            for node in self.nodes
+            if self._answers(node)
+        }
+        return Status(self.primary or None, answers)
+
+    def _row(self, node, store):
+        if node != "n2":
+            return MemberStatus(node, store, voting=True, answers=node not in self.down, state_code=Code.IN_SYNC)
+        answers, voting = store == self.running, store == self.listed
+        conditions = [self._condition] if answers and self._condition else []
+        caught_up = answers and not self.behind and not conditions
+        return MemberStatus(
+            node,
+            store,
+            voting=voting,
+            answers=answers,
+            away=self.away,
+            caught_up=caught_up,
+            is_copy=answers and not voting and not conditions,
+            state_code=Code.IN_SYNC if voting and caught_up else Code.CATCHING_UP,
+            troubles=tuple(Trouble(one.kind, one.text) for one in conditions),
+            trouble_codes=tuple(one.code for one in conditions),
+        )
+
+    def change_members(self, _number, op, _node, store, _force):
+        self.call()
+        self.listed = store if op == "add" else ""
+        self.call()
+        return SimpleNamespace(number=2)
+
+
+def _content(path):
+    return path.read_bytes() if path.exists() else None
+
+
+@pytest.fixture
+def new_model(monkeypatch, tmp_path, old):
+    return lambda *arguments, **options: Model(monkeypatch, tmp_path / "node", old, *arguments, **options)
+
+
+def each_point(new_model, flags):
+    """Yield a new model for each point of an undisturbed run, together with that point."""
+    undisturbed = new_model()
+    undisturbed.reinit(*flags, code=0)
+    assert undisturbed.point > 15
+    for point in range(1, undisturbed.point + 1):
+        yield new_model(), point
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_a_store_that_is_in_sync_is_replaced_and_all_its_files_are_kept(new_model, size):
+    model = new_model(size)
+    result = model.reinit("--output=json", code=0).json()
+    model.assert_replaced()
+    kept = {path.name: path.read_bytes() for path in Path(result["set_aside"]).iterdir() if path.name != "why"}
+    assert kept == model.old.files
+    assert (result["in_sync"], model.stops) == (True, 1)
+    assert not list(model.data.glob("reinit-*"))
+
+
+@pytest.mark.parametrize(
+    ("size", "conflict", "standby"), [(2, None, False), (3, None, False), (2, FOREIGN, False), (3, None, True)]
+)
+@pytest.mark.parametrize("is_repeated_at_once", [True, False])
+def test_a_run_killed_at_any_point_is_finished_by_the_next(new_model, size, conflict, standby, is_repeated_at_once):
+    flags = [FLAG] if conflict or standby else []
+    for model, point in each_point(lambda: new_model(size, conflict, standby), flags):
+        model.faults[point] = model.kill
+        with pytest.raises(Killed):
+            model.reinit(*flags)
+        if not is_repeated_at_once:
+            model.settle()
+            assert model.running or standby, "food stays stopped"
+        model.reinit(*flags, code=0)
+        assert len(model.places_of_old_store()) == 1
+        if standby:
+            model.standby = False
+            model.reinit(*flags, code=0)
+        model.assert_replaced()
+
+
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("successor", ["", "n1"])
+def test_the_store_stays_if_the_primary_is_lost_or_changes_before_food_has_stopped(new_model, size, successor):
+    codes = Counter()
+    for model, point in each_point(lambda: new_model(size), []):
+        was_running = []
+
+        def lose_primary(model=model, was_running=was_running):
+            was_running.append(model.running == model.old.id)
+            model.primary, model.epoch = successor, 2
+
+        model.faults[point] = lose_primary
+        code = model.reinit().code
+        codes[code] += 1
+        model.settle()
+        assert model.running, "food stays stopped"
+        assert (model.places_of_old_store() == [model.data]) == (code == REFUSED)
+        if was_running == [True] and not successor:
+            assert code == REFUSED
+    assert codes[REFUSED] and codes[0 if successor else OUTCOME_UNKNOWN]
+
+
+@pytest.mark.parametrize(
+    ("state", "flags", "reason"),
+    [
+        ({"conflict": FOREIGN}, [], FLAG),
+        ({"conflict": Code.PRIMARY_LACKS_WRITES(primary="n1")}, [], FLAG),
+        ({"standby": True, "running": ""}, [], FLAG),
+        ({"behind": 1_000}, [], FLAG),
+        ({"primary": "n2"}, [FLAG], "foodctl switchover"),
+        ({"primary": ""}, [FLAG], "last copy"),
+        ({"primary": "", "standby": True, "running": ""}, [FLAG], "last copy"),
+        ({"down": {"n3"}}, [FLAG], "writes would stop"),
+        ({"size_bytes": 2**62}, [], "MiB free"),
+    ],
+)
+def test_a_refusal_changes_nothing(new_model, state, flags, reason):
+    model = new_model(3)
+    vars(model).update(state)
+    assert reason in model.reinit(*flags, code=REFUSED).err
+    assert (model.stops, {path.name for path in model.data.iterdir()}) == (0, {*model.old.files})
+
+
+def test_the_store_stays_if_the_others_cannot_commit_without_it(new_model):
+    model = new_model(3, FOREIGN)
+    model.down = {"n3"}
+    model.reinit(FLAG, code=REFUSED)
+    model.settle()
+    assert (model.running, model.places_of_old_store()) == (model.old.id, [model.data])
+
+
+def test_a_learner_stays_a_learner(new_model):
+    model = new_model(3)
+    model.listed = ""
+    model.reinit(code=0)
+    assert not model.listed and model.running != model.old.id
+
+
+def test_the_command_refuses_the_name_of_another_node(new_model):
+    new_model(2)
+    Foodctl()("reinit", "n1", code=USAGE)
+
+
+@pytest.mark.parametrize("name", ["guardian.lock", "daemon.lock"])
+def test_the_store_stays_while_a_process_that_pacemaker_does_not_know_has_a_lock(new_model, name):
+    model = new_model(2, standby=True)
+    model.listed = ""
+    (model.root / "run").mkdir()
+    with (model.root / "run" / name).open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        model.reinit(FLAG, code=REFUSED)
+    assert model.places_of_old_store() == [model.data]
+
+
+def test_an_unfinished_repair_is_not_moved(new_model):
+    model = new_model(2)
+    (model.data / "food.db.new").touch()
+    model.reinit(code=REFUSED)
+    assert not model.stops
+
+
+def test_an_interrupted_move_is_finished_although_the_clock_was_set_back(new_model):
+    model = new_model(2, standby=True)
+    (model.data / "set-aside-29990101-000000-0").mkdir()
+    directory = DataDirectory(model.data, model.root / "run")
+    model.faults[2] = model.kill  # after the database has moved
+    with pytest.raises(Killed):
+        directory.set_store_aside("why")
+    assert not model.places_of_old_store()
+    model.is_killed = False
+    directory.finish_interrupted_move()
+    assert model.places_of_old_store()
