@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -11,7 +12,7 @@ from functools import partial
 from food.client.errors import FoodError
 from food.foodctl.arguments import Commands
 from food.foodctl.health.status_text import describe_members, sorted_members
-from food.foodctl.interface import UNAVAILABLE, as_json, make_client, print_result, report_error
+from food.foodctl.interface import UNAVAILABLE, as_json, is_interactive, make_client, print_result, report_error
 from food.foodctl.members import (
     WAIT_S,
     Done,
@@ -23,13 +24,15 @@ from food.foodctl.members import (
 )
 from food.foodctl.messages import warn
 
+OFFERS_SETUP = " For root on a terminal, it then offers the changes that `foodctl setup` would make."
+
 
 def add_commands(commands: Commands) -> None:
     member = commands.add_group("member", "Shows and changes the member list: the nodes that vote on writes.", "list")
     member.add("list", do_member_list, "Shows the voting members, and the learners, which do not vote.")
     for name, example, text in (
-        ("add", "n4", "Adds a node to the voting members, once it has caught up with the primary."),
-        ("remove", "n3", "Removes a node from the voting members."),
+        ("add", "n4", "Adds a node to the voting members, once it has caught up with the primary." + OFFERS_SETUP),
+        ("remove", "n3", "Removes a node from the voting members." + OFFERS_SETUP),
         (
             "replace",
             "n3",
@@ -97,6 +100,7 @@ def do_member_list(options: argparse.Namespace) -> int:
 def do_member_change(op: str, options: argparse.Namespace) -> int:
     if op == "add" and not options.endpoints:
         _warn_of_short_consensus()  # it imports modules, which an upgrade may replace while the change waits
+    offer_setup = _load_setup_offer(op, options)
     with make_client(options) as client:
         result = change(client, op, options.node, options.force, options.timeout or WAIT_S, _progress_printer())
     if isinstance(result, Done):
@@ -105,7 +109,22 @@ def do_member_change(op: str, options: argparse.Namespace) -> int:
         nodes = [node for node, _ in result.members]
         text = f"member list {result.number}: {', '.join(nodes)}; {describe_fault_tolerance(nodes)}"
         print_result(options, text, {"number": result.number, "members": [list(member) for member in result.members]})
+    if offer_setup:
+        offer_setup(options)
     return 0
+
+
+def _load_setup_offer(op: str, options: argparse.Namespace) -> Callable[[argparse.Namespace], None] | None:
+    """Return the function that offers setup's plan, or None unless root changes this cluster's size on a terminal.
+
+    Call this before the change, during which an upgrade may replace the modules.
+    """
+    is_remote = options.endpoints or options.key_file or os.environ.get("FOOD_ENDPOINTS")
+    if op == "replace" or is_remote or os.geteuid() != 0 or options.output == "json" or not is_interactive():
+        return None
+    from food.foodctl.setup_offer import offer_plan_for_members
+
+    return offer_plan_for_members
 
 
 def _warn_of_short_consensus() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster.operations import CLONE, DATA, RESOURCE, Cluster, Load, assert_clean, new_cluster
+from cluster.operations import CLONE, DATA, RESOURCE, WAIT_S, Cluster, Load, assert_clean, new_cluster
 from cluster.pairs import wait_served
 from support.marks import only_long
 
@@ -118,6 +118,37 @@ def test_a_majority_is_lost_for_good(tmp_path: Path) -> None:
         cluster.operator("foodctl", "member", "survive", "--yes", node=left)
         cluster.wait_state(left, "primary")
         assert cluster.operator("foodctl", "get", "before", node=left) == "1"
+
+
+@only_long
+def test_a_store_is_replaced_and_the_plan_of_setup_is_offered_for_the_remaining_members(tmp_path: Path) -> None:
+    def on_terminal(command: str) -> str:
+        argv = ["script", "--quiet", "--return", "--command", command, "/dev/null"]
+        print(output := cluster.lab.run("n1", argv, input="y\n", timeout_s=WAIT_S).stdout)
+        return output
+
+    def planned() -> list[Any]:
+        return cluster.foodctl("--output", "json", "setup", "--dry-run", node="n1", code=0).json()["changes"]
+
+    with new_cluster("offers", 3, tmp_path) as cluster:
+        lab = cluster.lab
+        cluster.foodctl("setup", "--yes", code=0)
+        cluster.foodctl("switchover", "n1", code=0)
+        for command in ("auth enable", "user revoke-role shared root"):
+            cluster.foodctl(*command.split(), code=0)
+        old = cluster.wait_status("n2")["self"]["store"]
+        cluster.foodctl("reinit", "n2", node="n2", code=0, timeout_s=WAIT_S)
+        stores = listed(cluster, "n1")["stores"]
+        assert [row["node"] for row in stores if row["voting"] and row["store"] != old] == lab.nodes
+
+        lab.shut_down("n3")
+        cluster.hosts = ["n1", "n2"]
+        lab.list_nodes(*cluster.hosts)
+        cluster.operator("crm_node", "-R", "n3", "--force", node="n1")
+        cluster.wait_state("n1", Code.MEMBER_DEPARTED(node="n3").text)
+        assert "The plan is applied" in on_terminal("foodctl member remove n3")
+        assert not planned()
+        assert "Plan for" not in on_terminal("foodctl member add n2")
 
 
 @only_long

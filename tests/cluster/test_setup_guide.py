@@ -197,7 +197,8 @@ def test_a_node_is_replaced_as_members_md_describes(cluster):
         cluster.wait_status(lost)
         copy = cluster.sh(survivor, f"cat {witness.FILE}")
         cluster.sh(lost, f"install -D -m 0600 /dev/stdin {witness.FILE}", input=copy)
-        assert type_in(cluster, lost, "foodctl setup")[0] == 0
+        assert type_in(cluster, lost, f"foodctl member add {lost}")[0] == 0
+        takeovers.wait_takeover_ready(cluster)
         lab.kill(survivor)
         assert cluster.wait_primary_not(survivor) == lost
         wait_served(cluster, load)

@@ -19,7 +19,7 @@ AT_THE_START = {
     "foodctl/drill/arguments.py": {"_drill"},
     "foodctl/status/collect.py": {"collect"},
     "foodctl/status/commands.py": {"_diagnosis"},
-    "foodctl/member_commands.py": {"_warn_of_short_consensus"},
+    "foodctl/member_commands.py": {"_load_setup_offer", "_warn_of_short_consensus"},
     "foodctl/backups/commands.py": {"do_backup", "do_check_backup", "do_restore"},
 }
 

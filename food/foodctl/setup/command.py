@@ -76,7 +76,7 @@ def do_setup(options: argparse.Namespace) -> int:
             return report_error(options, text, OUTCOME_UNKNOWN if changed else UNAVAILABLE, **fields)
 
 
-def offer_plan(resource: str) -> None:
+def offer_plan(resource: str, reason: str = "allows for a margin") -> None:
     """Run `foodctl setup` for this resource, with its question, if it would change anything.
 
     A refusal or an error is only printed, because the caller's exit code is about the caller's own task.
@@ -87,7 +87,7 @@ def offer_plan(resource: str) -> None:
         with scratch_directory() as directory:
             plan, _ = _make_plan(queries.read_cluster_or_explain(), _parse_request(options), resource, directory)
         if plan.changes:
-            _show(options, ["", "`foodctl setup` allows for a margin, and would make these changes now."])
+            _show(options, ["", f"`foodctl setup` {reason}, and would make these changes now."])
             do_setup(options)
     except (FoodError, OSError, ValueError) as error:
         warn(f"setup: {error}")
