@@ -168,8 +168,8 @@
         that: node in voters
         fail_msg: >-
           food is installed on {{ node }}, but its voting members are {{ voters | join(', ') }}. To add the node, run
-          `crm_resource --cleanup --resource food --node {{ node }}`, wait until `foodctl member list` shows it as a learner,
-          and run `foodctl member add {{ node }}`.
+          `crm_resource --wait && crm_resource --cleanup --resource food --node {{ node }}`, wait until
+          `foodctl member list` shows it as a learner, and run `foodctl member add {{ node }}`.
         quiet: true
 
     - name: Shorten Corosync's consensus timeout on two nodes

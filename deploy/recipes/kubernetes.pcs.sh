@@ -4,9 +4,9 @@
 #
 # etcd_local=certificate keeps local users, and pods in the host's network, away from the Secrets. The quota leaves the
 # rest of the memory to the pods.
-# If `crm_resource --wait` hangs, wait until `crm_mon -A1` shows both nodes in sync, then run `pcs resource cleanup food`
-# in another shell. A cleanup while food restarts can get a node fenced. The wait also ends after a failed start, so check
-# afterwards that `crm_mon -r1` shows food promoted and the address started.
+# If `crm_resource --wait` hangs, wait until `crm_mon -A1` shows both nodes in sync, then run
+# `crm_resource --cleanup --resource food` in another shell. A cleanup while food restarts can get a node fenced.
+# The wait also ends after a failed start, so check that `crm_mon -r1` then shows food promoted and the address started.
 
 pcs resource update food etcd_port=2379 etcd_local=certificate etcd_cert=/etc/food/tls/node.pem etcd_key=/etc/food/tls/node.key etcd_ca=/etc/food/tls/ca.pem etcd_progress_s=5 quota_mib=2048 && crm_resource --wait
 

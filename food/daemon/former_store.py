@@ -84,7 +84,8 @@ def recovery_commands(settings: Mapping[str, Any], quarantined: Path | None) -> 
         steps = f"stop food dev, `{move}`, start it again"
     elif settings.get("external"):
         # Pacemaker fails to adopt the stopped instances meanwhile, and does not try again by itself.
-        start = f"`systemctl start food@{name}`, and once `pcs resource cleanup {name}`"
+        cleanup = f"crm_resource --wait && crm_resource --cleanup --resource {name}"
+        start = f"`systemctl start food@{name}`, and once `{cleanup}`"
         steps = f"on all nodes `systemctl stop food@{name}`, `{move}`, then {start}"
     else:
         # crm_resource also returns if a stop has failed, and the files of a running daemon must not be moved.

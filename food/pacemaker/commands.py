@@ -179,8 +179,13 @@ class Commands(NamedTuple):
         return self._pcs_or_plain(("resource", "restart", resource, node), plain)
 
     def cleanup(self, resource: str, node: str) -> str:
-        plain = crm_resource(resource, "--cleanup", "--node", node)
-        return self._pcs_or_plain(("resource", "cleanup", resource, f"node={node}"), plain)
+        """Return the command that clears a resource's failures on a node, once Pacemaker is idle.
+
+        A cleanup just before a start ends Pacemaker's controller (food/install/agent_launcher.py). pcs takes so long to
+        load that a restart could begin between the wait and its cleanup.
+        """
+        cleanup = shlex.join(["crm_resource", "--cleanup", "--resource", resource, "--node", node])
+        return join_commands("crm_resource --wait", cleanup)
 
     def delete_location(self, constraint: str) -> str:
         plain = shlex.join(["cibadmin", "--delete", "--xml-text", f'<rsc_location id="{constraint}"/>'])

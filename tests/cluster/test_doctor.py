@@ -267,8 +267,7 @@ def test_one_member_on_two_nodes(pair: Cluster) -> None:
 
 
 @only_long
-@pytest.mark.parametrize("has_pcs", [True, False], ids=["pcs", "plain"])
-def test_cleanup_starts_food_once_it_is_installed(pair: Cluster, has_pcs: bool) -> None:
+def test_cleanup_starts_food_once_it_is_installed(pair: Cluster) -> None:
     primary, backup = victim_and_survivor(pair, "primary")
     daemon = pair.daemon(primary)
     pair.standby(backup)
@@ -278,8 +277,7 @@ def test_cleanup_starts_food_once_it_is_installed(pair: Cluster, has_pcs: bool) 
         pair.operator("crm_resource", "--refresh", "--resource", RESOURCE, "--node", backup, node=primary)
         pair.wait(lambda: 'rc-code="5"' in pair.operator("cibadmin", "--query") and pair.idle(), "the failed probe")
     pair.standby(backup, on=False)
-    with contextlib.nullcontext() if has_pcs else hidden(pair, PCS):
-        pair.operator("sh", "-ec", doctor.wait_finding(pair, "failed").command)
+    pair.operator("sh", "-ec", doctor.wait_finding(pair, "failed").command)
     assert_mended(pair)
     assert (pair.primary(), pair.daemon(primary)) == (primary, daemon)
 

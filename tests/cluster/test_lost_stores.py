@@ -112,7 +112,7 @@ def test_data_of_an_external_resource_is_brought_back(tmp_path: Path) -> None:
             if "cleanup" in step:
                 cluster.operator("crm_resource", "--wait")
                 assert not any(cluster.states().values()), "Pacemaker has adopted food, so this step is needless"
-            for node in cluster.hosts[: 1 if step.startswith("pcs") else None]:
+            for node in cluster.hosts[: 1 if step.startswith("crm_resource") else None]:
                 if step.startswith("systemctl"):
                     units.systemctl(node, *step.split()[1:])
                 else:

@@ -50,7 +50,7 @@ def test_the_pages_lead_from_no_food_to_the_first_write_to_a_newer_package_and_b
             assert versions(cluster) == dict.fromkeys(lab.nodes, version_of(older)) | {node: version_of(newer)}
             assert not cluster.failures()
             install(cluster, node, *upgrade_command("apt install --allow-downgrades", "./food_OLD.deb", older))
-            cluster.operator(*upgrade_command("pcs resource cleanup"))
+            cluster.operator("sh", "-c", " ".join(upgrade_command("crm_resource --wait")))
             restart_by_standby(cluster, node)
             assert set(versions(cluster).values()) == {version_of(older)}
             killed = cluster.primary()

@@ -36,7 +36,7 @@ def steps() -> list[tuple[bool, str]]:
     return [
         (step.startswith("On each node"), one)
         for step in numbered
-        for one in re.findall(r"^ +((?:pcs|food|mv)\w* .*)$", step, re.M)
+        for one in re.findall(r"^ +((?:pcs|crm_resource|food|mv)\w* .*)$", step, re.M)
     ]
 
 

@@ -257,7 +257,7 @@ def test_a_pair_without_fenced_leases_goes_back_to_0_5_0(readable_path):
             for tree in (ROOT, readable_path / "old"):
                 for node in (*cluster.backups(), cluster.primary()):
                     install(cluster, node, *by_script(tree, readable_path))
-                    cluster.operator(*upgrade_command("pcs resource cleanup"))
+                    cluster.operator("sh", "-c", " ".join(upgrade_command("crm_resource --wait")))
                     restart(cluster, node)
                     assert ("fenced_leases_ended" in json.dumps(cluster.wait_status(node))) == (tree == ROOT)
                     for host in cluster.hosts:

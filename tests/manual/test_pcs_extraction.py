@@ -27,7 +27,7 @@ def test_every_command_is_classified_and_has_no_deprecated_form():
 
 def test_each_kind_of_source_has_commands():
     files = {file for files in all_commands().values() for file in files}
-    assert {".md", ".sh", ".py", ".yml", ".7"} <= {file[file.rfind(".") :] for file in files}
+    assert {".md", ".sh", ".py", ".7"} <= {file[file.rfind(".") :] for file in files}
     assert {"agent", "deploy", "food"} <= {file.partition("/")[0] for file in files}
 
 

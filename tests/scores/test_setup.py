@@ -236,7 +236,8 @@ def test_a_failed_start_is_refused_with_the_command_that_corrects_its_parameter(
     cluster.load(recorded("the recipe for three nodes"))
     cluster.sh("crm_attribute --node n2 --name 'fail-count-food#start_0' --update INFINITY")
     error = cluster.setup("--yes", "--allow-restart", "port=10010", code=REFUSED).json()["error"]
-    assert "pcs resource update food port=10010" in error and "pcs resource cleanup food node=n2" in error
+    assert "pcs resource update food port=10010" in error
+    assert "crm_resource --wait && crm_resource --cleanup --resource food --node n2" in error
 
 
 def test_a_shadow_cib_is_refused(cluster, monkeypatch, tmp_path):

@@ -34,7 +34,8 @@ PATTERNS = {
     Action.INSPECT: rf"crm_mon(?: -\w+)*|pcs (?:quorum status|status|constraint)|corosync-(?:quorum|cfg)tool -s"
     rf"|crm_simulate(?: --[\w-]+| {NODE_NAME}| \S+@\S+)*"
     rf"|{FOODCTL} (?:status|doctor|check|member list)",
-    Action.RUN: rf"{FOODCTL} member (?:add|remove|replace) {NAME}|pcs resource cleanup {NAME}(?: node={NAME})?",
+    Action.RUN: rf"{FOODCTL} member (?:add|remove|replace) {NAME}"
+    rf"|crm_resource --wait && crm_resource --cleanup --resource {NAME}(?: --node {NAME})?",
     Action.START_NODES: rf"\b[Ss]tart (?:food (?:on|there)|them|it\b|the (?:other|missing|cluster there)|{NODE_NAME})",
     Action.RETURN_DISKS: r"\b[Pp]ut the old (?:data directory|disk) back",
     Action.MOVE_ROLE: r"move the role away",

@@ -56,7 +56,7 @@ def test_a_timeout_names_pending_actions(wait):
 
 
 def test_a_failed_start_ends_the_wait(wait):
-    with pytest.raises(Unavailable, match="resource cleanup food"):
+    with pytest.raises(Unavailable, match="--cleanup --resource food"):
         wait(["food:0"], 60, start_result=5)
 
 

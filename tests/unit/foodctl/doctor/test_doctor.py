@@ -193,7 +193,10 @@ def test_a_node_that_corosync_no_longer_has_needs_no_device() -> None:
 
 def test_a_failed_start_keeps_food_off_a_node() -> None:
     failed = with_attribute(THREE, "fail-count-food#start_0", n2="INFINITY", n3="3")
-    assert (names(failed), commands(failed)) == ("danger failed", ["pcs resource cleanup food node=n2"])
+    assert (names(failed), commands(failed)) == (
+        "danger failed",
+        ["crm_resource --wait && crm_resource --cleanup --resource food --node n2"],
+    )
 
 
 def test_a_standby_until_the_reboot_is_found() -> None:

@@ -41,6 +41,7 @@ NODES = {
     "unclean": ({"in_ccm": "false", "crmd": "offline", "expected": "member"}, [("promote", 0)]),
     "unseen": ({}, []),
 }
+CLEANUP = "crm_resource --wait && crm_resource --cleanup --resource food --node n2"
 
 
 def cluster(*nodes: str, name: str = TWO, quorum: bool = True, scores: bool = False, **fields) -> Facts:
@@ -92,8 +93,8 @@ def test_no_state_of_the_nodes_makes_an_outage_safe(quorum: bool) -> None:
         (cluster("unpromoted", "unclean"), "node_offline node_unfenced", "pcs stonith confirm n2"),
         (cluster("unpromoted", "unseen"), "node_offline node_unfenced", "pcs stonith confirm n2"),
         (cluster("unpromoted", "stopped", name="standby"), "node_standby", "pcs node unstandby n2"),
-        (cluster("unpromoted", "not installed"), "not_installed", "pcs resource cleanup food node=n2"),
-        (cluster("unpromoted", "misconfigured"), "instance_failed", "pcs resource cleanup food node=n2"),
+        (cluster("unpromoted", "not installed"), "not_installed", CLEANUP),
+        (cluster("unpromoted", "misconfigured"), "instance_failed", CLEANUP),
         (cluster("unpromoted", "stopped"), "instance_stopped", "crm_mon -A1f"),
         (cluster("unpromoted", "promoted"), "primary_unreachable", "n2"),
         (cluster("unpromoted", "unpromoted", name="maintenance mode"), "cluster_maintenance", "mode=false"),
@@ -269,7 +270,7 @@ def test_pacemaker_is_believed_if_the_daemons_cannot_be_queried() -> None:
 
 def test_a_node_that_joined_before_food_was_installed_needs_a_cleanup() -> None:
     facts = cluster("promoted", "not installed", outage_reason="", versions={"n1": VERSION}, silent=["n2"])
-    assert (run_checks(facts)[0].name, run_checks(facts)[0].command) == ("failed", "pcs resource cleanup food node=n2")
+    assert (run_checks(facts)[0].name, run_checks(facts)[0].command) == ("failed", CLEANUP)
     assert [one.code for one in causes.of_silent_members(facts, facts.foods[0])] == [Code.NOT_INSTALLED]
 
 
