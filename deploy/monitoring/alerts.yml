@@ -44,7 +44,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Two nodes that do not reach each other are both primary. Fencing reported one as off, but it is still running. In a two-node cluster, both may accept writes.
-          remedy: "Run `crm_mon -A1` on each node: `food-state` shows its epoch. Power off the node with the lower epoch. In a two-node cluster, move its data directory away before it starts again, and keep it: it may have writes that its peer lacks."
+          remedy: "Run `crm_mon -A1` on each node: `food-state` shows its epoch. Power off the node with the lower epoch. In a two-node cluster, it may have writes that its peer lacks: follow handbook/guides/two-node-recovery.md, \"After a split brain\"."
 
       - alert: FoodNodeDown
         expr: food_up == 0 or up{job=~"food|food-etcd"} == 0
@@ -52,14 +52,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "food does not respond on {{ $labels.instance }}. It failed or was stopped, or the node is off: Pacemaker fences it if food cannot be stopped."
-          remedy: "`crm_mon -A1f` on another node shows which, and the reason. Start the node, or remove the cause and run `pcs resource cleanup food`."
+          remedy: "`crm_mon -A1f` on another node shows which, and the reason. Start the node, or remove the cause and run `crm_resource --wait && crm_resource --cleanup --resource food`."
 
       - alert: FoodFailed
         expr: increase(food_failures_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: "food has failed on {{ $labels.instance }} within the last hour, and Pacemaker had to restart it."
-          remedy: "`journalctl -t food` there says why, and what to do about it. Then run `pcs resource cleanup food`."
+          remedy: "`journalctl -t food` there says why, and what to do about it. Then run `crm_resource --wait && crm_resource --cleanup --resource food`."
 
       - alert: FoodOnOneDisk
         expr: food_alone == 1

@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 from cluster import recipes
-from cluster.operations import DATA, PACEMAKER, PACEMAKER_LOG, RESOURCE, assert_clean, new_cluster
+from cluster.operations import PACEMAKER, PACEMAKER_LOG, RESOURCE, assert_clean, new_cluster
 from cluster.pairs import (
     BLOCKED_WRITES_S,
     assert_writes_wait,
@@ -381,14 +381,13 @@ def test_both_stop_after_a_fence_agent_has_lied_to_both(pair):
     set_expected_after_join(cluster, "n2", "n1", "down")  # the worst case, in which standby stops nothing on n2
     assert lab.crm_mon("n2").find("nodes/node[@name='n2']").get("pending") == "true"
     lab.shut_down("n1")
-    cluster.wait(lambda: not cluster.foodctl("backup", "--stale", "/run/saved", node="n2").code, "n2's keys")
+    lab.start("n1")
+    for node in lab.nodes:
+        cluster.wait(lambda node=node: cluster.status(node).get("self", {}).get("why_code") == "split_brain", "both")
+    cluster.foodctl("backup", "--stale", "/run/saved", node="n2", code=0)
     saved = cluster.sh("n2", "cat /run/saved")
     assert "of-n2" in saved and "of-n1" not in saved
-    cluster.operator("pcs", "node", "standby", "n2", "--wait", node="n2")
-    assert not cluster.runs("n2")
-    cluster.sh("n2", f"mv {DATA} /var/lib/food/given-up")
-    lab.start("n1")
-    cluster.operator("pcs", "node", "unstandby", "n2", node="n2")
+    cluster.foodctl("reinit", "n2", "--abandon-writes", node="n2", code=0, timeout_s=180)
     cluster.settle()
     assert cluster.sh("n2", "foodctl get of-n1") == "yes"
 

@@ -89,8 +89,10 @@ class View:
 
     def why_not_stop(self, *, abandons_writes: bool) -> str:
         """Return why food must not be stopped here yet, or "" if it may. Raise Refused if waiting would not help."""
-        if self.instance is Instance.PROMOTED or (self.own and self.own.role == Role.PRIMARY):
+        if self.own and (self.own is self.status.primary or self.own.role == Role.PRIMARY):
             raise Refused(f"{self.node} is the primary: move the role first, with foodctl switchover")
+        if self.instance is Instance.PROMOTED:
+            return f"Pacemaker has not demoted food on {self.node}: see crm_mon -A1"
         if self.instance is not Instance.STOPPED and self.obstacles:
             raise Refused(f"Pacemaker would not stop and start food on {self.node}: {joined(self.obstacles)}")
         if not abandons_writes and (why := self._why_writes_may_be_missing()):

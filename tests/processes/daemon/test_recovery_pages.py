@@ -17,13 +17,16 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest.mock import patch
 
 import pytest
 from support import older_versions
 from support.advice import WARNS, keys_on_disk
 from support.daemons import Cluster, Node, client, on_disk, promote_best, report, wait_for_failover_readiness, why
+from support.foodctl import Result
 from support.marks import only_long
 from support.paths import ROOT
+from support.reinit_facts import facts_on
 from support.stores import put_entries
 from support.tampering import tamper
 from support.waiting import eventually
@@ -32,6 +35,9 @@ from food import salvage
 from food.conditions.catalog import Code
 from food.core.raft.ready import Save
 from food.daemon.storage.store import Store
+from food.foodctl.interface import REFUSED
+from food.foodctl.reinit import command as reinit_command
+from food.pacemaker.facts.model import Facts, food_resources
 
 pytestmark = only_long
 
@@ -70,6 +76,8 @@ def type_command(node: Node, command: str) -> str:
         case ["pcs", "node", "unstandby", name, *_] | ["pcs", "cluster", "start", *_, name]:
             node.cluster[name].data_dir.mkdir(exist_ok=True)
             node.cluster[name].start()
+        case ["foodctl", "reinit", *_]:
+            return reinit(node, command.split()[1:]).out
         case ["foodctl", *words]:
             with promoting(node.cluster) if "survive" in words else contextlib.nullcontext():
                 return node.local_foodctl.run(*words, code=None if words == ["status"] else 0).out
@@ -78,6 +86,37 @@ def type_command(node: Node, command: str) -> str:
         case _:
             pytest.fail(f"this test cannot follow: {command}")
     return ""
+
+
+def reinit(node: Node, words: list[str], code: int = 0) -> Result:
+    """Run `foodctl reinit` on a node. A node whose daemon is stopped beforehand is in standby."""
+    cluster, standby = node.cluster, [] if node.alive else [node.name]
+
+    def read_cluster() -> Facts:
+        actions = {one.name: "start" if one.alive else "stop" for one in cluster}
+        actions |= {one.name: "promote" for one in cluster if one.alive and report(one).get("role") == "primary"}
+        return facts_on(node.name, node.data_dir.parent, actions, standby)
+
+    @contextlib.contextmanager
+    def banned(_: object) -> Iterator[None]:
+        if not standby:
+            node.kill(signal.SIGTERM)
+        try:
+            yield
+        finally:
+            if not standby:
+                node.start()
+
+    pacemaker = {"read_cib": lambda: read_cluster().cib, "holding": banned, "is_idle": lambda _: True}
+    pacemaker["read_clone"] = lambda *_: (facts := read_cluster(), food_resources(facts.cib)[0])
+    pacemaker["_client_of_all_nodes"] = lambda _: client(cluster)
+    with promoting(cluster), patch.multiple(reinit_command, **pacemaker):
+        return node.local_foodctl(*words, code=code)
+
+
+def keys_set_aside(node: Node) -> set[bytes]:
+    (directory,) = node.data_dir.glob("set-aside-*")
+    return keys_on_disk(directory)
 
 
 @contextlib.contextmanager
@@ -170,7 +209,7 @@ def test_survivor_of_a_lost_majority_has_every_write_that_remains(behind: str, h
         for command in COMMAND.findall(bring_back):
             type_command(other, command.replace("NODE", other.name))
         assert served_after_rejoin(cluster, chosen, other) == acknowledged
-        assert keys_on_disk(other.data_dir.with_name("data.old"))
+        assert keys_set_aside(other)
 
 
 def test_one_of_two_continues_without_only_its_peers_own_writes() -> None:
@@ -190,7 +229,7 @@ def test_one_of_two_continues_without_only_its_peers_own_writes() -> None:
         eventually("n2 reports it", lambda: why(n2).code is Code.FOREIGN_STORE)
         type_step(n2, peer_returns)
         assert served_after_rejoin(cluster, n1, n2) == shared
-        assert keys_on_disk(n2.data_dir.with_name("data.old")) == shared | alone
+        assert keys_set_aside(n2) == shared | alone
 
 
 def test_both_sides_of_a_split_brain_are_recovered() -> None:
@@ -212,9 +251,12 @@ def test_both_sides_of_a_split_brain_are_recovered() -> None:
         for node in cluster:
             node.request("demote")
         eventually("both say why", lambda: all(why(node).code is Code.SPLIT_BRAIN for node in cluster))
-        _, stop, save, move, start, recover = section("two-node-recovery.md", "After a split brain")
-        for node, step in ((n1, stop), (n2, save), (n2, move), (n1, start)):
-            type_step(node, step)
+        _, restart, save, replace, recover = section("two-node-recovery.md", "After a split brain")
+        type_step(n1, restart)
+        eventually("both say why again", lambda: all(why(node).code is Code.SPLIT_BRAIN for node in cluster))
+        type_step(n2, save)
+        reinit(n2, ["reinit", "n2"], code=REFUSED)
+        type_step(n2, replace)
         assert served_after_rejoin(cluster, n1, n2) == acknowledged - {b"write-right-1"}
         type_command(n2, re.findall(r"`(foodctl .*?)`", recover)[0])
         assert served_after_rejoin(cluster, n1, n2) == acknowledged
@@ -231,9 +273,21 @@ def test_store_that_differs_is_replaced_and_kept() -> None:
         n2.start()
         eventually("it notices", lambda: why(n2).code is Code.DIVERGED)
         assert WARNS.search(why(n2).text)
+        reinit(n2, ["reinit", "n2"], code=REFUSED)
         type_step(n2, section("recovery.md", "States that differ")[2])
         assert served_after_rejoin(cluster, n1, n2) == acknowledged
-        assert keys_on_disk(n2.data_dir.with_name("data.old")) == acknowledged
+        assert keys_set_aside(n2) == acknowledged
+
+
+def test_store_of_one_of_three_members_is_replaced_without_a_flag() -> None:
+    with Cluster(3, PORT) as cluster:
+        n1, n2, n3 = cluster
+        cluster.promote("n1")
+        acknowledged = write(n1, "shared")
+        wait_for_failover_readiness(cluster)
+        on_disk(n2.data_dir, lambda found: acknowledged <= {*found.state.rows})
+        reinit(n2, ["reinit", "n2"])
+        assert served_after_rejoin(cluster, n1, n2, n3) == keys_set_aside(n2) == acknowledged
 
 
 def restart_with(node: Node, directory: Path | None, kept_as: str) -> None:

@@ -352,7 +352,7 @@ def test_survive_goes_to_the_member_and_not_to_a_learner_with_its_copy(monkeypat
     client = Scripted([left, look(row("n2", "s"), number=9)], [])
     monkeypatch.setattr(client, "survive", lambda endpoint: ["n1"] if endpoint == B else None)
     assert survive(client, True, 5, told.append).number == 9
-    assert re.search(r"pcs node standby n1.*pcs node unstandby n1", told[1])
+    assert "foodctl reinit n1" in told[1]
 
 
 def test_survive_asks_for_no_confirmation_that_the_daemon_would_refuse() -> None:

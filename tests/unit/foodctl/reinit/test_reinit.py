@@ -13,10 +13,10 @@ import shutil
 from collections import Counter
 from pathlib import Path
 from types import SimpleNamespace
-from xml.etree import ElementTree
 
 import pytest
 from support.foodctl import Foodctl
+from support.reinit_facts import facts_on
 from support.stores import bootstrap_entry, put_entries
 
 from food.client.status import MemberStatus, NodeStatus, Status, Trouble
@@ -28,22 +28,11 @@ from food.foodctl import members, promoted_role
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, USAGE
 from food.foodctl.reinit import command
 from food.foodctl.reinit.data_directory import DataDirectory
-from food.pacemaker.cib import Cib
-from food.pacemaker.facts.model import Facts
 from food.shared.wire.schema import to_wire
 
 FLAG = "--abandon-writes"
 ACTION_POINTS, CATCH_UP_POINTS = 3, 6
 FOREIGN = Code.FOREIGN_STORE(nodes="n1")
-CIB = """<cib dc-uuid="n1" have-quorum="1"><configuration><crm_config/><nodes>{nodes}</nodes><resources>
-<clone id="food-clone"><meta_attributes id="meta"><nvpair id="p" name="promotable" value="true"/></meta_attributes>
-<primitive id="food" class="ocf" provider="food" type="food"><instance_attributes id="parameters">
-<nvpair id="d" name="data_dir" value="{root}/data"/><nvpair id="r" name="run_dir" value="{root}/run"/>
-</instance_attributes></primitive></clone></resources><constraints/></configuration><status>{states}</status></cib>"""
-NODE = """<node id="{0}" uname="{0}"><instance_attributes id="{0}-attributes">
-<nvpair id="{0}-standby" name="standby" value="{1}"/></instance_attributes></node>"""
-STATE = """<node_state uname="{0}" in_ccm="true" crmd="online"><lrm><lrm_resources><lrm_resource id="food">
-<lrm_rsc_op operation="{1}" rc-code="0" call-id="1"/></lrm_resource></lrm_resources></lrm></node_state>"""
 
 
 class Killed(BaseException):
@@ -83,7 +72,7 @@ class Model:
         monkeypatch.setattr(os, "fsync", lambda _: self.call())
         monkeypatch.setattr(os, "rename", self._rename)
         monkeypatch.setattr(promoted_role, "read_cluster", self._read_cluster)
-        monkeypatch.setattr(command, "read_cib", self._read_cib)
+        monkeypatch.setattr(command, "read_cib", lambda: self._read_cluster().cib)
         monkeypatch.setattr(command, "holding", self._holding)
         monkeypatch.setattr(command, "is_idle", lambda _: bool(self.running) == self._should_run)
         for name in ("make_client", "_client_of_all_nodes"):
@@ -187,15 +176,10 @@ class Model:
             self.banned = False
 
     def _read_cluster(self):
-        names = {f"nodelist.node.{place}.name": name for place, name in enumerate(self.nodes)}
-        return Facts(self._read_cib(), names | {"nodelist.local_node_pos": "1"}, (), 0.0, "1.0")
-
-    def _read_cib(self):
         self.call()
-        last = {node: "start" if self._answers(node) else "stop" for node in self.nodes} | {self.primary: "promote"}
-        nodes = "".join(NODE.format(node, self.standby and node == "n2") for node in self.nodes)
-        states = "".join(STATE.format(node, last[node]) for node in self.nodes)
-        return Cib(ElementTree.fromstring(CIB.format(nodes=nodes, states=states, root=self.root)))
+        last = {node: "start" if self._answers(node) else "stop" for node in self.nodes}
+        last |= {self.primary: "promote"} if self.primary else {}
+        return facts_on("n2", self.root, last, ["n2"] if self.standby else [])
 
     def _answers(self, node):
         return bool(self.running) if node == "n2" else node not in self.down
