@@ -88,8 +88,8 @@ def add_commands(commands: Commands) -> None:
         "Replaces this node's store with a new copy of the primary's data. It stops food here, moves the store into a "
         f"subdirectory set-aside-* of the data directory, and waits for up to {REINIT_S:g} s or --timeout until the "
         "new store has taken its place. If food cannot start here, as in standby, it only moves the store. Another "
-        "node must be the primary. It deletes no store, leaves no constraint behind, and can be run again after an "
-        "interruption. Run it as root on that node.",
+        "node must be the primary, except in a split brain. It deletes no store, leaves no constraint behind, and "
+        "can be run again after an interruption. Run it as root on that node.",
         example="n2",
     )
     reinit.add_argument("node", help="this node's name, which guards against running the command on the wrong node")

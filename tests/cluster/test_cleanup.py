@@ -14,7 +14,7 @@ from support.paths import ROOT
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-SLOW = "/run/slow-metadata"
+SLOW = "/run/slow/metadata"
 # The controller reads the metadata before each start. This makes that take 5 s instead of a few milliseconds.
 SLOW_AGENT = f"""#!/bin/sh
 if [ "$1" = meta-data ] && [ -e {SLOW} ]; then mv {SLOW} {SLOW}.begun; sleep 5; fi
@@ -27,6 +27,7 @@ def test_the_advised_cleanup_waits_for_a_start_that_is_about_to_begin(settled_pa
     page = (ROOT / "deploy/handbook/guides/outage.md").read_text()
     (command,) = re.findall(r"^crm_resource .*--cleanup.*", page, re.M)
     mark, daemon = pair.mark(), pair.daemon(backup)
+    pair.sh(backup, "install -d -o hacluster /run/slow")
     pair.sh(backup, f"mv {AGENT} {AGENT}.real; install -m 755 /dev/stdin {AGENT}; touch {SLOW}", input=SLOW_AGENT)
     try:
         pair.operator("crm_resource", "--fail", "--resource", RESOURCE, "--node", backup)

@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 from cluster import recipes
-from cluster.operations import PACEMAKER, PACEMAKER_LOG, RESOURCE, assert_clean, new_cluster
+from cluster.operations import DATA, PACEMAKER, PACEMAKER_LOG, RESOURCE, assert_clean, new_cluster
 from cluster.pairs import (
     BLOCKED_WRITES_S,
     assert_writes_wait,
@@ -384,10 +384,9 @@ def test_both_stop_after_a_fence_agent_has_lied_to_both(pair):
     lab.start("n1")
     for node in lab.nodes:
         cluster.wait(lambda node=node: cluster.status(node).get("self", {}).get("why_code") == "split_brain", "both")
-    cluster.foodctl("backup", "--stale", "/run/saved", node="n2", code=0)
-    saved = cluster.sh("n2", "cat /run/saved")
-    assert "of-n2" in saved and "of-n1" not in saved
     cluster.foodctl("reinit", "n2", "--abandon-writes", node="n2", code=0, timeout_s=180)
+    saved = cluster.sh("n2", f"food salvage $(ls -d {DATA}/set-aside-* | tail -1) /run/saved; cat /run/saved")
+    assert "of-n2" in saved and "of-n1" not in saved
     cluster.settle()
     assert cluster.sh("n2", "foodctl get of-n1") == "yes"
 

@@ -5,6 +5,7 @@ command.py runs the steps, decision.py chooses them, and data_directory.py moves
 Invariants:
 - No file of a store is deleted or overwritten. The old store stays whole, in a subdirectory of the data directory.
 - The store is moved only while no food process runs here, and while another node is a primary that commits without it.
+  In a split brain, which has no primary, the other node must be running with its own store instead.
 - Without --abandon-writes, that primary has confirmed in the same epoch that the store holds only a part of its log. So
   the cluster keeps every acknowledged write.
 - The primary is never stopped, and neither is a member that the others need for a majority.

@@ -150,7 +150,7 @@ class Reinit:
         # What one primary has confirmed about this store says nothing about the log of the next one.
         if not abandons_writes and view.primary and _term(view) != _term(before):
             raise Refused("the primary has changed meanwhile: run the same command again")
-        return view.why_not_move()
+        return view.why_not_move(abandons_writes=abandons_writes)
 
     def wait_for_new_store(self, make_local_client: Callable[[], Client]) -> View:
         """Wait until the new store has the old one's place, or until it is clear that food stays stopped here."""

@@ -97,7 +97,7 @@ class View:
             raise Refused(f"Pacemaker would not stop and start food on {self.node}: {joined(self.obstacles)}")
         if not abandons_writes and (why := self._why_writes_may_be_missing()):
             return why
-        if self._is_split_brain:  # neither node is primary until the other one stops
+        if abandons_writes and self._is_peer_in_split_brain:
             return ""
         if not self.primary:
             return "no other node is primary, so this store may be the last copy of the data: see foodctl status"
@@ -126,18 +126,16 @@ class View:
         return f"{self.node} is not in sync, so {risk}. {ADD_FLAG}"
 
     @property
-    def _is_split_brain(self) -> bool:
-        reporting = {
-            node
-            for node, conditions in self.status.conditions.items()
-            if any(condition.code is Code.SPLIT_BRAIN for condition in conditions)
-        }
-        return self.node in reporting and len(reporting) > 1
+    def _is_peer_in_split_brain(self) -> bool:
+        """Whether the other node runs with its side of a split brain. It serves once this node has a new store."""
+        return any(one.node != self.node and one.why_code is Code.SPLIT_BRAIN for one in self.status.nodes.values())
 
-    def why_not_move(self) -> str:
+    def why_not_move(self, *, abandons_writes: bool) -> str:
         """Return why the store must not be moved yet, or "" if food has stopped and the cluster works without it."""
         if self.own or self.instance is not Instance.STOPPED:
             return f"Pacemaker has not stopped food on {self.node}: see crm_mon -A1"
+        if abandons_writes and self._is_peer_in_split_brain:
+            return ""
         if not self.primary or causes.promoted_nodes(self.facts, self.resource) != [self.primary.node]:
             return "Pacemaker has promoted no other node: see foodctl status"
         voters = [row for row in self.primary.stores if row.voting]

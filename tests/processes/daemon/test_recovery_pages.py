@@ -206,6 +206,7 @@ def test_survivor_of_a_lost_majority_has_every_write_that_remains(behind: str, h
         type_command(chosen, re.findall(r"`(.*?)`", stop_others)[0].replace("NODE", other.name))
         eventually("it is alone", lambda: sum(row["answers"] for row in report(chosen)["members"]) == 1)
         type_step(chosen, survive)
+        (other.data_dir / "cut").unlink(missing_ok=True)
         for command in COMMAND.findall(bring_back):
             type_command(other, command.replace("NODE", other.name))
         assert served_after_rejoin(cluster, chosen, other) == acknowledged
@@ -251,12 +252,13 @@ def test_both_sides_of_a_split_brain_are_recovered() -> None:
         for node in cluster:
             node.request("demote")
         eventually("both say why", lambda: all(why(node).code is Code.SPLIT_BRAIN for node in cluster))
-        _, restart, save, replace, recover = section("two-node-recovery.md", "After a split brain")
+        _, restart, replace, extract, recover = section("two-node-recovery.md", "After a split brain")
         type_step(n1, restart)
         eventually("both say why again", lambda: all(why(node).code is Code.SPLIT_BRAIN for node in cluster))
-        type_step(n2, save)
         reinit(n2, ["reinit", "n2"], code=REFUSED)
         type_step(n2, replace)
+        (command,), (directory,) = re.findall(r"^ +food salvage (.*)", extract, re.M), n2.data_dir.glob("set-aside-*")
+        assert not salvage.main(localized(n2, command).replace("DIRECTORY", str(directory)).split())
         assert served_after_rejoin(cluster, n1, n2) == acknowledged - {b"write-right-1"}
         type_command(n2, re.findall(r"`(foodctl .*?)`", recover)[0])
         assert served_after_rejoin(cluster, n1, n2) == acknowledged
@@ -284,7 +286,6 @@ def test_store_of_one_of_three_members_is_replaced_without_a_flag() -> None:
         n1, n2, n3 = cluster
         cluster.promote("n1")
         acknowledged = write(n1, "shared")
-        wait_for_failover_readiness(cluster)
         on_disk(n2.data_dir, lambda found: acknowledged <= {*found.state.rows})
         reinit(n2, ["reinit", "n2"])
         assert served_after_rejoin(cluster, n1, n2, n3) == keys_set_aside(n2) == acknowledged
