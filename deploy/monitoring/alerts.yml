@@ -44,7 +44,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Two nodes that do not reach each other are both primary. Fencing reported one as off, but it is still running. In a two-node cluster, both may accept writes.
-          remedy: "Run `crm_mon -A1` on each node: `food-state` shows its epoch. Power off the node with the lower epoch. In a two-node cluster, it may have writes that its peer lacks: follow handbook/guides/two-node-recovery.md, \"After a split brain\"."
+          remedy: "Run `crm_mon -A1` on each node: `food-state` shows its epoch. Power off the node with the lower epoch. In a two-node cluster, put it in standby before it starts again, and run `foodctl reinit NODE` there. Keep the old store: it may have writes that its peer lacks."
 
       - alert: FoodNodeDown
         expr: food_up == 0 or up{job=~"food|food-etcd"} == 0

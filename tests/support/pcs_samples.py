@@ -102,6 +102,7 @@ SUBCOMMANDS = {
         Needs.SETTLED_CLUSTER,
         {
             "node standby": "n2",
+            "resource cleanup": "food",
             "resource debug-stop": "food",
             "resource move": "food-clone --promoted",
             "resource restart": "food-clone n2",

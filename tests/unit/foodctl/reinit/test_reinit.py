@@ -16,6 +16,7 @@ from types import SimpleNamespace
 
 import pytest
 from support.foodctl import Foodctl
+from support.marks import only_long
 from support.reinit_facts import facts_on
 from support.stores import bootstrap_entry, put_entries
 
@@ -253,9 +254,15 @@ def test_a_store_that_is_in_sync_is_replaced_and_all_its_files_are_kept(new_mode
 
 
 @pytest.mark.parametrize(
-    ("size", "conflict", "standby"), [(2, None, False), (3, None, False), (2, FOREIGN, False), (3, None, True)]
+    ("size", "conflict", "standby"),
+    [
+        (3, None, False),
+        pytest.param(2, None, False, marks=only_long),
+        pytest.param(2, FOREIGN, False, marks=only_long),
+        pytest.param(3, None, True, marks=only_long),
+    ],
 )
-@pytest.mark.parametrize("is_repeated_at_once", [True, False])
+@pytest.mark.parametrize("is_repeated_at_once", [True, pytest.param(False, marks=only_long)])
 def test_a_run_killed_at_any_point_is_finished_by_the_next(new_model, size, conflict, standby, is_repeated_at_once):
     flags = [FLAG] if conflict or standby else []
     for model, point in each_point(lambda: new_model(size, conflict, standby), flags):
@@ -273,7 +280,7 @@ def test_a_run_killed_at_any_point_is_finished_by_the_next(new_model, size, conf
         model.assert_replaced()
 
 
-@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("size", [2, pytest.param(3, marks=only_long)])
 @pytest.mark.parametrize("successor", ["", "n1"])
 def test_the_store_stays_if_the_primary_is_lost_or_changes_before_food_has_stopped(new_model, size, successor):
     codes = Counter()
