@@ -13,9 +13,10 @@ from food.daemon.storage import segments, sqlite_wal, store
 from food.daemon.storage.database import FILES, Database
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.store import Store
+from food.shared.files import quarantine
 
 Patches = dict[tuple[Any, str], Any]  # (where, name): the replacement
-_configure, _save = Database._configure, Store.save
+_configure, _save, _move = Database._configure, Store.save, quarantine._move
 
 
 def _after_configure(statement: str) -> Callable[[Database], None]:
@@ -34,6 +35,12 @@ def _save_ignoring_errors(store: Store, save: Save) -> None:
         assert connection
         if connection.in_transaction:
             connection.execute("ROLLBACK")
+
+
+def _move_wal_first(path: Path, target: Path) -> None:
+    if (wal := path.with_name(FILES[1])) != path and wal.exists():
+        _move(wal, target)
+    _move(path, target)
 
 
 def _save_in_two(store: Store, save: Save) -> None:
@@ -80,7 +87,7 @@ DEFECTS: dict[str, tuple[str, Patches]] = {
     ),
     "checkpoints_are_not_synced": ("power_losses", {(Database, "checkpoint_if_due"): _checkpoint_without_sync}),
     "a_save_is_two_transactions": ("power_losses", {(Store, "save"): _save_in_two}),
-    "the_write_ahead_log_is_quarantined_first": ("set_aside", {(store, "FILES"): tuple(reversed(FILES))}),
+    "the_write_ahead_log_is_quarantined_first": ("set_aside", {(quarantine, "_move"): _move_wal_first}),
     "a_torn_tail_is_called_damage": ("power_losses", {(sqlite_wal, "find_damage"): _every_bad_frame_is_damage}),
     "the_watermark_is_written_before_the_save": ("power_losses", {(Store, "save"): _save_after_watermark}),
     "a_failed_save_is_ignored": ("one_fault_per_call", {(Store, "save"): _save_ignoring_errors}),
