@@ -14,24 +14,26 @@ from food.client.endpoints import is_listening
 from food.client.errors import FoodError, Unavailable
 from food.shared.logger import escape_control_chars
 from food.shared.parameters import Integer, numeric_address
-from food.shared.security.witness_file import WitnessFile, describe_ambiguous_host, split_address
+from food.shared.security.witness_file import DEFAULT_PATH, WitnessFile, describe_ambiguous_host, split_address
 from food.witness import clusters, server
 from food.witness.directory import Directory
 
+DIRECTORY = Path("/var/lib/food-witness")  # as in deploy/food-witness.service
 PORT = 10_001  # the port of food's clients, which the firewalld service food-client opens
 PORTS = Integer(server.CLIENT_PORT_OFFSET + 1, 65_535)
 TIMEOUT_S = 30.0
 COLUMNS = ("NAME", "WITNESS ID", "CLUSTER ID", "MEMBERSHIP", "COMMIT INDEX", "CLAIMED BY", "LAST CONTACT")
+NEXT_STEP = f"Then run `foodctl setup` on one node. If the clone exists already, add witness={DEFAULT_PATH}."
 
 
 def parser() -> argparse.ArgumentParser:
     result = argparse.ArgumentParser(
         prog="food witness",
         description="Run a witness for two-node clusters, and manage its clusters (handbook/guides/third-machine.md).",
-        epilog="Example: food witness add /var/lib/food-witness shop1 --address witness.example > shop1.witness",
+        epilog="Example: food witness add shop1 --address witness.example > shop1.witness",
         allow_abbrev=False,
     )
-    commands = result.add_subparsers(required=True, metavar="COMMAND")
+    commands = result.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for name, run, text in (
         ("serve", _serve, "Run the witness. DIR is created if it does not exist."),
         ("add", _add, "Add a cluster, and print its witness file. For an existing cluster, only print the file again."),
@@ -39,8 +41,9 @@ def parser() -> argparse.ArgumentParser:
         ("remove", _remove, "Remove a cluster. If it still uses this witness, it can no longer fail over."),
     ):
         command = commands.add_parser(name, help=text, description=text, allow_abbrev=False)
-        command.set_defaults(run=run)
-        command.add_argument("directory", metavar="DIR", type=Path, help="the witness's directory")
+        command.set_defaults(run=run, parser=command)
+        text = "the witness's directory (default: %(default)s, that of the unit food-witness)"
+        command.add_argument("directory", metavar="DIR", nargs="?", type=Path, default=DIRECTORY, help=text)
         if name in ("add", "remove"):
             command.add_argument("name", metavar="NAME", help="your name for the cluster")
         if name == "add":
@@ -53,7 +56,11 @@ def parser() -> argparse.ArgumentParser:
 
 
 def main(argv: Sequence[str]) -> int:
-    args = parser().parse_args(argv)
+    # In a single pass, argparse would take DIR for NAME if an option stands between the two.
+    chosen, _ = parser().parse_known_args(argv)
+    arguments = list(argv)
+    arguments.remove(chosen.command)
+    args = chosen.parser.parse_intermixed_args(arguments)
     os.environ.pop("FOOD_KEY_FILE", None)  # with a key file, the client would act as that key's user
     try:
         args.run(Directory(args.directory), args)
@@ -80,6 +87,21 @@ def _add(directory: Directory, args: argparse.Namespace) -> None:
     print(WitnessFile(added.witness, host, port, added.keys).format(), end="", flush=True)
     if not added.is_new:
         print(f"food witness: {args.name} exists already: this is its file, and its record stays", file=sys.stderr)
+    if sys.stderr.isatty():
+        print(_installation_advice(), file=sys.stderr)
+
+
+def _installation_advice() -> str:
+    """Return how to install the printed file on the nodes, without its key in any command line or shell history."""
+    if sys.stdout.isatty():
+        return (
+            "\nOn each of the two nodes, run this as root, paste the lines above, and press Ctrl-D:\n"
+            f"  install -D -m 0600 /dev/stdin {DEFAULT_PATH}\n{NEXT_STEP}"
+        )
+    return (
+        "The file holds a secret key. Copy it to each of the two nodes, and run this there as root:\n"
+        f"  install -D -m 0600 FILE {DEFAULT_PATH}\n{NEXT_STEP}"
+    )
 
 
 def _list(directory: Directory, args: argparse.Namespace) -> None:

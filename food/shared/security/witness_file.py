@@ -11,6 +11,7 @@ from food.shared.files.text_file import UnreadableFile, decode_text, read_bytes
 from food.shared.net.addresses import is_numeric_address, legacy_ipv4_meaning
 from food.shared.security.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable, check_access
 
+DEFAULT_PATH = "/etc/food/witness"  # where `foodctl setup` looks for it
 FILE_BYTES_MAX = 64 * 1024
 ID_BYTES = 8
 HOST_CHARS_MAX = 254

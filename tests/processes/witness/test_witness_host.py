@@ -1,6 +1,7 @@
 """`food witness` as an operator runs it, and as its clusters see it."""
 
 import os
+import pty
 import shutil
 import socket
 import subprocess
@@ -20,7 +21,7 @@ from food.shared.wire.codec import pack, unpack
 from food.shared.wire.witness import Record, WitnessCall, pack_record
 from food.shared.wire.witness_requests import RECORD_BYTES_MAX, pack_call, record_key
 from food.witness import clusters
-from food.witness.command import main
+from food.witness.command import main, parser
 
 PORT = 19_471
 CLAIM = Record("cluster-a", 4, 17, "store-1", "n1")
@@ -172,6 +173,24 @@ def test_bad_arguments_are_named(host, tmp_path, capsys):
         assert main(argv) == 1
         assert named in capsys.readouterr().err
     assert host.records() == {}
+
+
+def test_the_directory_defaults_to_that_of_the_unit():
+    unit = (ROOT / "deploy/food-witness.service").read_text()
+    for argv in (["serve"], ["list"], ["add", "a", "--address", "host"], ["remove", "a"]):
+        assert f" serve {parser().parse_args(argv).directory} " in unit
+
+
+def test_only_a_terminal_gets_advice_on_how_to_install_the_file(host):
+    quiet = host.run("add", "--address", ADDRESS, "a")  # an option may stand between DIR and NAME
+    assert (quiet.returncode, quiet.stderr) == (0, "")
+    screen, terminal = pty.openpty()
+    with open(screen, "rb", buffering=0) as shown, open(terminal, "wb") as stderr:
+        assert host.run("add", "a", "--address", ADDRESS, stderr=stderr).stdout == quiet.stdout
+        advice = b""
+        while b"foodctl setup" not in advice:
+            advice += shown.read(4096)
+    assert b"install -D -m 0600 FILE /etc/food/witness" in advice and quiet.stdout.split()[-1].encode() not in advice
 
 
 def test_the_list_shows_which_clusters_have_called(host):

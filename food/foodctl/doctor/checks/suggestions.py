@@ -15,6 +15,7 @@ from food.pacemaker.facts import fence_gate
 from food.pacemaker.facts.fence_gate import PARAMETER, USUAL_TAKEOVER_MS
 from food.pacemaker.facts.model import Facts, FoodResource
 from food.shared.cluster.resource_name import DEFAULT_RESOURCE
+from food.shared.security.witness_file import DEFAULT_PATH
 
 TAKEOVER = f"{PARAMETER}={USUAL_TAKEOVER_MS}"
 
@@ -39,7 +40,7 @@ def suggestions(facts: Facts) -> Iterator[Finding]:
 
 def _witness(facts: Facts, food: FoodResource) -> Finding:
     name = food.resource.id
-    parameters = [f"witness=/etc/food/witness{'' if name == DEFAULT_RESOURCE else f'-{name}'}"]
+    parameters = [f"witness={DEFAULT_PATH}{'' if name == DEFAULT_RESOURCE else f'-{name}'}"]
     if not food.without_takeover and not fence_gate.obstacle(facts, food.resource, USUAL_TAKEOVER_MS):
         parameters.append(TAKEOVER)
     text = f"{name} has two members and no witness, so its writes are only as safe as the fencing, and wait for it"
