@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import argparse
+
 from food.foodctl.command_line import parser
 from generators.subcommands import commands, subcommands
 
@@ -27,9 +29,10 @@ def completion() -> str:
     words = {"": parser(), **dict(commands(parser()))}
     cases = []
     for name, command in words.items():
+        documented = (action for action in command._actions if action.help != argparse.SUPPRESS)
         known = [
             *subcommands(command),
-            *(option for a in command._actions for option in a.option_strings if option[1] == "-"),
+            *(option for action in documented for option in action.option_strings if option[1] == "-"),
         ]
         cases.append(f'        "{name}") words="{" ".join(known)}" ;;')
     patterns = "|".join(f'"{name if " " in name else " " + name}"' for name in words if name)

@@ -7,8 +7,9 @@ all of these modules, so a command imports what is slow to load only when it run
 from __future__ import annotations
 
 import argparse
+import copy
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 from food.client.text import display_text
@@ -27,13 +28,19 @@ class Commands:
     def __init__(self, parent: argparse.ArgumentParser, common: argparse.ArgumentParser, **options: Any):
         self._subparsers, self._common = parent.add_subparsers(**options), common
 
-    def add(self, name: str, run: Run, text: str, example: str = "") -> argparse.ArgumentParser:
+    def add(
+        self, name: str, run: Run, text: str, example: str = "", refused: Collection[str] = ()
+    ) -> argparse.ArgumentParser:
         """Add a command, and return its parser.
 
-        `example` has the arguments that --help and the man page show after the name.
+        `example` has the arguments that --help and the man page show after the name. `refused` names the common options
+        that --help omits. They are still parsed, so that the command can say why it refuses them.
         """
+        common = copy.deepcopy(self._common) if refused else self._common  # all commands share its actions
+        for option in refused:
+            common._option_string_actions[option].help = argparse.SUPPRESS
         command: argparse.ArgumentParser = self._subparsers.add_parser(
-            name, help=text, description=text, parents=[self._common]
+            name, help=text, description=text, parents=[common]
         )
         command.epilog = f"Example: {command.prog} {example}".rstrip()
         command.set_defaults(run=run)

@@ -16,19 +16,21 @@ def add_setup(commands: Commands) -> None:
     setup = commands.add(
         "setup",
         _setup,
-        "Creates the clone with the settings for production, or adds what an existing one lacks. It shows its plan "
+        "Creates the clone with the settings for production, or adds what an existing one lacks. A new clone gets "
+        "the takeover wherever that is safe, and on two nodes the witness in /etc/food/witness. It shows its plan "
         "and asks, and refuses a cluster in which the doctor would still find a danger. It applies the whole plan or "
         f"nothing, waits for up to {SETUP_S:g} s or --timeout until a failover would work, and lists what is left to "
         "do. Run it as root on a node, also again after an interruption. --id names the resource (default: the only "
         "one, or food).",
         example="etcd_port=2379",
+        refused=("--endpoints", "--key-file"),
     )
     setup.add_argument(
         "parameters",
         nargs="*",
         metavar="NAME=VALUE",
-        help="a resource parameter; an empty value unsets it. Turning etcd_port on also sets etcd_local=group, unless "
-        "you give etcd_local",
+        help="a resource parameter; an empty value unsets it, or declines a default, as in takeover_ms=. Turning "
+        "etcd_port on also sets etcd_local=group, unless you give etcd_local",
     )
     setup.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     setup.add_argument("--dry-run", action="store_true", help="only show the plan")

@@ -87,9 +87,10 @@ class SetupCluster(Cluster):
             witness.add_quorum_device(self.lab)
             self.lab.kill(*self.hosts)
             self._power_on(*self.hosts)
-        takeovers.set_up(self, *(option.replace("FILE", witness.FILE) for option in self.setup.options))
-        if self.status(self.primary()).get("takeover_ms") and not self.has_takeover:
-            raise BenchError("foodctl setup has turned the takeover on, but this setup's row would not say so")
+        options = [option.replace("FILE", witness.FILE) for option in self.setup.options]
+        if not self.has_takeover:
+            options.append(takeovers.NO_TAKEOVER)
+        takeovers.set_up(self, *options)
 
     def wait_ready(self) -> str:
         """Wait until a failover would work, and a takeover if the setup has it. Return the primary."""

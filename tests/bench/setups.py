@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from lab import initial_files
 
 TOKEN_COEFFICIENT_MS = 650  # Corosync's default for each node above two; the lab sets it to 0
-WITNESS = "witness=FILE"  # as the pages show it; the lab has its own path
+WITNESS = "witness=FILE"  # the lab has its own path
 TAKEOVER = "takeover_ms=1000"
 FENCED_LEASES = "fenced_leases=/service/"
 ETCD_PORT = "etcd_port=2379"

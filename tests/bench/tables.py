@@ -36,7 +36,7 @@ TOPICS = {  # by the prefix of their parts
     "small": "small requests",
     "large": "large requests",
 }
-OPTIONS = "Options of `foodctl setup`"
+OPTIONS = "Settings"
 POWER_LOSS_PICTURE = "power-loss.svg"
 POWER_LOSS_TITLE = "Acknowledged writes when the primary's node loses power"
 NOT_MEASURED = "Not measured: run `tests/bench/figures --only {}`."
@@ -135,11 +135,17 @@ def _stores(results: Results, food: Mapping[str, setups.Setup], etcd: str) -> li
     rows = []
     for part, setup in food.items():
         if result := results.get(part):
-            options = f"`{' '.join(result['options'])}`" if result["options"] else "none"
-            rows.append((f"{_version(result, 'food')}, {setup.label}", options, result))
+            rows.append((f"{_version(result, 'food')}, {setup.label}", _describe_options(result["options"]), result))
     if result := results.get(etcd):
         rows.append((f"{_version(result, 'etcd')}, three members", "", result))
     return rows
+
+
+def _describe_options(options: Sequence[str]) -> str:
+    """Return whether a setup has the takeover, and its further parameters. Its label names the witness."""
+    text = "takeover" if setups.TAKEOVER in options else "no takeover"
+    further = [option for option in options if option not in (setups.WITNESS, setups.TAKEOVER)]
+    return f"{text}, `{' '.join(further)}`" if further else text
 
 
 def _gaps_ms(result: Result) -> Mapping[str, Sequence[int]]:

@@ -112,7 +112,8 @@ class Deployment:
         cib = self.cluster.sh(self.cluster.on()[0], "cibadmin --query --scope configuration")
         if "<rsc_colocation" in cib:
             return
-        self.cluster.operator("foodctl", "setup", "--yes", "--allow-restart", *self.parameters, *parameters)
+        declined = [] if self.setup.has_takeover else ["takeover_ms="]
+        self.cluster.operator("foodctl", "setup", "--yes", "--allow-restart", *self.parameters, *declined, *parameters)
         for command in recipes.shell("vip.pcs.sh"):
             if not ("IPaddr2" in command and "IPaddr2" in cib):
                 self.cluster.operator("sh", "-ec", command)

@@ -13,7 +13,7 @@ from lab import layout, witness
 from food.conditions.catalog import Code
 from food.foodctl.interface import REFUSED
 
-TAKEOVER = "takeover_ms=1000"
+TAKEOVER, NO_TAKEOVER = "takeover_ms=1000", "takeover_ms="
 BEGINS = "tries to become the interim primary"  # in food's log
 TAKES_ROLE = "handover: taking the role"  # in food's log
 SETUPS = ("three-nodes", "pair", "quorum-device")

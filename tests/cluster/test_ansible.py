@@ -20,6 +20,7 @@ from support import file_cluster, long, wheel
 from support.bundle import SYSTEM_VERSION, build
 from support.marks import only_long, only_release
 from support.older_versions import checkout
+from support.paths import ROOT
 
 from food import __version__
 from food.conditions.catalog import Code
@@ -187,12 +188,24 @@ def test_two_nodes_are_installed_and_upgraded(tmp_path, bundle, next_bundle):
         assert_changes_nothing(cluster, ansible, "upgrade.yml", food_bundle=next_bundle)
 
 
+def test_two_nodes_with_a_witness_file_get_the_takeover(tmp_path, bundle):
+    with Lab("ansible-takeover", 2, token_ms=DEFAULT_TOKEN_MS) as lab:
+        cluster, ansible = Cluster(lab), Ansible(lab, tmp_path, OLDEST)
+        install(cluster, layout.CLIENT, f"{ROOT}/deploy/install")
+        witness.start(lab)
+        witness.add_cluster(lab, "pair")
+        assert ansible.play("install.yml", food_bundle=bundle).succeeded
+        assert all(status["witness"] and status["takeover_ms"] == 1000 for status in cluster.statuses())
+        assert ("food-gate", "resource", RESOURCE) in settings(cluster)
+        doctor.assert_silent(cluster)
+
+
 def test_two_nodes_are_upgraded_while_their_witness_is_down(tmp_path, next_bundle):
     with Lab("ansible-witness", 2, install=True) as lab:
         cluster, ansible = Cluster(lab), Ansible(lab, tmp_path, OLDEST)
         witness.start(lab)
         witness.add_cluster(lab, "pair")
-        cluster.foodctl("setup", "--yes", f"witness={witness.FILE}", code=0)
+        cluster.foodctl("setup", "--yes", "takeover_ms=", code=0)
         witness.stop(lab)
         for node in lab.nodes:
             cluster.wait_state(node, Code.WITNESS_UNREACHABLE)
@@ -225,6 +238,7 @@ def test_three_nodes_are_installed(tmp_path, bundle):
         assert [finding.name for finding in doctor.report(cluster).findings] == ["etcd-open"]
         assert consensus_ms(cluster) == default_consensus
         given = {(RESOURCE, name, str(value).lower()) for name, value in parameters.items()}
+        assert (RESOURCE, "takeover_ms", "1000") in settings(cluster)
         assert before | given | {(RESOURCE, "etcd_hosts", "a.example,b.example")} <= settings(cluster)
 
         if long.RELEASE:  # test_two_nodes_are_installed_and_upgraded does this with the oldest Ansible

@@ -19,7 +19,7 @@ WORKER = "foodctl drill"
 @pytest.fixture(scope="module", params=[2, 3], ids=["two", "three"])
 def drilled(request, tmp_path_factory):
     with new_cluster("drill", request.param, tmp_path_factory.mktemp("drill")) as cluster:
-        cluster.foodctl("setup", "--yes", code=0)
+        cluster.foodctl("setup", "--yes", "takeover_ms=", code=0)  # test_drill_takeover.py has the takeover
         yield cluster
 
 

@@ -34,7 +34,7 @@ def running(tmp_path_factory):
         witness.start(cluster.lab)
         witness.add_cluster(cluster.lab, "gate")
         cluster.sh("n1", f"pcs stonith level add 1 n2 {DEVICE}")
-        cluster.foodctl(*SETUP, code=REFUSED)
+        cluster.foodctl(*SETUP, "witness=", code=REFUSED)
         cluster.foodctl("setup", "--yes", "takeover_ms=1s", f"witness={witness.FILE}", code=USAGE)
         print(cluster.foodctl(*SETUP, f"witness={witness.FILE}", code=0).out)
         yield cluster
@@ -162,7 +162,7 @@ def test_a_leftover_gate_holds_up_nothing_and_the_doctor_removes_it(pair):
     assert GATE not in pair.sh("n1", "cibadmin --query --scope configuration")
     pair.sh("n1", findings(pair)["no-fence-gate"]["command"] + " --yes")
     assert bound_s(pair) == bound
-    pair.foodctl("setup", "--yes", "witness=", code=REFUSED)
+    pair.foodctl(*SETUP, "witness=", code=REFUSED)
     pair.foodctl("setup", "--yes", "takeover_ms=", code=0)
     assert fence_by_hand(pair, "n1", "n2")[1] == [DEVICE]
 
@@ -179,9 +179,11 @@ def test_a_quorum_device_votes_for_the_node_that_may_continue(tmp_path):
         for node in cluster.hosts:
             witness.start_quorum_device(lab, node)
         lab.wait_online()
-        cluster.foodctl("setup", "--yes", f"witness={witness.FILE}", code=0)
+        advice = cluster.foodctl("setup", "--yes", code=0).out  # why it has left out the takeover
+        assert all(status["witness"] and not status.get("takeover_ms") for status in cluster.statuses())
+        cluster.foodctl(*SETUP, code=REFUSED)
 
-        lines = re.findall(r"`(\w+: [^`]+)`", advice := cluster.foodctl(*SETUP, code=REFUSED).err)
+        lines = re.findall(r"`(\w+: [^`]+)`", advice)
         section = "\n".join(["device {", "heuristics {", *lines, "}"])
         for node in cluster.hosts:
             text = cluster.sh(node, f"cat {layout.COROSYNC_CONF}").replace("device {", section)

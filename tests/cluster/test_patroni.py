@@ -38,7 +38,7 @@ pytestmark = pytest.mark.cluster
 
 PAGE = ROOT / "deploy" / "handbook" / "guides" / "patroni.md"
 MOVES = ROOT / "deploy" / "handbook" / "guides" / "migrate-etcd.md"
-RECOMMENDED, ETCD_PORT, FENCED_LEASES = re.findall(r"foodctl setup ([^`\n]+)", PAGE.read_text())  # their parameters
+ETCD_PORT, FENCED_LEASES = re.findall(r"foodctl setup ([^`\n]+)", PAGE.read_text())  # their parameters
 CONFIG, DATA = "/etc/patroni/config.yml", "/var/lib/postgresql"
 DISK = "/var/cache"  # private to the node, while DATA is shared with the host
 SUPERUSER = {"PGPASSWORD": "SECRET", "PGUSER": "postgres", "PGCONNECT_TIMEOUT": "3"}
@@ -404,7 +404,7 @@ def recommended_pair(directory: Path) -> Iterator[Cluster]:
     with new_cluster("patroni", 2, directory, token_ms=recipes.DEFAULT_TOKEN_MS) as cluster:
         witness.start(cluster.lab)
         witness.add_cluster(cluster.lab, "patroni")
-        takeovers.set_up(cluster, *RECOMMENDED.split())
+        takeovers.set_up(cluster)
         yield cluster
 
 

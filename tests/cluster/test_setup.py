@@ -3,13 +3,14 @@
 import contextlib
 import re
 import subprocess
+import time
 
 import pytest
 from cluster import doctor, recipes
 from cluster.operations import AGENT, RESOURCE, WAIT_S, Cluster, assert_clean, new_cluster
 from cluster.pairs import victim_and_survivor, wait_served
 from cluster.upgrading import install
-from lab import Lab
+from lab import Lab, witness
 from lab.cluster import ENVIRONMENT
 from lab.initial_files import DEFAULT_TOKEN_MS
 from support.marks import only_long, only_release
@@ -103,9 +104,46 @@ def test_one_command_sets_up_a_new_cluster(tmp_path, nodes, shell):
         assert_ready(cluster)
         recipes.assert_sane(cluster)
         assert not cluster.failures() and ("pcs " in output) == (shell == "pcs")
-        assert f"NOTE {'no-witness' if nodes == 2 else 'no-takeover'}: " in output
+        assert ("NOTE no-witness: " in output) == (nodes == 2) and "NOTE no-takeover: " not in output
         if shell == "crmsh":
             assert "clone food-clone food" in cluster.operator("crm", "configure", "show")
+
+
+@only_long
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_after_plain_setup_writes_resume_within_two_seconds_of_a_power_loss(tmp_path, figures, nodes):
+    with new_cluster("setup-plain", nodes, tmp_path, token_ms=DEFAULT_TOKEN_MS) as cluster:
+        if nodes == 2:
+            witness.start(cluster.lab)
+            witness.add_cluster(cluster.lab, "plain")
+        result = setup(cluster)
+        assert result["findings"] == result["suggestions"] == []
+        assert_ready(cluster)
+        with cluster.load(writers=2, readers=1) as load:
+            victim, began = cluster.primary(), time.monotonic()
+            cluster.lab.kill(victim)
+            cluster.lab.wait_fenced(victim)
+            wait_served(cluster, load)
+        assert_clean(load)
+        figures(f"the write gap of {nodes} nodes after plain setup", load.gap_ms(began))
+        assert load.gap_ms(began) < 2_000
+
+
+@only_long
+def test_a_witness_whose_file_is_on_only_one_node_is_withdrawn(tmp_path):
+    with new_cluster("setup-withdrawn", 2, tmp_path) as cluster:
+        witness.start(cluster.lab)
+        text = witness.new_file(cluster.lab, "withdrawn")
+        witness.install_file(cluster.lab, text, "n1")
+        notes = "\n".join(setup(cluster)["notes"])
+        assert f"n2: witness file {witness.FILE}" in notes
+        assert not re.search("witness|takeover_ms|food-gate", configuration(cluster)[1])
+        assert_ready(cluster)
+
+        witness.install_file(cluster.lab, text, "n2")
+        setup(cluster, *re.search("run: foodctl setup (.*)", notes)[1].split())
+        assert all(status["witness"] and status["takeover_ms"] for status in cluster.statuses())
+        assert_ready(cluster)
 
 
 @only_long

@@ -42,7 +42,7 @@ def test_the_recipes_give_the_same_apart_from_failover_s(cluster, tmp_path, shel
     script = " && ".join(lines + recipes.shell("transition-delay.sh")).replace("$(crm_node -l", "$(echo 1 n1")
     by_recipes = ElementTree.fromstring(CibFiles(tmp_path).run(empty, script))
 
-    failover_s = ("food", "failover_s", str(cluster.setup("--yes").json()["failover_s"]))
+    failover_s = ("food", "failover_s", str(cluster.setup("--yes", "takeover_ms=").json()["failover_s"]))
     assert settings(cluster.cib.root) ^ settings(by_recipes) == {failover_s} | (UNUSED if shell == "crmsh" else set())
 
     cluster.path.write_bytes(ElementTree.tostring(by_recipes))

@@ -116,7 +116,7 @@ def disagreement(cluster, case, has_takeover):
 def sweep(cluster, cases, *, nodes=2, has_takeover=True):
     """Assert that food and the model agree after each case. Return the CIBs that food warns of, by case."""
     cluster.load(ElementTree.fromstring(initial_files.cib_xml(layout.Settings("lab", nodes))))
-    cluster.setup("--yes", *["witness=/etc/food/witness", "takeover_ms=1000"] * has_takeover)
+    cluster.setup("--yes", "witness=/etc/food/witness" if has_takeover else "takeover_ms=")
     assert not reported(cluster, "n1") and not disagreement(cluster, "", has_takeover)
     wrong, faulty = [], {}
     for case, cib in zip(cases, apply(cluster.path.parent, cluster.path.read_text(), cases), strict=True):

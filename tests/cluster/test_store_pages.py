@@ -119,7 +119,7 @@ def test_a_pair_with_a_witness_is_restored_into_new_stores_and_then_into_0_5_0(r
     with new_cluster("restored-witness", 2, readable_path) as pair:
         witness.start(pair.lab)
         witness.add_cluster(pair.lab, "lost")
-        pair.foodctl("setup", "--yes", code=0)
+        pair.foodctl("setup", "--yes", "witness=", code=0)
         pair.foodctl("setup", "--yes", f"witness={witness.FILE}", "fenced_leases=/service/", code=0)
         back_up_and_change(pair)
         restore_into_new_stores(pair)

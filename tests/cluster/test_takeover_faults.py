@@ -120,7 +120,7 @@ def problems(cluster, without, with_takeover):
 def test_no_fault_is_worse_with_the_takeover(setup, tmp_path):
     faults = FAULTS if setup == "three-nodes" else FAULTS | PAIR_FAULTS
     outcomes = {name: [] for name in faults}
-    with takeovers.cluster_for(setup, tmp_path) as cluster:
+    with takeovers.cluster_for(setup, tmp_path, takeovers.NO_TAKEOVER) as cluster:
         for is_enabled in (False, True):
             if is_enabled and setup == "quorum-device":
                 takeovers.add_heuristic(cluster)

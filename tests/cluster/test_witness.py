@@ -127,7 +127,7 @@ def test_setup_refuses_an_unusable_witness_before_anything_changes(plain):
 
 
 def test_a_deleted_resource_that_is_created_with_another_clusters_witness_file_does_not_use_it(pair):
-    lab, second = pair.lab, ("--id", "second", "setup", "--yes", "port=10002")
+    lab, second = pair.lab, ("--id", "second", "setup", "--yes", "port=10002", "takeover_ms=")
     pair.foodctl(*second, code=0)
     pair.sh("n1", "pcs resource delete second")
     cluster_id = pair.wait_status("n1")["cluster"]

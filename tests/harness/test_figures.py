@@ -89,8 +89,10 @@ def empty(page):
 
 def test_recommended_setups_are_compared_with_etcd_and_the_doctor():
     rows = tables.block("recommended", RESULTS).splitlines()
-    assert rows[3].startswith("| food 2.0, three nodes | `takeover_ms=1000` | 3 / 1 / 3 / 1 | 1,700 (1,500 to 1,900)")
-    assert rows[4].endswith("none | 3 / 1 / 3 / 1 | 9,300 (8,300 to 10,300) | 260 | 150 (140 to 190) | 180 | 9,100 |")
+    assert rows[3].startswith("| food 2.0, three nodes | takeover | 3 / 1 / 3 / 1 | 1,700 (1,500 to 1,900)")
+    assert rows[4].endswith(
+        "no takeover | 3 / 1 / 3 / 1 | 9,300 (8,300 to 10,300) | 260 | 150 (140 to 190) | 180 | 9,100 |"
+    )
     assert rows[7] == "| etcd 3.5.9, three members |  | 1 / 1 / 1 / 1 | 1,300 | 1,200 | 20 | 60 |  |"
 
 
@@ -104,10 +106,10 @@ def test_each_row_of_the_readme_names_its_version_and_options():
     old = {part: RESULTS[part] | {"software": "food 1.0; etcd 3.5.1"} for part in ("recommended-two-nodes", "large")}
     text = tables.block("headline", RESULTS | old)
     for row in (
-        "| food 2.0, two nodes and a witness | `witness=FILE takeover_ms=1000` | 1.7 s | 0.26 s | 0.15 s | 0.18 s |",
-        "| food 1.0, two nodes | none | 9.3 s | 0.26 s | 0.15 s | 0.18 s |",
+        "| food 2.0, two nodes and a witness | takeover | 1.7 s | 0.26 s | 0.15 s | 0.18 s |",
+        "| food 1.0, two nodes | no takeover | 9.3 s | 0.26 s | 0.15 s | 0.18 s |",
         "| etcd 3.5.9, three members |  | 1.3 s | 1.2 s | 0.020 s | 0.060 s |",
-        "takeover_ms=1000 etcd_port=2379 fenced_leases=/service/` | 15 s |",
+        "takeover, `etcd_port=2379 fenced_leases=/service/` | 15 s |",
         "| etcd 3.5.9, three members |  | 35 s |",
         "| food 2.0 ÷ etcd 3.5.9 | food's own client 2.0; etcd's clients 0.50 |",
         "| two nodes: writes per second with 64 clients; higher is better | food 2.0 ÷ etcd 3.5.9 |"

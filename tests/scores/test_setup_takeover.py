@@ -142,7 +142,7 @@ def test_the_gate_precedes_all_devices_outlasts_every_delay_and_leaves_no_trace(
 @pytest.mark.parametrize("nodes, name", [pytest.param(2, "no-witness", marks=only_long), (3, "no-takeover")])
 def test_the_suggested_command_leads_to_the_takeover(cluster, nodes, name):
     cluster.load(new_cib(nodes))
-    cluster.setup("--yes")
+    cluster.setup("--yes", "takeover_ms=")
     (suggestion,) = suggestions(facts_of(cluster))
     assert (suggestion.level, suggestion.name) == (NOTE, name)
     cluster.setup("--yes", *shlex.split(suggestion.command)[2:])
@@ -166,12 +166,14 @@ def test_the_doctor_offers_the_gate_which_changes_neither_failover_s_nor_what_a_
 
     cluster.load(new_cib())
     cluster.setup("--yes", TAKEOVER, code=REFUSED)
-    cluster.setup("--yes", WITNESS)
+    cluster.setup("--yes", WITNESS, "takeover_ms=")
     before, (finding,) = times(), doctor(cluster)
     assert finding.name == "no-fence-gate"
     cluster.setup("--yes", *shlex.split(finding.command)[2:])
     assert levels_of(cluster, "n1") == [GATE, DEVICE] and times() == before and not doctor(cluster)
-    cluster.setup("--yes", "witness=", code=REFUSED)
+    cluster.setup("--yes", "witness=", TAKEOVER, code=REFUSED)
+    cluster.setup("--yes", "witness=")
+    assert not fence_gate.takeover_ms(cluster.resource()) and GATE not in cluster.path.read_text()
 
 
 @only_long
@@ -249,7 +251,7 @@ def test_the_removal_of_a_started_gate_needs_no_consent_to_a_restart(simulated):
 @pytest.mark.parametrize("is_opt_in", [False, True])
 def test_pacemakers_scheduler_lets_the_gate_run_on_both_nodes(simulated, is_opt_in):
     simulated.load(new_cib())
-    simulated.setup("--yes", WITNESS)
+    simulated.setup("--yes", WITNESS, "takeover_ms=")
     if is_opt_in:
         simulated.sh("crm_attribute --name symmetric-cluster --update false")
         for resource, node in itertools.product((DEVICE, "food-clone"), simulated.nodes):
@@ -283,7 +285,7 @@ def test_the_takeover_is_refused_where_the_gate_is_unsafe(cluster, root, value):
 @only_long
 def test_all_members_must_run_and_support_it(cluster, monkeypatch):
     cluster.load(new_cib(3))
-    cluster.setup("--yes")
+    cluster.setup("--yes", "takeover_ms=")
     for changes, code in (({"without_takeover": ["n2"]}, REFUSED), ({"versions": {}}, UNAVAILABLE), ({}, 0)):
         monkeypatch.setattr(gather, "ask_daemons", lambda one, _, changes=changes: running(cluster, one, **changes))
         cluster.setup("--yes", TAKEOVER, code=code)

@@ -21,7 +21,7 @@ from food import __version__
 from food.foodctl.doctor.checks import run
 from food.foodctl.facts import gather
 from food.foodctl.interface import print_result
-from food.foodctl.setup import command, draft
+from food.foodctl.setup import command, defaults, draft
 from food.pacemaker import cli
 from food.pacemaker.cib import Cib, Resource
 from food.pacemaker.facts import fence_delays, queries, scheduler
@@ -36,6 +36,7 @@ class FileCluster:
         self.quorum: dict[str, str] = {}
         self.votes = "0 1 Qdevice"  # corosync-quorumtool's table
         self.msgwait_s: dict[str, float] = {}
+        self.witness_file = directory / "witness"  # the default one, which does not exist until a test writes it
         self._monkeypatch = monkeypatch
         agent = directory / "agent"
         agent.write_text(f'#!/bin/sh\n[ "$1" = validate-all ] || exec {AGENT} "$1"\n')
@@ -44,6 +45,7 @@ class FileCluster:
         monkeypatch.setattr(os, "geteuid", lambda: 0)
         monkeypatch.setattr("food.foodctl.pacemaker.agent.AGENT", str(agent))
         monkeypatch.setattr(draft, "SCRATCH_PREFIX", f"{directory}/scratch-")
+        monkeypatch.setattr(defaults, "DEFAULT_PATH", str(self.witness_file))
         monkeypatch.setattr(queries, "read_cluster", self.facts)
         monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: FoodResource(resource, {}))
         monkeypatch.setattr(run, "examine_host", lambda _: ())

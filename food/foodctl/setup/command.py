@@ -26,11 +26,10 @@ from food.foodctl.interface import (
     report_error,
 )
 from food.foodctl.messages import warn
-from food.foodctl.setup import refusals, report
+from food.foodctl.setup import defaults, refusals, report
 from food.foodctl.setup.draft import Draft, scratch_directory
 from food.foodctl.setup.plan import Plan
-from food.foodctl.setup.planner import Planner
-from food.foodctl.setup.readiness import Readiness
+from food.foodctl.setup.readiness import Ineffective, Readiness
 from food.foodctl.setup.request import Request, choose_name, parse_parameters, read_declarations
 from food.pacemaker.checks.finding import DANGER
 from food.pacemaker.facts import queries
@@ -56,24 +55,54 @@ def do_setup(options: argparse.Namespace) -> int:
             findings = [finding._asdict() for finding in error.findings]
             return report_error(options, str(error), REFUSED, changed=False, findings=findings)
         changed = bool(plan.changes) and not options.dry_run
-        food = plan.facts.foods[0]
-        fields = {
-            "resource": food.resource.id,
-            "changed": changed,
-            "changes": [change._asdict() for change in plan.changes],
-            "notes": plan.notes,
-            "stops": plan.stops,
-            "failover_s": failover_s_in_effect(food) or None,
-        }
+        fields = _json_fields(plan, changed)
         if options.dry_run:
             print_result(options, "Nothing was changed, because of --dry-run.", fields)
             return 0
         try:
+            try:
+                return _wait_and_report(options, plan, baseline, directory, fields)
+            except Ineffective as error:
+                plan, baseline = _withdraw_defaults(options, plan, error, directory)
+            fields = _json_fields(plan, changed)
             return _wait_and_report(options, plan, baseline, directory, fields)
         except (FoodError, OSError, ValueError) as error:  # from now on, no other exit code may claim "unchanged"
             so_far = "The plan was applied" if changed else "Nothing was changed"
             text = f"{error}. {so_far}; run this command again to go on waiting"
             return report_error(options, text, OUTCOME_UNKNOWN if changed else UNAVAILABLE, **fields)
+
+
+def _json_fields(plan: Plan, changed: bool) -> dict[str, Any]:
+    food = plan.facts.foods[0]
+    return {
+        "resource": food.resource.id,
+        "changed": changed,
+        "changes": [change._asdict() for change in plan.changes],
+        "notes": plan.notes,
+        "stops": plan.stops,
+        "failover_s": failover_s_in_effect(food) or None,
+    }
+
+
+def _withdraw_defaults(
+    options: argparse.Namespace, first: Plan, error: Ineffective, directory: str
+) -> tuple[Plan, Baseline]:
+    """Unset the defaults that cause `error` with a second plan, or else raise `error`.
+
+    Return that plan with the changes of both, and what worked just before it was applied.
+    """
+    names = defaults.to_withdraw(first, _parse_request(options), error.parameter)
+    if not names:
+        raise error
+    notes = defaults.withdrawal_notes(first, names, str(error))
+    _show(options, notes)
+    arguments = {"id": first.facts.foods[0].resource.id, "parameters": [f"{name}=" for name in names]}
+    try:
+        second, baseline = _plan_and_commit(argparse.Namespace(**vars(options) | arguments), directory)
+    except (Refused, Unavailable) as refusal:
+        warn(f"cannot unset {' and '.join(names)}: {refusal}")
+        raise error from None
+    return second._replace(changes=[*first.changes, *second.changes], notes=[*second.notes, *notes]), baseline
 
 
 def offer_plan(resource: str, reason: str = "allows for a margin") -> None:
@@ -96,15 +125,16 @@ def offer_plan(resource: str, reason: str = "allows for a margin") -> None:
 def _parse_request(options: argparse.Namespace) -> Request:
     """Return the request, whose resource `_make_plan` chooses. Raises ValueError and Refused."""
     declared = read_declarations()
-    return Request("", parse_parameters(options.parameters, declared), declared, options.fence_s, options.shorten_delay)
+    parameters = parse_parameters(options.parameters, declared)
+    may_disrupt = options.allow_restart or not options.yes
+    return Request("", parameters, declared, options.fence_s, options.shorten_delay, may_disrupt)
 
 
 def _make_plan(facts: Facts, request: Request, given_id: str | None, directory: str) -> tuple[Plan, Draft]:
     """Return the plan for this cluster, and the draft that holds its result."""
     request = request._replace(name=choose_name(facts.cib, given_id))
     refusals.check_quorum(facts)
-    draft = Draft(facts.cib, directory)
-    return Planner(facts, request, draft).make_plan(), draft
+    return defaults.make_plan(facts, request, directory)
 
 
 def _plan_and_commit(options: argparse.Namespace, directory: str) -> tuple[Plan, Baseline]:

@@ -45,6 +45,7 @@ class Plan(NamedTuple):
     stops: Mapping[str, Sequence[str]] | None
     witness: str | None = None  # the ID of the requested witness; "" for none; None if the command does not set it
     takeover_ms: int | None = None  # the requested value; 0 for none; None if the command does not set it
+    defaults: tuple[str, ...] = ()  # as in `Request`
 
     @property
     def restarts(self) -> list[str]:

@@ -40,6 +40,8 @@ class Planner:
         self._witness: str | None = None  # as in `Plan`
         self._facts = facts
         self._read_draft()
+        if existing:
+            self._request = takeover.remove_with_witness(self._facts, self._request)
 
     def make_plan(self) -> Plan:
         """Return the plan, whose result the draft then holds. Raises ValueError for invalid parameters, and Refused."""
@@ -47,11 +49,14 @@ class Planner:
         self._apply(plan.clone)
         if creates or self._request.parameters:
             validate(self._facts.cib, self._facts.foods[0].resource)
-        if witness.PARAMETER in self._request.parameters:
-            self._check_witness()
+        witness_path = parameters_of(self._facts.foods[0].resource).get(witness.PARAMETER, "")
+        # The default takeover of a pair relies on the witness, even if the configuration file names that.
+        is_relied_on = witness_path and self._request.defaults and len(self._facts.nodes) == 2
+        if witness.PARAMETER in self._request.parameters or is_relied_on:
+            self._check_witness(witness_path)
         self._facts = gather.add_surroundings(self._facts)
         if self._witness:
-            witness.check_location(self._request.parameters[witness.PARAMETER], self._facts)
+            witness.check_location(witness_path, self._facts)
         takeover.check(self._facts, self._request, self._running)
         self._apply(measured.remember)
         self._request = self._request._replace(fence_times=measured.fence_times(self._facts, self._request))
@@ -62,7 +67,7 @@ class Planner:
         notes += [*plan.failover_notes(facts, request), *plan.fenced_leases_notes(facts, request)]
         notes += [*witness.notes(facts, request), *takeover.notes(facts, request), *gate.notes(facts, request)]
         stops = scheduler.stops_of_change(before, facts) if self._changes else {}
-        result = Plan(facts, self._changes, notes, stops, self._witness)
+        result = Plan(facts, self._changes, notes, stops, self._witness, defaults=request.defaults)
         if fence_gate.PARAMETER in request.parameters:
             result = result._replace(takeover_ms=fence_gate.takeover_ms(facts.foods[0].resource))
         refusals.check_plan(result, creates=creates)
@@ -93,17 +98,16 @@ class Planner:
         if self._draft.cib is not examined:
             self._facts = scheduler.add_forecast(replace(self._facts, locations=None, forecast=None))
 
-    def _check_witness(self) -> None:
-        """Try the requested witness, and let the facts show the pair with it, or without one."""
-        given = self._request.parameters[witness.PARAMETER]
-        if (path := parameters_of(self._facts.foods[0].resource).get(witness.PARAMETER, "")) != given:
+    def _check_witness(self, path: str) -> None:
+        """Try the witness that would be in effect, and let the facts show the pair with it, or without one."""
+        if path != self._request.parameters.get(witness.PARAMETER, path):
             raise Refused(
                 f"nothing was changed: `args`, the configuration file or the systemd unit sets the witness {path}. "
                 "Remove that setting, and run this command again"
             )
-        if not given:
+        if not path:
             witness.check_removal(self._running)
-        self._witness = given and witness.check(given, self._running, gather.has_held_data(self._request.name))
+        self._witness = path and witness.check(path, self._running, gather.has_held_data(self._request.name))
         self._read_draft()
 
     def _apply(self, step: Step) -> None:

@@ -22,7 +22,7 @@ from food.foodctl.messages import warn
 from food.foodctl.promoted_role import describe_interim
 from food.foodctl.setup import takeover, witness
 from food.pacemaker import cli
-from food.pacemaker.facts import locations, queries, scheduler
+from food.pacemaker.facts import fence_gate, locations, queries, scheduler
 from food.pacemaker.facts.model import Facts, FoodResource
 
 POLL_S = 0.5
@@ -33,16 +33,28 @@ SETTLE_S = 15.0  # once all is done, wait this long for an unrelated warning tha
 FAULT_S = 30.0
 
 
+class Ineffective(Unavailable):
+    """The wait has failed while the witness or the takeover did not work. `parameter` says which of the two."""
+
+    def __init__(self, text: str, parameter: str) -> None:
+        super().__init__(text)
+        self.parameter = parameter
+
+
 class Reading(NamedTuple):
     """The result of looking at the cluster once."""
 
     health: Health | None = None  # None unless a failover would work
     faults: Sequence[str] = ()  # what should end within FAULT_S
     pending: Sequence[str] = ()  # what may take long, such as the start of another resource
+    ineffective: str = ""  # the parameter of the witness or of the takeover, if one of the faults is about it
 
     @property
     def reasons(self) -> str:
         return "; ".join(dict.fromkeys([*self.faults, *self.pending]))
+
+    def error(self, text: str) -> Unavailable:
+        return Ineffective(text, self.ineffective) if self.ineffective else Unavailable(text)
 
 
 class Readiness:
@@ -78,9 +90,11 @@ class Readiness:
             if reading.health and done_at and (reading.health.level == OK or is_late or now >= done_at + SETTLE_S):
                 return reading.health
             if faulty_at and now >= faulty_at + FAULT_S:
-                raise Unavailable(f"{name} is not ready: {reading.reasons}")
+                raise reading.error(f"{name} is not ready: {reading.reasons}")
             if is_late:
-                raise Unavailable(f"{name} is not ready after {timeout_s:g} s: {reading.reasons or self._obstacles()}")
+                raise reading.error(
+                    f"{name} is not ready after {timeout_s:g} s: {reading.reasons or self._obstacles()}"
+                )
             if not done_at and now >= reported + REPORT_EVERY_S:
                 warn(f"waiting: {reading.reasons or self._obstacles()}")
                 reported = time.monotonic()
@@ -96,22 +110,26 @@ class Readiness:
         food, primary = gather.from_status(self._food.resource, health.status), health.status.primary
         silent = sorted({*food.unheard, *(node for node in food.members if node not in food.versions)})
         faults = [*map(str, causes.of_running_nodes(facts, food, silent))]
+        witness_faults = []
         if self._witness_id is not None and health.serves and not silent:
-            faults += witness.faults(food, self._witness_id)
+            witness_faults = [*witness.faults(food, self._witness_id)]
+        faults += witness_faults
+        ineffective = witness.PARAMETER if witness_faults else ""
         # A witness that the command leaves alone has no bearing on its outcome. The doctor's findings name its faults.
         unrelated = Trait.WITNESS_OUTAGE if self._witness_id is None and not self._takeover_ms else Trait.NONE
         if not (health.serves and primary) or describe_failover_blockers(primary, unrelated):
             self._check_failures(facts)
             faults += [f"{node}: {one}" for node, one in food.conditions if one.code.has(Trait.AWAITS_OPERATOR)][:1]
-            return Reading(faults=faults)
+            return Reading(faults=faults, ineffective=ineffective)
         faults += self._not_in_effect(food, health.status)
-        if self._takeover_ms is not None:
-            faults += takeover.faults(food, health.status, self._takeover_ms)
+        if self._takeover_ms is not None and (found := [*takeover.faults(food, health.status, self._takeover_ms)]):
+            faults += found
+            ineffective = ineffective or fence_gate.PARAMETER
         starting = (daemon.node for daemon in health.status.nodes.values() if daemon.gateway_starting)
         pending = [f"the etcd gateway on {node} does not listen yet" for node in starting if not faults]
         if primary.interim:  # the role is about to move, or to be confirmed
             pending.append(describe_interim(primary.node or "?"))
-        return Reading(health, faults, pending + self._baseline.regressions(facts.cib, food))
+        return Reading(health, faults, pending + self._baseline.regressions(facts.cib, food), ineffective)
 
     def _is_pacemaker_busy(self) -> bool:
         """Return whether the scheduler has actions for food. `crm_resource --wait` would wait for all resources."""

@@ -35,6 +35,8 @@ class Request(NamedTuple):
     declared: Mapping[str, Declaration]
     fence_s: float | None = None  # the value of --fence-s, of which 0 forgets an earlier one
     shorten_delay: bool = False
+    may_disrupt: bool = True  # whether the operator permits restarts, or will be asked
+    defaults: tuple[str, ...] = ()  # the names of the parameters that defaults.py has added
     fence_times: FenceTimes | None = None  # those to plan with, which measured.py chooses; None if they are unknown
     running_versions: tuple[str, ...] = ()  # of the daemons that reply
 

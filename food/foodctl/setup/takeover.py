@@ -7,10 +7,23 @@ from collections.abc import Iterator
 from food.client.errors import Refused, Unavailable
 from food.client.status import Status
 from food.foodctl.setup.request import Request
+from food.pacemaker.checks.takeover import setup_command
 from food.pacemaker.facts import fence_gate, locations
 from food.pacemaker.facts.fence_gate import PARAMETER
 from food.pacemaker.facts.model import Facts, FoodResource
 from food.pacemaker.parameters import normalized, parameters_of
+
+
+def remove_with_witness(facts: Facts, request: Request) -> Request:
+    """Return the request, which also unsets takeover_ms if it unsets the witness that a pair's takeover needs."""
+    food = facts.foods[0]
+    if (
+        request.parameters.get("witness") == ""
+        and food.resource.parameters.get(PARAMETER)
+        and locations.is_pair(facts, food)
+    ):
+        return request._replace(parameters={PARAMETER: "", **request.parameters})
+    return request
 
 
 def check(facts: Facts, request: Request, running: FoodResource | None) -> None:
@@ -32,7 +45,10 @@ def check(facts: Facts, request: Request, running: FoodResource | None) -> None:
                 "keeps the writes safe. Add witness=FILE (handbook/guides/setup.md#start-the-witness)"
             )
         if "witness" in request.parameters:
-            raise Refused(f"nothing was changed: {PARAMETER} needs the witness. To remove both, add {PARAMETER}=")
+            raise Refused(
+                f"nothing was changed: `args`, the configuration file or the systemd unit sets {PARAMETER}, which "
+                "needs the witness. Remove that setting, and run this command again"
+            )
     if given and running:
         _check_members(running)
     if silence_ms and (given or request.parameters.get("witness")) and locations.is_pair(facts, food):
@@ -60,8 +76,26 @@ def _check_fence_race(facts: Facts, silence_ms: int) -> None:
 
 
 def notes(facts: Facts, request: Request) -> Iterator[str]:
-    if request.parameters.get(PARAMETER) and locations.size(facts, facts.foods[0]) < 2:
+    """Yield what the takeover does if the command sets it, or suggest it if an existing pair only gets a witness."""
+    food, given = facts.foods[0], request.parameters.get(PARAMETER)
+    if given and locations.size(facts, food) < 2:
         yield f"{PARAMETER} has no effect while {request.name} has only one member."
+    elif given:
+        decline = f" To decline it, add {PARAMETER}= to this command." if PARAMETER in request.defaults else ""
+        yield (
+            "With the takeover, writes resume without waiting for a lost node's fencing. A new primary may serve "
+            f"before a resource that is ordered before its promote has started.{decline}"
+        )
+    elif given is None and request.parameters.get("witness") and _could_take_over(facts, food):
+        command = setup_command(food.resource, f"{PARAMETER}={fence_gate.USUAL_TAKEOVER_MS}")
+        yield f"After the loss of a node, writes still wait for its fencing. To turn on the takeover, run: {command}"
+
+
+def _could_take_over(facts: Facts, food: FoodResource) -> bool:
+    """Return whether this is a running pair without the takeover, in which nothing prevents the fence gate."""
+    if len(food.members) != 2 or fence_gate.takeover_ms(food.resource):
+        return False
+    return not fence_gate.obstacle(facts, food.resource, fence_gate.USUAL_TAKEOVER_MS)
 
 
 def faults(food: FoodResource, status: Status, wanted_ms: int) -> Iterator[str]:

@@ -67,8 +67,7 @@ def start_witness(options: argparse.Namespace) -> None:
     lab = Lab.attach(options.name)
     witness.start(lab)
     witness.add_cluster(lab, options.name)
-    setup = f"foodctl setup witness={witness.FILE} takeover_ms=1000"
-    print(f"try: deploy/lab --name {options.name} exec {lab.nodes[0]} -- {setup}")
+    print(f"try: deploy/lab --name {options.name} exec {lab.nodes[0]} -- foodctl setup")
 
 
 def measure_baselines(options: argparse.Namespace) -> None:

@@ -82,5 +82,6 @@ def test_an_outage_of_the_witness_fails_only_a_change_of_the_witness(wait, monke
     monkeypatch.setattr(readiness, "FAULT_S", 0)
     monkeypatch.setattr(readiness, "SETTLE_S", 0)
     assert wait(["food2"], 60, health=degraded) is degraded
-    with pytest.raises(Unavailable, match="n1: no witness"):
+    with pytest.raises(readiness.Ineffective, match="n1: no witness") as raised:
         wait(["food2"], 60, health=degraded, witness_id="ab")
+    assert raised.value.parameter == "witness"

@@ -1,0 +1,151 @@
+"""The parameters that `foodctl setup` chooses for a new clone: the witness and the takeover.
+
+Invariants:
+- An existing clone gets no default, and neither does a parameter that the operator has given, even as empty.
+- A default never makes the command fail. If no plan is possible with one, it is left out. If it turns out not to work
+  on another node, which cannot be known before food runs there, a second plan withdraws it. A note says why.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+
+from food.client.errors import Refused, Unavailable
+from food.foodctl.messages import warn
+from food.foodctl.setup import report
+from food.foodctl.setup.draft import Draft
+from food.foodctl.setup.plan import Plan
+from food.foodctl.setup.planner import Planner
+from food.foodctl.setup.refusals import Unsafe
+from food.foodctl.setup.request import Request
+from food.foodctl.setup.witness import PARAMETER as WITNESS
+from food.pacemaker.checks.takeover import setup_command
+from food.pacemaker.cib import Resource
+from food.pacemaker.facts import fence_gate
+from food.pacemaker.facts.fence_gate import PARAMETER as TAKEOVER
+from food.pacemaker.facts.fence_gate import USUAL_TAKEOVER_MS
+from food.pacemaker.facts.model import Facts, food_resources
+from food.pacemaker.parameters import parameters_of, resolve
+from food.shared.security.encryption_keys import KeyUnusable
+from food.shared.security.witness_file import DEFAULT_PATH, read_witness_file
+
+NO_PLAN = (Refused, Unavailable, ValueError)
+# What a refusal says about the command as a whole, which is untrue if only a default is left out.
+REFUSAL_FRAME = re.compile(r"^nothing was changed: |(\. Then|, and) run this command again$")
+USUAL_TAKEOVER = f"{TAKEOVER}={USUAL_TAKEOVER_MS}"
+
+
+def make_plan(facts: Facts, request: Request, directory: str) -> tuple[Plan, Draft]:
+    """Return the plan with as many defaults as are possible, and the draft that holds its result.
+
+    If there is no plan even without any default, raise the reason for that.
+    """
+    if any(resource.id == request.name for resource in food_resources(facts.cib)):
+        return _plan_with({}, facts, request, directory)
+    defaults = _propose(facts, request)
+    left_out: dict[str, str] = {}  # the reasons, by parameter
+    while True:
+        try:
+            plan, draft = _plan_with(defaults, facts, request, directory)
+        except NO_PLAN as error:
+            if defaults:
+                name, _ = defaults.popitem()
+                left_out[name] = _reason(error)
+                continue
+            if left_out.get(WITNESS) not in (None, _reason(error)):  # the lack of a witness may be the cause
+                warn(f"{DEFAULT_PATH} cannot be used: {left_out[WITNESS]}")
+            raise
+        return plan._replace(notes=[*plan.notes, *_notes(plan.facts, request, left_out)]), draft
+
+
+def _propose(facts: Facts, request: Request) -> dict[str, str]:
+    """Return the defaults to try for a new clone. The last one is the first to be left out."""
+    in_effect = resolve(request.name, request.parameters).values  # also from `args` and the configuration file
+    undecided = request.declared.keys() - request.parameters.keys() - in_effect.keys()
+    defaults = {}
+    if len(facts.nodes) == 2 and WITNESS in undecided and os.path.lexists(DEFAULT_PATH):
+        defaults[WITNESS] = DEFAULT_PATH
+    has_witness = WITNESS in defaults or WITNESS in in_effect
+    if TAKEOVER in undecided and len(facts.nodes) >= (2 if has_witness else 3):
+        defaults[TAKEOVER] = str(USUAL_TAKEOVER_MS)
+    return defaults
+
+
+def _plan_with(defaults: Mapping[str, str], facts: Facts, request: Request, directory: str) -> tuple[Plan, Draft]:
+    # Another clone's record may still be empty, so the witness could not tell that the file is taken.
+    if WITNESS in defaults and (owner := _owner_of_default_file(facts)):
+        raise Refused(f"it is the witness file of {owner.id}")
+    request = request._replace(parameters={**request.parameters, **defaults}, defaults=tuple(defaults))
+    draft = Draft(facts.cib, directory)
+    plan = Planner(facts, request, draft).make_plan()
+    if defaults and not request.may_disrupt and (disruption := report.disruption(plan)):
+        raise Refused(f"with it, the plan {disruption}, which needs --allow-restart")
+    return plan, draft
+
+
+def _owner_of_default_file(facts: Facts) -> Resource | None:
+    """Return the food resource that uses the default witness file, or a copy of it."""
+    witness_id = read_witness_file(DEFAULT_PATH).id
+    for resource in food_resources(facts.cib):
+        path = parameters_of(resource).get(WITNESS)
+        try:
+            if path and read_witness_file(path, may_be_ambiguous=True).id == witness_id:
+                return resource
+        except KeyUnusable:  # so it is another file
+            continue
+    return None
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, Unsafe):
+        return "; ".join(finding.text for finding in error.findings)
+    return REFUSAL_FRAME.sub("", str(error))
+
+
+def _notes(facts: Facts, request: Request, left_out: Mapping[str, str]) -> Iterator[str]:
+    """Yield why a new clone of several members gets no takeover, what that costs, and how to get one."""
+    resource = facts.foods[0].resource
+    if WITNESS in left_out:
+        yield f"{DEFAULT_PATH} is not used: {left_out[WITNESS]}."
+    if len(facts.nodes) < 2 or fence_gate.takeover_ms(resource):
+        return
+    if len(facts.nodes) == 2 and not fence_gate.has_witness(resource):
+        yield _no_takeover(resource, "two nodes need a witness for it")
+        path = f"{DEFAULT_PATH}-{resource.id}" if _is_default_file_taken(facts) else DEFAULT_PATH
+        yield "To get a witness, run `food witness add` on any third host (handbook/guides/setup.md#start-the-witness)."
+        command = setup_command(resource, f"{WITNESS}={path}", USUAL_TAKEOVER)
+        yield f"Install its file as {path} on both nodes, and run: {command}"
+    elif TAKEOVER in left_out:
+        yield _no_takeover(resource, left_out[TAKEOVER])
+        yield f"Once that is solved, run: {setup_command(resource, USUAL_TAKEOVER)}"
+    elif TAKEOVER in request.parameters:
+        yield _no_takeover(resource, f"you have declined it with {TAKEOVER}=")
+
+
+def _is_default_file_taken(facts: Facts) -> bool:
+    return any(parameters_of(resource).get(WITNESS) == DEFAULT_PATH for resource in food_resources(facts.cib))
+
+
+def _no_takeover(resource: Resource, reason: str) -> str:
+    return (
+        f"{resource.id} gets no takeover: {reason}. After the loss of a node, writes therefore wait for its fencing, "
+        "which takes about 10 s or more instead of 2 s."
+    )
+
+
+def to_withdraw(plan: Plan, request: Request, ineffective: str) -> list[str]:
+    """Return the plan's defaults to unset again, because the parameter `ineffective` does not work on every node."""
+    # The command must fail if the operator has asked for it, or for the takeover that needs it.
+    if request.parameters.get(ineffective) or request.parameters.get(TAKEOVER):
+        return []
+    return [name for name in plan.defaults if ineffective in (name, WITNESS)]
+
+
+def withdrawal_notes(plan: Plan, names: list[str], reason: str) -> list[str]:
+    """Return why these defaults are unset again, what that costs, and how to get them back."""
+    resource = plan.facts.foods[0].resource
+    command = setup_command(resource, *(f"{name}={resource.parameters[name]}" for name in names))
+    lacking = "its witness does not work on both nodes" if WITNESS in names else "it does not work yet"
+    return [_no_takeover(resource, f"{lacking} ({reason})"), f"Once that is solved, run: {command}"]

@@ -1,0 +1,209 @@
+"""The witness and the takeover that `foodctl setup` chooses for a new clone, on a CIB file."""
+
+import re
+import shlex
+from xml.etree import ElementTree
+
+import pytest
+from lab import initial_files, layout
+from support.file_cluster import FileCluster
+from support.foodctl import Foodctl
+from support.marks import only_long
+
+from food import __version__
+from food.foodctl.facts import gather
+from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED
+from food.foodctl.setup import command, witness
+from food.foodctl.setup.readiness import Ineffective
+from food.pacemaker.facts import fence_gate, scheduler
+from food.pacemaker.facts.model import FoodResource
+from food.shared.security.encryption_keys import ClientKeys
+from food.shared.security.witness_file import WitnessFile
+from food.shared.wire.witness import Record, WitnessReply, pack_record
+from food.shared.witness_link import UNREACHABLE
+
+GATE, BOTH = "food-gate", {"witness", "takeover_ms"}
+UNUSED = WitnessReply(0, b"")
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    """Provide two running nodes with the default witness file, whose witness replies with `cluster.reply`."""
+
+    def ask_daemons(resource, _):
+        versions, offers = dict.fromkeys(cluster.nodes, __version__), dict.fromkeys(cluster.nodes, "")
+        return FoodResource(resource, versions, cluster.nodes, primary="n1", witness_offers=offers)
+
+    cluster = FileCluster(tmp_path, monkeypatch)
+    cluster.skip_simulations()
+    cluster.reply = UNUSED
+    load(cluster)
+    write_witness_file(cluster.witness_file)
+    monkeypatch.setattr(witness, "_read_record", lambda _: cluster.reply)
+    monkeypatch.setattr(witness, "check_location", lambda *_: None)
+    monkeypatch.setattr(gather, "ask_daemons", ask_daemons)
+    return cluster
+
+
+def load(cluster, nodes=2):
+    cluster.load(ElementTree.fromstring(initial_files.cib_xml(layout.Settings("lab", nodes))))
+
+
+def write_witness_file(path):
+    path.touch(0o600)
+    path.write_text(WitnessFile("ab" * 8, "127.0.0.1", 1, ClientKeys(bytes(32), bytes(32))).format())
+
+
+def chosen(cluster, name="food"):
+    return cluster.resource(name).parameters.keys() & BOTH
+
+
+def notes(result):
+    return "\n".join(result.json()["notes"])
+
+
+def follow_advice(cluster, text):
+    (advice,) = re.findall(r"run: foodctl (.*)", text)
+    cluster.setup("--yes", *(word for word in shlex.split(advice) if word != "setup"))
+
+
+def test_a_new_pair_gets_the_witness_the_takeover_and_the_gate(cluster):
+    text = notes(cluster.setup("--yes"))
+    parameters = cluster.resource().parameters
+    assert (parameters["witness"], parameters["takeover_ms"]) == (str(cluster.witness_file), "1000")
+    assert cluster.resource(GATE) and "other resources may wait" in text and "ordered before its promote" in text
+
+
+@only_long
+@pytest.mark.parametrize(
+    "nodes, words, expected",
+    [
+        (3, [], {"takeover_ms"}),
+        (3, ["takeover_ms="], set()),
+        (3, ["args=--takeover-ms 2000"], set()),
+        (2, ["takeover_ms="], {"witness"}),
+        (2, ["takeover_ms=2000"], BOTH),
+        (2, ["witness="], set()),
+    ],
+)
+def test_a_default_yields_to_the_operators_choice(cluster, nodes, words, expected):
+    load(cluster, nodes)
+    text = notes(cluster.setup("--yes", *words))
+    assert chosen(cluster) == expected
+    assert ("gets no takeover" in text) == (not fence_gate.takeover_ms(cluster.resource()))
+    assert not cluster.setup("--yes").json()["changed"], "an existing clone has got a default"
+
+
+def test_a_witness_that_does_not_answer_is_left_out_and_can_be_added_as_advised(cluster):
+    cluster.reply = WitnessReply(0, error=UNREACHABLE)
+    text = notes(cluster.setup("--yes"))
+    assert not chosen(cluster) and UNREACHABLE in text and "nothing was changed" not in text
+    cluster.reply = UNUSED
+    follow_advice(cluster, text)
+    assert chosen(cluster) == BOTH
+
+
+@only_long
+@pytest.mark.parametrize("fault", ["missing", "empty", "readable", "another cluster's"])
+def test_an_unusable_witness_file_is_left_out(cluster, fault):
+    if fault == "missing":
+        cluster.witness_file.unlink()
+    elif fault == "empty":
+        cluster.witness_file.write_text("")
+    elif fault == "readable":
+        cluster.witness_file.chmod(0o644)
+    else:
+        cluster.reply = WitnessReply(0, pack_record(Record("theirs")))
+    text = notes(cluster.setup("--yes"))
+    assert not chosen(cluster) and "food witness add" in text and ("is not used" in text) == (fault != "missing")
+
+
+@only_long
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_another_clones_witness_file_is_left_out_although_its_record_is_still_empty(cluster, tmp_path, is_copy):
+    write_witness_file(copy := tmp_path / "copy")
+    cluster.setup("--yes", "takeover_ms=", *[f"witness={copy}"] * is_copy)
+    assert "the witness file of food" in notes(cluster.setup("--yes", "--id=kv", "port=10002"))
+    assert not chosen(cluster, "kv")
+
+
+@only_long
+@pytest.mark.parametrize("is_reachable", [False, True])
+def test_a_witness_from_another_setting_gets_the_takeover_only_if_it_answers(cluster, is_reachable):
+    cluster.reply = UNUSED if is_reachable else WitnessReply(0, error=UNREACHABLE)
+    cluster.setup("--yes", f"args=--witness {cluster.witness_file}")
+    assert chosen(cluster) == ({"takeover_ms"} if is_reachable else set())
+
+
+@only_long
+def test_a_quorum_device_without_the_heuristic_leaves_out_only_the_takeover(cluster):
+    cluster.quorum = {"device.model": "net"}
+    text = notes(cluster.setup("--yes"))
+    assert chosen(cluster) == {"witness"} and "this command again" not in text
+    cluster.quorum |= {f"device.heuristics.{key}": value for key, value in re.findall(r"`(\w+): ([^`]+)`", text)}
+    follow_advice(cluster, text)
+    assert chosen(cluster) == BOTH
+
+
+@only_long
+def test_an_obstacle_to_the_gate_leaves_out_only_the_takeover(cluster):
+    level = f'<fencing-level id="own" target-pattern="n." index="1" devices="{initial_files.FENCE_DEVICE}"/>'
+    cluster.sh(f"cibadmin --create --scope configuration --xml-text '<fencing-topology>{level}</fencing-topology>'")
+    assert "through a pattern" in notes(cluster.setup("--yes"))
+    assert chosen(cluster) == {"witness"}
+
+
+@only_long
+@pytest.mark.parametrize("words, expected", [([], {"witness"}), (["--allow-restart"], BOTH)])
+def test_a_gate_that_would_move_another_resource_needs_consent(cluster, monkeypatch, words, expected):
+    monkeypatch.setattr(
+        scheduler, "stops_of_change", lambda _, after: {"db": ["n1"]} if fence_gate.gates(after) else {}
+    )
+    cluster.setup("--yes", *words)
+    assert chosen(cluster) == expected
+
+
+@only_long
+def test_a_refusal_that_a_witness_would_have_prevented_says_why_there_is_none(cluster):
+    cluster.sh(f"crm_resource --resource {initial_files.FENCE_DEVICE} --set-parameter method --parameter-value cycle")
+    cluster.reply = WitnessReply(0, error=UNREACHABLE)
+    assert UNREACHABLE in cluster.setup("--yes", code=REFUSED).err
+
+
+@only_long
+def test_an_existing_clone_that_gets_a_witness_is_only_advised_of_the_takeover(cluster):
+    cluster.setup("--yes", "witness=")
+    text = notes(cluster.setup("--yes", f"witness={cluster.witness_file}"))
+    assert chosen(cluster) == {"witness"}
+    follow_advice(cluster, text)
+    assert chosen(cluster) == BOTH
+
+
+@pytest.mark.parametrize(
+    "given, ineffective, code, expected",
+    [
+        ("", "witness", 0, set()),
+        pytest.param("", "takeover_ms", 0, {"witness"}, marks=only_long),
+        pytest.param("witness", "witness", OUTCOME_UNKNOWN, BOTH, marks=only_long),
+        pytest.param("takeover_ms", "takeover_ms", OUTCOME_UNKNOWN, BOTH, marks=only_long),
+        pytest.param("takeover_ms", "witness", OUTCOME_UNKNOWN, BOTH, marks=only_long),
+    ],
+)
+def test_only_a_default_is_withdrawn_if_it_does_not_work(cluster, monkeypatch, given, ineffective, code, expected):
+    def wait_and_report(*arguments):
+        if ineffective in chosen(cluster):
+            raise Ineffective("n2 disagrees", ineffective)
+        return report(*arguments)
+
+    report, values = command._wait_and_report, {"witness": cluster.witness_file, "takeover_ms": 1000}
+    monkeypatch.setattr(command, "_wait_and_report", wait_and_report)
+    result = cluster.setup("--yes", *([f"{given}={values[given]}"] if given else []), code=code)
+    assert chosen(cluster) == expected and (GATE in cluster.path.read_text()) == (expected == BOTH)
+    assert "n2 disagrees" in (result.json()["error"] if code else notes(result))
+
+
+def test_the_help_omits_the_options_that_only_setup_refuses():
+    def options_of(name):
+        return {*re.findall(r"--[\w-]+", Foodctl()(name, "--help").out)}
+
+    assert options_of("status") - options_of("setup") >= {"--endpoints", "--key-file"}
