@@ -27,7 +27,8 @@ from lab.cluster import Lab
 from lab.errors import LabError
 
 WARM_UP_S = 3.0
-WATCH_S = 30.0  # minimum time after an event in which to search for the write gap
+WATCH_S = 20.0  # minimum time after an event in which to search for the write gap
+ETCDCTL_ATTEMPTS_MAX = 10
 WRITERS, READERS, RATE = 4, 2, 100
 EVENT_DESCRIPTIONS = {
     "move": "pcs resource move",
@@ -39,11 +40,10 @@ EVENT_DESCRIPTIONS = {
     "fence_race": "all its links cut",
     "fence_fails": "power loss while fencing is broken",
     "all_off": "every node loses power",
-    "takeover": "power loss with the takeover",
+    "takeover": "power loss while fencing is slow",
 }
 EVENTS = ("move", "kill", "stop", "links_cut", "power_off", "all_off", "takeover")
-# With two nodes, the survivor continues alone. If only food's links are cut neither can, so that event is omitted.
-TWO_NODE_EVENTS = ("move", "kill", "power_off", "backup_off", "fence_fails", "fence_race", "all_off", "takeover")
+TWO_NODE_EVENTS = ("move", "kill", "stop", "power_off", "backup_off", "fence_fails", "fence_race", "all_off")
 TWO_NODE_ONLY = {"fence_fails", "fence_race"}
 # The Pacemaker baseline that each event is compared with (tests/lab/baselines.py).
 BASELINE_OF = {
@@ -55,6 +55,7 @@ BASELINE_OF = {
     "backup_off": "power_off",
     "all_off": "all_off",
 }
+PLAN_COMMAND_INDENT = " " * 5  # of the commands in the plan of `foodctl setup`, some of which fill a screen
 FENCING_DELAY_S = 10  # in the event `takeover`, to show that writes do not wait for the fencing
 FENCE_DEVICE = "/run/food-lab.sock"  # through which the lab's fence agent powers nodes off
 
@@ -93,6 +94,17 @@ class Demo(Operator):
         self.events: list[Event] = []
         self.written_by_etcdctl = 0
         self._load: subprocess.Popen[Any] | None = None
+
+    def set_up(self) -> None:
+        """Create the recommended setup, as the handbook does. Two nodes get a witness on the client host."""
+        if len(self.lab.nodes) == 2:
+            self.log(f"starting a witness, and installing its file as {witness.FILE} on both nodes")
+            witness.start(self.lab)
+            witness.add_cluster(self.lab, "demo")
+        for line in self.operator("foodctl", "setup", "--yes", "etcd_port=2379").splitlines():
+            if not line.startswith(PLAN_COMMAND_INDENT):
+                self._print_progress(f"          | {line}")
+        self.settle()
 
     # --- The load ---
 
@@ -133,6 +145,7 @@ class Demo(Operator):
     def run(self, name: str) -> None:
         """Inject one event into a healthy cluster, observe the outcome, and wait until it is healthy again."""
         self.settle()
+        self.lab.wait(lambda: self._status().get("takeover", {}).get("ready"), SETTLE_S, "a possible takeover")
         old = self.primary()
         self.log(f"{name}: {old} is primary")
         time.sleep(1.5)
@@ -171,10 +184,13 @@ class Demo(Operator):
         seen = self.history.with_name("watch")
         with seen.open("w") as file:
             watch = self.lab.popen(other, ["etcdctl", "watch", "lamp"], stdout=file, stderr=file)
-        self.lab.wait(lambda: self._put_lamp(other, "on") and "on" in seen.read_text(), SETTLE_S, "etcdctl's watch")
+        self.lab.wait(
+            lambda: self._etcdctl(other, "put", "lamp", "on") and "on" in seen.read_text(), SETTLE_S, "etcdctl's watch"
+        )
         self._begin("kill", node)
         self.operator("kill", "-KILL", str(pid), node=node)
-        self.operator("etcdctl", "put", "lamp", "off", node=other)
+        self._print_progress(f"          {other}# etcdctl put lamp off")
+        self._etcdctl(other, "put", "lamp", "off")
 
         def check() -> None:
             watch.kill()
@@ -182,13 +198,19 @@ class Demo(Operator):
             if seen.read_text().split()[-3:] != ["PUT", "lamp", "off"]:
                 raise LabError(f"etcdctl watch lamp missed the last write; its output is {seen.read_text()!r}")
             self.events[-1].notes.append("etcdctl kept writing and watching")
-            lamp = json.loads(self.lab.run(other, ["etcdctl", "get", "lamp", "--write-out=json"]).stdout)["kvs"][0]
+            lamp = json.loads(self._etcdctl(other, "get", "lamp", "--write-out=json"))["kvs"][0]
             self.written_by_etcdctl = lamp["version"]
 
         return check
 
-    def _put_lamp(self, node: str, value: str) -> bool:
-        return self.lab.run(node, ["etcdctl", "put", "lamp", value], check=False).returncode == 0
+    def _etcdctl(self, node: str, *arguments: str) -> str:
+        """Run etcdctl until it succeeds, and return its output. On a busy machine, its timeout of 5 s can expire."""
+        for _ in range(ETCDCTL_ATTEMPTS_MAX):
+            done = self.lab.run(node, ["etcdctl", *arguments], check=False)
+            if done.returncode == 0:
+                return done.stdout
+            self.log(f"etcdctl {' '.join(arguments)} failed: {done.stderr.strip()[-200:]}")
+        raise LabError(f"etcdctl failed {ETCDCTL_ATTEMPTS_MAX} times on {node}")
 
     def _stop(self, node: str) -> None:
         pid = self.daemon(node)
@@ -205,7 +227,7 @@ class Demo(Operator):
         def heal() -> None:
             self.lab.heal(node)
             same = self.daemon(node) == pid
-            event.notes.append("the role moved without a restart" if same else "the daemon was restarted")
+            event.notes.append("the daemon kept running" if same else "the daemon was restarted")
             self.log(f"network restored; the daemon on {node} {'kept running' if same else 'was restarted'}")
 
         return heal
@@ -238,26 +260,25 @@ class Demo(Operator):
     def _fence_fails(self, node: str) -> Callable[[], None]:
         """Power off one of two nodes while fencing is broken.
 
-        The peer must not continue alone until an operator confirms that the node is off.
+        The witness lets the peer continue. Pacemaker promotes it only once an operator confirms that the node is off.
         """
         other = next(other for other in self.lab.nodes if other != node)
         with broken_fencing(self.lab, other):
             back = self._power_off(node, "fence_fails")
-            remedy = f"pcs stonith confirm {node}"
-            self.lab.wait(lambda: remedy in self.states().get(other, ""), SETTLE_S, f"{remedy!r} in {other}'s state")
+            self._wait_for_interim_primary(node)
+            history = ["stonith_admin", "--history", node, "--verbose", "--output-as=xml"]
+            self.lab.wait(
+                lambda: 'status="failed"' in self.lab.run(other, history, check=False).stdout,
+                SETTLE_S,
+                "a failed fencing",
+            )
             self.show()
-            self.operator(*remedy.split(), "--force", node=other)
-        self.events[-1].notes.append("writes waited for the operator")
+            self.operator("pcs", "stonith", "confirm", node, "--force", node=other)
+        self.events[-1].notes.append("only Pacemaker waited for the operator")
         return back
 
     def _fence_race(self, node: str) -> Callable[[], None]:
-        """Partition two nodes so that each tries to fence the other.
-
-        The priority settings make the primary win, and stay in place afterwards.
-        """
-        self.operator("pcs", "property", "set", "priority-fencing-delay=5s")
-        self.operator("pcs", "resource", "meta", RESOURCE, "priority=1")
-        self.settle()
+        """Partition two nodes so that each tries to fence the other. The witness decides which one may."""
         self._begin("fence_race", node)
         self.lab.cut(node)
         self.log(f"cut all network links of {node}")
@@ -280,29 +301,28 @@ class Demo(Operator):
         self.lab.wait_online()
 
     def _takeover(self, node: str) -> Callable[[], None]:
-        """Enable the takeover, and power off the primary's node. Two nodes get a witness. Both settings stay."""
-        parameters = ["takeover_ms=1000"]
-        if len(self.lab.nodes) == 2:  # their fencing is delayed anyway
-            witness.start(self.lab)
-            witness.add_cluster(self.lab, "demo")
-            parameters.append(f"witness={witness.FILE}")
-        self.operator("foodctl", "setup", "--yes", *parameters)
-        if len(self.lab.nodes) > 2:
+        """Power off the primary's node, and show that writes do not wait for a slow fencing. Its delay stays."""
+        if len(self.lab.nodes) > 2:  # the fencing of two nodes is delayed anyway
             self.operator("pcs", "stonith", "update", initial_files.FENCE_DEVICE, f"pcmk_delay_base={FENCING_DELAY_S}s")
-        self.settle()
+            self.settle()
         power_on = self._power_off(node, "takeover")
-
-        def interim_primary() -> str:
-            output = self.lab.run(self.on()[0], ["foodctl", "--output=json", "status"], check=False).stdout
-            status = json.loads(output or "{}")
-            return status["primary"] if status.get("takeover", {}).get("interim") else ""
-
-        self.lab.wait(interim_primary, SETTLE_S, "an interim primary")
-        self.log(f"{interim_primary()} serves as the interim primary, while Pacemaker still has to fence {node}")
+        self._wait_for_interim_primary(node)
         self.lab.wait_fenced(node)
         event = self.events[-1]
         event.notes.append(f"the fencing ended after {time.monotonic() - event.at:.0f} s")
         return power_on
+
+    def _wait_for_interim_primary(self, lost: str) -> None:
+        def interim_primary() -> str:
+            status = self._status()
+            return status["primary"] if status.get("takeover", {}).get("interim") else ""
+
+        self.lab.wait(interim_primary, SETTLE_S, "an interim primary")
+        self.log(f"{interim_primary()} serves as the interim primary, while Pacemaker still has to fence {lost}")
+
+    def _status(self) -> dict[str, Any]:
+        output = self.lab.run(self.on()[0], ["foodctl", "--output=json", "status"], check=False).stdout
+        return json.loads(output or "{}")
 
     # --- The report ---
 
@@ -386,7 +406,11 @@ def table(report: dict[str, Any]) -> str:
     lines = ["", row("event", "role moved", "write gap", "new primary", "Pacemaker alone", "notes")]
     for event in report["events"]:
         baseline = "-" if event["pacemaker_ms"] is None else f"{event['pacemaker_ms']} ms"
-        moved = "no" if event["name"] == "backup_off" else f"{event['from']} -> {event['to']}"
+        moved = (
+            "no"
+            if event["name"] == "backup_off" or event["from"] == event["to"]
+            else f"{event['from']} -> {event['to']}"
+        )
         gap = f"{event['write_gap_ms']} ms"
         promoted = "-" if event["promoted_ms"] is None else f"{event['promoted_ms']} ms"
         lines.append(row(event["name"], moved, gap, promoted, baseline, "; ".join(event["notes"])))
@@ -422,11 +446,11 @@ def pacemaker_share_ms(name: str, baseline: baselines.Baseline) -> int:
 def run(
     directory: Path,
     name: str,
-    events: Sequence[str] = EVENTS,
+    events: Sequence[str] = TWO_NODE_EVENTS,
     baseline_rounds: int = 0,
     keep: bool = False,
     plot_path: Path | None = None,
-    nodes: int = 3,
+    nodes: int = 2,
     watch_s: float = WATCH_S,
 ) -> dict[str, Any]:
     """Run the whole demo, and return the report.
@@ -434,7 +458,7 @@ def run(
     `keep` leaves the cluster up. `plot_path` is an SVG file to write. `baseline_rounds` is the number of times to
     measure Pacemaker's baseline for each event.
     """
-    lab = Lab(name, nodes, token_ms=500, install=True, background=keep)
+    lab = Lab(name, nodes, token_ms=initial_files.DEFAULT_TOKEN_MS, install=True, background=keep)
     with contextlib.ExitStack() as stack:
         if keep:
             lab.up()
@@ -442,7 +466,7 @@ def run(
             stack.enter_context(lab)
         demo = Demo(lab, directory, watch_s)
         measured = measure_baselines(demo, events, baseline_rounds) if baseline_rounds else {}
-        demo.create("etcd_port=2379", "etcd_local=group")
+        demo.set_up()
         demo.show()
         with demo.load():
             for event in events:

@@ -17,12 +17,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="demo", description=__doc__)
     parser.add_argument("--report", type=Path, metavar="FILE", help="write the results to FILE as JSON")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="plot acknowledged writes over time as SVG")
-    parser.add_argument(
-        "--nodes", type=int, default=3, help="cluster size; with 2, the survivor continues alone (default: 3)"
-    )
+    parser.add_argument("--nodes", type=int, default=2, help="cluster size; two nodes get a witness (default: 2)")
     parser.add_argument("--events", default="", metavar="A,B,…", help="inject only these events, in this order")
     parser.add_argument(
-        "--watch", type=float, default=30, metavar="SECONDS", help="how long to observe each event (default: 30)"
+        "--watch", type=float, default=20, metavar="SECONDS", help="how long to observe each event (default: 20)"
     )
     parser.add_argument(
         "--floors",
