@@ -34,7 +34,7 @@ class Commands:
         """Add a command, and return its parser.
 
         `example` has the arguments that --help and the man page show after the name. `refused` names the common options
-        that --help omits. They are still parsed, so that the command can say why it refuses them.
+        that --help does not list. They are still parsed, so that the command can say why it refuses them.
         """
         common = copy.deepcopy(self._common) if refused else self._common  # all commands share its actions
         for option in refused:

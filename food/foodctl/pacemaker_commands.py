@@ -20,8 +20,8 @@ def add_setup(commands: Commands) -> None:
         "the takeover wherever that is safe, and on two nodes the witness in /etc/food/witness. It shows its plan "
         "and asks, and refuses a cluster in which the doctor would still find a danger. It applies the whole plan or "
         f"nothing, waits for up to {SETUP_S:g} s or --timeout until a failover would work, and lists what is left to "
-        "do. Run it as root on a node, also again after an interruption. --id names the resource (default: the only "
-        "one, or food).",
+        "do. Run it as root on a node, also again after an interruption. It configures that node's cluster, and so "
+        "refuses --endpoints and --key-file. --id names the resource (default: the only one, or food).",
         example="etcd_port=2379",
         refused=("--endpoints", "--key-file"),
     )

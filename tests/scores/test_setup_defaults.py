@@ -204,6 +204,6 @@ def test_only_a_default_is_withdrawn_if_it_does_not_work(cluster, monkeypatch, g
 
 def test_the_help_omits_the_options_that_only_setup_refuses():
     def options_of(name):
-        return {*re.findall(r"--[\w-]+", Foodctl()(name, "--help").out)}
+        return {*re.findall(r"(?m)^  (--[\w-]+)", Foodctl()(name, "--help").out)}
 
     assert options_of("status") - options_of("setup") >= {"--endpoints", "--key-file"}
