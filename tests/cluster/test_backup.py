@@ -6,8 +6,10 @@ import errno
 import functools
 import json
 import os
+import re
 import shutil
 import subprocess
+import textwrap
 from contextlib import ExitStack, closing
 
 import pytest
@@ -25,6 +27,7 @@ from food.foodctl.health.evaluation import CRITICAL, OK, WARNING
 pytestmark = [pytest.mark.cluster, only_long]
 
 FILE = "/var/lib/food/backup"  # beside the stores: it is on the node's own disk in the lab, too
+SOON = "[Timer]\nOnCalendar=\nOnActiveSec=1\nAccuracySec=0.1\nRandomizedDelaySec=0\n"  # once after each start
 KILLED_AFTER_FIRST_KEYS = """
 import os, sys
 from food.foodctl.backups.restore import Restore
@@ -44,6 +47,25 @@ sys.exit(main(sys.argv[2:]))
 """
 
 
+def lose_all_stores_and_bootstrap(cluster: Cluster, node: str) -> None:
+    lab = cluster.lab
+    cluster.operator("pcs", "resource", "disable", f"{RESOURCE}-clone", "--wait=60")
+    for name in lab.nodes:
+        shutil.rmtree(lab.path(name, f"/var/lib/food/{RESOURCE}"))
+    cluster.operator("pcs", "resource", "enable", f"{RESOURCE}-clone")
+    for name in lab.nodes:
+        cluster.wait_state(name, Code.ALL_STORES_LOST)
+    cluster.operator("foodctl", "member", "found", *lab.nodes, "--yes", node=node)
+    cluster.settle()
+    assert cluster.operator("foodctl", "list", "--count", node=node) == "0\n"
+
+
+def shell_blocks(guide: str, heading: str) -> list[str]:
+    """Return the shell code blocks of a section of a guide."""
+    section = (ROOT / "deploy/handbook/guides" / guide).read_text().partition(f"\n## {heading}\n")[2]
+    return [*map(textwrap.dedent, re.findall(r"```sh\n(.*?) *```", section.partition("\n## ")[0], re.S))]
+
+
 def test_all_disks_are_lost_and_a_backup_is_restored(settled: Cluster) -> None:
     lab, node = settled.lab, settled.lab.nodes[0]
     lab.path(node, FILE).unlink(missing_ok=True)
@@ -53,15 +75,7 @@ def test_all_disks_are_lost_and_a_backup_is_restored(settled: Cluster) -> None:
         settled.log(settled.operator("foodctl", "backup", FILE, node=node).strip())
     revision = settled.wait_status(node)["revision"]
     keys = settled.foodctl("--output=json", "check-backup", FILE, node=node, code=0).json()["keys"]
-    settled.operator("pcs", "resource", "disable", f"{RESOURCE}-clone", "--wait=60")
-    for name in lab.nodes:
-        shutil.rmtree(lab.path(name, f"/var/lib/food/{RESOURCE}"))
-    settled.operator("pcs", "resource", "enable", f"{RESOURCE}-clone")
-    for name in lab.nodes:
-        settled.wait_state(name, Code.ALL_STORES_LOST)
-    settled.operator("foodctl", "member", "found", *lab.nodes, "--yes", node=node)
-    settled.settle()
-    assert settled.operator("foodctl", "list", "--count", node=node) == "0\n"
+    lose_all_stores_and_bootstrap(settled, node)
     assert settled.foodctl("--output=json", "restore", FILE, node=node, code=0).json()["written"] == keys
     assert settled.operator("foodctl", "get", "lamp", node=node) == "on"
     assert settled.wait_status(node)["revision"] > revision
@@ -116,6 +130,67 @@ def test_backup_timer_survives_a_failover_and_reports_each_failure(settled: Clus
         wait_condition(settled, old, Code.BACKUP_FAILED, settings)
         shell(f"echo KEEP=2 >{settings}")
         wait_check(settled, old, OK)
+
+
+def test_the_timer_uploads_with_rclone_and_another_node_restores_from_there(settled: Cluster) -> None:
+    """The guides' commands run as they are, with a directory outside the nodes as the remote storage."""
+    lab, (node, other) = settled.lab, settled.backups()
+    add_encryption, install_and_try = shell_blocks("backup.md", "Copy backups off the machine")
+    (download,) = shell_blocks("restore.md", "Download a backup")
+    timer, directory, home = "food-backup@food.timer", "/var/backups/food", HOME["XDG_RUNTIME_DIR"]
+    configuration, downloaded = "/etc/food/rclone.conf", settled.directory / "downloaded"
+    storage = settled.directory / "storage"
+    shell = functools.partial(settled.sh, node)
+
+    def uploaded() -> list[str]:
+        return shell(f"rclone --config {configuration} lsf food-backups:").split()
+
+    def run_by_timer() -> None:
+        units.systemctl(node, "restart", timer)
+
+    settled.empty_store()
+    settled.operator("foodctl", "put", "lamp", "off")
+    shell(f"mkdir -p {directory} {home}/{timer}.d")
+    shell(f"cat >{home}/{timer}.d/soon.conf", input=SOON)
+    with ExitStack() as stack:
+        stack.callback(shell, f"rm -r {home}/{timer}.d")
+        shell(f"mount -t tmpfs tmpfs {directory}")  # the lab's nodes share that directory with the machine
+        stack.callback(shell, f"umount {directory}")
+        for name in (node, other):
+            stack.callback(settled.sh, name, f"rm -f /etc/food/food.backup-* {configuration}")
+        units = stack.enter_context(closing(Units(lab, "basic.target")))
+        units.start(node)
+        stack.callback(units.systemctl, node, "stop", timer)
+        shell(f"rclone --config {configuration} config create storage alias remote={storage}")
+        shell(add_encryption)
+        assert shell(f"stat --format=%a {configuration}") == "600\n"
+        script = install_and_try.replace("systemctl", "systemctl --user")
+        assert ".backup" in shell(f"set -e; cd {ROOT}/deploy/recipes; {script}", env=HOME)
+        (first,) = uploaded()
+
+        settled.operator("foodctl", "put", "lamp", "on")
+        away = storage.rename(settled.directory / "away")
+        storage.touch()  # so rclone cannot create its directory
+        run_by_timer()
+        wait_condition(settled, other, Code.BACKUP_FAILED, "status 1")
+        assert len(shell(f"ls {directory}").split()) == 2
+        storage.unlink()
+        away.rename(storage)
+        settled.operator("foodctl", "put", "door", "shut")
+        run_by_timer()
+        wait_check(settled, other, OK)
+        (newest,) = {*uploaded()} - {first}
+        files = [path for path in storage.rglob("*") if path.is_file()]
+        assert len(files) == 2 and not any(b"lamp" in path.read_bytes() or "backup" in path.name for path in files)
+
+        settled.sh(other, f"umask 077; cat >{configuration}", input=shell(f"cat {configuration}"))
+        shell(f"rm {directory}/* /etc/food/food.backup-* {configuration}")
+        lose_all_stores_and_bootstrap(settled, other)
+        # /root is the machine's own, so the download goes elsewhere.
+        settled.sh(other, download.replace("NAME", newest).replace("/root/food.backup", str(downloaded)))
+        assert settled.foodctl("--output=json", "restore", downloaded, node=other, code=0).json()["written"] == 2
+        assert settled.operator("foodctl", "get", "lamp", node=other) == "on"
+        settled.assert_converged()
 
 
 def test_shared_key_loses_the_root_role_when_a_restore_is_aborted(settled: Cluster) -> None:

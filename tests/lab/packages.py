@@ -56,6 +56,7 @@ TESTS = (
     "python3-etcd3",
     "python3-grpcio",
     "python3-venv",
+    "rclone",
     "rpm",
     "spin",
     "strace",

@@ -1,6 +1,6 @@
 """`foodctl backup`, `check-backup` and `restore`. Begin with commands.py.
 
 food's own files (file.py) are written by save.py and rotation.py, and restored by restore*.py. etcd_*.py do the same
-for snapshots of etcd. alarm.py, directory.py and unit_settings.py support the scheduled backups of rotation.py.
+for snapshots of etcd. alarm.py, directory.py, unit_settings.py and upload.py support rotation.py's scheduled backups.
 replace*.py restore a file of either format into a cluster that is in use.
 """

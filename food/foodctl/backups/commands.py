@@ -56,7 +56,8 @@ def _add_backup(commands: Commands) -> None:
         type=_deferring_errors(integer(HOURS_MAX, 1)),
         metavar="HOURS",
         help="make `foodctl check` warn if this backup fails, or if no later backup succeeds within HOURS; needs "
-        "--keep, and root on a node. Give it to only one schedule per node and resource, because they share one alarm",
+        "--keep, and root on a node. Give it to only one schedule per node and resource, because they share one alarm. "
+        "This schedule also runs the program /etc/food/ID.backup-upload, if it exists, with the new file's path",
     )
     saving.add_argument("--no-users", action="store_true", help="omit users and roles from the backup")
     saving.add_argument(

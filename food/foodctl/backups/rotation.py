@@ -8,7 +8,8 @@ A file is deleted only if all of the following hold:
 - The file is not among the newest N, and has at most twice as many keys as the new one. Backups of an emptied store
   therefore never displace those of a full one.
 
-Runs of one rotation hold a lock from the first write to the last deletion, so none deletes what another just created.
+Runs of one rotation hold a lock from the first write to the end of the upload, so none deletes what another has just
+created. A failed upload keeps the new file, and does not stop the deletions: the directory would fill up.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from food.foodctl.backups.directory import ExpectedMounts, exclusive_lock
 from food.foodctl.backups.file import BackupHeader, InvalidBackup, Reader
 from food.foodctl.backups.save import check, save
 from food.foodctl.backups.unit_settings import find_ignored_setting
+from food.foodctl.backups.upload import find_upload_program, upload
 from food.foodctl.disk_space import describe_os_error
 from food.foodctl.interface import make_client, print_result
 from food.foodctl.messages import warn
@@ -48,9 +50,11 @@ def do_rotating_backup(options: argparse.Namespace) -> int:
     in_effect = {"DIRECTORY": options.file, "KEEP": str(options.keep), "OVERDUE_H": str(options.overdue_h)}
     if ignored := find_ignored_setting(clone, in_effect):
         warn(f"old backups will not be deleted until the backup's settings file is fixed: {ignored}")
+    # Only the schedule that has the alarm uploads, because nobody would notice the failures of another.
+    uploader = find_upload_program(clone) if options.overdue_h else None
     try:
         _validate(options)
-        header, path, deleted, spared = _add(options, ExpectedMounts(clone), rotate=not ignored)
+        header, path, deleted, spared = _add(options, ExpectedMounts(clone), uploader, rotate=not ignored)
     except (FoodError, OSError, ValueError) as error:
         alarm.fail(f"failed: {ignored}; {error}" if ignored else f"failed: {error}")
         raise
@@ -65,7 +69,9 @@ def do_rotating_backup(options: argparse.Namespace) -> int:
         )
     keys = pluralize(header.keys, "key")
     text = f"{keys} at revision {header.revision}, saved and checked: {path}; {deleted} older deleted"
-    print_result(options, text, header._asdict() | {"file": str(path), "deleted": deleted})
+    if uploader:
+        text += f"; uploaded by {uploader}"
+    print_result(options, text, header._asdict() | {"file": str(path), "deleted": deleted, "uploaded": bool(uploader)})
     return 0
 
 
@@ -87,12 +93,12 @@ def _validate(options: argparse.Namespace) -> None:
 
 
 def _add(
-    options: argparse.Namespace, mounts: ExpectedMounts, rotate: bool
+    options: argparse.Namespace, mounts: ExpectedMounts, uploader: Path | None, rotate: bool
 ) -> tuple[BackupHeader, Path, int, list[Path]]:
-    """Save a verified backup in the directory and, if `rotate` is true, delete the old ones beyond --keep.
+    """Save a verified backup, delete the old ones beyond --keep if `rotate` is true, and run `uploader` on the new one.
 
-    Return its header, its path, the number of deleted files, and the old files that were kept because they have more
-    than twice as many keys as the new one.
+    Return the backup's header and path, the number of deleted files, and the old files that were kept because they
+    have more than twice as many keys as the new one.
     """
     directory = Path(options.file)
     try:
@@ -111,6 +117,8 @@ def _add(
             for file, _ in older:
                 if file not in spared:
                     file.unlink(missing_ok=True)
+            if uploader:
+                upload(uploader, path)
     except OSError as error:
         if error.errno is None:  # already explained
             raise

@@ -5,20 +5,23 @@ import fcntl
 import os
 import re
 import shutil
+import subprocess
 import time
 import zoneinfo
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
 import pytest
 from support.foodctl import Foodctl
 from support.paths import ROOT
+from support.waiting import HOUR_S, eventually
 
 from food.client.client import Client
 from food.daemon.storage import store
 from food.foodctl import disk_space
-from food.foodctl.backups import alarm, directory, unit_settings
+from food.foodctl.backups import alarm, directory, unit_settings, upload
 from food.foodctl.backups.file import Writer
 from food.install.files import LOCAL
 from food.shared.files.backup_status import read_backup_status
@@ -52,6 +55,7 @@ def series(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(alarm, "local_clones", lambda: ["food"])
     monkeypatch.setattr(directory, "MOUNT_RECORD", str(tmp_path / "mounts"))
     monkeypatch.setattr(unit_settings, "PATH", str(tmp_path / "settings"))
+    monkeypatch.setattr(upload, "UPLOAD_PROGRAM", str(tmp_path / "etc/{}.backup-upload"))
     with Client(cluster.endpoints) as client:
         for key in "abc":
             client.put(key, "")
@@ -127,6 +131,77 @@ def test_an_ignored_setting_stops_the_rotation_but_not_the_backup(series, tmp_pa
     (tmp_path / "settings").write_text("export KEEP=90")
     assert [series.run()[0] for _ in range(3)] == [0] * 3
     assert len(series.files) == 3 and "line 1" in series.trouble()
+
+
+def install_uploader(script):
+    program = Path(upload.UPLOAD_PROGRAM.format("food"))
+    program.parent.mkdir(0o755, exist_ok=True)
+    program.write_text(f"#!/bin/sh\n{script}\n")
+    program.chmod(0o755)
+    return program
+
+
+def test_the_schedule_uploads_each_verified_file_and_no_other(series, tmp_path, foodctl):
+    record = tmp_path / "uploaded"
+    install_uploader(f'test -s "$1" && echo "$@" >>{record}; echo progress')
+    made = [path for _ in range(3) for path in series.run()[1]]
+    assert not series.trouble()
+    with mock.patch.object(Writer, "finish"):
+        assert series.run()[0]
+    assert not foodctl("-w", "json", "backup", "--keep=9", series.directory, code=0).json()["uploaded"]
+    assert record.read_text().split() == [*map(str, made)]
+
+
+@pytest.mark.parametrize(("ending", "shown"), [("exit 7", "status 7"), ("kill -9 $$", "signal 9")])
+def test_a_failed_upload_keeps_the_backup_and_raises_the_alarm_without_its_output(series, ending, shown):
+    install_uploader(f"echo hunter2; echo hunter2 >&2; {ending}")
+    runs = [series.run() for _ in range(3)]
+    assert [code for code, _ in runs] == [4] * 3 and series.files == runs[1][1] | runs[2][1]
+    assert len(series.files) == 2 and shown in series.trouble() and "hunter2" not in series.trouble()
+    install_uploader("true")
+    assert series.run()[0] == 0 and not series.trouble()
+
+
+def test_an_upload_that_hangs_is_killed_with_its_children(series, tmp_path, monkeypatch):
+    lock = tmp_path / "held"
+    install_uploader(f"exec 9>{lock}; flock 9; sleep {HOUR_S} & wait")
+    monkeypatch.setattr(upload, "UPLOAD_S_MAX", 0.3)
+    code, made = series.run()
+    assert (code, len(made)) == (4, 1) and "0.3 s" in series.trouble()
+    eventually("the child's end", lambda: subprocess.run(["flock", "--nonblock", lock, "true"]).returncode == 0)
+
+
+def link_to(program, target):
+    program.unlink()
+    program.symlink_to(target)
+
+
+def move_to_open_directory(program):
+    (shared := program.parent / "shared").mkdir()
+    shared.chmod(0o777)
+    program.symlink_to(program.rename(shared / "upload"))
+
+
+@pytest.mark.parametrize(
+    ("spoil", "remedy"),
+    [
+        (lambda program: program.chmod(0o775), "chmod go-w"),
+        (lambda program: program.chmod(0o1757), "chmod go-w"),
+        (lambda program: program.parent.chmod(0o777), "chmod go-w"),
+        (move_to_open_directory, "chmod go-w"),
+        pytest.param(
+            lambda program: os.chown(program, 1, 1),
+            "chown root",
+            marks=pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to give a file away"),
+        ),
+        (lambda program: program.chmod(0o644), "executable"),
+        (lambda program: link_to(program, "missing"), "executable"),
+    ],
+)
+def test_an_unprotected_or_unusable_upload_program_is_reported_and_not_run(series, tmp_path, spoil, remedy):
+    spoil(install_uploader(f"touch {tmp_path}/ran"))
+    code, made = series.run()
+    assert (code, len(made)) == (4, 1) and remedy in series.trouble() and not (tmp_path / "ran").exists()
 
 
 @pytest.mark.parametrize("words", [["collect"], ["backup"], ["backup", "--format=etcd"]])

@@ -1,0 +1,73 @@
+"""Run the operator's program that copies a scheduled backup off the machine.
+
+The program runs as root and reads all keys, so nobody but root may be able to change it. Its output can hold
+credentials, and the errors raised here end up in an alarm that every user can read. They never quote that output.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import stat
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from food.client.errors import OutcomeUnknown
+
+UPLOAD_PROGRAM = "/etc/food/{}.backup-upload"  # by the clone's name
+UPLOAD_S_MAX = 4 * 3_600  # food-backup@.service allows six hours for the whole backup
+
+
+class UploadFailed(OutcomeUnknown):
+    """The backup exists on this machine, but may not exist elsewhere."""
+
+    def __init__(self, problem: str) -> None:
+        super().__init__(f"the backup is saved, but not uploaded: {problem}")
+
+
+def find_upload_program(clone: str) -> Path | None:
+    """Return the path of the clone's upload program, or None if the operator has installed none."""
+    program = Path(UPLOAD_PROGRAM.format(clone))
+    return program if os.path.lexists(program) else None  # a broken link is a failure, and must raise the alarm
+
+
+def upload(program: Path, backup: Path) -> None:
+    """Run the program with the backup's path as its argument. Raise UploadFailed unless it exits with 0 in time."""
+    try:
+        _require_protected(program)
+        status = _run(program, backup)
+    except OSError as error:
+        remedy = "make it an executable file whose first line names an interpreter, such as #!/bin/sh"
+        raise UploadFailed(f"{program} cannot be run ({error.strerror}): {remedy}") from None
+    except subprocess.TimeoutExpired:
+        raise UploadFailed(f"{program} was killed after {UPLOAD_S_MAX:,} s: check the remote storage") from None
+    if status:
+        ending = f"exited with status {status}" if status > 0 else f"was killed by signal {-status}"
+        raise UploadFailed(f"{program} {ending}: see its output in the backup's log")
+
+
+def _require_protected(program: Path) -> None:
+    """Raise UploadFailed if another user could change the program, or replace it through one of its directories."""
+    real = Path(os.path.realpath(program))
+    for path in (real, *real.parents, *program.parents):
+        status = path.stat()
+        if status.st_uid not in (0, os.geteuid()):
+            raise UploadFailed(f"{path} belongs to another user, so the upload program is not run: chown root {path}")
+        is_sticky_directory = stat.S_ISDIR(status.st_mode) and status.st_mode & stat.S_ISVTX
+        if status.st_mode & (stat.S_IWGRP | stat.S_IWOTH) and not is_sticky_directory:
+            raise UploadFailed(f"others can write to {path}, so the upload program is not run: chmod go-w {path}")
+
+
+def _run(program: Path, backup: Path) -> int:
+    """Run the program, and return its exit status. After a timeout or an interrupt, kill it with its children."""
+    argv = [program, backup.absolute()]
+    # Standard output is reserved for foodctl's result, which may be JSON.
+    with subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=sys.__stderr__, start_new_session=True) as process:
+        try:
+            return process.wait(UPLOAD_S_MAX)
+        except BaseException:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            raise
