@@ -2,6 +2,11 @@
 
 import sys
 
+EXIT_USAGE = 2
+HELP_HINTS = """\
+`food COMMAND --help` and `food --id ID --help` show the options.
+To read and write keys, or to set up and inspect a cluster, use foodctl: see `foodctl --help`."""
+
 
 def main() -> int:
     if sys.platform != "linux":
@@ -27,9 +32,26 @@ def main() -> int:
         from food.witness.command import main as witness
 
         return witness(sys.argv[2:])
+    if sys.argv[1:] in ([], ["--help"], ["-h"], ["help"]):
+        from food.shared.host import handbook
+        from food.shared.parameters import overview
+
+        print(f"{overview()}\n\n{HELP_HINTS}\n\n{handbook.help_line()}")
+        return 0 if sys.argv[1:] else EXIT_USAGE
+    if not sys.argv[1].startswith("-"):
+        _print_unknown_command(sys.argv[1])
+        return EXIT_USAGE
     from food.guardian.__main__ import main as guardian
 
     return guardian()
+
+
+def _print_unknown_command(word: str) -> None:
+    print(
+        f"food: {word!r} is not a command: `food --help` lists them. Commands for keys and clusters, such as get and"
+        " status, belong to foodctl",
+        file=sys.stderr,
+    )
 
 
 if __name__ == "__main__":

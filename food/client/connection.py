@@ -181,7 +181,8 @@ def describe_handshake_failure(event: int, value: int, has_key: bool) -> str:
     `has_key` tells whether the client uses encryption.
     """
     if is_handshake_timeout(event, value):
-        return f"the node accepts connections, but does not answer: it may be frozen or overloaded. {PORT_HINT}"
+        causes = "this may be another port, such as the one for etcd's clients, or the node may be frozen or overloaded"
+        return f"the node accepts connections, but does not answer: {causes}. {PORT_HINT}"
     if event == FAILED_PROTOCOL and value == MISMATCH:
         if has_key:
             return "the node does not use encryption, but this client has a key: check the node's plaintext parameter"

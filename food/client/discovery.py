@@ -224,8 +224,8 @@ class PrimaryFinder:
             elif endpoint in silent and endpoint not in self.failed:
                 parts.append(f"{endpoint}: was primary {now - seen.at:.1f} s ago, no answer since")
             else:
-                age = f", {now - seen.at:.1f} s ago" if now - seen.at > 2 * self.probe_every_s else ""
-                parts.append(f"{endpoint}: {seen.text}{age}")
+                age = f" ({now - seen.at:.1f} s ago)" if now - seen.at > 2 * self.probe_every_s else ""
+                parts.append(f"{endpoint}{age}: {seen.text}")
         if len(self._announcements) > len(silent):
             parts.append("foodctl status shows why the primary does not serve")
         return "; ".join(parts)

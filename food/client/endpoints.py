@@ -82,7 +82,8 @@ def local_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:
     if not found:
         raise Unavailable(
             f"no {run_dir}/{node_id or '*'}/client.sock: food does not run on this machine, or you are neither root "
-            "nor in group food; name nodes with --endpoints host:port,… or FOOD_ENDPOINTS"
+            "nor in group food; name nodes with --endpoints host:port,… or FOOD_ENDPOINTS. To try food without a "
+            "cluster, run `food dev` in another terminal"
         )
     if len(found) > 1:
         names = ", ".join(path.split("/")[-2] for path in found)

@@ -53,7 +53,9 @@ class Request(NamedTuple):
 
     @property
     def origin_text(self) -> str:
-        """A phrase for the log that says whether Pacemaker or an operator sent the request."""
+        """A phrase for the log that says who sent the request."""
+        if self.fields.get("standalone"):  # `food dev` or a witness
+            return "requested at startup, as the only node"
         return "requested manually, not by Pacemaker" if self.fields.get("by_hand") else "requested by Pacemaker"
 
 

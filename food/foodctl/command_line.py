@@ -96,11 +96,29 @@ exit codes:
 lock and elect exit with the code of the command that they run, even if the release fails
 check uses the codes of Nagios: 0 ok, 1 warning, 2 critical (or wrong usage), 3 unknown
 """
+# What newcomers type, and what they mean by it. Misspellings need no entry.
+SYNONYMS = {"set": "put", "delete": "del", "help": "--help", "version": "--version"}
 
 
 class Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         super().error(escape_line(message))  # the message quotes user input
+
+    def _check_value(self, action: argparse.Action, value: Any) -> None:
+        """Answer an unknown command with the one that was probably meant, instead of argparse's list of all."""
+        if isinstance(action, argparse._SubParsersAction) and value not in action.choices:
+            meant = self._closest_command(value, [*action.choices])
+            remedy = f"did you mean `{self.prog} {meant}`?" if meant else f"`{self.prog} --help` lists them"
+            self.error(f"{value!r} is not a command: {remedy}")
+        super()._check_value(action, value)
+
+    def _closest_command(self, word: str, commands: list[str]) -> str | None:
+        from difflib import get_close_matches  # a valid command need not load it
+
+        synonym = SYNONYMS.get(word)
+        if synonym in (*commands, *self._option_string_actions):
+            return synonym
+        return next(iter(get_close_matches(word, commands, n=1)), None)
 
     def _parse_optional(self, arg_string: str) -> Any:
         """Treat an argument such as "-w 5" as a value, although it starts like the option -w."""

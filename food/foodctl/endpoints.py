@@ -12,6 +12,7 @@ import os
 import re
 import socket
 
+from food.client.connection import PORT_HINT
 from food.client.endpoints import PACEMAKER_CIB, STORE_LOCATION_FILE, default_endpoints, is_listening, split_endpoints
 from food.client.errors import Unavailable
 from food.client.key_file import format_key_file
@@ -25,6 +26,9 @@ from food.shared.security.encryption_keys import INSECURE, derive, read_secret
 
 COROSYNC_CONF = "/etc/corosync/corosync.conf"
 PORT_DEFAULT = "9999"
+ETCD_PORT = 2379
+PROBE_TIMEOUT_S = 1.0
+ZEROMQ_FIRST_BYTE = b"\xff"  # of the greeting that a server sends unasked
 NO_FALLBACK = "food is down on this machine, and the other nodes cannot be contacted"
 
 
@@ -37,19 +41,41 @@ def resolve_endpoints(
     """
     try:
         endpoints = split_endpoints(named) if named else default_endpoints(resource)
+    except Unavailable as error:
+        down = error
+    else:
         if not endpoints:
             raise ValueError("no endpoint given: name at least one node, as host:port")
+        if all(map(_is_etcd_port, endpoints)):  # a client would wait for its whole timeout
+            raise Unavailable(
+                f"{endpoints[0]} is a port for etcd's clients, such as etcdctl, and foodctl cannot use it. {PORT_HINT}."
+                " On a node, or beside `food dev`, foodctl needs no endpoints"
+            )
         if named or not endpoints[0].startswith("/") or is_listening(endpoints[0]):
             return endpoints, key_file
         down = Unavailable(f"food is down on this machine: nobody listens on {endpoints[0]}")
-    except Unavailable as error:
-        down = error
     endpoints, derived_key_file = find(resource)
     if not endpoints:
         raise down
     if not quiet:
         warn("food is down on this machine; asking the other nodes")
     return endpoints, key_file or derived_key_file
+
+
+def _is_etcd_port(endpoint: str) -> bool:
+    """Return whether the endpoint has etcd's usual port, and a server there that does not speak ZeroMQ.
+
+    Other ports are not probed, because that would delay every command.
+    """
+    host, _, port = endpoint.removeprefix("tcp://").rpartition(":")
+    if port != str(ETCD_PORT):
+        return False
+    try:
+        with socket.create_connection((host.strip("[]"), ETCD_PORT), PROBE_TIMEOUT_S) as connection:
+            connection.sendall(b"GET /version HTTP/1.0\r\n\r\n")
+            return connection.recv(1) != ZEROMQ_FIRST_BYTE  # a TLS server closes the connection, or sends an alert
+    except OSError:
+        return False
 
 
 def is_deleted(resource: str | None) -> bool:

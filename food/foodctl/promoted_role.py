@@ -10,9 +10,11 @@ import argparse
 import os
 import tempfile
 import time
+from contextlib import suppress
 from dataclasses import replace
 
 from food.client.client import Client
+from food.client.endpoints import dev_run_dir, local_socket
 from food.client.errors import OutcomeUnknown, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus
 from food.conditions.catalog import Code
@@ -26,7 +28,7 @@ from food.pacemaker.commands import join_commands
 from food.pacemaker.facts.culprits import blame, find_culprits
 from food.pacemaker.facts.locations import IN_SYNC, PRIMARY, locations, removal_command
 from food.pacemaker.facts.model import Facts, food_resources
-from food.pacemaker.facts.queries import read_cib, read_cluster
+from food.pacemaker.facts.queries import explain_unreadable_cluster, read_cib, read_cluster
 from food.pacemaker.facts.scheduler import Scheduler
 
 CHECK_EVERY_S = 0.1
@@ -45,13 +47,25 @@ def read_clone(options: argparse.Namespace, purpose: Purpose) -> tuple[Facts, Re
             f"{purpose} uses this machine's Pacemaker: run it on a node, without --endpoints and --key-file"
         )
     if os.geteuid() != 0:
+        _refuse_food_dev(options.id)
         raise Refused(f"only root can change Pacemaker's constraints: run `sudo foodctl {purpose}` on a node")
-    facts = read_cluster()
+    try:
+        facts = read_cluster()
+    except Unavailable as error:
+        _refuse_food_dev(options.id)
+        raise explain_unreadable_cluster(error) from None
     chosen = [resource for resource in food_resources(facts.cib, options.id) if resource.promotable]
     if len(chosen) != 1:
         clones = ", ".join(resource.id for resource in food_resources(facts.cib) if resource.promotable) or "none"
         raise ValueError(f"choose one promotable food clone with --id; the cluster's food clones are: {clones}")
     return facts, chosen[0]
+
+
+def _refuse_food_dev(resource: str | None) -> None:
+    """Raise Refused if the local instance is that of `food dev`, for which no other remedy would help."""
+    with suppress(Unavailable):
+        if local_socket(resource).startswith(f"{dev_run_dir()}/"):
+            raise Refused("`food dev` is a single node without Pacemaker: to try a cluster, see tutorial.md")
 
 
 def describe_interim(node: str) -> str:

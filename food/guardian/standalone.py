@@ -126,7 +126,7 @@ def _supervise(
             if not promoted and (state := packet.get("attributes", {}).get(f"{settings['id']}-state")):
                 report(state)
             if packet.get("score") is not None and not promoted:
-                agent.send(pack({"v": 1, "action": "promote", "timeout_ms": PROMOTE_MS}))
+                agent.send(pack({"v": 1, "action": "promote", "timeout_ms": PROMOTE_MS, "standalone": True}))
                 promoted = True  # unless the reply reports a failure
 
 

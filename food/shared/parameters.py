@@ -381,7 +381,7 @@ def parse_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
         parameter_name = name[2:].replace("-", "_")
         is_switch = parameter_name in SWITCHES and not separator
         if not name.startswith("--") or not (is_switch or parameter_name in BY_NAME):
-            raise InvalidParameter(f"{option!r} is not an option; --help lists them")
+            raise InvalidParameter(f"{option!r} is not an option; `food --id ID --help` lists them")
         if is_switch:
             switches.add(parameter_name)
             continue
@@ -476,15 +476,21 @@ def resolve_parameters(
     return resolved
 
 
-def usage() -> str:
+def overview() -> str:
+    """Return the list of the `food` command's subcommands."""
     lines = [
         "food dev [DIR]          run one node for development, without root and Pacemaker; the data is in DIR",
         "food install            install the agent, the unit and the man pages on this node; --remove removes them",
         "food salvage DIR FILE   write the keys of a stopped node to a backup file; --allow-damage if it is damaged",
         "food witness COMMAND    run a witness for two-node clusters (serve), or add, list and remove its clusters",
         "food --id ID [options]  run a node of a cluster, as the resource agent and the systemd unit do",
-        "",
     ]
+    return "\n".join(lines)
+
+
+def usage() -> str:
+    """Return the list of subcommands, followed by the options of a cluster's node."""
+    lines = [overview(), ""]
     lines += [f"  {parameter.option() + ' …':22}{parameter.help()}" for parameter in BY_NAME.values()]
     lines += [
         "",

@@ -47,10 +47,15 @@ def read_cluster_or_explain() -> Facts:
     try:
         return read_cluster()
     except (Unavailable, ElementTree.ParseError) as error:
-        remedy = "Run this on a node where Pacemaker runs, or start the cluster here"
-        with suppress(Unavailable):
-            remedy = sbd_config.explain_failed_start(parse_cmap(run("corosync-cmapctl", "quorum."))) or remedy
-        raise Unavailable(f"the cluster's configuration cannot be read ({error}). {remedy}") from None
+        raise explain_unreadable_cluster(error) from None
+
+
+def explain_unreadable_cluster(error: Exception) -> Unavailable:
+    """Return an error of `read_cluster` with its remedy."""
+    remedy = "Run this on a node where Pacemaker runs, or start the cluster here"
+    with suppress(Unavailable):
+        remedy = sbd_config.explain_failed_start(parse_cmap(run("corosync-cmapctl", "quorum."))) or remedy
+    return Unavailable(f"the cluster's configuration cannot be read ({error}). {remedy}")
 
 
 def _is_being_fenced(node: str, history: FencingHistory) -> bool:

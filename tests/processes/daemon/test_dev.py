@@ -11,17 +11,21 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest import mock
 
 import pytest
+import zmq
 from support.bit_flips import flip_in_process
 from support.daemons import on_disk
+from support.foodctl import Foodctl
 from support.gateways import Endpoint
 from support.marks import only_long
 from support.paths import ROOT
-from support.waiting import HANG_TIMEOUT_S, eventually
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
 from food import Client, NoSpace, Unavailable
 from food.dev import _default_directory, main
+from food.foodctl import endpoints
 
 
 @pytest.fixture(autouse=True)
@@ -130,6 +134,33 @@ def test_the_default_directory_honors_xdg_data_home_and_an_older_store(
         (tmp_path / parent / "food-dev").mkdir(parents=True)
         (tmp_path / parent / "food-dev/food.db").touch()
     assert _default_directory().expanduser() == tmp_path / chosen / "food-dev"
+
+
+def test_a_newcomers_slips_beside_the_dev_server_are_explained(tmp_path, monkeypatch) -> None:
+    (tmp_path / "cibadmin").write_text("#!/bin/sh\nexit 102\n")  # as while Pacemaker does not run
+    (tmp_path / "cibadmin").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setattr(endpoints, "ETCD_PORT", 23794)
+    with dev(tmp_path, "--etcd-port", "23794") as process:
+        eventually("the gateway warns", lambda: "unprotected" in process.stderr.readline())
+        for command in (["get", "lamp"], ["status"], ["check"]):
+            result = Foodctl("127.0.0.1:23794")("--timeout", HOUR_S, *command)
+            assert result.code and "etcdctl" in result.out + result.err
+        for user in (0, 1000):
+            with mock.patch("os.geteuid", return_value=user):
+                said = Foodctl()("switchover", code=6).err
+            assert "`food dev`" in said and "cibadmin" not in said
+    log = (tmp_path / "data/dev.log").read_text()
+    assert "promote requested" in log and "Pacemaker" not in log
+    with mock.patch("os.geteuid", return_value=0):
+        assert "where Pacemaker runs" in Foodctl()("switchover", code=3).err
+
+
+def test_food_itself_may_have_etcds_port_number(monkeypatch) -> None:
+    with zmq.Context() as context, context.socket(zmq.ROUTER) as server:
+        monkeypatch.setattr(endpoints, "ETCD_PORT", server.bind_to_random_port("tcp://127.0.0.1"))
+        endpoint = f"127.0.0.1:{endpoints.ETCD_PORT}"
+        assert endpoints.resolve_endpoints(endpoint, None, None) == ([endpoint], None)
 
 
 def test_dev_server_serves_the_etcd_port_and_fails_if_it_cannot(tmp_path, monkeypatch, capsys) -> None:

@@ -72,6 +72,8 @@ def test_a_cluster_can_only_compare_and_set_its_own_record_which_survives_a_cras
         [again] = host.add("a")
         assert again.format() == own.format()
         assert host.records() == {"a": CLAIM, "b": Record()}
+    (log,) = (path.read_text() for path in host.root.glob("*.log"))
+    assert "promote requested" in log and "Pacemaker" not in log
 
 
 def is_listening(port):

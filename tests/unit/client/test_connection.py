@@ -54,6 +54,7 @@ def test_a_key_is_suspected_only_if_the_connection_was_closed(is_frozen: bool) -
         found = [describe_handshake_failure(event, value, True) for event, value, _ in events.take()]
         events.close()
     assert (NEW_KEY in found[0], "proxy" in found[0], "frozen" in found[0]) == (not is_frozen, not is_frozen, is_frozen)
+    assert ("etcd" in found[0]) == is_frozen  # an HTTP server is silent, too
 
 
 def test_an_endpoint_whose_leading_zeros_lead_to_another_host_is_refused() -> None:

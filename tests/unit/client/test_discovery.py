@@ -131,6 +131,12 @@ def test_an_error_points_to_the_status_only_if_a_node_says_that_it_is_primary() 
     assert "foodctl status" in finder.describe(0.0)
 
 
+def test_the_age_of_a_failure_does_not_run_into_its_remedy() -> None:
+    finder = PrimaryFinder(["a:1"])
+    finder.on_failed("a:1", "check the port", 0.0)
+    assert "2.0 s" in finder.describe(2.0) and finder.describe(2.0).endswith("check the port")
+
+
 def test_server_texts_are_truncated_and_escaped() -> None:
     finder = PrimaryFinder(["a:1", "b:1"])
     deep: list[object] = []

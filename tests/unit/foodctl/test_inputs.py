@@ -110,6 +110,30 @@ def test_quoting_keeps_its_meaning(word):
     assert split_arguments(f"put [k] {word}") == shlex.split(f"put [k] {word}")
 
 
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("stauts", "foodctl status"),
+        ("set a b", "foodctl put"),
+        ("delete a", "foodctl del"),
+        ("help", "foodctl --help"),
+        ("version", "foodctl --version"),
+        ("member lsit", "foodctl member list"),
+        ("member set", "foodctl member --help"),
+        ("xyzzy", "foodctl --help"),
+    ],
+)
+def test_an_unknown_command_is_answered_with_the_one_that_was_meant(typed, meant):
+    said = Foodctl()(*typed.split(), code=2).err.splitlines()[-1]
+    assert f"`{meant}`" in said and "bench" not in said
+
+
+def test_a_machine_without_food_is_told_of_food_dev(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    with pytest.raises(Unavailable, match="`food dev`"):
+        local_socket(run_dir=str(tmp_path))
+
+
 def test_a_wrong_id_is_answered_with_the_ones_that_exist(tmp_path):
     (tmp_path / "food").mkdir()
     (tmp_path / "food" / "client.sock").touch()
