@@ -33,8 +33,9 @@ from cluster.kubernetes_objects import (
     without_versions,
 )
 from cluster.kubernetes_pods import DNS, OTHER_PODS, WEB, Pods
+from cluster.kubernetes_stateful import StatefulPod
 from cluster.operations import CLONE, Cluster, new_cluster
-from cluster.pairs import fencing_held, wrap_fence_agent
+from cluster.pairs import FENCE_CALLS, fencing_fails, fencing_held, wrap_fence_agent
 from cluster.recipes import VIP, assert_sane, vip_holders
 from cluster.takeovers import wait_takeover_ready
 from lab import layout, witness
@@ -330,6 +331,48 @@ def test_a_power_loss_restarts_nothing_on_the_survivor(plane: ControlPlane, lost
     plane.cluster.repair()
     plane.wait_ready()
     pods.wait_served()
+
+
+def test_a_stateful_pod_moves_after_the_fencing_and_never_runs_twice(plane: ControlPlane, figures) -> None:
+    """The node is cut off, so its pod runs on through the takeover and the failed fencings, until it loses power."""
+    cluster = plane.cluster
+    plane.follow(*steps("Replace the pods of StatefulSets"))
+    pod = StatefulPod(plane)
+    node = pod.wait_running()
+    survivor = plane.other(node)
+    move_primary(plane, node)
+    wait_takeover_ready(cluster)
+    wrap_fence_agent(cluster, node)
+    cluster.sh(node, "echo 1 >/run/fence-answer")  # so that it cannot win the fence race
+    with fencing_fails(cluster, survivor):
+        cluster.sh(node, f"ip route add blackhole {layout.CLIENT_ADDRESS}")  # the witness runs there
+        plane.lab.cut(node)
+        plane.wait(lambda: pod.is_terminating(survivor), "the eviction of the pod")
+        assert plane.lab.path(survivor, FENCE_CALLS).read_text() and out_of_service(plane, survivor) == {}
+        assert cluster.on() == plane.nodes and pod.nodes_in_turn() == [node]
+    plane.type(survivor, f"pcs stonith fence {node}")
+    fenced = time.time()
+    plane.wait(lambda: pod.nodes_in_turn() != [node], "the pod's replacement")
+    figures("Kubernetes, from a late fencing until a StatefulSet's pod runs again", round(time.time() - fenced), "s")
+    assert out_of_service(plane, survivor) == {node: "pacemaker"}
+
+    cluster.repair()
+    plane.wait_ready()
+    plane.wait(lambda: out_of_service(plane, survivor) == {}, "the removal of the taint")
+    Pods(plane).wait_served()
+    assert pod.wait_running() == survivor and pod.nodes_in_turn() == [node, survivor]
+    pod.delete()
+    plane.type("n1", "pcs alert delete kubernetes-fence")
+
+
+def out_of_service(plane: ControlPlane, node: str) -> dict[str, str]:
+    """Return the value of the out-of-service taint of each node that has it, according to this node's API server."""
+    return {
+        one["metadata"]["name"]: taint["value"]
+        for one in plane.apis[node].get("/api/v1/nodes")["items"]
+        for taint in one["spec"].get("taints", ())
+        if taint["key"] == "node.kubernetes.io/out-of-service"
+    }
 
 
 def test_the_other_node_serves_while_one_is_in_standby(plane: ControlPlane, figures) -> None:

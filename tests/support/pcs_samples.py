@@ -41,6 +41,7 @@ SUBCOMMANDS = {
     **_all(
         Needs.CIB,
         {
+            "alert create": "path=/usr/local/bin/alert",
             "cluster cib": "",
             "cluster cib-push": SAVED_CIB_FILE,
             "cluster cib-upgrade": "",

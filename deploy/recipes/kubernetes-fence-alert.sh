@@ -1,0 +1,81 @@
+#!/bin/sh
+# A Pacemaker alert agent that taints a fenced Kubernetes node as out of service, so that its StatefulSets' pods can
+# start on another node. It removes the taint when the node is back. guides/kubernetes.md says how to install it.
+#
+# Use it only if the fencing turns the node's power off. A false report of a fencing can run a pod twice.
+#
+# Pacemaker runs it as hacluster on every remaining node, and logs its errors. It retries until the alert's timeout.
+set -u
+PATH=$PATH:/usr/local/bin:/usr/bin:/usr/sbin
+CREDENTIALS=/etc/food/fence-alert.conf
+KEY=node.kubernetes.io/out-of-service
+VALUE=pacemaker # tells this agent's taint from one that an operator has set
+CALL_S=10       # the longest wait for kubectl
+RETRY_S=2
+CLOCK_SKEW_S=5    # how far the fenced node's clock may be ahead of this one's
+NOT_CONNECTED=102 # crm_node's exit code once Pacemaker's controller has stopped
+
+node=$(echo "${CRM_alert_node:?Pacemaker runs this script as an alert agent}" | tr '[:upper:]' '[:lower:]')
+
+kube() {
+    timeout $CALL_S kubectl --kubeconfig=$CREDENTIALS --cache-dir=/dev/null "$@"
+}
+
+# Set `members` to the cluster's members, one per line.
+read_members() {
+    listed=$(crm_node --list)
+    case $? in
+        0) members=$(echo "$listed" | awk '$3 == "member" { print tolower($2) }') ;;
+        $NOT_CONNECTED) exit 1 ;; # Pacemaker's shutdown would wait for this script
+        *) return 1 ;;
+    esac
+}
+
+is_member() {
+    echo "$members" | grep -qxF "$node"
+}
+
+# Set `taint` to =VALUE if the node has the out-of-service taint, and otherwise to nothing.
+read_taint() {
+    taints=$(kube get node "$node" --ignore-not-found \
+        --output='jsonpath={.kind}{"\n"}{range .spec.taints[*]}{.key}:{.effect}={.value}{"\n"}{end}') || return
+    if [ -z "$taints" ]; then
+        echo "Kubernetes has no node $node: a node needs the same name in Pacemaker and in Kubernetes" >&2
+        exit 1
+    fi
+    taint=$(echo "$taints" | sed -n "s|^$KEY:NoExecute||p")
+}
+
+add_taint() {
+    read_members && read_taint || return
+    # A kubelet that has reached the API since the fencing may run its pods again, so the node is not out of service.
+    renewed=$(kube get lease "$node" --namespace=kube-node-lease --output='jsonpath={.spec.renewTime}') || return
+    renewed_s=$(date --date="$renewed" +%s) || return
+    [ "$renewed_s" -le $((CRM_alert_timestamp_epoch + CLOCK_SKEW_S)) ] || return 0
+    # A node that was fenced while it worked stays a member for a moment. If it has rejoined instead, the alert that
+    # would remove the taint has passed.
+    ! is_member || return
+    [ -n "$taint" ] || kube taint node "$node" "$KEY=$VALUE:NoExecute"
+}
+
+remove_taint() {
+    read_members || return
+    is_member || return 0 # it was lost again, and may have been tainted again
+    read_taint || return
+    [ "$taint" != "=$VALUE" ] || kube taint node "$node" "$KEY:NoExecute-"
+}
+
+# Alerts run concurrently. With the lock, one that has seen an older membership cannot undo the work of a later one.
+retry() {
+    until flock 9 && "$1"; do
+        flock --unlock 9
+        sleep $RETRY_S
+    done 9<"$0"
+}
+
+# Pacemaker reports an unfencing as a fencing, too, and only the description tells them apart.
+# After a start of the whole cluster, there may be no alert for a new member, but there is one when it starts a resource.
+case ${CRM_alert_kind-}:${CRM_alert_rc-}:${CRM_alert_task-}:${CRM_alert_desc-} in
+    "fencing:0:st_notify_fence:Operation reboot "* | "fencing:0:st_notify_fence:Operation off "*) retry add_taint ;;
+    node:*:member | resource:0:start:*) retry remove_taint ;;
+esac
