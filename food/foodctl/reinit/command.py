@@ -89,6 +89,7 @@ class Reinit:
         self._ready_s = timeout_s or READY_S
         self._catch_up_s = timeout_s or REINIT_S
         self._primary_seen_at = 0.0
+        self._was_stopped = False  # Pacemaker kept food off this node before the command began
 
     def set_store_aside(self, *, abandons_writes: bool) -> Path | None:
         """Stop food here, move its store, and return where that is. Return None if an earlier run has moved it."""
@@ -96,11 +97,12 @@ class Reinit:
             before = self._wait(lambda view: self._why_not_begin(view, abandons_writes), self._ready_s)
         except Refused as error:
             raise Refused(f"nothing was changed: {error}") from None
+        self._was_stopped = before.stays_stopped
         if self._is_store_replaced(before):
             self._directory.finish_interrupted_move()
             return None
         self._primary_seen_at = time.monotonic()
-        if not before.stays_stopped:
+        if not self._was_stopped:
             warn(f"stopping food on {self._node}")
         with holding(ban(self._resource, self._node, {}, BAN_S, Purpose.REINIT)):
             try:
@@ -118,7 +120,11 @@ class Reinit:
     def _is_store_replaced(self, view: View) -> bool:
         if view.own:
             return view.has_new_store or (not view.conflict and self._directory.is_joining(view.own.store))
-        return view.stays_stopped and not self._directory.has_store
+        if not view.stays_stopped or self._directory.has_store:
+            return False
+        if not self._directory.has_store_set_aside:  # the old store may be on a disk that is not mounted
+            raise Refused(f"there is no store in {self._directory.path}: check data_dir and its mount")
+        return True
 
     def _why_not_begin(self, view: View, abandons_writes: bool) -> str:
         if self._is_store_replaced(view):
@@ -167,7 +173,10 @@ class Reinit:
         return view
 
     def _wait_until_back(self) -> View:
-        return self._wait(lambda view: "" if view.stays_stopped else view.why_not_back(), self._catch_up_s)
+        view = self._wait(lambda view: "" if view.stays_stopped else view.why_not_back(), self._catch_up_s)
+        if view.stays_stopped and not self._was_stopped:
+            raise Refused(f"food does not start on {self._node}: {joined(view.obstacles)}")
+        return view
 
     def _read(self) -> View:
         cib = read_cib()

@@ -32,6 +32,10 @@ class DataDirectory:
         return (self.path / quarantine.FILES[0]).exists()
 
     @property
+    def has_store_set_aside(self) -> bool:
+        return quarantine.latest_quarantined(self.path) is not None
+
+    @property
     def free_bytes(self) -> int:
         return shutil.disk_usage(self.path).free
 

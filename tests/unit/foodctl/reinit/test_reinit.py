@@ -331,6 +331,20 @@ def test_the_store_stays_if_the_others_cannot_commit_without_it(new_model):
     assert (model.running, model.places_of_old_store()) == (model.old.id, [model.data])
 
 
+def test_it_fails_if_food_ran_before_and_does_not_start_again(new_model):
+    model = new_model(2)
+    stop = model._stop
+    model._stop = lambda: (stop(), setattr(model, "standby", True))
+    assert "standby" in model.reinit(code=OUTCOME_UNKNOWN).err
+    assert len(model.places_of_old_store()) == 1
+
+
+def test_a_store_that_is_not_mounted_does_not_count_as_moved(new_model):
+    model = new_model(2, standby=True)
+    shutil.rmtree(model.data)
+    assert "mount" in model.reinit(FLAG, code=REFUSED).err
+
+
 def test_a_learner_stays_a_learner(new_model):
     model = new_model(3)
     model.listed = ""
