@@ -37,3 +37,4 @@ PARAMETERS = (
     ('daemon', 'string', '', False, False, 'Program to run as the daemon', 'Program to run as the daemon. Default: the installed one.'),
 )
 RELOADABLE = ('client_addresses', 'key_file', 'plaintext', 'watchdog_ms', 'isolation_ms', 'failover_s', 'fenced_leases', 'witness', 'takeover_ms', 'quota_mib', 'history_mib', 'degraded', 'log_level')
+COMMON = ('witness', 'takeover_ms', 'etcd_port', 'metrics_port', 'data_dir')

@@ -18,7 +18,7 @@ from food.guardian.startup.preflight import (
     check_installed,
 )
 from food.guardian.startup.store_location import NotMounted
-from food.guardian.startup.validation import validate
+from food.guardian.startup.validation import validate, validate_without_host
 from food.shared.host import handbook
 from food.shared.parameters import InvalidParameter, parse_arguments, resolve_parameters, usage
 from food.shared.security.encryption_keys import KeyMissing, KeyUnusable
@@ -59,6 +59,10 @@ def run(given: dict[str, str], switches: set[str]) -> int:
         files = RunDirectory(str(parameters["run_dir"]))
         if not clear_pacemaker_state(files, str(parameters["id"]), str(parameters["node"] or ""), interruptible=True):
             raise StartRefused(EXIT_GENERIC, NOT_CLEARED)
+        return EXIT_OK
+    # Only an explicit level skips the host's checks, because pcs 0.11 sets none.
+    if "check" in switches and os.environ.get("OCF_CHECK_LEVEL") == "0":
+        validate_without_host(given)
         return EXIT_OK
     check_installed()
     if "check" in switches:

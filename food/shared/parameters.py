@@ -363,6 +363,8 @@ PARAMETERS = (
         sources=(RESOURCE,)),  # the agent splits and checks them
     Parameter("daemon", path, "Program to run as the daemon", if_unset="the installed one"),
 )  # fmt: skip
+# What most clusters set. The agent's metadata lists these first, and marks the others as advanced.
+COMMON = ("witness", "takeover_ms", "etcd_port", "metrics_port", "data_dir")
 BY_NAME = {parameter.name: parameter for parameter in PARAMETERS if COMMAND_LINE in parameter.sources}
 RELOADABLE = tuple(parameter.name for parameter in PARAMETERS if parameter.reloadable)
 CONFIG_PARAMETERS = tuple(parameter.name for parameter in PARAMETERS if CONFIG_FILE in parameter.sources)

@@ -13,6 +13,7 @@ import re
 import shutil
 import socket
 import sys
+import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -219,8 +220,19 @@ def as_another_user(arguments: list[str]) -> tuple[int, str]:
 
 
 def test_non_root_cannot_start_a_daemon_as_another_user() -> None:
-    code, text = as_another_user(["--id", "food", "--user", "root", "--check", *NO_KEYS])
+    code, text = as_another_user(["--id", "food", "--user", "root", "--node", "n1", "--foreground", *NO_KEYS])
     assert code == PERMISSION and "'root'" in text
+
+
+@pytest.mark.parametrize("parameter", ["--key-file", "--witness", "--config"])
+def test_non_root_validates_all_but_the_files_that_only_root_can_read(parameter: str) -> None:
+    check = ["--id", "food", "--user", "root", "--check", *([] if parameter == "--key-file" else NO_KEYS)]
+    with tempfile.NamedTemporaryFile(dir="/tmp") as file:
+        os.chmod(file.name, 0)
+        assert as_another_user([*check, parameter, file.name]) == (0, "")
+        assert as_another_user([*check, parameter, file.name, "--port", "many"])[0] == 2
+    code, text = as_another_user([*check, parameter, file.name])
+    assert code == 2 and file.name in text, "anyone can see that it is missing"
 
 
 def test_unwritable_run_directory_is_named() -> None:

@@ -68,13 +68,17 @@ def check_program(program: parameters.Value) -> None:
         )
 
 
-def find_owner(name: str) -> Owner:
+def find_user(name: str) -> pwd.struct_passwd:
     try:
-        entry = pwd.getpwnam(name)
+        return pwd.getpwnam(name)
     except KeyError:
         raise StartRefused(
             EXIT_INSTALLED, f"user {name!r} does not exist: install food here, or set the parameter `user`"
         ) from None
+
+
+def find_owner(name: str) -> Owner:
+    entry = find_user(name)
     if os.geteuid() != 0:
         if entry.pw_uid != os.geteuid():
             raise StartRefused(EXIT_PERMISSION, f"food must be started as root to run the daemon as user {name!r}")

@@ -3,8 +3,8 @@
 `validate` rejects every error, whereas a start tolerates some. It replaces an invalid reloadable value (last_good.py).
 It leaves the address to the daemon, which waits a while for it. It leaves the certificates to the gateway, which
 reports errors in the food-state node attribute and reloads them, because a certificate must not keep the store down.
-Nor must a line in the unit's options that systemd skips, if the node has been running with it: start_check.py reports
-that.
+Nor must the witness file, which witness_watch.py reports. Nor must a line in the unit's options that systemd skips, if
+the node has been running with it: start_check.py reports that.
 """
 
 import contextlib
@@ -23,11 +23,14 @@ from food.guardian.startup.preflight import (
     check_directory,
     check_program,
     find_owner,
+    find_user,
     read_secret,
 )
 from food.guardian.startup.store_location import check_location, has_store, location_file
 from food.shared.parameter_files import read_config_file
 from food.shared.parameters import BY_NAME, InvalidParameter, Port, Value, parse_arguments, resolve_parameters
+from food.shared.security.encryption_keys import CLUSTER_SECRET
+from food.shared.security.witness_file import SKIP_WITNESS_VARIABLE, read_witness_file
 from food.shared.unit_options import PATH as OPTIONS_PATH
 from food.shared.unit_options import read_options
 
@@ -61,9 +64,14 @@ def check_start_and_find_owner(resolved: Mapping[str, Value]) -> Owner:
 def validate(given: Mapping[str, object]) -> None:
     """Check all parameters strictly, rejecting even those that a start would replace or only report.
 
-    Raises StartRefused, InvalidParameter, KeyMissing or KeyUnusable.
+    A user other than root gets the checks that this user can make. Raises StartRefused, InvalidParameter, KeyMissing or
+    KeyUnusable.
     """
+    if _needs_root_to_read(given.get("config")):
+        validate_without_host(given)
+        return
     resolved = _read_config_and_resolve(given)
+    _check_witness_file(resolved)
     if resolved["external"]:  # the daemon is started with the unit's options, not with these
         import shlex
 
@@ -74,11 +82,45 @@ def validate(given: Mapping[str, object]) -> None:
         if not options:
             return  # a drop-in file of the unit may set them
         resolved = _read_config_and_resolve({"id": resolved["id"], "external": True, **options})
-    owner = check_start_and_find_owner(resolved)
-    read_secret(resolved)  # raises if it is missing or unusable
+        _check_witness_file(resolved)
+    owner = check_start_and_find_owner(resolved) if _can_run_as(str(resolved["user"])) else None
+    if not _needs_root_to_read(resolved["key_file"] or CLUSTER_SECRET):
+        read_secret(resolved)  # raises if it is missing or unusable
     _check_address(str(resolved["address"] or ""))
-    if resolved["etcd_port"] or resolved["etcd_cert"] or resolved["metrics_port"]:
+    if owner and (resolved["etcd_port"] or resolved["etcd_cert"] or resolved["metrics_port"]):
         _check_gateway(resolved, owner)
+
+
+def validate_without_host(given: Mapping[str, object]) -> None:
+    """Check the parameters without looking at this node, as for OCF_CHECK_LEVEL=0. Raises InvalidParameter."""
+    if not given.get("config"):
+        resolve_parameters(given, {})
+        return
+    # The file may complete these values, as with the key of a certificate, so they cannot be checked together.
+    for name, value in given.items():
+        if value not in (None, ""):
+            BY_NAME[name].parse(value)
+
+
+def _can_run_as(user: str) -> bool:
+    return os.geteuid() in (0, find_user(user).pw_uid)
+
+
+def _needs_root_to_read(path: object) -> bool:
+    """Return whether permissions keep a user other than root from reading a file, or from seeing if it exists."""
+    if not path or os.geteuid() == 0:
+        return False
+    try:
+        os.close(os.open(str(path), os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY))
+    except OSError as error:
+        return error.errno == errno.EACCES
+    return False
+
+
+def _check_witness_file(resolved: Mapping[str, Value]) -> None:
+    path = resolved["witness"]
+    if path and not os.environ.get(SKIP_WITNESS_VARIABLE) and not _needs_root_to_read(path):
+        read_witness_file(str(path), hint="copy it from a node that has it")  # an exit reason must be short
 
 
 def _read_config_and_resolve(given: Mapping[str, object]) -> dict[str, Value]:

@@ -17,6 +17,7 @@ ID_BYTES = 8
 HOST_CHARS_MAX = 254
 ADDRESSES_MAX = 8  # of one host name
 NAMES = ("witness-id", "address", "server-public", "client-secret")
+SKIP_WITNESS_VARIABLE = "FOOD_SKIP_WITNESS_FILE"  # if it is set, the agent's validate-all does not read the file
 HINT = "copy it from a node that has it, or create it for all nodes with `food witness add` on the witness's host"
 
 
@@ -97,16 +98,16 @@ def _hex_value(found: dict[str, str], name: str, size: int) -> bytes:
     return value
 
 
-def read_witness_file(path: str, *, may_be_ambiguous: bool = False) -> WitnessFile:
+def read_witness_file(path: str, *, may_be_ambiguous: bool = False, hint: str = HINT) -> WitnessFile:
     """Read a witness file. Raise KeyUnusable if it is unreadable, malformed, ambiguous, or open to other users."""
     try:
         data, status = read_bytes(path, FILE_BYTES_MAX)
     except UnreadableFile as error:
-        raise KeyUnusable(f"witness file {path} cannot be read: {error}; {HINT}") from None
+        raise KeyUnusable(f"witness file {path} cannot be read: {error}; {hint}") from None
     try:
         parsed = WitnessFile.parse(decode_text(data, strict=False))
     except ValueError as error:
-        raise KeyUnusable(f"witness file {path} is invalid: {error if data else 'it is empty'}; {HINT}") from None
+        raise KeyUnusable(f"witness file {path} is invalid: {error if data else 'it is empty'}; {hint}") from None
     if parsed.ambiguity and not may_be_ambiguous:
         raise KeyUnusable(f"witness file {path} is ambiguous: {parsed.ambiguity}")
     check_access(path, status, "witness file")

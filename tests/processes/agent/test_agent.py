@@ -442,6 +442,13 @@ def test_an_unexpected_error_is_exit_code_1_with_a_reason(node: AgentNode) -> No
     assert "ZMQError" in node.reason
 
 
+def test_only_check_level_0_skips_the_checks_of_the_host(node: AgentNode) -> None:
+    absent = {"OCF_RESKEY_user": "no-such-user", "OCF_RESKEY_witness": "/absent"}
+    assert node("validate-all", OCF_CHECK_LEVEL="0", **absent) == 0
+    assert node("validate-all", OCF_CHECK_LEVEL="0", OCF_RESKEY_port="many") == 2
+    assert node("validate-all", OCF_CHECK_LEVEL="10", **absent) == node("validate-all", **absent) == 2
+
+
 def test_usage_and_metadata_are_complete(node: AgentNode) -> None:
     assert node("usage") == 0 and "validate-all" in node.output
     assert node("meta-data", OCF_RESOURCE_INSTANCE="") == 0
@@ -454,6 +461,9 @@ def test_usage_and_metadata_are_complete(node: AgentNode) -> None:
     released = {"client_addresses", "key_file", "plaintext", "degraded", "log_level", *limits}
     assert released <= live == set(command_line.RELOADABLE)
     assert all(item.findtext("longdesc") and item.findtext("shortdesc") for item in parameters.values())
+    assert root.findtext("longdesc", "").startswith("Run foodctl setup")
+    is_advanced = [item.findtext("longdesc", "").startswith("Advanced") for item in parameters.values()]
+    assert [*parameters][:2] == ["witness", "takeover_ms"] and is_advanced == sorted(is_advanced) and any(is_advanced)
     intervals = [item.get("interval") for item in root.iter("action") if item.get("name") == "monitor"]
     assert len(set(intervals)) == 2
     offered = {item.get("name") for item in root.iter("action")}

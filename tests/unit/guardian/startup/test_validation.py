@@ -21,9 +21,11 @@ from food.guardian.startup import validation
 from food.guardian.startup.last_good import LastGoodParameters
 from food.guardian.startup.preflight import StartRefused, refuse_on_os_error
 from food.guardian.startup.store_location import check_location
-from food.guardian.startup.validation import validate
+from food.guardian.startup.validation import validate, validate_without_host
 from food.shared import unit_options
 from food.shared.parameters import CONFIG_PARAMETERS, InvalidParameter
+from food.shared.security.encryption_keys import INSECURE, KeyUnusable
+from food.shared.security.witness_file import SKIP_WITNESS_VARIABLE
 
 # Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
@@ -69,6 +71,35 @@ def refusal(given):
 @pytest.mark.parametrize("name", CONFIG_PARAMETERS)
 def test_an_empty_value_in_the_configuration_file_means_unset(given, name):
     assert accepted(given(f'{name} = ""\n'.encode())) == accepted(given())
+
+
+@pytest.mark.parametrize("content", [None, "not a witness file"])
+@pytest.mark.parametrize("source", ["resource", "config", "unit"])
+def test_a_bad_witness_file_fails_validation_but_neither_a_start_nor_foodctl(
+    given, tmp_path, monkeypatch, source, content
+):
+    path = tmp_path / "witness"
+    if content:
+        path.write_text(content)
+    options = f"--witness {path} --user {given()['user']} --data-dir {tmp_path}/data --plaintext {INSECURE}"
+    parameters = {
+        "resource": given(witness=str(path)),
+        "config": given(f'witness = "{path}"'.encode()),
+        "unit": given(unit=f'FOOD_OPTIONS="{options}"'.encode(), external="true"),
+    }[source]
+    with pytest.raises(KeyUnusable, match=str(path)):
+        validate(parameters)
+    Guardian(parameters, foreground=True)
+    monkeypatch.setenv(SKIP_WITNESS_VARIABLE, "1")
+    validate(parameters)
+
+
+def test_validation_without_the_host_reads_no_file(given):
+    validate_without_host(given(key_file="/absent", witness="/absent", user="absent", address="192.0.2.7"))
+    validate_without_host(given(etcd_cert="/absent") | {"config": "/absent"})  # the file may name the key
+    for wrong in ({"port": "many"}, {"etcd_cert": "/absent"}, {"config": "/absent", "port": "many"}):
+        with pytest.raises(InvalidParameter):
+            validate_without_host(given() | wrong)
 
 
 @pytest.mark.parametrize("form", FORMS)
