@@ -23,6 +23,7 @@ reported as critical.
 OPTIONAL = re.compile(r"(?<=[a-z}])\{\w+\}|\{\w+\}(?=[a-z])")
 DEFAULT_TITLE = "Conditions in `food-state`"
 TITLES = {
+    Kind.CONCLUSION: "Conclusions that `food-state` adds once they have lasted",
     Kind.PEER: "States of other nodes in `foodctl status`",
     Kind.FAILOVER: "Failover blockers",
     Kind.CLUSTER: "Causes that `foodctl` finds in Pacemaker",

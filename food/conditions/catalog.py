@@ -27,6 +27,7 @@ _NO_PEER = "See [a peer that cannot be started](guides/two-node-recovery.md#if-t
 _DIVERGED = "See [states that differ](guides/recovery.md#states-that-differ)."
 _LOST_SAVES = "the store has lost its latest saves"
 _SEE_LOST_SAVES = "See [a store that has lost saves](guides/recovery.md#a-store-that-has-lost-saves)."
+_RENEW = "See [renew certificates](guides/etcd-tls.md#renew-certificates)."
 _UNMANAGED = "Pacemaker does not start, promote or demote food meanwhile."
 _NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
 _DETAIL = "{detail}"  # the reporting process supplies the text, which names the value and the remedy
@@ -483,6 +484,23 @@ class Code(Enum):
         traits=Trait.GATEWAY_FAULT | Trait.NOT_IN_EFFECT)
     UNSPECIFIED = Entry(Kind.GUARDIAN, WARNING, _DETAIL,
         doc="The condition comes from another version of food, which sent no code or an unknown one. Read its text.")
+
+    # --- Conclusions from a node's status (food/shared/health.py) ---
+
+    FAILOVER_BLOCKED = Entry(Kind.CONCLUSION, WARNING, "losing {nodes} would stop writes: {cause}",
+        doc="The cause is one of the [failover blockers](reference/conditions.md#failover-blockers).")
+    PEERS_NEED_ATTENTION = Entry(Kind.CONCLUSION, WARNING, "attention needed on {nodes}", "see foodctl status",
+        doc="These nodes are away, are not in sync, or report a condition of their own.")
+    NO_PRIMARY = Entry(Kind.CONCLUSION, CRITICAL, "no primary answers this node",
+        doc="See [an outage](guides/outage.md).")
+    QUOTA_NEAR = Entry(Kind.CONCLUSION, WARNING, "the store has reached {percent} % of its quota",
+        "see foodctl status", doc="See [the quota](concepts/memory.md#the-quota).")
+    GROWTH_REFUSED = Entry(Kind.CONCLUSION, CRITICAL, "writes that need space are refused", "see foodctl status",
+        doc="The [store or the primary's disk is full](guides/full-store.md).")
+    CERTIFICATE_DUE = Entry(Kind.CONCLUSION, WARNING, "the certificate in {parameter} expires soon", "renew it",
+        doc=_RENEW)
+    CERTIFICATE_EXPIRED = Entry(Kind.CONCLUSION, CRITICAL, "the certificate in {parameter} has expired", "renew it",
+        doc=_RENEW)
 
     # --- Another node, as a status shows it ---
 

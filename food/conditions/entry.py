@@ -34,7 +34,8 @@ class Kind(StrEnum):
     RESOURCE = "resource"
     PACEMAKER = "pacemaker"
     GUARDIAN = "guardian"  # parameters, files and the gateway
-    # These never appear in the food-state node attribute or in the label `kind`:
+    # These never appear in a node's own conditions or in the label `kind`:
+    CONCLUSION = "conclusion"  # a problem that follows from a node's status; food-state shows it
     PEER = "peer"  # the state of another node, in a status
     FAILOVER = "failover"  # a reason why the loss of a node would stop writes
     CLUSTER = "cluster"  # why Pacemaker does not run or promote food; foodctl reads it from the CIB

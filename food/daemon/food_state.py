@@ -2,11 +2,12 @@
 
 Every condition whose severity is not OK is also sent to the peers and listed in the status (as `troubles`). From there
 it reaches `foodctl check`, the doctor and the metrics, so no problem appears only in food-state.
+health_summary.py adds what follows from the rest of the status.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import pairwise
 
 from food.conditions.catalog import Code, Condition
@@ -21,6 +22,7 @@ from food.daemon.scrub.record import ScrubRecord
 from food.shared.wire.guardian_packets import Hello, ToDaemon
 from food.shared.wire.restore_leases import RESTORE_LEASES
 from food.shared.wire.roles import Role
+from food.shared.wire.status import parse_expiries
 
 CONDITIONS_MAX, TEXT_CHARS_MAX = 16, 1_000  # limits on the conditions sent in every poll reply
 AFTER_COMMA = (Code.QUOTA_REACHED, Code.IMPORT_UNFINISHED, Code.NO_SPACE)  # short enough to continue a clause
@@ -55,6 +57,7 @@ class NodeHealth:
         self.scrub_record = scrub_record
         self._damage = damage  # returns what the scrubber has found recently, or cannot repair
         self.is_gateway_starting = self.is_port_kept = False
+        self.certificate_expiries: Mapping[str, tuple[int, int]] = {}  # of the etcd port, from the gateway
         self.promotion_blocker: Condition | None = None  # why Pacemaker would not promote this backup
         self.scheduler_fault: Condition | None = None  # why this backup cannot ask Pacemaker's scheduler
         self.unpromoted: Condition | None = None  # set if Pacemaker promotes no node although this one is ready
@@ -66,7 +69,7 @@ class NodeHealth:
         self.fencing_command = ""  # turns fencing on, if it is disabled; "" if the guardian does not say
         self.gate_wait: Condition | None = None  # the fence gate's last report of its long wait
         self.gate_wait_expires_ms = 0
-        self.problems: tuple[Condition, ...] = ()  # the conditions in food-state that are not OK
+        self.problems: tuple[Condition, ...] = ()  # the conditions that are not OK
         replica.add_health = self._add_to_poll_reply
 
     def on_hello(self, hello: Hello) -> None:
@@ -79,6 +82,8 @@ class NodeHealth:
         if "unreported" in packet:  # why the score or the attributes could not be written
             detail = packet["unreported"]
             self.cib_update_error = Code.PACEMAKER_TOOL_FAILS(detail=detail) if detail else None
+        if "expiries" in packet:
+            self.certificate_expiries = parse_expiries(packet["expiries"])
         if "gateway_starting" in packet:
             self.is_gateway_starting = packet["gateway_starting"]
             self.is_port_kept = packet.get("port_kept", False)

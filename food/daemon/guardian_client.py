@@ -21,6 +21,7 @@ from food.daemon.condition_log import ConditionLog
 from food.daemon.failover import is_indispensable
 from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.health_summary import HealthSummary
 from food.daemon.status import store_text
 from food.shared.wire import guardian_packets
 from food.shared.wire.roles import Role
@@ -65,10 +66,10 @@ class GuardianClient:
         self._score: DesiredScore | None = None  # as last requested
         self._score_request_number = 0  # of the latest request to write the score
         self._conditions: list[Condition] = []
-        self._summary, self._summary_since_ms = "", now_ms  # the text of food-state, and when it last changed
-        # Since when Pacemaker's copy of these two texts has been out of date, at least intermittently.
+        self.summary = HealthSummary(health, now_ms)
+        # Since when Pacemaker's copy of the attributes has been out of date, at least intermittently.
         self._outdated_since_ms: int | None = None
-        self._attributes = ("", "")  # summary and keys, as last requested
+        self._attributes = dict[str, str]()  # food-state, food-health and food-keys, as last requested
         self._exit_attributes = dict[str, str]()  # what the guardian writes after this daemon has exited
         self._deposed_since_ms: int | None = None  # since when this node has been deposed but still promoted
         self.status_poller = ClusterStatusPoller(health, now_ms)
@@ -80,7 +81,7 @@ class GuardianClient:
         All values are sent again, because an earlier stop of the resource deleted them.
         """
         self.is_adopted = True
-        self._resource_name, self._score, self._attributes, self._exit_attributes = name, None, ("", ""), {}
+        self._resource_name, self._score, self._attributes, self._exit_attributes = name, None, {}, {}
 
     def note_restart_expected(self) -> None:
         """Record that a failure was reported to Pacemaker, so a restart is expected.
@@ -199,13 +200,13 @@ class GuardianClient:
     def update_conditions(self, now_ms: int) -> None:
         """Collect this node's role and health conditions, select those for the peers, and log changes.
 
-        This is the only source of the text of the node attribute food-state.
+        This is the only source of the node attributes food-state and food-health.
         """
         conditions = self.health.conditions(now_ms)
         if conditions != self._conditions:
             self._conditions = conditions
-            self._summary, self._summary_since_ms = food_state.format_food_state(conditions), now_ms
             self.health.problems = food_state.conditions_for_peers(conditions)
+        self.summary.update(conditions, now_ms)
         self._condition_log.update(self.health.problems, now_ms)
 
     def _request_attributes(self, now_ms: int, action_pending: bool) -> None:
@@ -215,8 +216,9 @@ class GuardianClient:
         agent action. The exit attributes, which the guardian sets after this daemon exits to tell the peer so, are
         sent without delay.
         """
-        text, is_quiet = self._summary, now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS
-        is_outdated = (text, self.keys_text) != self._attributes
+        current = {"state": self.summary.text, "health": self.summary.level.name.lower(), "keys": self.keys_text}
+        is_quiet = now_ms - self.summary.changed_ms >= ATTRIBUTE_QUIET_MS
+        is_outdated = current != self._attributes
         if is_outdated and self._outdated_since_ms is None:
             self._outdated_since_ms = now_ms
         elif is_quiet and not is_outdated:
@@ -235,10 +237,10 @@ class GuardianClient:
             self._exit_attributes = exit_attributes
             self._pipe.request(attributes={}, will=exit_attributes)  # `will` is written after the exit
         if is_outdated and (is_quiet or is_overdue) and not action_pending:
-            self._attributes, self._outdated_since_ms = (text, self.keys_text), None
+            self._attributes, self._outdated_since_ms = current, None
             # `store` shows an operator a store that was copied or rolled back; `keys`, two nodes with different keys.
             store = store_text(local, "external" if self._external else "")
-            texts: dict[str, str | None] = {"state": text, "store": store, "keys": self.keys_text}
+            texts: dict[str, str | None] = {"store": store, **current}  # first, because a failover needs it
             if one_of_two:
                 texts["ended"] = None
             # Nodes with different keys cannot exchange conditions, so the doctor reads this one from Pacemaker.

@@ -53,17 +53,36 @@ def keys_text(keys: DaemonKeys | None) -> str:
     return f"keys {keys.name} from {keys.source}" if keys else "PLAINTEXT, anyone can read and write"
 
 
+def health_status(health: NodeHealth, now_ms: int) -> NodeStatus:
+    """Return the part of the status by which food/shared/health.py judges this node."""
+    replica, environment, limit = health.replica, health.replica.environment, health.replica.quota.limit
+    blockers = failover_blockers(health, now_ms) or {}
+    return NodeStatus(
+        node=replica.local.member.node,
+        members=tuple(_member_status(health, member, now_ms) for member in _listed_members(replica)),
+        failover={node: blocker.text if blocker else "" for node, blocker in blockers.items()},
+        failover_codes={node: blocker.code for node, blocker in blockers.items() if blocker},
+        size_bytes=growth.size(replica.local.state),
+        quota_bytes=limit.bytes,
+        quota_reason=limit.reason,
+        quota_remedy=limit.remedy,
+        full=replica.quota.full,
+        no_space=environment.no_space.describe() if environment.no_space else None,
+        expiries=health.certificate_expiries,
+    )
+
+
 def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeStatus:
     """Return the status of this node, the primary and every member. The caller adds the request counters."""
     replica, unpromoted = health.replica, health.unpromoted
-    local, environment, limit = replica.local, replica.environment, replica.quota.limit
+    local, environment = replica.local, replica.environment
     members, state = local.log.members, local.state
-    blockers = failover_blockers(health, now_ms) or {}
     promoting = f"being promoted: {replica.candidate.describe_wait()}" if replica.candidate else ""
     reason = health.score_reason.followed_by(promoting, unpromoted)
     no_takeover = replica.takeover.blocker(now_ms) if environment.takeover_ms and replica.primary else None
-    return NodeStatus(
-        node=local.member.node,
+    status = health_status(health, now_ms)
+    return replace(
+        status,
         role=replica.role,
         promise=local.promise,
         cluster=members.cluster if members else None,
@@ -89,13 +108,11 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         witness_offered=replica.witness.offered_id,
         witness_address=health.witness_address or None,
         had_store=None if members else environment.had_store,
-        members=tuple(_member_status(health, transport, member, now_ms) for member in _listed_members(replica)),
+        members=tuple(replace(row, endpoint=_endpoint(row, local, transport)) for row in status.members),
         score=replica.desired_score.score,
         why=reason.text,
         why_code=(unpromoted or reason).code,
         unpromoted=unpromoted.text if unpromoted else None,
-        failover={node: blocker.text if blocker else "" for node, blocker in blockers.items()},
-        failover_codes={node: blocker.code for node, blocker in blockers.items() if blocker},
         supports_takeover=True,
         takeover_ms=environment.takeover_ms or None,
         interim=replica.takeover.is_interim or None,
@@ -107,12 +124,6 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         gateway_starting=health.is_gateway_starting,
         port_kept=health.is_port_kept,
         unfenced=health.unfenced or None,
-        size_bytes=growth.size(state),
-        quota_bytes=limit.bytes,
-        quota_reason=limit.reason,
-        quota_remedy=limit.remedy,
-        full=replica.quota.full,
-        no_space=environment.no_space.describe() if environment.no_space else None,
         resident_bytes=memory.current_usage().resident,
         memory_limit_bytes=local.budget.memory,
         damage_findings=health.scrub_record.findings if health.scrub_record else None,
@@ -156,6 +167,11 @@ def _primary_address(replica: Replica, transport: Transport) -> PrimaryAddress |
     return None
 
 
+def _endpoint(row: MemberStatus, local: ReplicaState, transport: Transport) -> str | None:
+    own_endpoint = transport.endpoint if row.store == local.store else ""
+    return own_endpoint or transport.client_endpoint(row.node)
+
+
 def _listed_members(replica: Replica) -> list[Member]:
     """Return the nodes to list in the status: voters and learners first, then all other known nodes.
 
@@ -172,12 +188,12 @@ def _listed_members(replica: Replica) -> list[Member]:
     return sorted(rows) + [Member(node, "") for node in listed_nodes if node not in named_nodes]
 
 
-def _member_status(health: NodeHealth, transport: Transport, member: Member, now_ms: int) -> MemberStatus:
+def _member_status(health: NodeHealth, member: Member, now_ms: int) -> MemberStatus:
     """Return the status row of one node, with what an operator must do if it is renamed, away or not a voter."""
     replica, local, node = health.replica, health.replica.local, member.node
     members, peer = local.log.members, replica.peers.known.get(member.store)
     if member.store == local.store:
-        row, state = _own_status(health, transport.endpoint, now_ms)
+        row, state = _own_status(health, now_ms)
     elif peer:
         row, state = _peer_status(replica, peer, now_ms)
     else:
@@ -204,7 +220,6 @@ def _member_status(health: NodeHealth, transport: Transport, member: Member, now
         store=member.store,
         voting=voting,
         away=away,
-        endpoint=row.endpoint or transport.client_endpoint(node),
         differs=_hash_mismatch(replica, member),
         renamed_to=renamed.get(node) if voting else None,
         advice=advice,
@@ -221,12 +236,11 @@ def _can_change_members(health: NodeHealth, now_ms: int) -> bool:
     return any(peer.accepts_writes for peer in replica.peers.recent(now_ms, replica.environment.isolation_ms).values())
 
 
-def _own_status(health: NodeHealth, endpoint: str, now_ms: int) -> tuple[MemberStatus, Condition]:
+def _own_status(health: NodeHealth, now_ms: int) -> tuple[MemberStatus, Condition]:
     """Return the status row of this node, and its state, which is the reason for its score."""
     replica, local, backup = health.replica, health.replica.local, health.replica.backup
     row = MemberStatus(
         answers=True,
-        endpoint=endpoint,
         role=replica.role,
         epoch=local.promise.number,
         last=local.log.last.index,

@@ -17,6 +17,10 @@ from lab.errors import LabError
 RESOURCE = "food"
 CLONE = f"{RESOURCE}-clone"
 CLIENT_PORT = 10001
+# What food-state adds to a node's own conditions, such as a failover blocker. A settled cluster may have these.
+CONCLUSIONS = re.compile(
+    "; (the certificate in|writes that need space|the store has reached|attention needed on|losing .+ would stop).*"
+)
 SETTLE_S = 120.0
 COMMAND_S = 240.0  # longer than any --wait=N, so that pcs can report what it waited for
 
@@ -136,7 +140,7 @@ class Operator:
 
     def _settled(self, tree: ElementTree.Element | None) -> bool:
         harmless = ", (the store is )?at its quota$|; this node has found damaged data [^;]*;[^;]*$"
-        states = {node: re.sub(harmless, "", state) for node, state in self._states(tree).items()}
+        states = {node: re.sub(harmless, "", CONCLUSIONS.sub("", state)) for node, state in self._states(tree).items()}
         all_in_sync = f"{len(self.hosts)} of {len(self.hosts)} in sync"
         # Trust Pacemaker: a dead primary's attribute still says "primary" and all in sync until it restarts.
         promoted = None if tree is None else baselines.promoted_in(tree, self.resource)

@@ -12,7 +12,7 @@ from food.client.errors import FoodError, PermissionDenied, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
 from food.conditions.catalog import Code
-from food.conditions.entry import Severity, Trait
+from food.conditions.entry import Trait
 from food.conditions.refusals import Reason
 from food.foodctl.health.status_text import (
     describe_failover_blockers,
@@ -21,6 +21,7 @@ from food.foodctl.health.status_text import (
     other_conditions,
     unfinished_import,
 )
+from food.shared.health import draw_conclusions, health_level, own_conditions
 from food.shared.security.x509 import DAY_S, format_date
 
 OK, WARNING, CRITICAL, UNKNOWN = range(4)  # the exit codes that Nagios and its successors expect
@@ -90,28 +91,31 @@ def evaluate_status(status: Status) -> Health:
     primary = status.primary
     if primary is None:
         return _without_primary(status)
-    certificates = _certificates(status, time.time())
-    level = max(_level(status, primary), certificates.level)
+    now_s = time.time()
+    level = _level(status, primary, now_s)
+    certificates = _describe_certificates(status, now_s)
     parts = [
         *_describe_members(primary),
         *_describe_full_disks(status),
         *(printable(member.advice) for member in _voters(primary) if member.advice),
         *_describe_conditions_and_blockers(status, primary),
-        *filter(None, [_quota_warning(primary), certificates.text, unfinished_import(primary)]),
+        *filter(None, [_quota_warning(primary), *certificates, unfinished_import(primary)]),
     ]
-    only_witness = level == WARNING and certificates.level == OK and not _has_warning_besides_witness(status, primary)
-    return Health(level, "; ".join(parts), {**_perfdata(primary), **certificates.perfdata}, only_witness=only_witness)
+    only_witness = level == WARNING and not certificates and not _has_warning_besides_witness(status, primary)
+    perfdata = _perfdata(primary) | _certificate_perfdata(status, now_s)
+    return Health(level, "; ".join(parts), perfdata, only_witness=only_witness)
 
 
-def _level(status: Status, primary: NodeStatus) -> int:
-    """Return the level of a cluster that has a primary, apart from its certificates."""
-    if primary.no_space or primary.full or primary.importing:  # it refuses writes
+def _level(status: Status, primary: NodeStatus, now_s: float) -> int:
+    """Return the level of a cluster that has a primary: the worst among the nodes that answered."""
+    if primary.importing:  # older versions report no critical condition for it
         return CRITICAL
-    if any(one.severity is Severity.CRITICAL for one in primary.conditions.get(primary.node or "", ())):
-        return CRITICAL
-    if _is_degraded(status, primary) or describe_failover_blockers(primary) or status.conditions:
-        return WARNING
-    return OK
+    # A backup node may relay a condition that the primary has not heard of, and older versions have none for the disk.
+    level = WARNING if status.conditions or _describe_full_disks(status) else OK
+    for node in status.nodes.values():
+        conclusions = draw_conclusions(node, now_s, is_primary=node is primary)
+        level = max(level, int(health_level(own_conditions(node), conclusions, is_primary=node is primary)))
+    return level
 
 
 def _is_degraded(status: Status, primary: NodeStatus) -> bool:
@@ -182,19 +186,20 @@ def _perfdata(primary: NodeStatus) -> dict[str, float]:
     return fields
 
 
-def _certificates(status: Status, now: float) -> Health:
-    """Evaluate the expiry of the etcd port's TLS certificates on the nodes that answered."""
-    level, texts, expiries = OK, [], []
+def _describe_certificates(status: Status, now_s: float) -> list[str]:
+    """Describe each of the etcd port's TLS certificates that is due for renewal on a node that answered."""
+    texts = []
     for node in status.nodes.values():
-        for parameter, (renew, end) in node.expiries.items():
-            expiries.append(end)
-            if now >= renew:
-                level = max(level, CRITICAL if now >= end else WARNING)
-                verb = "expired" if now >= end else "expires"
-                texts.append(f"{_name(node.node)}: {_name(parameter)} {verb} on {format_date(end)}")
-    return Health(
-        level, "; ".join(texts), {"certificate_days": int((min(expiries) - now) // DAY_S)} if expiries else {}
-    )
+        for parameter, (renewal_s, expiry_s) in node.expiries.items():
+            if now_s >= renewal_s:
+                verb = "expired" if now_s >= expiry_s else "expires"
+                texts.append(f"{_name(node.node)}: {_name(parameter)} {verb} on {format_date(expiry_s)}")
+    return texts
+
+
+def _certificate_perfdata(status: Status, now_s: float) -> dict[str, float]:
+    expiries = [expiry_s for node in status.nodes.values() for _, expiry_s in node.expiries.values()]
+    return {"certificate_days": int((min(expiries) - now_s) // DAY_S)} if expiries else {}
 
 
 def _without_primary(status: Status) -> Health:

@@ -17,6 +17,7 @@ from food.conditions.entry import Kind, Trait
 from food.foodctl.best_log import describe_best_log
 from food.foodctl.members import MembershipView, describe_fault_tolerance
 from food.foodctl.progress import MIB
+from food.shared.health import is_nearly_full, nodes_by_failover_blocker
 from food.shared.wire.roles import Role
 
 NAME_CHARS_MAX = 60
@@ -25,7 +26,6 @@ NO_SPACE_CHARS_MAX = 300
 BLOCKER_CHARS_MAX = 1_000  # the reasons of several nodes, each with its remedy
 REFUSALS_SHOWN_MAX = 40
 SINCE_S_MAX = 10**12
-NEARLY_FULL_PERCENT = 80
 
 
 def table(header: list[str], rows: list[list[str]]) -> str:
@@ -163,11 +163,10 @@ def other_conditions(status: Status, blockers: str = "") -> list[str]:
 
 def describe_failover_blockers(primary: NodeStatus, ignored: Trait = Trait.NONE) -> list[str]:
     """Return one sentence for each reason why losing a node would stop writes, unless it has an `ignored` trait."""
-    nodes: dict[str, list[str]] = {}
-    for node, why in primary.failover.items():
-        if why and not primary.failover_codes.get(node, Code.UNSPECIFIED).has(ignored):
-            nodes.setdefault(printable(why, BLOCKER_CHARS_MAX), []).append(_name(node))
-    return [f"losing {' or '.join(names)} would stop writes: {why}" for why, names in nodes.items()]
+    return [
+        Code.FAILOVER_BLOCKED(nodes=" or ".join(map(_name, nodes)), cause=printable(cause, BLOCKER_CHARS_MAX)).text
+        for cause, nodes in nodes_by_failover_blocker(primary, ignored).items()
+    ]
 
 
 def unfinished_import(node: NodeStatus | None) -> str:
@@ -192,7 +191,7 @@ def unfinished_import(node: NodeStatus | None) -> str:
 
 def describe_quota_warning(usage: Usage) -> str:
     """Return a warning if the store is at or near its quota, or "" otherwise."""
-    if not usage.full and usage.percent < NEARLY_FULL_PERCENT:
+    if not is_nearly_full(usage):
         return ""
     state = "FULL, and refuses writes that need space" if usage.full else "nearly full"
     return f"the store is {state}: {_format_usage(usage)}: {printable(usage.remedy, NO_SPACE_CHARS_MAX)}"

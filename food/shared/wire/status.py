@@ -104,7 +104,7 @@ def _buckets(value: Any) -> tuple[tuple[float, int], ...]:
     return tuple((pair[0], pair[1]) for pair in sequence(value) if [*map(type, sequence(pair))] == [float, int])
 
 
-def _expiries(value: Any) -> Mapping[str, tuple[int, int]]:
+def parse_expiries(value: Any) -> Mapping[str, tuple[int, int]]:
     pairs = {name: sequence(times) for name, times in mapping(value).items() if type(name) is str}
     return {
         name: (times[0], times[1])
@@ -282,7 +282,7 @@ class NodeStatus:
     refused: Mapping[Any, Any] = wire("self.refused", mapping)  # recently refused connections, counted by reason
     denied: int | None = wire("denied", optional_int)  # requests that this process has denied to users
     # For each certificate parameter, when to renew the certificate and when it expires, in Unix time.
-    expiries: Mapping[str, tuple[int, int]] = wire("expiries", _expiries, IfEmpty.OMIT)
+    expiries: Mapping[str, tuple[int, int]] = wire("expiries", parse_expiries, IfEmpty.OMIT)
 
     # Counters. The pairs are a count and the total seconds.
     saves: tuple[int, float] | None = wire("saves", _timed)  # transactions written to disk

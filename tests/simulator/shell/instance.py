@@ -124,8 +124,8 @@ class Daemon:
         self.requests = AgentRequests(replica, self.pipe, self._client, log)
 
     @property
-    def state(self):
-        return self._client._summary
+    def summary(self):
+        return self._client.summary
 
     def send(self, packet):
         self._inbox.append(json.loads(json.dumps(packet, default=bool)))

@@ -7,7 +7,9 @@ In addition to the core's invariants, it checks that:
 3. After "Failover: ready", the loss of a node is survived.
 4. No action fails without a fault, and slow tools do not count as a fault.
 5. The deletion of a dead daemon's score begins at once, whatever hangs. A stop leaves no score if the tools work.
-6. Apart from its health conditions, which the check also receives, food-state contains only routine status.
+6. Apart from its health conditions, which the check also receives, and the conclusions from them, food-state contains
+   only routine status.
+7. food-health is not ok on some node once the check has not been OK for a minute, and the other way round.
 """
 
 import re
@@ -27,12 +29,14 @@ from simulator.shell.pacemaker import Pacemaker
 ITERATION_MS = 100
 SLOWER_S = (0, 0, 0, 0, 1, 2.7, 4, 4, 12)  # extra time that a slow tool takes
 REPORTED_WITHIN_S = 30
+AGREES_WITHIN_S = 60
 HEALS_WITHIN_S, HEALS_WITHIN_CLI_CALLS = 60, 20  # the bound is the seconds plus the time of this many tool calls
 # A tool that hangs outlives the fault until the guardian kills it, and its timeout grows with each attempt.
 KILLED_WITHIN_S, HEALS_AFTER_KILL_S = 120, 30
 LARGE = 2_000
 NO_CAUSE = re.compile(r"nobody is primary(; n\d: (in sync|catching up))*")
 ROUTINE = re.compile(r"(\w+, epoch \d+(, in sync|, catching up|, (\d) of \3 in sync)?)?[,; ]*")
+CONCLUSIONS = re.compile(r"; (attention needed on |losing .+ would stop writes: |no primary answers).*")
 
 
 class Links(ScriptedSimulation):
@@ -67,7 +71,7 @@ class ShellSimulation:
         self.instances = {}
         self.pacemaker = Pacemaker(self)
         self.faults, self.faulted, self.lines = Counter(), False, []
-        self._written_at = self._reported_at = self.now
+        self._written_at = self._reported_at = self._agreed_at = self.now
 
     @property
     def now(self):
@@ -216,6 +220,8 @@ class ShellSimulation:
         if primary := self._primary():
             scripted.propose(primary, b"small")
         self.check_food_states()
+        if self.now - self._agreed_at > AGREES_WITHIN_S / 6:
+            self._check_food_health()
         if self.now - self._reported_at > REPORTED_WITHIN_S / 2:
             health = self._check()
             # A hint at Pacemaker counts as a cause only while Pacemaker is busy with another action.
@@ -227,12 +233,18 @@ class ShellSimulation:
     def check_food_states(self):
         for instance in self.instances.values():
             if instance.node.up:
-                rest = instance.daemon.state
+                state = instance.daemon.summary.text
+                rest = CONCLUSIONS.sub("", state)
                 for condition in instance.node.health.problems:
                     rest = rest.replace(condition.text, "", 1)
-                assert ROUTINE.fullmatch(rest), (
-                    f"{instance.daemon.state!r} contains text that is not a health condition"
-                )
+                assert ROUTINE.fullmatch(rest), f"{state!r} contains text that is not a health condition"
+
+    def _check_food_health(self):
+        levels = [instance.daemon.summary.level for instance in self.instances.values() if instance.node.up]
+        health = self._check()
+        if not levels or (max(levels) == OK) == (health.level == OK):
+            self._agreed_at = self.now
+        assert self.now - self._agreed_at <= AGREES_WITHIN_S, f"food-health is {levels}, but: {health.line()}"
 
     def on_stopped(self, name):
         assert self.faulted or cli.SCORE not in self.cib[name].attributes, f"the stop left a score on {name}"

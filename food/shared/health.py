@@ -1,0 +1,74 @@
+"""Judges a node's status as ok, warning or critical.
+
+`foodctl check` and the node attributes food-state and food-health all use this judgment, so that they cannot disagree.
+It has two inputs: the conditions that the node itself reports, and the conclusions that this module draws from the rest
+of its status. This module does no I/O: the time is passed in.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from food.conditions.catalog import Code, Condition
+from food.conditions.entry import Severity, Trait
+from food.shared.wire.status import NodeStatus, Usage
+
+NEARLY_FULL_PERCENT = 80
+
+
+def health_level(own: Iterable[Condition], conclusions: Iterable[Condition], *, is_primary: bool) -> Severity:
+    """Return the level of a node that reports the conditions `own`, given the conclusions from its status."""
+    own_level = max((condition.severity for condition in own), default=Severity.OK)
+    if not is_primary:  # clients can write, whatever is wrong with a backup node
+        own_level = min(own_level, Severity.WARNING)
+    return max([own_level, *(conclusion.severity for conclusion in conclusions)])
+
+
+def own_conditions(node: NodeStatus) -> Sequence[Condition]:
+    return node.conditions.get(node.node or "", ())
+
+
+def draw_conclusions(node: NodeStatus, now_s: float, *, is_primary: bool) -> list[Condition]:
+    """Return the problems that a node's status shows, beyond the conditions that the node itself reports.
+
+    `now_s` is the Unix time. Only the primary's status is judged for the cluster as a whole.
+    """
+    conclusions = [*_certificate_problems(node, now_s)]
+    if not is_primary:
+        return conclusions
+    if node.full or node.no_space:
+        conclusions.append(Code.GROWTH_REFUSED())
+    elif node.usage and is_nearly_full(node.usage):
+        conclusions.append(Code.QUOTA_NEAR(percent=NEARLY_FULL_PERCENT))
+    if peers := _peers_with_problems(node):
+        conclusions.append(Code.PEERS_NEED_ATTENTION(nodes=", ".join(peers)))
+    for cause, nodes in nodes_by_failover_blocker(node).items():
+        conclusions.append(Code.FAILOVER_BLOCKED(nodes=" or ".join(nodes), cause=cause))
+    return conclusions
+
+
+def is_nearly_full(usage: Usage) -> bool:
+    return usage.full or usage.percent >= NEARLY_FULL_PERCENT
+
+
+def nodes_by_failover_blocker(primary: NodeStatus, ignored: Trait = Trait.NONE) -> dict[str, list[str]]:
+    """Map the text of each failover blocker without an `ignored` trait to the nodes whose loss would stop writes."""
+    nodes: dict[str, list[str]] = {}
+    for node, blocker in primary.failover_blockers.items():
+        if not blocker.code.has(ignored):
+            nodes.setdefault(blocker.text, []).append(node)
+    return nodes
+
+
+def _certificate_problems(node: NodeStatus, now_s: float) -> Iterator[Condition]:
+    for parameter, (renewal_s, expiry_s) in node.expiries.items():
+        if now_s >= expiry_s:
+            yield Code.CERTIFICATE_EXPIRED(parameter=parameter)
+        elif now_s >= renewal_s:
+            yield Code.CERTIFICATE_DUE(parameter=parameter)
+
+
+def _peers_with_problems(primary: NodeStatus) -> list[str]:
+    """Return the other nodes that are away, vote without being in sync, or report a condition."""
+    found = (one for one in primary.stores if one.away or (one.voting and not one.in_sync) or one.troubles)
+    return sorted({member.node for member in found if member.node != primary.node})
