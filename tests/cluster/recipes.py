@@ -106,9 +106,9 @@ def wait_listening_on_vip(cluster: Cluster) -> None:
 
 @contextlib.contextmanager
 def only_the_vip(lab: Lab) -> Iterator[None]:
-    """Block TCP from the client host to the nodes' own addresses, as a firewall would."""
+    """Block connections from the client host to the nodes' own addresses. A witness on that host still replies."""
     nodes = ", ".join(lab.address(node) for node in lab.nodes)
-    chain = f"chain output {{ type filter hook output priority 0; ip daddr {{ {nodes} }} meta l4proto tcp drop; }}"
+    chain = f"chain output {{ type filter hook output priority 0; ip daddr {{ {nodes} }} tcp flags == syn drop; }}"
     lab.run(layout.CLIENT, ["nft", "-f", "-"], input=f"table inet vip_only {{\n{chain}\n}}\n")
     try:
         yield

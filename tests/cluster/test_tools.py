@@ -28,6 +28,30 @@ def test_pcs_describes_the_agent(cluster: Cluster) -> None:
     for word in ("port", "watchdog_ms", "interval=10s", "role=Promoted", "role=Unpromoted"):
         assert word in text
     assert "Warning" not in text
+    assert text.index("foodctl setup") < text.index("  witness") < text.index("Advanced") < text.index("  watchdog_ms")
+
+
+@only_long
+def test_pacemaker_and_pcs_validate_the_parameters(cluster: Cluster) -> None:
+    def run(*argv: str) -> tuple[int, str]:
+        done = cluster.lab.run("n1", argv, check=False)
+        print(*argv, done.stdout, done.stderr, sep="\n")
+        return done.returncode, done.stdout + done.stderr
+
+    validate = "crm_resource", "--class=ocf", "--provider=food", "--agent=food"
+    assert run(*validate, "--validate")[0] == 0
+    assert run("runuser", "--user=nobody", "--", *validate, "--validate", "--option=port=9100")[0] == 0
+    assert run(*validate, "--validate=0", "--option=witness=/absent")[0] == 0
+    assert run(*validate, "--validate=0", "--option=port=many")[0] != 0
+    code, text = run(*validate, "--validate", "--option=witness=/absent")
+    assert code != 0 and "/absent" in text
+
+    cluster.sh("n1", "pcs cluster cib /run/draft.xml")
+    create = "pcs", "-f", "/run/draft.xml", "resource", "create"
+    code, text = run(*create, "valid", "ocf:food:food", "port=9100", "promotable")
+    assert code == 0 and "Validation result" not in text
+    code, text = run(*create, "invalid", "ocf:food:food", "witness=/absent", "promotable", "--agent-validation")
+    assert code != 0 and "/absent" in text
 
 
 def test_the_meta_data_is_ocf_1_1(cluster: Cluster) -> None:
