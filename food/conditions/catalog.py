@@ -491,7 +491,7 @@ class Code(Enum):
         doc="The cause is one of the [failover blockers](reference/conditions.md#failover-blockers).")
     PEERS_NEED_ATTENTION = Entry(Kind.CONCLUSION, WARNING, "attention needed on {nodes}", "see foodctl status",
         doc="These nodes are away, are not in sync, or report a condition of their own.")
-    NO_PRIMARY = Entry(Kind.CONCLUSION, CRITICAL, "no primary answers this node",
+    NO_PRIMARY = Entry(Kind.CONCLUSION, CRITICAL, "clients are served by no node that this one can reach",
         doc="See [an outage](guides/outage.md).")
     QUOTA_NEAR = Entry(Kind.CONCLUSION, WARNING, "the store has reached {percent} % of its quota",
         "see foodctl status", doc="See [the quota](concepts/memory.md#the-quota).")

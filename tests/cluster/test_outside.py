@@ -65,7 +65,7 @@ def test_released_backup_keeps_replicating(systemd: Units, settled: Cluster) -> 
         began = settled.wait_status(backup)["commit"]
         settled.wait(lambda: settled.wait_status(backup)["commit"] > began, "entries that are committed there")
         primary = settled.primary()
-        assert settled.states()[primary].endswith("3 of 3 in sync")
+        assert settled.shows(primary, "3 of 3 in sync")
         assert is_released(settled, backup)
         settled.standby(backup, on=False)
         settled.settle()

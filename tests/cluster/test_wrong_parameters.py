@@ -7,6 +7,8 @@ from cluster.operations import RESOURCE, Cluster
 from lab import LabError
 from support.marks import only_long
 
+from food.conditions.catalog import Code
+
 pytestmark = pytest.mark.cluster
 
 # A wrong value for each reloadable parameter.
@@ -70,7 +72,8 @@ def test_command_in_food_state_fixes_a_clone_that_is_not_promotable(settled: Clu
             lambda: sum("promotable" in state for state in plain.states().values()) == len(plain.hosts),
             "every node to say it",
         )
-        plain.operator(*plain.states()[plain.hosts[0]].rpartition(": ")[2].split())
+        state = plain.states()[plain.hosts[0]].removesuffix(f"; {Code.NO_PRIMARY()}")
+        plain.operator(*state.rpartition(": ")[2].split())
         plain.settle()
     finally:
         plain.delete()

@@ -36,7 +36,7 @@ KILLED_WITHIN_S, HEALS_AFTER_KILL_S = 120, 30
 LARGE = 2_000
 NO_CAUSE = re.compile(r"nobody is primary(; n\d: (in sync|catching up))*")
 ROUTINE = re.compile(r"(\w+, epoch \d+(, in sync|, catching up|, (\d) of \3 in sync)?)?[,; ]*")
-CONCLUSIONS = re.compile(r"; (attention needed on |losing .+ would stop writes: |no primary answers).*")
+CONCLUSIONS = re.compile(r"; (attention needed on |losing .+ would stop writes: |clients are served by no).*")
 
 
 class Links(ScriptedSimulation):
