@@ -3,7 +3,9 @@
 command.py runs the steps, decision.py chooses them, and data_directory.py moves the files.
 
 Invariants:
-- No file of a store is deleted or overwritten. The old store stays whole, in a subdirectory of the data directory.
+- No file of a database is deleted or overwritten. The old one stays whole, in a subdirectory of the data directory.
+  The history of changes moves last, and the new store deletes what an interruption has left of it.
+- A run names every store that is set aside, because an interrupted run may have moved the one that matters.
 - The store is moved only while no food process runs here, and while another node is a primary that commits without it.
   In a split brain, which has no primary, the other node must be running with its own store instead.
 - Without --abandon-writes, that primary has confirmed in the same epoch that the store holds only a part of its log. So

@@ -46,13 +46,22 @@ def do_reinit(options: argparse.Namespace) -> int:
         )
     timeout_s, options.id, options.timeout = options.timeout, resource.id, None
     with _client_of_all_nodes(resource) as client:
-        reinit = Reinit(client, facts, resource, _data_directory(resource), timeout_s)
+        directory = _data_directory(resource)
+        reinit = Reinit(client, facts, resource, directory, timeout_s)
         location = reinit.set_store_aside(abandons_writes=options.abandon_writes)
+        earlier = [str(path) for path in directory.stores_set_aside if path != location]
+        for path in earlier:
+            warn(f"a store that was set aside earlier is in {path}")
         try:
             view = reinit.wait_for_new_store(lambda: make_client(options))
         except (FoodError, OSError) as error:
             raise OutcomeUnknown(f"the old store is set aside, but {error}") from None
-    fields = {"node": node, "set_aside": str(location) if location else None, "in_sync": not view.stays_stopped}
+    fields = {
+        "node": node,
+        "set_aside": str(location) if location else None,
+        "set_aside_earlier": earlier,
+        "in_sync": not view.stays_stopped,
+    }
     print_result(options, _describe(view), fields)
     return 0
 
@@ -99,6 +108,7 @@ class Reinit:
             raise Refused(f"nothing was changed: {error}") from None
         self._was_stopped = before.stays_stopped
         if self._is_store_replaced(before):
+            warn(f"the store on {self._node} has already been replaced, so only the remaining steps are run")
             self._directory.finish_interrupted_move()
             return None
         self._primary_seen_at = time.monotonic()
@@ -119,7 +129,9 @@ class Reinit:
 
     def _is_store_replaced(self, view: View) -> bool:
         if view.own:
-            return view.has_new_store or (not view.conflict and self._directory.is_joining(view.own.store))
+            # The record of a join outlasts an interrupted run, and means nothing once that store is a member.
+            is_learner = view.row is not None and not view.row.voting and not view.conflict
+            return view.has_new_store or (is_learner and self._directory.is_joining(view.own.store))
         if not view.stays_stopped or self._directory.has_store:
             return False
         if not self._directory.has_store_set_aside:  # the old store may be on a disk that is not mounted

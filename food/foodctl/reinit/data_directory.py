@@ -36,6 +36,11 @@ class DataDirectory:
         return quarantine.latest_quarantined(self.path) is not None
 
     @property
+    def stores_set_aside(self) -> list[Path]:
+        """The subdirectories with a database that may hold data, oldest first."""
+        return [path for path in quarantine.all_quarantined(self.path) if (path / quarantine.FILES[0]).exists()]
+
+    @property
     def free_bytes(self) -> int:
         return shutil.disk_usage(self.path).free
 

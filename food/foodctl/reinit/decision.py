@@ -104,8 +104,9 @@ class View:
         if self.primary.interim:
             return describe_interim(self.primary.node or "?")
         blocker = self.primary.failover_blockers.get(self.node)
-        is_needed = self.row and self.row.voting and not self.conflict
-        if is_needed and blocker and not blocker.code.has(HARMLESS_FOR_A_STOP):
+        # Go by the primary's report: a daemon that has missed our request for its status may still be voting.
+        is_voting = any(row.node == self.node and row.voting and row.answers for row in self.primary.stores)
+        if is_voting and not self.conflict and blocker and not blocker.code.has(HARMLESS_FOR_A_STOP):
             return f"writes would stop without {self.node}: {blocker}"
         return ""
 

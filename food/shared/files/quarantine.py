@@ -49,8 +49,12 @@ def finish_interrupted(directory: Path) -> None:
 
 def latest_quarantined(directory: Path) -> Path | None:
     """Return the directory of the newest quarantined store that may hold data, or None."""
-    paths = (path for path in directory.glob(f"{QUARANTINE_PREFIX}*") if not os.path.exists(path / WAS_EMPTY_FILE))
-    return max(paths, default=None)
+    return max(all_quarantined(directory), default=None)
+
+
+def all_quarantined(directory: Path) -> list[Path]:
+    """Return the directories of the quarantined stores that may hold data, oldest first."""
+    return sorted(path for path in directory.glob(f"{QUARANTINE_PREFIX}*") if not os.path.exists(path / WAS_EMPTY_FILE))
 
 
 def _move_companions(directory: Path, target: Path) -> None:

@@ -272,8 +272,10 @@ def test_a_run_killed_at_any_point_is_finished_by_the_next(new_model, size, conf
         if not is_repeated_at_once:
             model.settle()
             assert model.running or standby, "food stays stopped"
-        model.reinit(*flags, code=0)
-        assert len(model.places_of_old_store()) == 1
+        result = model.reinit("--output=json", *flags, code=0)
+        (place,) = model.places_of_old_store()
+        assert str(place) in result.err
+        assert str(place) in [result.json()["set_aside"], *result.json()["set_aside_earlier"]]
         if standby:
             model.standby = False
             model.reinit(*flags, code=0)
@@ -329,6 +331,22 @@ def test_the_store_stays_if_the_others_cannot_commit_without_it(new_model):
     model.reinit(FLAG, code=REFUSED)
     model.settle()
     assert (model.running, model.places_of_old_store()) == (model.old.id, [model.data])
+
+
+def test_a_member_that_the_majority_needs_is_not_stopped_when_it_answers_only_the_primary(new_model):
+    model = new_model(3)
+    model.down = {"n3"}
+    answers = model.status().answers
+    model.status = lambda everybody: (model.call(), Status("n1", {"n1": answers["n1"]}))[1]
+    assert "writes would stop" in model.reinit(FLAG, code=REFUSED).err
+    assert not model.stops
+
+
+def test_the_record_of_a_completed_join_does_not_keep_the_store(new_model):
+    model = new_model(3)
+    DataDirectory(model.data, model.root / "run").begin_joining(model.old.id)
+    model.reinit(code=0)
+    model.assert_replaced()
 
 
 def test_it_fails_if_food_ran_before_and_does_not_start_again(new_model):
