@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 
 from food.client.endpoints import PACEMAKER_CIB, RUN_DIR, STORE_LOCATION_FILE, dev_run_dir, is_listening
+from food.foodctl.backups.upload import UPLOAD_S_MAX, find_upload_program
 from food.foodctl.messages import warn
 from food.pacemaker.parameters import read_clones
 from food.shared.cluster.resource_name import DEFAULT_RESOURCE
@@ -60,12 +61,15 @@ class Alarm:
         self._unit = f"food-backup@{self.clone}"
 
     def begin(self) -> None:
-        """Schedule a monitoring warning for an hour from now, in case this backup is killed or hangs.
+        """Schedule a monitoring warning for the end of the allowed time, in case this backup is killed or hangs.
 
         A warning that is due earlier is kept.
         """
         if self.clone:
-            deadline_s, before = time.time() + BACKUP_S_MAX, read_backup_status(BACKUP_STATUS_FILE.format(self.clone))
+            deadline_s = time.time() + BACKUP_S_MAX
+            if find_upload_program(self.clone):
+                deadline_s += UPLOAD_S_MAX
+            before = read_backup_status(BACKUP_STATUS_FILE.format(self.clone))
             if not before or before[1] > deadline_s:
                 text = f"of {format_date(time.time())} has not finished: see journalctl -u {self._unit}"
                 self._write(self.clone, text, deadline_s)

@@ -11,6 +11,7 @@ import signal
 import stat
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -49,15 +50,27 @@ def upload(program: Path, backup: Path) -> None:
 
 
 def _require_protected(program: Path) -> None:
-    """Raise UploadFailed if another user could change the program, or replace it through one of its directories."""
-    real = Path(os.path.realpath(program))
-    for path in (real, *real.parents, *program.parents):
-        status = path.stat()
+    """Raise UploadFailed if another user could change the program, or replace it through a directory or a link."""
+    program.stat()  # raises OSError for a loop of links, in which the walk would not end
+    for path in _paths_leading_to(program):
+        status = path.lstat()
+        is_link = stat.S_ISLNK(status.st_mode)
         if status.st_uid not in (0, os.geteuid()):
-            raise UploadFailed(f"{path} belongs to another user, so the upload program is not run: chown root {path}")
+            remedy = f"chown -h root {path}" if is_link else f"chown root {path}"
+            raise UploadFailed(f"{path} belongs to another user, so the upload program is not run: {remedy}")
+        if is_link:  # its mode has no effect
+            continue
         is_sticky_directory = stat.S_ISDIR(status.st_mode) and status.st_mode & stat.S_ISVTX
         if status.st_mode & (stat.S_IWGRP | stat.S_IWOTH) and not is_sticky_directory:
             raise UploadFailed(f"others can write to {path}, so the upload program is not run: chmod go-w {path}")
+
+
+def _paths_leading_to(path: Path) -> Iterator[Path]:
+    """Yield the path, and every directory and link through which the kernel resolves it."""
+    for step in (path, *path.parents):
+        yield step
+        if step.is_symlink():
+            yield from _paths_leading_to(step.parent / step.readlink())
 
 
 def _run(program: Path, backup: Path) -> int:

@@ -171,6 +171,20 @@ def test_an_upload_that_hangs_is_killed_with_its_children(series, tmp_path, monk
     eventually("the child's end", lambda: subprocess.run(["flock", "--nonblock", lock, "true"]).returncode == 0)
 
 
+def test_an_unfinished_run_raises_the_alarm_only_after_the_time_for_its_upload(series):
+    install_uploader("true")
+    with mock.patch.object(Writer, "finish", side_effect=SystemExit(143)):
+        series.run()
+    assert not series.trouble(4.9) and "finished" in series.trouble(5.1)
+
+
+def test_a_protected_link_to_the_upload_program_is_followed(series):
+    program = install_uploader("true")
+    program.rename(program.with_name("protected"))
+    program.symlink_to("../etc/protected")
+    assert series.run()[0] == 0
+
+
 def link_to(program, target):
     program.unlink()
     program.symlink_to(target)
@@ -182,6 +196,13 @@ def move_to_open_directory(program):
     program.symlink_to(program.rename(shared / "upload"))
 
 
+def link_through_open_directory(program):
+    (shared := program.parent / "shared").mkdir()
+    shared.chmod(0o777)
+    (shared / "current").symlink_to(program.rename(program.with_name("protected")))
+    program.symlink_to("shared/current")
+
+
 @pytest.mark.parametrize(
     ("spoil", "remedy"),
     [
@@ -189,6 +210,7 @@ def move_to_open_directory(program):
         (lambda program: program.chmod(0o1757), "chmod go-w"),
         (lambda program: program.parent.chmod(0o777), "chmod go-w"),
         (move_to_open_directory, "chmod go-w"),
+        (link_through_open_directory, "chmod go-w"),
         pytest.param(
             lambda program: os.chown(program, 1, 1),
             "chown root",
@@ -196,6 +218,7 @@ def move_to_open_directory(program):
         ),
         (lambda program: program.chmod(0o644), "executable"),
         (lambda program: link_to(program, "missing"), "executable"),
+        (lambda program: link_to(program, program.name), "executable"),
     ],
 )
 def test_an_unprotected_or_unusable_upload_program_is_reported_and_not_run(series, tmp_path, spoil, remedy):
