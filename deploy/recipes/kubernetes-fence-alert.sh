@@ -66,11 +66,12 @@ remove_taint() {
 }
 
 # Alerts run concurrently. With the lock, one that has seen an older membership cannot undo the work of a later one.
+# Whoever can read a file can lock it, so the lock is on the file that only hacluster can read.
 retry() {
     until flock 9 && "$1"; do
         flock --unlock 9
         sleep $RETRY_S
-    done 9<"$0"
+    done 9<$CREDENTIALS
 }
 
 # Pacemaker reports an unfencing as a fencing, too, and only the description tells them apart.

@@ -3,6 +3,7 @@
 `tests/run --kubernetes` runs it under Pacemaker, against Kubernetes.
 """
 
+import fcntl
 import os
 import subprocess
 from datetime import UTC, datetime
@@ -40,10 +41,11 @@ class Node:
     def __init__(self, directory):
         self.directory, self.agents = directory, []
         scripts = {name: f"#!/bin/sh\n{text}\n" for name, text in FAKES.items()}
-        for name, text in (scripts | {"agent": RECIPE.read_text().replace("RETRY_S=2", "RETRY_S=0.02")}).items():
+        agent = RECIPE.read_text().replace("RETRY_S=2", "RETRY_S=0.02").replace("/etc/food/fence-alert.conf", "conf")
+        for name, text in (scripts | {"agent": agent}).items():
             (directory / name).write_text(text)
             (directory / name).chmod(0o755)
-        self.set(membership="lost", taint="", tries="", renewed=after_fencing(-3))
+        self.set(conf="", membership="lost", taint="", tries="", renewed=after_fencing(-3))
 
     def set(self, **files):
         for name, text in files.items():
@@ -132,3 +134,9 @@ def test_it_does_not_hold_up_pacemakers_shutdown(node):
 
 def test_a_name_that_kubernetes_does_not_know_is_an_error(node, capfd):
     assert node.alert(FENCING | {"node": "n3"}).wait(HANG_TIMEOUT_S) == 1 and "n3" in capfd.readouterr().err
+
+
+def test_a_lock_on_the_script_which_all_users_can_read_does_not_block_it(node):
+    with (node.directory / "agent").open() as script:
+        fcntl.flock(script, fcntl.LOCK_EX)
+        assert node.alert(FENCING).wait(HANG_TIMEOUT_S) == 0 and node.taint == OWN
