@@ -128,6 +128,24 @@ def test_another_clones_witness_file_is_left_out_although_its_record_is_still_em
 
 
 @only_long
+def test_a_second_clone_gets_a_gate_only_on_request(cluster):
+    cluster.setup("--yes", "witness=")
+    text = notes(cluster.setup("--yes", "--id=kv", "port=10002"))
+    assert chosen(cluster, "kv") == {"witness"} and "failover of food" in text
+    follow_advice(cluster, text)
+    assert chosen(cluster, "kv") == BOTH
+
+
+@only_long
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_node_that_has_had_data_takes_a_used_record_only_on_request(cluster, monkeypatch, is_named):
+    cluster.reply = WitnessReply(0, pack_record(Record("theirs")))
+    monkeypatch.setattr(gather, "has_held_data", lambda _: True)
+    text = notes(cluster.setup("--yes", *[f"witness={cluster.witness_file}"] * is_named))
+    assert chosen(cluster) == (BOTH if is_named else set()) and ("name it" in text) != is_named
+
+
+@only_long
 @pytest.mark.parametrize("is_reachable", [False, True])
 def test_a_witness_from_another_setting_gets_the_takeover_only_if_it_answers(cluster, is_reachable):
     cluster.reply = UNUSED if is_reachable else WitnessReply(0, error=UNREACHABLE)

@@ -2,6 +2,7 @@
 
 Invariants:
 - An existing clone gets no default, and neither does a parameter that the operator has given, even as empty.
+- A default does not change how another clone fails over, and takes no witness record that is in use.
 - A default never makes the command fail. If no plan is possible with one, it is left out. If it turns out not to work
   on another node, which cannot be known before food runs there, a second plan withdraws it. A note says why.
 """
@@ -13,6 +14,7 @@ import re
 from collections.abc import Iterator, Mapping
 
 from food.client.errors import Refused, Unavailable
+from food.foodctl.facts import gather
 from food.foodctl.messages import warn
 from food.foodctl.setup import report
 from food.foodctl.setup.draft import Draft
@@ -77,6 +79,9 @@ def _plan_with(defaults: Mapping[str, str], facts: Facts, request: Request, dire
     # Another clone's record may still be empty, so the witness could not tell that the file is taken.
     if WITNESS in defaults and (owner := _owner_of_default_file(facts)):
         raise Refused(f"it is the witness file of {owner.id}")
+    # A pair's takeover needs the gate, which holds up the fencing on which the other clone's failover depends.
+    if TAKEOVER in defaults and len(facts.nodes) == 2 and (others := food_resources(facts.cib)):
+        raise Refused(f"its fence gate could delay the failover of {others[0].id}, which needs your consent")
     request = request._replace(parameters={**request.parameters, **defaults}, defaults=tuple(defaults))
     draft = Draft(facts.cib, directory)
     plan = Planner(facts, request, draft).make_plan()
@@ -109,6 +114,8 @@ def _notes(facts: Facts, request: Request, left_out: Mapping[str, str]) -> Itera
     resource = facts.foods[0].resource
     if WITNESS in left_out:
         yield f"{DEFAULT_PATH} is not used: {left_out[WITNESS]}."
+        if gather.has_held_data(resource.id):
+            yield f"If a deleted {resource.id} has used that file with the same data, name it: {WITNESS}={DEFAULT_PATH}"
     if len(facts.nodes) < 2 or fence_gate.takeover_ms(resource):
         return
     if len(facts.nodes) == 2 and not fence_gate.has_witness(resource):

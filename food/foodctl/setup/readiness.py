@@ -120,6 +120,9 @@ class Readiness:
         if not (health.serves and primary) or describe_failover_blockers(primary, unrelated):
             self._check_failures(facts)
             faults += [f"{node}: {one}" for node, one in food.conditions if one.code.has(Trait.AWAITS_OPERATOR)][:1]
+            if self._takeover_ms and primary and (found := [*takeover.gate_faults(primary)]):
+                faults += found
+                ineffective = ineffective or fence_gate.PARAMETER
             return Reading(faults=faults, ineffective=ineffective)
         faults += self._not_in_effect(food, health.status)
         if self._takeover_ms is not None and (found := [*takeover.faults(food, health.status, self._takeover_ms)]):

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.client.errors import Refused, Unavailable
-from food.client.status import Status
+from food.client.status import NodeStatus, Status
+from food.conditions.catalog import Code
 from food.foodctl.setup.request import Request
 from food.pacemaker.checks.takeover import setup_command
 from food.pacemaker.facts import fence_gate, locations
@@ -106,3 +107,10 @@ def faults(food: FoodResource, status: Status, wanted_ms: int) -> Iterator[str]:
             yield f"{daemon.node} has not applied {PARAMETER}={wanted_ms or ''}: {remedy}"
     if wanted_ms and len(food.members) > 1 and status.primary and status.primary.takeover_blocker:
         yield f"no takeover would work: {status.primary.takeover_blocker}"
+
+
+def gate_faults(primary: NodeStatus) -> Iterator[str]:
+    """Yield the failover blockers that the takeover's fence gate causes, on any node."""
+    for node, blocker in primary.failover_blockers.items():
+        if blocker.code in (Code.BLOCKED_FENCE_RACE, Code.BLOCKED_GATE_WITHOUT_DEVICE):
+            yield f"losing {node} would stop writes: {blocker}"

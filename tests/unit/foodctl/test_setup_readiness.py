@@ -26,9 +26,7 @@ HEALTHY = Health(OK, "n1 is primary", status=Status("n1:1", {"n1:1": {"node": "n
 
 @pytest.fixture
 def wait(monkeypatch, tmp_path):
-    def wait(
-        pending: list[str], timeout_s: float, start_result: int = 0, health: Health = HEALTHY, witness_id=None
-    ) -> Health:
+    def wait(pending: list[str], timeout_s: float, start_result: int = 0, health: Health = HEALTHY, **wanted) -> Health:
         """Wait while the scheduler has an action for each resource in `pending` in turn. The last one stays."""
 
         def crm_simulate(*argv: str, **_: str) -> None:
@@ -40,7 +38,7 @@ def wait(monkeypatch, tmp_path):
         monkeypatch.setattr(readiness, "probe", lambda *_, **__: health)
         monkeypatch.setattr(readiness, "POLL_S", 0)
         food = FoodResource(food_resources(cib)[0], {})
-        return readiness.Readiness(food, Baseline(cib, None), str(tmp_path), witness_id).wait(timeout_s)
+        return readiness.Readiness(food, Baseline(cib, None), str(tmp_path), **wanted).wait(timeout_s)
 
     return wait
 
@@ -85,3 +83,13 @@ def test_an_outage_of_the_witness_fails_only_a_change_of_the_witness(wait, monke
     with pytest.raises(readiness.Ineffective, match="n1: no witness") as raised:
         wait(["food2"], 60, health=degraded, witness_id="ab")
     assert raised.value.parameter == "witness"
+
+
+@pytest.mark.parametrize("code", ["blocked_fence_race", "blocked_gate_without_device"])
+def test_a_gate_that_blocks_the_failover_is_a_fault_of_the_takeover(wait, monkeypatch, code):
+    answer = {"node": "n1", "role": "primary", "failover": {"n2": "the gate"}, "failover_codes": {"n2": code}}
+    blocked = Health(WARNING, "n1 is primary", status=Status("n1:1", {"n1:1": answer}), serves=True)
+    monkeypatch.setattr(readiness, "FAULT_S", 0)
+    with pytest.raises(readiness.Ineffective, match=r"not ready: .*the gate") as raised:
+        wait(["food2"], 1, health=blocked, takeover_ms=1000)
+    assert raised.value.parameter == "takeover_ms"
