@@ -20,7 +20,7 @@ from food.shared.health import draw_conclusions, health_level
 from food.shared.wire.roles import Role
 
 JUDGE_INTERVAL_MS = 1_000
-# A conclusion is shown once the node has been at its level for this long. Every failover is critical while it lasts.
+# A conclusion is shown once it has lasted for this long. Every failover is critical while it lasts.
 LASTING_MS = {Severity.WARNING: 10_000, Severity.CRITICAL: 30_000}
 
 
@@ -34,7 +34,7 @@ class HealthSummary:
         self._health = health
         self._conditions: Sequence[Condition] = ()
         self._judged_ms = now_ms
-        self._at_level_since_ms: dict[Severity, int] = {}  # since when the node has been at that level, or worse
+        self._drawn_since_ms: dict[Code, int] = {}  # since when each conclusion has held
 
     def update(self, conditions: Sequence[Condition], now_ms: int) -> None:
         """Judge the node again if its `conditions` have changed, or if JUDGE_INTERVAL_MS have passed."""
@@ -44,8 +44,8 @@ class HealthSummary:
         self._judged_ms = now_ms
         is_primary = self._health.replica.role == Role.PRIMARY
         conclusions = self._draw_conclusions(is_primary, now_ms)
-        self._record_level(health_level(conditions, conclusions, is_primary=is_primary), now_ms)
-        shown = [one for one in conclusions if self._has_lasted(one.severity, now_ms)]
+        self._drawn_since_ms = {one.code: self._drawn_since_ms.get(one.code, now_ms) for one in conclusions}
+        shown = [one for one in conclusions if now_ms - self._drawn_since_ms[one.code] >= LASTING_MS[one.severity]]
         text = "; ".join([format_food_state(conditions), *(one.text[:TEXT_CHARS_MAX] for one in shown)])
         level = health_level(conditions, shown, is_primary=is_primary)
         if (text, level) != (self.text, self.level):
@@ -60,13 +60,6 @@ class HealthSummary:
         if not is_primary and not _hears_primary(replica, now_ms):
             conclusions.append(Code.NO_PRIMARY())
         return conclusions
-
-    def _record_level(self, level: Severity, now_ms: int) -> None:
-        reached = (severity for severity in LASTING_MS if severity <= level)
-        self._at_level_since_ms = {severity: self._at_level_since_ms.get(severity, now_ms) for severity in reached}
-
-    def _has_lasted(self, severity: Severity, now_ms: int) -> bool:
-        return now_ms - self._at_level_since_ms[severity] >= LASTING_MS[severity]
 
 
 def _hears_primary(replica: Replica, now_ms: int) -> bool:

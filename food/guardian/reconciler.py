@@ -355,7 +355,7 @@ class Reconciler:
     def _withdraw_score_and_announce_death(self, now: float) -> None:
         # Pacemaker promotes another node as soon as the score is gone, unless it has learned of the failure by then.
         self.score.daemon_died(keep_until=now + ROLE_MOVE_LIMIT_S if self.must_restart_first else 0.0)
-        self.attributes.daemon_died()
+        self.attributes.daemon_died(now)
 
     def daemon_died(self, exit_description: str, now: float) -> None:
         """Handle the daemon's exit: schedule deleting its score, writing its exit attributes and reporting the failure.

@@ -15,6 +15,9 @@ CHECK_S = 15.0
 # Each write of an attribute makes Pacemaker compute a new transition, which delays a promotion in progress.
 QUIET_S = 1.5
 DEFER_S_MAX = 10.0
+# A dead daemon's food-health is deleted after this long, unless Pacemaker has stopped the instance. A failover is over
+# by then, so the deletion does not delay it.
+STALE_HEALTH_S = 30.0
 
 
 def attribute_prefixes(*names: str) -> tuple[str, ...]:
@@ -38,6 +41,7 @@ class AttributeController(Controller):
         self._name_being_read = ""  # reset if a write to it starts meanwhile, so that the read is ignored
         self.deferred_until = 0.0  # writes and checks wait until then, because the promoted role may be moving
         self._pending_since: float | None = None  # since when writes have been pending
+        self._health_stale_at: float | None = None  # when to delete the food-health of a dead daemon
 
     # Requests
 
@@ -75,10 +79,11 @@ class AttributeController(Controller):
         """The error that keeps the desired attributes out of Pacemaker; empty unless writing has failed repeatedly."""
         return self._persist_backoff.persistent_error or self._backoff.persistent_error
 
-    def daemon_died(self) -> None:
+    def daemon_died(self, now: float) -> None:
         """Schedule urgent writes of the node attributes that announce the daemon's death, which the peer may await."""
         self._desired.update(self.exit_attributes)
         self._urgent = self.exit_attributes
+        self._health_stale_at = now + STALE_HEALTH_S
 
     def mark_unknown(self, names: Iterable[str]) -> None:
         """Mark attributes that a killed guardian may have left in Pacemaker as having an unknown value."""
@@ -99,6 +104,7 @@ class AttributeController(Controller):
         self._observed.clear()
         self._names_to_check.clear()
         self.exit_attributes = {}
+        self._health_stale_at = None
         self._unrecorded = set()
         self._persist_backoff.reset()
 
@@ -135,6 +141,9 @@ class AttributeController(Controller):
 
         Writes are delayed while Pacemaker may be promoting or demoting, but for at most DEFER_S_MAX seconds.
         """
+        if self._health_stale_at is not None and now >= self._health_stale_at:
+            self._health_stale_at = None
+            self._desired |= dict.fromkeys(name for name in self._desired if name.endswith("-health"))
         if now < self._backoff.retry_at:
             return
         pending = list(self.writes(now))
@@ -168,6 +177,8 @@ class AttributeController(Controller):
     def wake_times(self) -> Iterator[float]:
         yield self._backoff.retry_at
         yield self._persist_backoff.retry_at
+        if self._health_stale_at is not None:
+            yield self._health_stale_at
         if self._pending_since is not None:
             yield self._writes_due_at(self._pending_since)
 

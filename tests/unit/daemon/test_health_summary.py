@@ -185,3 +185,12 @@ def test_the_level_changes_only_with_the_text_and_a_failover_is_not_critical(clu
     for node in cluster.backups:
         states, levels = zip(*node.writes, strict=True)
         assert "critical" not in levels and all(map(str.__ne__, states, states[1:]))
+
+
+def test_a_standing_warning_does_not_let_a_brief_conclusion_through(cluster):
+    load_certificate(cluster.primary, -1, 9)
+    cluster.run(15_000)
+    writes = [*cluster.primary.writes]
+    cluster.backups[0].health.guardian_conditions = [example(Code.SECRET_CHANGED)]
+    cluster.run(5_000)
+    assert cluster.primary.level == "warning" and cluster.primary.writes == writes

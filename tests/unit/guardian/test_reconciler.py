@@ -385,6 +385,16 @@ def test_exit_attributes_are_written_as_soon_as_the_daemon_has_died() -> None:
     assert "delete_attribute food-store" in run(reconciler, 22.0)
 
 
+def test_the_health_of_a_dead_daemon_is_deleted_if_no_stop_follows() -> None:
+    reconciler = up()
+    reconciler.request_attributes(5, {"food-health": "ok"})
+    in_cib = {"get_attributefood-health": "ok"}
+    run(reconciler, 20.0, in_cib)
+    reconciler.daemon_died("killed", 21.0)
+    assert not [job for now in (21.0, 50.0) for job in run(reconciler, now, in_cib) if "delete_attribute" in job]
+    assert [job for job in run(reconciler, 51.0, in_cib) if "attribute" in job] == ["delete_attribute food-health"]
+
+
 def test_a_hanging_attrd_does_not_delay_the_report_of_a_dead_primary() -> None:
     """Until the report, the agent's monitor hides the death. Each attrd command hangs until it is killed after 3 s."""
     reconciler = up("primary", 1000)
