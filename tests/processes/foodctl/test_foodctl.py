@@ -162,7 +162,7 @@ def test_every_command_prints_json(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     known = {name for name, command in subcommands.commands(parser()) if not subcommands.subcommands(command)}
-    need_pacemaker = {"doctor", "drill", "reinit", "restart", "setup", "switchover"}  # tests/cluster reads their JSON
+    need_pacemaker = {"doctor", "drill", "reinit", "restart", "setup", "switchover"}  # other tests read their JSON
     assert ASKED.keys() == known - need_pacemaker
     monkeypatch.setattr(users, "local_socket", lambda _: cluster["n1"].socket_path)
     if not LONG:  # reading this machine's logs and running Pacemaker's tools takes seconds
