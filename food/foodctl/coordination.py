@@ -8,8 +8,8 @@ import math
 import os
 import signal
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from itertools import islice
@@ -30,6 +30,7 @@ from food.foodctl.interface import COMPARE, argument_bytes, make_client, print_r
 from food.foodctl.lock.inheritance import Inheritance
 from food.foodctl.messages import warn
 from food.foodctl.quoting import split_arguments
+from food.foodctl.stop_signals import interrupt_on_stop_signals
 from food.shared.plurals import pluralize
 
 if TYPE_CHECKING:
@@ -322,7 +323,7 @@ def _run_under_lock(options: argparse.Namespace, is_election: bool) -> int:
     code: int | None = None
     ended_by = 0
     try:
-        with _interrupt_on_stop_signals(stops), make_client(options) as client, client.lease(options.ttl) as lease:
+        with interrupt_on_stop_signals(stops), make_client(options) as client, client.lease(options.ttl) as lease:
             while code is None:
                 term = _acquire(options, client, lease, None if is_election else options.wait)
                 try:
@@ -496,25 +497,3 @@ def _deadlines(lease: Lease) -> tuple[float, float]:
     expires_at_s = now_s() + lease.remaining_s  # in this order, a pause between the two only makes it earlier
     margin_s = min(STOP_MARGIN_S, lease.ttl_s / 5)
     return expires_at_s - margin_s, expires_at_s - margin_s / 3
-
-
-@contextmanager
-def _interrupt_on_stop_signals(received: list[int]) -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP like Ctrl-C within the block, so that the lock is released and need not expire.
-
-    The signal is also appended to `received`. An ignored SIGHUP, as under nohup, stays ignored.
-    """
-
-    def interrupt(number: int, _: object) -> None:
-        received.append(number)
-        raise KeyboardInterrupt
-
-    numbers = [signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
-        numbers.append(signal.SIGHUP)
-    handlers = {number: signal.signal(number, interrupt) for number in numbers}
-    try:
-        yield
-    finally:
-        for number, handler in handlers.items():
-            signal.signal(number, handler)

@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from food.client.errors import OutcomeUnknown
+from food.foodctl.stop_signals import interrupt_on_stop_signals
 
 UPLOAD_PROGRAM = "/etc/food/{}.backup-upload"  # by the clone's name
 UPLOAD_S_MAX = 4 * 3_600  # food-backup@.service allows six hours for the whole backup
@@ -74,10 +75,13 @@ def _paths_leading_to(path: Path) -> Iterator[Path]:
 
 
 def _run(program: Path, backup: Path) -> int:
-    """Run the program, and return its exit status. After a timeout or an interrupt, kill it with its children."""
+    """Run the program, and return its exit status. After a timeout or a stop signal, kill it with its children."""
     argv = [program, backup.absolute()]
     # Standard output is reserved for foodctl's result, which may be JSON.
-    with subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=sys.__stderr__, start_new_session=True) as process:
+    with (
+        interrupt_on_stop_signals([]),  # no signal to foodctl's process group reaches the program's session
+        subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=sys.__stderr__, start_new_session=True) as process,
+    ):
         try:
             return process.wait(UPLOAD_S_MAX)
         except BaseException:

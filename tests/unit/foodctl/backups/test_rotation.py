@@ -5,7 +5,9 @@ import fcntl
 import os
 import re
 import shutil
+import signal
 import subprocess
+import sys
 import time
 import zoneinfo
 from datetime import UTC, datetime, timedelta
@@ -183,6 +185,25 @@ def test_a_protected_link_to_the_upload_program_is_followed(series):
     program.rename(program.with_name("protected"))
     program.symlink_to("../etc/protected")
     assert series.run()[0] == 0
+
+
+@pytest.mark.parametrize("name", ["TERM", "HUP"])
+def test_an_upload_does_not_outlive_a_backup_that_is_told_to_stop(tmp_path, name):
+    lock, program = tmp_path / "held", tmp_path / "upload"
+    program.write_text(f"#!/bin/sh\nexec 9>{lock}; flock 9; sleep {HOUR_S} & wait\n")
+    program.chmod(0o755)
+    script = (
+        "import pathlib, signal, sys; from food.foodctl.backups.upload import upload;"
+        "signal.signal(signal.SIGHUP, signal.SIG_DFL); upload(pathlib.Path(sys.argv[1]), pathlib.Path())"
+    )
+
+    def is_uploading():
+        return subprocess.run(["flock", "--nonblock", lock, "true"]).returncode != 0
+
+    with subprocess.Popen([sys.executable, "-c", script, program], cwd=ROOT, stderr=subprocess.DEVNULL) as backup:
+        eventually("the upload", is_uploading)
+        backup.send_signal(signal.Signals[f"SIG{name}"])
+    eventually("the upload's end", lambda: not is_uploading())
 
 
 def link_to(program, target):
