@@ -101,6 +101,7 @@ class Request(NamedTuple):
     until_known: bool = False  # for a write: ignore the timeout once it may have been executed
     small: bool = False  # validated by the gateway; request and reply both fit into PACKET_BYTES_MAX
     boot: bytes = b""  # the boot token of the client's node, if the request may use a lease
+    silent_endpoint: str = ""  # for a watch: a node at which the caller has just waited in vain
 
     def __str__(self) -> str:
         if self.kind == "m":
@@ -308,8 +309,7 @@ class Call:
         if not self.attempts:  # fix the starting point: other requests change `last_responder`, which could skip a node
             self.first = finder.last_responder
         if self.kind == "e" and self.sent_to and not self.compacted and self.ask_again_at is None:
-            finder.on_silent(self.sent_to)
-            self._search_beyond(self.sent_to, now, finder)
+            self.on_silent(self.sent_to, now, finder)
         endpoints = finder.endpoints
         next_index = (self.first + self.attempts) % len(endpoints)
         in_turn = endpoints[next_index:] + endpoints[:next_index]
@@ -320,6 +320,11 @@ class Call:
         if self.ask_again_at:
             return next((one for one in in_turn if now >= self.ask_again_at.get(one, now)), None)
         return in_turn[0]
+
+    def on_silent(self, endpoint: str, now: float, finder: PrimaryFinder) -> None:
+        """Record that a watch has got no reply from `endpoint` in time."""
+        finder.on_silent(endpoint)
+        self._search_beyond(endpoint, now, finder)
 
     def _search_beyond(self, endpoint: str, now: float, finder: PrimaryFinder) -> None:
         """Let a watch wait at all members concurrently, because `endpoint` is silent or follows no primary.
@@ -582,6 +587,8 @@ class Requester:
         self.request, self.started, self._has_default_timeout = request, now, timeout_s is None
         self.deadline = self._default_deadline() if timeout_s is None else now + timeout_s
         self._next_call()
+        if request.silent_endpoint and self.call:
+            self.call.on_silent(request.silent_endpoint, now, self.finder)
         return None
 
     def finish(self, now: float, timeout_s: float) -> bool:

@@ -190,9 +190,12 @@ def read_older(node: Node, revisions_back: int) -> None:
 
 
 @process_action
-def watch(node: Node, first: bytes, end: bytes | None, revisions_back: int, with_previous: bool = False) -> None:
-    """Connect a further watcher. It comes from another node, so it may be ahead of this one."""
-    node.watchers.add(Watch(first, end, _older_revision(node, revisions_back), with_previous))
+def watch(node: Node, first: bytes, end: bytes | None, revisions_back: int, *options: bool) -> None:
+    """Connect a further watcher. It comes from another node, so it may be ahead of this one.
+
+    `options` say whether it wants previous rows, and whether it subscribes.
+    """
+    node.watchers.add(Watch(first, end, _older_revision(node, revisions_back), *options))
     node.watchers.resume()
     node.finish_iteration()
 

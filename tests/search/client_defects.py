@@ -62,6 +62,10 @@ def waiting_watch_skips_a_gap(original, self, *args):
     original(self, *args)
 
 
+def subscription_skips_the_rest(original, self, watch, after):
+    original(self, watch, self._local.state.revision)
+
+
 def expiry_is_deferred(original, self, now_ms, *args):
     def defer_or_append(append, primary, kind, data):
         is_deferred = primary.bulk_writes.try_defer(Request("expiry"), data, ROOT, b"")
@@ -79,5 +83,6 @@ CLIENT_DEFECTS = {
     "countdowns_survive_epoch": lambda: replaced(Primary, "__init__", countdowns_survive_epoch),
     "step_down_confirms_renewals": lambda: replaced(Primary, "step_down", step_down_confirms_renewals),
     "waiting_watch_skips_a_gap": lambda: replaced(watches.Watches, "send_due_replies", waiting_watch_skips_a_gap),
+    "subscription_skips_the_rest": lambda: replaced(watches.Watches, "_renew", subscription_skips_the_rest),
     "shared_scan_repeats_changes": lambda: patch.object(watches, "bisect_right", lambda *_, key: 0),
 }

@@ -37,6 +37,8 @@ UNDER_LOAD: Limits = {
     (watches, "SELECTED_CHANGES_MAX"): 2,
     (watches, "WATCHES_SERVED_MAX"): 1,
     (watches, "EVENTS_BYTES_MAX"): 100,
+    (watches, "SUBSCRIPTION_REPLIES_MAX"): 4,
+    (watches, "SUBSCRIPTION_BYTES_MAX"): 300,
     (recent_changes, "BLOCK_BYTES_MAX"): 500,
     (recent_changes, "DROPPED_BLOCKS_MAX"): 1,
     (recent_changes, "INDEXED_CHANGES_MAX"): 2,

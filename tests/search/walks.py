@@ -121,7 +121,8 @@ def watch_requests(node: Node) -> Iterator[list[Action]]:
     keys = write_key(clients.write_count + 1), clients.locks.current or write_key(clients.write_count), SHARED_KEYS[0]
     ranges = [(b"", None), (LOCK_PREFIX, LOCK_PREFIX + b"\xff"), *((key, key + b"\0") for key in keys)]
     ranges += [(b"", None), SHARED_KEYS]  # the second range ends just before a key
-    yield [("watch", node.name, *keys, *rest) for keys in ranges for rest in product(REVISIONS_BACK, (False, True))]
+    kinds = (False, False), (True, False), (True, True)  # with previous rows, and as a subscription
+    yield [("watch", node.name, *keys, back, *kind) for keys, back, kind in product(ranges, REVISIONS_BACK, kinds)]
     yield [*product(("read_older", "compact") if node.leads else ("read_older",), [node.name], REVISIONS_BACK)]
 
 

@@ -26,26 +26,32 @@ class Watch(NamedTuple):
     end: bytes | None
     after: int
     with_previous: bool = False  # each event also has the row before the change
+    subscribes: bool = False  # the request gets many replies
     sent_ms: int = 0
+    number: int = 0  # tells equal requests apart
 
     def covers(self, key: bytes) -> bool:
         return self.first <= key and (self.end is None or key < self.end)
 
 
 class Watchers:
-    """Each watcher resumes at the node's next tick after a reply. One of all keys is there from the start."""
+    """Each watcher resumes at the node's next tick after its last reply.
+
+    One subscribes to all keys from the start, like a gateway.
+    """
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._idle = [Watch(b"", None, 1)]
-        self._sent: list[Watch] = []
+        self._idle = [Watch(b"", None, 1, subscribes=True)]
+        self._sent: dict[int, Watch] = {}  # by number; a subscriber's entry advances with each reply
+        self._request_count = 0
         self.replies: list[tuple[Watch, Result]] = []  # not yet checked
         self._contact_ms = node.now_ms  # when the node last received a message, other than for a poll
         self._caught_up_ms = node.now_ms  # when its log last reached as far as a primary's message
 
     @property
     def all(self) -> list[Watch]:
-        return self._idle + self._sent
+        return [*self._idle, *self._sent.values()]
 
     def add(self, watch: Watch) -> None:
         """Add a watcher. If there are too many, it replaces one that has its reply."""
@@ -55,7 +61,7 @@ class Watchers:
             self._idle.append(watch)
 
     def on_disconnect(self) -> None:
-        self._idle, self._sent = self.all, []
+        self._idle, self._sent = self.all, {}
 
     def on_message(self, message: Message) -> None:
         """Record a message that the node has just handled."""
@@ -78,27 +84,37 @@ class Watchers:
     def resume(self) -> None:
         node = self._node
         while self._idle and (members := node.local.log.members):
-            watch = self._idle.pop()._replace(sent_ms=node.now_ms)
-            self._sent.append(watch)
-            args = [members.cluster, watch.first, watch.end, watch.after, watch.with_previous]
+            self._request_count += 1
+            watch = self._idle.pop()._replace(sent_ms=node.now_ms, number=self._request_count)
+            self._sent[watch.number] = watch
+            args = [members.cluster, watch.first, watch.end, watch.after, watch.with_previous, watch.subscribes]
             node.core.watch(watch, args, node.now_ms)
 
     def check_replies(self) -> None:
         """Raise Harm for a wrong or missing reply. A client must have read the node's present state before."""
         node, clients = self._node, self._node.world.clients
         while self.replies:
-            watch, result = self.replies.pop()
-            self._sent.remove(watch)
+            request, result = self.replies.pop(0)
+            if request.number not in self._sent:
+                raise WrongEvents(f"{node.name} replies to a watch after its last reply")
+            watch = self._sent.pop(request.number)
             revision = watch.after
+            is_last = True
             if result.status == "compacted":
                 revision = clients.revision  # it reads the keys again
             elif result.status == 0:
-                _, revision, events = result.value
+                after, is_last, value = result.value if watch.subscribes else (watch.after, True, result.value)
+                if after != watch.after:
+                    raise WrongEvents(f"a subscription at revision {watch.after} continues after revision {after}")
+                _, revision, events = value
                 _check_events(clients, watch, revision, events)
                 if not events and node.local.state.revision < clients.revision and self._is_out_of_touch():
                     raise SilentWatch(f"{node.name} is out of touch, and reports no change after revision {revision}")
-            self._idle.append(watch._replace(after=revision))
-        for watch in self._sent:
+            if is_last:
+                self._idle.append(watch._replace(after=revision))
+            else:
+                self._sent[watch.number] = watch._replace(after=revision, sent_ms=node.now_ms)
+        for watch in self._sent.values():
             if node.now_ms - watch.sent_ms > WAIT_MS:
                 raise SilentWatch(f"{node.name} has not replied to a watch for {node.now_ms - watch.sent_ms} ms")
 

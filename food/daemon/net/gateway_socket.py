@@ -1,4 +1,4 @@
-"""gateway.sock: the fast channel for the local gateway's requests.
+"""gateway.sock: the fast channel for the local gateway's requests, and for its subscription to changes.
 
 It bypasses ZeroMQ, whose threads add four wake-ups to a single request. food/gateway/backend/fast_channel.py is the
 other end. Only root and the daemon's user can connect. Nothing is queued: a reply that the kernel does not accept is
@@ -11,7 +11,7 @@ import select
 import socket
 from pathlib import Path
 
-from food.shared.wire.codec import PACKET_BYTES_MAX
+from food.shared.wire.codec import PACKET_BYTES_MAX, REPLY_PACKET_BYTES_MAX
 
 CONNECTIONS_MAX = 8
 
@@ -66,6 +66,6 @@ class GatewaySocket:
 
 def reply(connection: socket.socket, frame: bytes) -> bool:
     try:
-        return len(frame) <= PACKET_BYTES_MAX and bool(connection.send(frame))
+        return len(frame) <= REPLY_PACKET_BYTES_MAX and bool(connection.send(frame))
     except OSError:
         return False

@@ -22,6 +22,7 @@ from food.client.keyring import LOCAL_WAIT_MS, request_keys
 from food.client.retry import Request
 from food.client.status import NodeStatus, parse
 from food.conditions.refusals import Reason
+from food.gateway.backend import subscription
 from food.gateway.backend.caller import CALLER, GATEWAY, IS_LOCAL
 from food.gateway.backend.fast_channel import FastChannel
 from food.gateway.proto.errors import EtcdError, to_etcd_error
@@ -153,6 +154,25 @@ class Daemons:
         permissions; permissions.py authorizes the clients. Raises Compacted, Unavailable or Refused.
         """
         reply: list[Any] = await self._channels.run(Request("e", "", args, None, GATEWAY.credential), timeout_s)
+        return reply[1:]
+
+    async def follow(self, watch: queries.Watch, *, timeout_s: float) -> Sequence[Any]:
+        """Return the same as `watch`, but from a subscription to the local daemon if possible.
+
+        Only the feed may call this, because there is one subscription.
+        """
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        try:
+            return (await self._channels.subscription.next_result(watch))[1:]
+        except subscription.Refused:
+            silent_endpoint = ""
+        except subscription.Silent:
+            silent_endpoint = self._own
+        # The subscription counts as the poll's first attempt, so that a failure is noticed as soon as without it.
+        poll = Request("e", "", watch, None, GATEWAY.credential, silent_endpoint=silent_endpoint)
+        left_s = max(timeout_s - (clock() - started), timeout_s - subscription.SILENCE_S_MAX)
+        reply: list[Any] = await self._channels.run(poll, left_s)
         return reply[1:]
 
     async def status(self) -> NodeStatus:

@@ -2,6 +2,8 @@
 
 A packet consists of one length byte, the credential frame, and the request. Only first attempts use this channel, and
 the retry logic is unaware of it: a lost request is resent over ZeroMQ with the same session and sequence number.
+
+The feed's subscription (subscription.py) shares the connection.
 """
 
 from __future__ import annotations
@@ -13,8 +15,9 @@ import time
 from food.aio.channels import POLL_S, Channels
 from food.client.channels import Settings
 from food.client.retry import Request, Requester, parse_reply
+from food.gateway.backend.subscription import Subscription
 from food.shared.wire import credentials
-from food.shared.wire.codec import PACKET_BYTES_MAX
+from food.shared.wire.codec import REPLY_PACKET_BYTES_MAX
 
 BUSY_S = 0.1  # how long to use ZeroMQ batches after two requests overlapped: writes that share a disk sync are faster
 CONNECT_EVERY_S = 1.0  # an older daemon has no such socket
@@ -27,6 +30,7 @@ class FastChannel(Channels):
         self._connection: socket.socket | None = None
         self._connect_at = self._busy_until = 0.0
         self._last = self._requesters[0]  # the last requester that had a small request
+        self.subscription = Subscription(self._send_subscription)
 
     @property
     def knows_primary(self) -> bool:
@@ -63,15 +67,24 @@ class FastChannel(Channels):
         now = time.monotonic()
         if not request.credential or not requester.can_batch or requester.due(now) != self._own:
             return False
-        if not (connection := self._connection or self._connect(now)):
-            return False
-        credential = credentials.frame(request.credential)
-        try:
-            connection.send(b"%c%b%b" % (len(credential), credential, requester.frame()))
-        except OSError:  # the socket is full, or closed and its EOF not yet read
+        if not self._send_packet(request.credential, requester.frame(), now):
             return False
         requester.on_sent(self._own, now)
         self._tick_by(now + POLL_S, now)
+        return True
+
+    def _send_subscription(self, frame: bytes) -> bool:
+        self._bind_loop()
+        return self._send_packet(credentials.GATEWAY, frame, time.monotonic())
+
+    def _send_packet(self, credential: bytes, frame: bytes, now: float) -> bool:
+        if not (connection := self._connection or self._connect(now)):
+            return False
+        credential_frame = credentials.frame(credential)
+        try:
+            connection.send(b"%c%b%b" % (len(credential_frame), credential_frame, frame))
+        except OSError:  # the socket is full, or closed and its EOF not yet read
+            return False
         return True
 
     def _connect(self, now: float) -> socket.socket | None:
@@ -88,16 +101,20 @@ class FastChannel(Channels):
 
     def _receive_packet(self, connection: socket.socket) -> None:
         try:
-            packet = connection.recv(PACKET_BYTES_MAX)
+            packet = connection.recv(REPLY_PACKET_BYTES_MAX)
         except OSError:  # after a reset, the next recv returns EOF
             return
         if not packet:
             self._disconnect()
         elif reply := parse_reply(packet):
-            self._take(self._own, reply, time.monotonic())
+            if reply.attempt < 0:
+                self.subscription.on_reply(reply)
+            else:
+                self._take(self._own, reply, time.monotonic())
 
     def _disconnect(self) -> None:
         if self._connection and self._loop:
             self._loop.remove_reader(self._connection)
             self._connection.close()
         self._connection = None
+        self.subscription.on_disconnect()

@@ -108,6 +108,9 @@ class StateDaemons:
             raise error_from_reply(status, value["text"], value, "here")
         return value[1], value[2]
 
+    async def follow(self, watch: Any, *, timeout_s: float) -> tuple[int, Any]:
+        return await self.watch(*watch, timeout_s=timeout_s)
+
     async def run(self) -> None:
         while True:
             await asyncio.sleep(TICK_S)

@@ -2,8 +2,8 @@
 
 **A watch gets every change once and in order, or is canceled as "compacted".** It is in one of three states:
 
-Following: it is served by the feed, a single poll for all keys, usually to the local daemon, whose replies are
-dispatched by key.
+Following: it is served by the feed, a single poll for all keys, whose replies are dispatched by key. Usually, a
+subscription to the local daemon supplies them (food/gateway/backend/subscription.py).
 
 Querying: it sends one query of its own, for the changes after the revision that its client named.
 
@@ -149,7 +149,7 @@ class Feed:
         daemon serves the poll, all streams end with an error.
         """
         try:
-            revision, changes = await self._history.changes(ALL_KEYS, delivered)
+            revision, changes = await self._history.changes(ALL_KEYS, delivered, subscribes=True)
         # Also raised for a revision too large for one reply, which may concern few watches.
         except Compacted as compacted:
             self.after = max(self.after, compacted.revision, self._identity.revision)

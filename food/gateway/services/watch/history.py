@@ -13,7 +13,7 @@ from typing import Any
 from food.client.errors import Compacted, Refused, Unavailable
 from food.gateway.backend.caller import GATEWAY, acting_as
 from food.gateway.backend.daemons import Daemons
-from food.gateway.backend.identity import Identity
+from food.gateway.backend.identity import Identity, is_ready
 from food.gateway.proto.errors import COMPACTED, FUTURE_REVISION, STOPPED, EtcdError, to_etcd_error
 from food.gateway.proto.key_values import to_key_value
 from food.gateway.services.kv import Span
@@ -48,24 +48,31 @@ class History:
         client named a start revision: it waits, and gets "compacted" when the import ends.
         """
         try:
-            revision, _ = await self._watch(queries.WATCH_START)
+            revision, _ = await self._watch(partial(self._daemons.watch, *queries.WATCH_START, timeout_s=FOLLOW_S))
         except Refused as error:
             if not resumed:
                 raise to_etcd_error(error) from None
             revision = 0
         return max(revision, self._identity.revision)
 
-    async def changes(self, keys: Span, after: int) -> Changes:
-        """Poll for the changes to `keys` after revision `after`. Raises Compacted or EtcdError."""
+    async def changes(self, keys: Span, after: int, *, subscribes: bool = False) -> Changes:
+        """Wait for the changes to `keys` after revision `after`. Raises Compacted or EtcdError.
+
+        Only the feed sets `subscribes`, to use the gateway's subscription while the local daemon is ready.
+        """
+        watch = queries.Watch(self._identity.cluster, *keys, after)
+        if subscribes and is_ready(self._identity.status):
+            query = partial(self._daemons.follow, watch, timeout_s=FOLLOW_S)
+        else:
+            query = partial(self._daemons.watch, *watch, timeout_s=FOLLOW_S)
         try:
-            return await self._watch(queries.Watch(self._identity.cluster, *keys, after))
+            return await self._watch(query)
         except Compacted as compacted:
             if not compacted.revision:  # the cluster ID has changed, so this gateway is about to be restarted
                 raise EtcdError(*STOPPED) from None
             raise
 
-    async def _watch(self, watch: queries.Watch | tuple[bytes, None]) -> Changes:
-        query = partial(self._daemons.watch, *watch, timeout_s=FOLLOW_S)
+    async def _watch(self, query: Callable[[], Awaitable[Sequence[Any]]]) -> Changes:
         try:
             revision, changes, *users = await self._identity.connectivity.retry_during_failover(query)
         except Unavailable:

@@ -1,8 +1,8 @@
 """Seeded scenarios for gateway watches: each change arrives once and in order, or the watch is "compacted".
 
 Members restart, freeze, become isolated, receive snapshots and lose history files. Revisions are compacted and jump,
-gateways restart, and clients read slowly. checked_watches.py also requires that no member could have
-served a cancelled watch, and that no progress report is ahead of an event or behind one.
+gateways restart, replies to subscriptions are lost, and clients read slowly. checked_watches.py also requires that no
+member could have served a cancelled watch, and that no progress report is ahead of an event or behind one.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from food.client.errors import Compacted
 from food.core.raft.replica_state import LOST_REVISIONS
 from food.core.requests import watches as core_watches
 from food.daemon.storage import history_files
+from food.gateway.backend.subscription import Subscription
 from food.gateway.services.watch import feed as watch_feed
 from food.gateway.services.watch import stream as watch_stream
 from food.gateway.services.watch.events import Batch
@@ -40,6 +41,7 @@ SMALL = {
     (core_watches, "EVENTS_BYTES_MAX"): 200,
     (core_watches, "REPLY_BYTES_MAX"): 1_500,
     (core_watches, "SCAN_BACK_MAX"): 20,
+    (core_watches, "SUBSCRIPTION_REPLIES_MAX"): 8,
     (history_files, "FILE_BYTES"): 1_000,
     (watch_stream, "QUEUE_BYTES_MAX"): 1_000,
     (watch_stream, "FRAGMENT_BYTES_MAX"): 600,
@@ -68,6 +70,7 @@ class World:
         for step in self.r.choices([*steps], [*steps.values()], k=STEPS):
             step()
             await asyncio.sleep(self.r.choice([0, 0, 0.001, 0.01, 0.05, 0.2, 0.5]))
+        self.cluster.loss_chance = 0
         for member in self.members:
             self.heal(member)
         await asyncio.sleep(2 * CALM_S)
@@ -226,6 +229,16 @@ def jumps_are_not_noticed(patch):
     patch.setattr(Batch, "revisions", 2**62)
 
 
+def a_lost_reply_is_not_noticed(patch):
+    take = Subscription._take_result
+
+    def take_any(self, expected_after):
+        _, code, value = self._replies[0]
+        return take(self, expected_after if code else value[0])
+
+    patch.setattr(Subscription, "_take_result", take_any)
+
+
 def progress_overtakes_events(patch):
     patch.setattr(Feed, "_is_in_sync", lambda self, watcher: True)
 
@@ -237,6 +250,7 @@ def progress_overtakes_events(patch):
         (present_keys_stand_in_for_a_lost_revision, "a gap"),
         (the_first_member_decides, "a member has it all"),
         (a_slow_reader_loses_a_batch, "a gap"),
+        (a_lost_reply_is_not_noticed, "a gap"),
         (jumps_are_not_noticed, "another history"),
         (progress_overtakes_events, "a gap|a wrong revision"),
     ],

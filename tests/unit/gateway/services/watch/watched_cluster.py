@@ -17,7 +17,7 @@ from support.virtual_time import now
 
 from food.client.discovery import PrimaryFinder
 from food.client.errors import Unavailable, error_from_reply
-from food.client.retry import Requester
+from food.client.retry import Requester, parse_reply
 from food.client.status import parse
 from food.core.environment import Environment
 from food.core.memory_budget import LARGE
@@ -32,6 +32,7 @@ from food.core.state.commands import LOG_VERSION
 from food.daemon.storage.store import Store
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import ClusterChanged, Identity
+from food.gateway.backend.subscription import Subscription
 from food.gateway.proto.errors import STOPPED, EtcdError
 from food.gateway.services.watch.service import Watches
 from food.shared.wire.codec import pack, unpack
@@ -40,6 +41,7 @@ NAMES = "n1", "n2", "n3"
 EPOCH = Epoch(1, "a")
 ENVIRONMENT = Environment(NAMES, isolation_ms=1_500, log_version=LOG_VERSION)
 ROUND_S = 0.1
+LOSS_CHANCE = 0.05  # of a subscription's reply
 FRAME_BYTES_MAX = 1 << 24
 
 
@@ -50,6 +52,7 @@ def now_ms():
 class Cluster:
     def __init__(self, directory, r):
         self.r, self.model = r, Etcd()
+        self.loss_chance = LOSS_CHANCE
         self.log = []
         self.leader = ReplicaState(blank(messages.Member("n0", "s0")), "0", ENVIRONMENT)  # no gateway queries it
         self.jumps = []  # (start, end): the revisions between are of another history
@@ -180,6 +183,20 @@ class Channels:
     def __init__(self, cluster, own):
         self._cluster, self._own = cluster, cluster.members[own]
         self._finder = PrimaryFinder([own, *cluster.members])
+        self.subscription = Subscription(self._subscribe)
+        self._arrival = 0.0  # of the subscription's latest reply; the socket keeps them in order
+
+    def _subscribe(self, frame):
+        loop = asyncio.get_running_loop()
+        attempt, kind, body = unpack(frame, FRAME_BYTES_MAX)
+
+        def reply(result):
+            self._arrival = max(self._arrival + 1e-6, now() + self._delay_s())
+            if self._cluster.r.random() >= self._cluster.loss_chance:
+                loop.call_at(self._arrival, self.subscription.on_reply, parse_reply(pack([attempt, *result])))
+
+        loop.call_later(self._delay_s(), self._own.receive, kind, body, reply)
+        return bool(self._own.store)
 
     async def run(self, request, timeout_s):
         if request.kind in "wr":
@@ -232,11 +249,13 @@ class Channels:
 
 @functools.lru_cache  # gateways poll the status, and parsing it is slow
 def parsed_status(**fields):
-    return parse(fields or None)
+    primary = {"node": "n0", "voting": True, "answers": True, "role": "primary"}
+    return parse(fields | {"primary": primary, "members": [primary]} if fields else None)
 
 
 class NodeDaemons(Daemons):
     def __init__(self, cluster, own):
+        self._own = own
         self._member, self._channels = cluster.members[own], Channels(cluster, own)
 
     async def status(self):

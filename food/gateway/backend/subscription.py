@@ -1,0 +1,116 @@
+"""The feed's subscription to the local daemon: one watch request that gets many replies (protocol.md, W7).
+
+It only saves requests. Whenever it cannot supply the next changes, the feed asks for them with a long poll, which may
+use any node and reports every error.
+
+Invariant: a reply is used only if it begins at exactly the revision that the feed has reached. So a reply that is lost,
+late or left over from an earlier request can neither hide a change nor repeat one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from food.aio.channels import resolve_future
+from food.client.retry import LATE_AFTER_S, WATCH_S, Reply
+from food.shared.wire import queries
+from food.shared.wire.codec import pack
+
+SILENCE_S_MAX = WATCH_S + LATE_AFTER_S  # as long as a long poll waits for one node
+# If the feed asks for no reply for this long, as without watches, it subscribes again. The replies that have piled up
+# have an old hash of the user table, which could make a later change of permissions look like no change.
+UNUSED_S_MAX = 0.1
+PAUSE_S = 2.0  # without a subscription after a failure; by then, the gateway knows whether its daemon is still ready
+
+
+class Refused(Exception):
+    """The subscription cannot supply the next changes, although the daemon may be working."""
+
+
+class Silent(Exception):
+    """The daemon has not replied in time, or has exited."""
+
+
+class Subscription:
+    def __init__(self, send: Callable[[bytes], bool]):
+        """Prepare to subscribe. `send` passes a request to the local daemon, and returns whether it was sent."""
+        self._send = send
+        self._request_id = 0  # of the latest request; negative, unlike the IDs of the gateway's other requests
+        self._next_after: int | None = None  # where the next reply must begin; None if no further one is expected
+        self._replies: deque[Reply] = deque(maxlen=queries.SUBSCRIPTION_REPLIES_MAX)  # received, and not yet used
+        self._used_at = self._paused_until = 0.0
+        self._wakeup: asyncio.Future[bool] | None = None  # its result is whether a reply has arrived
+        self._silent_at = 0.0
+        self._timer: asyncio.TimerHandle | None = None  # it outlasts a wait, because a timer for each is too slow
+
+    def on_reply(self, reply: Reply) -> None:
+        if reply.attempt == self._request_id:
+            self._replies.append(reply)
+            self._wake(has_reply=True)
+
+    def on_disconnect(self) -> None:
+        self._next_after = None
+        self._wake(has_reply=False)
+
+    async def next_result(self, watch: queries.Watch) -> Sequence[Any]:
+        """Return what a long poll for `watch` would return. Raises Refused or Silent.
+
+        Successive calls may differ only in `watch.after`.
+        """
+        clock = asyncio.get_running_loop().time
+        now = clock()
+        if now < self._paused_until:
+            raise Refused
+        try:
+            if watch.after != self._next_after or now - self._used_at > UNUSED_S_MAX:
+                self._subscribe(watch)
+            if not self._replies and not await self._await_reply(now):
+                raise Silent
+            self._used_at = clock()
+            return self._take_result(watch.after)
+        except (Refused, Silent):
+            self._next_after = None
+            self._paused_until = clock() + PAUSE_S
+            raise
+
+    def _subscribe(self, watch: queries.Watch) -> None:
+        self._request_id -= 1
+        self._replies.clear()
+        self._next_after = watch.after
+        if not self._send(pack([self._request_id, "e", [*watch, True]])):
+            raise Refused
+
+    def _take_result(self, expected_after: int) -> Sequence[Any]:
+        _, code, value = self._replies.popleft()
+        if code != 0:  # also from an older daemon, which knows no subscriptions
+            raise Refused
+        after, is_last, result = value
+        if after != expected_after:  # a reply was lost, and using this one would hide its changes
+            raise Refused
+        _, revision, *_ = result
+        self._next_after = None if is_last else revision
+        found: Sequence[Any] = result
+        return found
+
+    def _await_reply(self, now: float) -> asyncio.Future[bool]:
+        loop = asyncio.get_running_loop()
+        self._wakeup = loop.create_future()
+        self._silent_at = now + SILENCE_S_MAX
+        if not self._timer:
+            self._timer = loop.call_at(self._silent_at, self._on_timer, self._silent_at)
+        return self._wakeup
+
+    def _on_timer(self, due_at: float) -> None:
+        self._timer = None
+        if self._silent_at > due_at:  # a later wait has begun
+            self._timer = asyncio.get_running_loop().call_at(self._silent_at, self._on_timer, self._silent_at)
+        else:
+            self._wake(has_reply=False)
+
+    def _wake(self, *, has_reply: bool) -> None:
+        if wakeup := self._wakeup:
+            self._wakeup = None
+            resolve_future(wakeup, has_reply)
