@@ -50,6 +50,7 @@ class Identity:
     def __init__(self, daemons: Daemons):
         self._daemons = daemons
         self.status: NodeStatus = parse(None)  # empty while the daemon does not reply
+        self.is_daemon_ready = False  # `is_ready(status)`, which is too slow to evaluate for every change
         self._last_status = self.status
         self.is_lingering = False  # the gateway awaits its successor, and may outlive its daemon (port_handover.py)
         self._stand_in: NodeStatus | None = None  # the status of another node's daemon that serves it meanwhile
@@ -89,6 +90,7 @@ class Identity:
             self.health_changed.set()
             self.health_changed.clear()
         self.status, self._stand_in = status, stand_in
+        self.is_daemon_ready = is_ready(status)
         self._record_status(status)
         if self.cluster:
             await self.connectivity.on_status(self.serving_status)
@@ -126,7 +128,7 @@ class Identity:
         for polls in itertools.count():
             await self.refresh()
             retry_s = START_RETRY_S if polls < START_POLLS_MAX else POLL_RETRY_S
-            await asyncio.sleep(POLL_INTERVAL_S if is_ready(self.status) else retry_s)
+            await asyncio.sleep(POLL_INTERVAL_S if self.is_daemon_ready else retry_s)
 
     async def _fresh_status(self) -> NodeStatus:
         """Return the daemon's current status, or the cached one if it does not reply within FRESH_S.

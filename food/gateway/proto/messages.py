@@ -380,6 +380,22 @@ def encode_get(header: Message, rows: list[Row]) -> bytes:
     return b"\x0a%c%b%b%b\x20\x01" % (len(packed), packed, prefix, key_value)
 
 
+def encode_event(row: Row, previous: Row | None) -> bytes:
+    """Encode one of a WatchResponse's `events` as a protobuf field. A row without a value stands for a deletion.
+
+    The bytes equal those from the generic encoder. This is special-cased for speed: every watched write needs it.
+    """
+    key, value, revision, *_ = row
+    if value is None:
+        deleted = b"\x0a%b%b\x18%b" % (_varint(len(key)), key, _varint(revision))
+        parts = [b"\x08\x01\x12", _varint(len(deleted)), deleted]
+    else:
+        parts = KeyValues([row]).encoded(b"\x12")
+    if previous:
+        parts += KeyValues([previous]).encoded(b"\x1a")
+    return b"".join((b"\x5a", _varint(sum(map(len, parts))), *parts))
+
+
 def encode(schema: Schema, message: Message) -> bytes:
     """Encode a message as protobuf."""
     parts: list[bytes] = []

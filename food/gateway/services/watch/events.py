@@ -8,9 +8,9 @@ from functools import lru_cache
 from typing import Any
 
 from food.gateway.proto.key_values import to_key_value
-from food.gateway.proto.messages import SCHEMAS, Message, encode, to_json
+from food.gateway.proto.messages import SCHEMAS, Message, encode, encode_event, to_json
 from food.gateway.services.kv import Span
-from food.shared.wire.queries import ROW_KEY, ROW_REVISION
+from food.shared.wire.queries import ROW_KEY, ROW_REVISION, Row
 
 PUT, DELETE = 0, 1  # EventType, and the FilterType that filters it out
 EVENT_BYTES = 200  # overhead of a response or an event, on top of its keys and values
@@ -27,18 +27,29 @@ class Header(dict[str, Any]):
 class Event(dict[str, Any]):
     """A watch event that caches its encodings. It is shared by many responses: do not modify it."""
 
-    __slots__ = ("json", "lacks_previous", "protobuf", "revision", "size")
+    __slots__ = ("json", "lacks_previous", "previous", "protobuf", "revision", "row", "size")
 
-    def __init__(self, kind: int, kv: Message, previous: Message | None = None, *, lacks_previous: bool = False):
-        super().__init__(type=kind, kv=kv)
-        self.revision: int = kv["mod_revision"]
-        self.size = EVENT_BYTES + len(kv["key"]) + len(kv.get("value", b""))
-        self.lacks_previous = lacks_previous  # the watch wants prev_kv, but the daemon omitted it
+    def __init__(self, row: Row, previous: Row | None, *, wants_previous: bool = False):
+        """Build the event for a changed row, which has no value if the key was deleted."""
+        key, value, revision, *_ = row
+        self.row = row
+        self.previous = previous
+        self.revision: int = revision
+        self.size = EVENT_BYTES + len(key)
+        if value is None:
+            self["type"] = DELETE
+            self["kv"] = kv = {"key": key, "mod_revision": revision}
+        else:
+            self["type"] = PUT
+            self["kv"] = kv = to_key_value(row)
+            self.size += len(value)
+        # The watch wants prev_kv, but the daemon omitted it.
+        self.lacks_previous = wants_previous and not previous and kv.get("create_revision") != revision
         self.protobuf = b""
         self.json: Message | None = None
         if previous:
-            self["prev_kv"] = previous
-            self.size += len(previous["key"]) + len(previous["value"])
+            self["prev_kv"] = prev_kv = to_key_value(previous)
+            self.size += len(key) + len(prev_kv["value"])
 
 
 class Events(list[Event]):
@@ -48,8 +59,11 @@ class Events(list[Event]):
 
     def __init__(self, events: Iterable[Event]):
         super().__init__(events)
-        self.size = sum(event.size for event in self)
-        self.lack_previous = any(event.lacks_previous for event in self)
+        self.size = 0
+        self.lack_previous = False
+        for event in self:
+            self.size += event.size
+            self.lack_previous |= event.lacks_previous
 
 
 class EventsResponse(dict[str, Any]):
@@ -63,7 +77,7 @@ class EventsResponse(dict[str, Any]):
         header.protobuf = header.protobuf or encode(RESPONSE, {"header": dict(header)})
         parts = [header.protobuf, _encoded(self["watch_id"], "fragment" in self)]
         for event in self["events"]:
-            event.protobuf = event.protobuf or encode(RESPONSE, {"events": [event]})
+            event.protobuf = event.protobuf or encode_event(event.row, event.previous)
             parts.append(event.protobuf)
         return b"".join(parts)
 
@@ -86,7 +100,7 @@ class Batch:
         self.header = Header(header)
         self.revision: int = header["revision"]
         self._changes = changes
-        self._by_key = sorted((row[ROW_KEY], number) for number, (row, _) in enumerate(changes))
+        self._by_key = sorted([(row[ROW_KEY], number) for number, (row, _) in enumerate(changes)])
         self.keys = [key for key, _ in self._by_key]
         self._events: dict[tuple[int, bool], Event] = {}
         self._lists: dict[tuple[Span, bool], Events] = {}
@@ -103,16 +117,12 @@ class Batch:
             first, end = keys
             low = bisect_left(self.keys, first)
             high = len(self.keys) if end is None else bisect_left(self.keys, end, low)
-            numbers = sorted(number for _, number in self._by_key[low:high])
-            found = self._lists[keys, prev_kv] = Events(self._event(number, prev_kv) for number in numbers)
+            numbers = sorted([number for _, number in self._by_key[low:high]])
+            found = self._lists[keys, prev_kv] = Events([self._event(number, prev_kv) for number in numbers])
         return found
 
     def _event(self, number: int, prev_kv: bool) -> Event:
         if (number, prev_kv) not in self._events:
             row, before = self._changes[number]
-            key, value, revision, *_ = row
-            kind, kv = (DELETE, {"key": key, "mod_revision": revision}) if value is None else (PUT, to_key_value(row))
-            lacks = prev_kv and not before and kv.get("create_revision") != revision
-            previous = to_key_value(before) if prev_kv and before else None
-            self._events[number, prev_kv] = Event(kind, kv, previous, lacks_previous=lacks)
+            self._events[number, prev_kv] = Event(row, before if prev_kv else None, wants_previous=prev_kv)
         return self._events[number, prev_kv]

@@ -160,7 +160,7 @@ class Feed:
             return None
         batch = Batch(self._identity.header(revision), changes)
         self.after, self._delivering = revision, True
-        if batch.revisions < revision - delivered:
+        if revision - delivered > 1 and batch.revisions < revision - delivered:
             # The revisions have jumped. A watch that starts inside the gap may have its revision from another history.
             self._detach_matching(lambda watcher: delivered < watcher.after < revision, delivered)
         watchers = self._following.candidates(batch.keys)

@@ -13,9 +13,8 @@ from typing import Any
 from food.client.errors import Compacted, Refused, Unavailable
 from food.gateway.backend.caller import GATEWAY, acting_as
 from food.gateway.backend.daemons import Daemons
-from food.gateway.backend.identity import Identity, is_ready
+from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import COMPACTED, FUTURE_REVISION, STOPPED, EtcdError, to_etcd_error
-from food.gateway.proto.key_values import to_key_value
 from food.gateway.services.kv import Span
 from food.gateway.services.watch.events import Event
 from food.shared.wire import queries
@@ -61,7 +60,7 @@ class History:
         Only the feed sets `subscribes`, to use the gateway's subscription while the local daemon is ready.
         """
         watch = queries.Watch(self._identity.cluster, *keys, after)
-        if subscribes and is_ready(self._identity.status):
+        if subscribes and self._identity.is_daemon_ready:
             query = partial(self._daemons.follow, watch, timeout_s=FOLLOW_S)
         else:
             query = partial(self._daemons.watch, *watch, timeout_s=FOLLOW_S)
@@ -163,4 +162,4 @@ class PreviousValues:
             found = await self._history.page((key, self._end), min(remaining, PAGE_KEYS), event.revision - 1)
             self._revision, self._rows = event.revision, {row[ROW_KEY]: row for row in found[0]} if found else None
         row = self._rows and self._rows.get(key)
-        return Event(event["type"], event["kv"], to_key_value(row)) if row else event
+        return Event(event.row, row) if row else event

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Generic, TypeVar
 
 from food.gateway.services.kv import Span
@@ -50,10 +50,14 @@ class SpanIndex(Generic[Item]):
 
     def candidates(self, keys: Sequence[bytes]) -> list[Item]:
         """Return each item whose range contains one of the keys, once. The result may include false positives."""
+        if not keys:
+            return []
         distinct = dict.fromkeys(keys)
         spans: list[Span] = [one for key in distinct if (one := (key, key + b"\0")) in self._items]
-        stems = dict.fromkeys(self._ranges) if len(distinct) * len(self._lengths) > len(self._ranges) else None
-        for stem in stems or dict.fromkeys(key[:length] for length in self._lengths for key in distinct):
+        stems: Iterable[bytes] = self._ranges
+        if 0 < len(distinct) * len(self._lengths) <= len(self._ranges):
+            stems = dict.fromkeys([key[:length] for length in self._lengths for key in distinct])
+        for stem in stems:
             spans += self._ranges.get(stem, ())
         return [item for span in spans for item in self._items[span]]
 

@@ -1,0 +1,16 @@
+"""The encoding of watch events."""
+
+import pytest
+
+from food.gateway.proto.messages import encode
+from food.gateway.services.watch.events import RESPONSE, Event, EventsResponse, Header
+
+SMALL, LARGE = [b"k", b"", 2, 2, 1, 0], [b"k" * 200, bytes(20_000), 2**62, 5, 300, -7]
+
+
+@pytest.mark.parametrize("previous", [None, SMALL, LARGE], ids=["none", "small", "large"])
+@pytest.mark.parametrize("row", [SMALL, LARGE, [b"k", None, 2], [b"k" * 200, None, 2**62]], ids=range(4))
+def test_an_event_is_encoded_as_the_generic_encoder_would(row, previous):
+    header, events = {"revision": 7}, [Event(row, previous)]
+    expected = encode(RESPONSE, {"header": header, "watch_id": 3, "events": events})
+    assert EventsResponse(header=Header(header), watch_id=3, events=events).protobuf() == expected
