@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Generates load for food without encryption, or for etcd's gRPC, with as little CPU time as Python allows.
 
-    tests/bench/generator.py plaintext|grpc HOST:PORT,… [--clients N,…] [--seconds S] [--reads]
+    tests/bench/generator.py plaintext|grpc HOST:PORT,… [--clients N,…] [--seconds S] [--reads] [--tls DIR]
 
 Every client has a connection (spread over the endpoints), one request outstanding, and one key that it overwrites, as
 in `foodctl bench`, whose JSON it prints. A request is one send and, as a rule, one recv on a raw socket. An unexpected
@@ -16,6 +16,7 @@ import os
 import resource
 import select
 import socket
+import ssl
 import sys
 import time
 from array import array
@@ -181,6 +182,14 @@ def _food_result(data: bytes) -> bytes | None:
 PROTOCOLS = {"plaintext": food, "grpc": grpc}
 
 
+def tls_context(certificates: Path, protocol: str) -> ssl.SSLContext:
+    """Return a client's TLS settings, for the files of support/certificates.py and a protocol such as "h2"."""
+    context = ssl.create_default_context(cafile=certificates / "ca.pem")
+    context.load_cert_chain(certificates / "client.pem", certificates / "client.key")
+    context.set_alpn_protocols([protocol])
+    return context
+
+
 # --- The load ---
 
 
@@ -196,8 +205,9 @@ class Client:
 class Load:
     """A run with a fixed number of clients. Timing starts once every client has written its key."""
 
-    def __init__(self, reads: bool) -> None:
+    def __init__(self, reads: bool, tls: ssl.SSLContext | None = None) -> None:
         self.reads = reads
+        self.tls = tls
         self.clients: dict[int, Client] = {}
         self.connections = ExitStack()
         self.epoll = self.connections.enter_context(select.epoll())
@@ -212,8 +222,11 @@ class Load:
             address = (host, int(port))
             connection = self.connections.enter_context(socket.create_connection(address, RESPONSE_TIMEOUT_S))
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if self.tls:
+                connection = self.connections.enter_context(self.tls.wrap_socket(connection, server_hostname=host))
             write, read = PROTOCOLS[protocol](connection, f"bench/{run}/{number}".encode(), value)
-            connection.setblocking(False)
+            if not self.tls:  # a TLS record may arrive in parts
+                connection.setblocking(False)
             self.clients[connection.fileno()] = Client(connection, write, read if self.reads else write)
             self.epoll.register(connection, select.EPOLLIN)
 
@@ -288,14 +301,16 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--value-bytes", type=int, default=100)
     parser.add_argument("--reads", action="store_true")
+    parser.add_argument("--tls", type=Path, metavar="DIR", help="use TLS, with ca.pem, client.pem and client.key there")
     options = parser.parse_args(argv)
+    tls = tls_context(options.tls, "h2") if options.tls else None
     counts = [int(count) for count in options.clients.split(",")]
     _raise_file_limit(max(counts) + FILES_SPARE)
     results = []
     for clients in counts:
         endpoints = options.endpoints.split(",")
         try:
-            with closing(Load(options.reads)) as load:
+            with closing(Load(options.reads, tls)) as load:
                 load.connect(options.protocol, endpoints, clients, options.value_bytes)
                 results.append(asdict(load.run(options.seconds)))
         except Refused as error:

@@ -3,6 +3,7 @@
 
 Each store has one member, and TLS with client certificates. food's time is its daemon's and its gateway's. An API
 server, a controller manager and a scheduler run on it, all on loopback.
+tests/bench/figures runs several rounds of this.
 """
 
 from __future__ import annotations
@@ -18,10 +19,12 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 sys.path[:0] = [str(Path(__file__).resolve().parents[2]), str(Path(__file__).resolve().parents[1])]
 
 from bench.systems import BenchError, free_ports
+from bench.throughput import rotated
 from support.certificates import issue
 from support.daemons import Cluster
 from support.gateways import Gateway
@@ -43,7 +46,6 @@ START_S = 240.0
 SETTLE_S = 10.0  # the controllers keep creating their initial objects after the awaited one
 VALUE_BYTES = 2_000
 PAGE = 500
-TARGET_RATIO = 2.0
 
 Pids = dict[str, int]  # a store's processes, by name
 Times = dict[str, dict[str, float]]  # processor seconds, by phase and process
@@ -172,6 +174,16 @@ def measure(store: str, args: argparse.Namespace, directory: Path, programs: Pat
     return times
 
 
+def measure_rounds(args: argparse.Namespace, rounds: int, directory: Path) -> dict[str, Any]:
+    """Measure both stores in turns. In the result, `processor_s` has the times of each round, by store."""
+    programs = link_programs(directory / "bin", SERVERS)
+    found: dict[str, list[Times]] = {"food": [], "etcd": []}
+    for number in range(rounds):
+        for store in rotated([*found], number):
+            found[store].append(measure(store, args, directory / f"{store}{number}", programs))
+    return {"plan": vars(args) | {"rounds": rounds}, "kubernetes": version(programs), "processor_s": found}
+
+
 def table(found: dict[str, Times], args: argparse.Namespace) -> Iterator[str]:
     titles = {
         "start": "the first start, of the store too",
@@ -182,8 +194,7 @@ def table(found: dict[str, Times], args: argparse.Namespace) -> Iterator[str]:
         sums = {store: sum(times[phase].values()) for store, times in found.items()}
         parts = [f"{name} {seconds:.2f} s" for times in found.values() for name, seconds in times[phase].items()]
         ratio = f"; food / etcd {sums['food'] / sums['etcd']:.2f}" if len(sums) == 2 else ""
-        target = f" (target: {TARGET_RATIO:g})" if ratio and phase != "start" else ""
-        yield f"{title}: {', '.join(parts)}{ratio}{target}"
+        yield f"{title}: {', '.join(parts)}{ratio}"
 
 
 def etcd_version() -> str:

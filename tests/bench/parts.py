@@ -8,6 +8,7 @@ It works in DIRECTORY, and leaves there either result.json or, with exit code 1,
 
 from __future__ import annotations
 
+import argparse
 import json
 import platform
 import subprocess
@@ -22,19 +23,19 @@ from bench import setups, tables, throughput
 from bench.systems import ROOT, BenchError, EtcdGrpc
 from lab import packages
 
-ON_LOOPBACK = ("small", "large")
+ON_LOOPBACK = ("small", "large", "tls")
 RECOMMENDED = (*setups.PAUSES, setups.ETCD_PAUSES)
 PATRONI = (*setups.PATRONI, setups.ETCD_PATRONI)
 # The parts run in this order. The README's come first, and of those the most important.
-PARTS = tuple(dict.fromkeys((*tables.README_PARTS, *RECOMMENDED)))
+PARTS = tuple(dict.fromkeys((*tables.README_PARTS, *RECOMMENDED, "tls", "idle", "kubernetes")))
 SELECTIONS = {"readme": tables.README_PARTS, "recommended": RECOMMENDED, "patroni": PATRONI}
-NEED_ETCD = (*ON_LOOPBACK, setups.ETCD_PAUSES, setups.ETCD_PATRONI)
+NEED_ETCD = (*ON_LOOPBACK, "idle", "kubernetes", setups.ETCD_PAUSES, setups.ETCD_PATRONI)
 # Odd numbers, so that the median is a pause that the plot can show.
 POWER_LOSSES = 3
 SCATTERED_POWER_LOSSES = 5  # where chance decides: etcd's election timeout, and the heartbeat of a quorum device
 ROUNDS = 3  # of a move, a kill and a rolling restart
 PATRONI_POWER_LOSSES = 2  # each takes more than a minute, and timers decide the pause
-COMPARED = (*ON_LOOPBACK, "stalls", "failovers")
+COMPARED = ("small", "large", "stalls", "failovers")
 KEYS, SHORT_KEYS = 100_000, 1_000
 RESULT, ERROR = "result.json", "error.txt"
 
@@ -53,18 +54,19 @@ def measure(part: str, short: bool, directory: Path) -> dict[str, Any]:
     elif part in PATRONI:
         found = _patroni(part, short, directory)
     else:
-        found = {"small": _small, "large": _large, setups.ETCD_PAUSES: _etcd_pauses}[part](short, directory)
+        others = {"small": _small, "large": _large, "tls": _tls, "idle": _idle, "kubernetes": _kubernetes}
+        found = (others | {setups.ETCD_PAUSES: _etcd_pauses})[part](short, directory)
     return {"short": short, "machine": machine, "software": software, **found}
 
 
 def _software(part: str) -> str:
     """Return the versions of the programs that a part measures."""
     found = []
-    if part in ON_LOOPBACK:
+    if part in (*ON_LOOPBACK, "kubernetes"):
         found.append(_food(sys.executable))
     if part in NEED_ETCD:
         found.append(f"etcd {EtcdGrpc.version()}")
-    else:
+    if part not in NEED_ETCD or part == "idle":
         system = platform.freedesktop_os_release()["PRETTY_NAME"]
         found += [_food(packages.PYTHON), f"{_debian('pacemaker')} and {_debian('corosync')} of {system}"]
     if part in PATRONI:
@@ -122,9 +124,15 @@ def compared_figures(part: str, short: bool, keys: int, directory: Path) -> Iter
 
 
 def _small(short: bool, directory: Path) -> dict[str, Any]:
-    plan = _small_plan(
-        short, directory, rounds=1 if short else 3, systems=(*tables.WAYS, tables.PEER, *tables.PAIR_WAYS)
-    )
+    return _rates(short, directory, (*tables.WAYS, tables.PEER, *tables.PAIR_WAYS))
+
+
+def _tls(short: bool, directory: Path) -> dict[str, Any]:
+    return _rates(short, directory, (tables.TLS_PEER, *tables.TLS_WAYS))
+
+
+def _rates(short: bool, directory: Path, systems: tuple[str, ...]) -> dict[str, Any]:
+    plan = _small_plan(short, directory, rounds=1 if short else 3, systems=systems)
     sizes = {"rounds": plan.rounds, "seconds": plan.seconds, "clients": plan.clients, "kinds": plan.kinds}
     return {"plan": sizes, "rows": [asdict(row) for row in _requests(plan)]}
 
@@ -151,6 +159,19 @@ def _large_plan(short: bool) -> Any:
     from bench import large
 
     return large.Plan(SHORT_KEYS, 20, 100, 1) if short else large.Plan(KEYS, 1_000, 10_000, 3)
+
+
+def _idle(short: bool, directory: Path) -> dict[str, Any]:
+    from bench import idle  # imported late, like the other parts
+
+    return idle.measure(idle.Plan(seconds=3, settle_s=0) if short else idle.Plan(seconds=60, settle_s=45), directory)
+
+
+def _kubernetes(short: bool, directory: Path) -> dict[str, Any]:
+    from bench import kubernetes_cost  # imported late, like the other parts
+
+    sizes = argparse.Namespace(idle=3 if short else 30, objects=100 if short else 3_000, clients=8)
+    return kubernetes_cost.measure_rounds(sizes, 1 if short else 3, directory)
 
 
 def _food(python: str) -> str:

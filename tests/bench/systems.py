@@ -20,6 +20,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
+from support.certificates import issue
 from support.paths import ROOT
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ class System:
     name = ""
     protocol = ""  # of generator.py
     subnet = 0
+    has_tls = False  # its clients need a certificate, which is in `directory`
 
     def __init__(self, directory: Path):
         self.directory = directory / self.name
@@ -52,6 +54,9 @@ class System:
         self.addresses = [f"127.0.{self.subnet}.{number}" for number in range(1, SIZE + 1)]
         self.port = free_ports(self.addresses)
         self._servers: list[subprocess.Popen[bytes]] = []
+        self._scheme = "https" if self.has_tls else "http"
+        if self.has_tls:  # etcd also checks a peer's certificate against the source address of its connection
+            issue(self.directory, ",IP:".join([*self.addresses, "127.0.0.1"]))
 
     def __enter__(self) -> Self:
         try:
@@ -66,6 +71,8 @@ class System:
 
     def load(self, clients: int, seconds: float, reads: bool) -> list[str]:
         options = ["--clients", str(clients), "--seconds", f"{seconds:g}", *["--reads"][: int(reads)]]
+        if self.has_tls:
+            options += ["--tls", str(self.directory)]
         return [sys.executable, str(GENERATOR), self.protocol, self._target(), *options]
 
     def _start(self) -> None:
@@ -90,6 +97,21 @@ class System:
             if time.monotonic() > deadline:
                 raise BenchError(f"{self.name} does not serve after {START_TIMEOUT_S:g} s: {self._log_tails()}")
             time.sleep(POLL_S)
+
+    def _get_json(self, endpoint: str, path: str, body: bytes | None = None) -> dict[str, Any]:
+        """Return the response to an HTTP request, or {} if it fails."""
+        context = None
+        if self.has_tls:
+            from bench.generator import tls_context  # needs msgpack, which the program looks for first
+
+            context = tls_context(self.directory, "http/1.1")
+        try:
+            url = f"{self._scheme}://{endpoint}{path}"
+            with urllib.request.urlopen(url, body, STATUS_TIMEOUT_S, context=context) as response:
+                found: dict[str, Any] = json.load(response)
+                return found
+        except (urllib.error.URLError, OSError):
+            return {}
 
     def _log_tails(self) -> str:
         return " | ".join(log.read_text(errors="replace")[-500:].strip() for log in self.directory.glob("*.log"))
@@ -165,6 +187,31 @@ class GatewayGrpc(Plaintext):
         super()._stop()
 
 
+class GatewayTls(Plaintext):
+    """food's gateways with TLS and client certificates, as for Kubernetes."""
+
+    name, protocol = "gateway-tls", "grpc"
+    plaintext = False
+    has_tls = True
+
+    def _start(self) -> None:
+        from support.gateways import Gateway, tls_options
+
+        self._gateways: list[Gateway] = []
+        super()._start()
+        for node in self._cluster:
+            self._gateways.append(Gateway.beside(node, "--local=certificate", *tls_options(self.directory)))
+        self._await(lambda: all(self._get_json(gateway.endpoint, "/health") for gateway in self._gateways))
+
+    def _target(self) -> str:
+        return self._gateways[0].endpoint
+
+    def _stop(self) -> None:
+        for gateway in self._gateways:
+            gateway.close()
+        super()._stop()
+
+
 class FoodPair(Food):
     """Two members. They have no witness, which takes no part in a request."""
 
@@ -180,6 +227,7 @@ class EtcdGrpc(System):
 
     name, protocol = "etcd-grpc", "grpc"
     subnet = 2
+    http_port_offset = 0
 
     @classmethod
     def version(cls) -> str:
@@ -191,10 +239,13 @@ class EtcdGrpc(System):
         self._await(lambda: len(self._leaders()) == 1)
 
     def _start_member(self, number: int) -> None:
-        client = f"http://{self.addresses[number]}:{self.port}"
+        client = f"{self._scheme}://{self.addresses[number]}:{self.port}"
         argv = ["etcd", *self._identity(number), "--logger", "zap", "--log-level", "error"]
         argv += ["--listen-client-urls", client, "--advertise-client-urls", client]
-        self._spawn(f"e{number}", [*argv, "--listen-peer-urls", self._peer(number)])
+        self._spawn(f"e{number}", [*argv, "--listen-peer-urls", self._peer(number), *self._more_options(number)])
+
+    def _more_options(self, number: int) -> list[str]:
+        return []
 
     def _identity(self, number: int) -> list[str]:
         """Return the options that a member and the restore of its data directory have in common."""
@@ -203,7 +254,7 @@ class EtcdGrpc(System):
         return [*argv, "--initial-cluster", cluster, "--initial-advertise-peer-urls", self._peer(number)]
 
     def _peer(self, number: int) -> str:
-        return f"http://{self.addresses[number]}:{self.port + 1}"
+        return f"{self._scheme}://{self.addresses[number]}:{self.port + 1}"
 
     def _target(self) -> str:
         (leader,) = self._leaders()
@@ -218,17 +269,35 @@ class EtcdGrpc(System):
         return {address for address, state in states.items() if state.get("header", {}).get("member_id") in leaders}
 
     def _status(self, address: str) -> dict[str, Any]:
-        request = urllib.request.Request(f"http://{address}:{self.port}/v3/maintenance/status", data=b"{}")
-        try:
-            with urllib.request.urlopen(request, timeout=STATUS_TIMEOUT_S) as response:
-                found: dict[str, Any] = json.load(response)
-                return found
-        except (urllib.error.URLError, OSError):
-            return {}
+        return self._get_json(f"{address}:{self.port + self.http_port_offset}", "/v3/maintenance/status", b"{}")
+
+
+class EtcdTls(EtcdGrpc):
+    """etcd as kubeadm sets it up: clients and peers use TLS, and need a certificate."""
+
+    name = "etcd-tls"
+    has_tls = True
+
+    def _more_options(self, number: int) -> list[str]:
+        files = {"cert-file": "node.pem", "key-file": "node.key", "trusted-ca-file": "ca.pem"}
+        options = ["client-cert-auth", *(f"{option}={self.directory / file}" for option, file in files.items())]
+        return [f"--{prefix}{option}" for prefix in ("", "peer-") for option in options]
+
+
+class EtcdTlsHttpPort(EtcdTls):
+    """etcd with TLS and a separate port for HTTP, so that gRPC's own, faster server handles the client port."""
+
+    name = "etcd-tls-http-port"
+    http_port_offset = 2
+
+    def _more_options(self, number: int) -> list[str]:
+        url = f"https://{self.addresses[number]}:{self.port + self.http_port_offset}"
+        return [*super()._more_options(number), f"--listen-client-http-urls={url}"]
 
 
 SYSTEMS: dict[str, type[System]] = {
-    system.name: system for system in (Food, Plaintext, GatewayGrpc, FoodPair, GatewayPair, EtcdGrpc)
+    system.name: system
+    for system in (Food, Plaintext, GatewayGrpc, FoodPair, GatewayPair, EtcdGrpc, GatewayTls, EtcdTls, EtcdTlsHttpPort)
 }
 
 

@@ -17,7 +17,16 @@ Results = Mapping[str, Result]  # by part; one that was not measured is missing
 Samples = Mapping[str, Sequence[float]]  # by the label of their figure
 
 PAGES = {
-    "deploy/handbook/reference/figures.md": ("machine", "recommended", "patroni", "small", "large"),
+    "deploy/handbook/reference/figures.md": (
+        "machine",
+        "recommended",
+        "patroni",
+        "small",
+        "tls",
+        "large",
+        "idle",
+        "kubernetes",
+    ),
     "README.md": ("headline",),
 }
 END = "<!-- end of figures -->"
@@ -35,6 +44,9 @@ TOPICS = {  # by the prefix of their parts
     "patroni": "failovers of Patroni",
     "small": "small requests",
     "large": "large requests",
+    "tls": "requests with TLS",
+    "idle": "idle nodes",
+    "kubernetes": "Kubernetes",
 }
 OPTIONS = "Settings"
 POWER_LOSS_PICTURE = "power-loss.svg"
@@ -44,6 +56,8 @@ NOT_MEASURED = "Not measured: run `tests/bench/figures --only {}`."
 PEER = "etcd-grpc"
 WAYS = {"food": "food's client", "gateway-grpc": "food's gateway", "plaintext": "food, raw sockets"}
 PAIR_WAYS = {"food-pair": "food's client", "gateway-pair": "food's gateway"}
+TLS_PEER = "etcd-tls"
+TLS_WAYS = {"gateway-tls": "food's gateway", "etcd-tls-http-port": "etcd with `--listen-client-http-urls`"}
 COLOURS = {"food": plot.BLUE, "gateway-grpc": plot.OCHRE, "plaintext": plot.LIGHT_BLUE}
 
 STEPS = {  # of large.py; the plan fills the braces
@@ -79,7 +93,7 @@ def block(name: str, results: Results) -> str:
         return (recommended if name == "recommended" else patroni)(results)
     if name not in results:
         return NOT_MEASURED.format(name)
-    return {"small": small, "large": large}[name](results[name])
+    return {"small": small, "tls": tls, "large": large, "idle": idle, "kubernetes": kubernetes}[name](results[name])
 
 
 def machine(results: Results) -> str:
@@ -208,19 +222,27 @@ def small(result: Result) -> str:
     paragraphs = [_small_table(result, "Three nodes", WAYS)]
     if _has_pair(result):
         paragraphs.append(_small_table(result, "Two nodes", PAIR_WAYS))
+    return "\n\n".join([*paragraphs, _rounds_note(result)])
+
+
+def tls(result: Result) -> str:
+    return f"{_small_table(result, 'Three nodes, with TLS', TLS_WAYS, TLS_PEER)}\n\n{_rounds_note(result)}"
+
+
+def _rounds_note(result: Result) -> str:
     plan = result["plan"]
-    return "\n\n".join([*paragraphs, f"Medians of {plan['rounds']} rounds of {plan['seconds']:g} s each."])
+    return f"Medians of {plan['rounds']} rounds of {plan['seconds']:g} s each."
 
 
-def _small_table(result: Result, title: str, ways: Mapping[str, str]) -> str:
+def _small_table(result: Result, title: str, ways: Mapping[str, str], peer: str = PEER) -> str:
     rows = []
     for kind, clients in _stages(result):
         row = [f"{kind}, {format_clients(clients)}"]
-        for system in (PEER, *ways):
+        for system in (peer, *ways):
             rate, p99 = (
                 statistics.median(_of(result, system, kind, clients, name)) for name in ("per_second", "p99_ms")
             )
-            share = "" if system == PEER else f"**{ratio(_beside_etcd(result, system, kind, clients))}** · "
+            share = "" if system == peer else f"**{ratio(_beside_etcd(result, system, kind, clients, peer))}** · "
             row.append(f"{share}{rate:,.0f} ({number(p99)} ms)")
         rows.append(row)
     return _table([title, "etcd", *ways.values()], rows)
@@ -240,14 +262,14 @@ def _of(result: Result, system: str, kind: str, clients: int, name: str = "per_s
     return [row[name] for row in sorted(rows, key=lambda row: row["round"])]
 
 
-def _ratios(result: Result, system: str, kind: str, clients: int) -> list[float]:
+def _ratios(result: Result, system: str, kind: str, clients: int, peer: str = PEER) -> list[float]:
     """Return the ratios to etcd. Each is taken within one round, because the machine's speed drifts."""
-    pairs = zip(_of(result, system, kind, clients), _of(result, PEER, kind, clients), strict=True)
+    pairs = zip(_of(result, system, kind, clients), _of(result, peer, kind, clients), strict=True)
     return [ours / theirs for ours, theirs in pairs]
 
 
-def _beside_etcd(result: Result, system: str, kind: str, clients: int) -> float:
-    return statistics.median(_ratios(result, system, kind, clients))
+def _beside_etcd(result: Result, system: str, kind: str, clients: int, peer: str = PEER) -> float:
+    return statistics.median(_ratios(result, system, kind, clients, peer))
 
 
 def pictures(results: Results) -> dict[str, str]:
@@ -316,6 +338,33 @@ def large(result: Result) -> str:
 
 def _medians(result: Result, step: str) -> tuple[float, float]:
     return statistics.median(result["samples"]["food"][step]), statistics.median(result["samples"]["etcd"][step])
+
+
+def idle(result: Result) -> str:
+    percent = {name: statistics.mean(nodes) for name, nodes in result["percent"].items()}
+    rows = [
+        ["Pacemaker and Corosync alone", number(percent["pacemaker"])],
+        [f"what {_version(result, 'food')} adds to them", number(percent["with_food"] - percent["pacemaker"])],
+        [f"a member of {_version(result, 'etcd')}", number(percent["etcd"])],
+    ]
+    note = f"Means of the nodes over {result['plan']['seconds']:g} s, with `{' '.join(result['options'])}`."
+    return f"{_table(['Idle node', '% of a core'], rows)}\n\n{note}"
+
+
+def kubernetes(result: Result) -> str:
+    plan = result["plan"]
+    phases = {
+        "idle": f"{plan['idle']:g} s of an idle control plane",
+        "creates": f"{plan['clients']} clients create {plan['objects']:,} objects of 2 kB",
+    }
+    rows = []
+    for phase, label in phases.items():
+        ours, theirs = ([sum(one[phase].values()) for one in result["processor_s"][name]] for name in ("food", "etcd"))
+        ratios = [food_s / etcd_s for food_s, etcd_s in zip(ours, theirs, strict=True)]
+        cells = [f"{number(statistics.median(times))} s" for times in (ours, theirs)]
+        rows.append([label, *cells, f"**{ratio(statistics.median(ratios))}**"])
+    note = f"Medians of {plan['rounds']} rounds, with Kubernetes {result['kubernetes']}."
+    return f"{_table(['Processor time', 'food', 'etcd', 'food ÷ etcd'], rows)}\n\n{note}"
 
 
 def headline(results: Results) -> str:

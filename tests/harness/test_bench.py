@@ -123,7 +123,7 @@ def test_food_error_stops_the_load_and_is_printed(refused: str, capsys: pytest.C
 
 
 @only_long
-@pytest.mark.parametrize("name", ["food", "food-pair", "plaintext"])
+@pytest.mark.parametrize("name", ["food", "food-pair", "plaintext", "gateway-tls"])
 def test_food_is_measured(name: str, tmp_path: Path) -> None:
     plan = throughput.Plan(1, 0.3, (1, 8), (name,), ("writes", "reads"), tmp_path)
     rows = throughput.measure(plan, print)

@@ -60,7 +60,27 @@ def pauses(setup):
     }
 
 
+def tls_rates():
+    names = {"etcd-grpc": "etcd-tls", "gateway-grpc": "gateway-tls", "food": "etcd-tls-http-port"}
+    found = rates()
+    return found | {"rows": [row | {"system": names[row["system"]]} for row in found["rows"] if row["system"] in names]}
+
+
+def kubernetes_costs():
+    food = [{key: {"daemon": seconds, "gateway": 1} for key in ("idle", "creates")} for seconds in (1, 5, 2)]
+    etcd = [{key: {"etcd": seconds} for key in ("idle", "creates")} for seconds in (1, 2, 6)]
+    plan = {"idle": 30, "objects": 3_000, "clients": 8, "rounds": 3}
+    return {"plan": plan, "kubernetes": "v1.34.0", "processor_s": {"food": food, "etcd": etcd}}
+
+
 FOUND = {
+    "tls": tls_rates(),
+    "idle": {
+        "plan": {"seconds": 60},
+        "options": ["etcd_port=2379"],
+        "percent": {"pacemaker": [0.8, 1.0], "with_food": [4.0, 6.0], "etcd": [1.0, 1.0, 2.5]},
+    },
+    "kubernetes": kubernetes_costs(),
     "small": rates(),
     "large": costs(),
     **{part: pauses(setup) for part, setup in setups.PAUSES.items()},
@@ -162,6 +182,23 @@ def test_ratios_to_etcd_are_taken_within_each_round():
     assert tables.block("small", RESULTS).splitlines()[2] == row
     texts = set(svg_texts(tables.pictures(RESULTS)["throughput.svg"]))
     assert {"2.00", "0.50", "15.00", "etcd", "64 clients"} <= texts
+
+
+def test_requests_with_tls_are_compared_with_the_etcd_that_has_tls():
+    row = "| writes, 64 clients | 100 (7.2 ms) | **0.50** · 50 (7.2 ms) | **2.0** · 150 (7.2 ms) |"
+    assert tables.block("tls", RESULTS).splitlines()[2] == row
+
+
+def test_the_idle_cost_of_food_is_what_it_adds_to_pacemaker():
+    assert tables.block("idle", RESULTS).splitlines()[2:5] == [
+        "| Pacemaker and Corosync alone | 0.90 |",
+        "| what food 2.0 adds to them | 4.1 |",
+        "| a member of etcd 3.5.9 | 1.5 |",
+    ]
+
+
+def test_the_cost_under_kubernetes_counts_both_processes_and_is_compared_within_each_round():
+    assert "| 30 s of an idle control plane | 3.0 s | 2.0 s | **2.0** |" in tables.block("kubernetes", RESULTS)
 
 
 def test_results_of_different_machines_say_so():
