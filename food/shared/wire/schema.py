@@ -14,6 +14,7 @@ from functools import cache
 from typing import Any, NamedTuple, TypeVar
 
 T = TypeVar("T")
+SCALARS = frozenset({type(None), str, int, bool, float})
 
 
 class IfEmpty(Enum):
@@ -53,11 +54,12 @@ def from_wire(schema: Callable[..., T], document: Any, **other_fields: Any) -> T
     Missing or invalid values become the fields' defaults. `other_fields` supplies the fields that are not sent.
     """
     values = {}
-    for name, field in _fields(schema).items():
-        parent = mapping(document)
-        for key in field.parents:
-            parent = mapping(parent.get(key))
-        values[name] = field.parse(parent.get(field.key))
+    root = mapping(document)
+    for name, (parents, key, parse, _) in _fields(schema).items():
+        parent = root
+        for parent_key in parents:
+            parent = mapping(parent.get(parent_key))
+        values[name] = parse(parent.get(key))
     return schema(**values, **other_fields)
 
 
@@ -65,7 +67,9 @@ def to_wire(record: object) -> dict[str, Any]:
     """Convert a dataclass instance to a nested map for sending, with each field at its declared path."""
     document: dict[str, Any] = {}
     for name, field in _fields(type(record)).items():  # type: ignore[arg-type]  # classes are hashable
-        value = _plain(getattr(record, name))
+        value = getattr(record, name)
+        if type(value) not in SCALARS:  # most are, and each gateway asks for a status every second
+            value = _plain(value)
         if field.if_empty is not IfEmpty.KEEP and value in (None, {}):
             if field.if_empty is IfEmpty.OMIT:
                 continue
@@ -78,7 +82,7 @@ def to_wire(record: object) -> dict[str, Any]:
 
 
 def _plain(value: Any) -> Any:
-    if value is None or type(value) in (str, int, bool, float):
+    if type(value) in SCALARS:
         return value
     if isinstance(value, Enum):
         return str(value)

@@ -745,6 +745,17 @@ def test_any_node_answers_a_watch_unless_its_state_diverged() -> None:
     assert statuses == [0, "no_quorum"]
 
 
+def test_a_subscription_ends_at_the_next_tick_after_the_state_has_diverged() -> None:
+    sim = bootstrapped(3, log_version=2)
+    backup = sim.replica("n3")
+    backup.watch("s", [backup.local.log.members.cluster, b"", None, backup.local.state.revision, False, True], sim.now)
+    sim.run(100)
+    backup.divergence.reason = Code.UNSPECIFIED(detail="it diverged")
+    backup.tick(sim.now)
+    sim.run_iteration("n3")
+    assert sim.result("s").status == "no_quorum"
+
+
 def test_a_node_that_follows_no_primary_does_not_say_where_a_watch_begins() -> None:
     """The node may be far behind, so the watch would begin with old changes."""
     sim = bootstrapped(3, log_version=2)
