@@ -380,6 +380,12 @@ def encode_get(header: Message, rows: list[Row]) -> bytes:
     return b"\x0a%c%b%b%b\x20\x01" % (len(packed), packed, prefix, key_value)
 
 
+def encode_header(header: Message) -> bytes:
+    """Encode a response's `header` as a protobuf field."""
+    packed = _header(**header)
+    return b"\x0a%c%b" % (len(packed), packed)
+
+
 def encode_event(row: Row, previous: Row | None) -> bytes:
     """Encode one of a WatchResponse's `events` as a protobuf field. A row without a value stands for a deletion.
 

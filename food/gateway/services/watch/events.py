@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Any
 
 from food.gateway.proto.key_values import to_key_value
-from food.gateway.proto.messages import SCHEMAS, Message, encode, encode_event, to_json
+from food.gateway.proto.messages import SCHEMAS, Message, encode, encode_event, encode_header, to_json
 from food.gateway.services.kv import Span
 from food.shared.wire.queries import ROW_KEY, ROW_REVISION, Row
 
@@ -74,7 +74,7 @@ class EventsResponse(dict[str, Any]):
     def protobuf(self) -> bytes:
         """Encode the response as protobuf, by joining the cached encodings of its fields."""
         header = self["header"]
-        header.protobuf = header.protobuf or encode(RESPONSE, {"header": dict(header)})
+        header.protobuf = header.protobuf or encode_header(header)
         parts = [header.protobuf, _encoded(self["watch_id"], "fragment" in self)]
         for event in self["events"]:
             event.protobuf = event.protobuf or encode_event(event.row, event.previous)
