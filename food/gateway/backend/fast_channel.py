@@ -1,4 +1,4 @@
-"""The fast channel: a lone small request goes straight to the local daemon over gateway.sock, bypassing ZeroMQ.
+"""The fast channel: a small request goes straight to the local daemon over gateway.sock, bypassing ZeroMQ.
 
 A packet consists of one length byte, the credential frame, and the request. Only first attempts use this channel, and
 the retry logic is unaware of it: a lost request is resent over ZeroMQ with the same session and sequence number.
@@ -17,9 +17,9 @@ from food.client.channels import Settings
 from food.client.retry import Request, Requester, parse_reply
 from food.gateway.backend.subscription import Subscription
 from food.shared.wire import credentials
-from food.shared.wire.codec import REPLY_PACKET_BYTES_MAX
+from food.shared.wire.codec import PACKETS_MAX, REPLY_PACKET_BYTES_MAX
 
-BUSY_S = 0.1  # how long to use ZeroMQ batches after two requests overlapped: writes that share a disk sync are faster
+BUSY_S = 0.1  # how long to use ZeroMQ after more than PACKETS_MAX requests overlapped: its batches are then faster
 CONNECT_EVERY_S = 1.0  # an older daemon has no such socket
 
 
@@ -29,7 +29,6 @@ class FastChannel(Channels):
         self._own = settings.endpoints[0]
         self._connection: socket.socket | None = None
         self._connect_at = self._busy_until = 0.0
-        self._last = self._requesters[0]  # the last requester that had a small request
         self.subscription = Subscription(self._send_subscription)
 
     @property
@@ -45,17 +44,15 @@ class FastChannel(Channels):
 
     def _send_soon(self, requester: Requester) -> None:
         request = requester.request
-        if not (request and request.small and self._is_alone(requester) and self._send_now(requester, request)):
+        if not (request and request.small and self._has_room(requester) and self._send_now(requester, request)):
             super()._send_soon(requester)
 
-    def _is_alone(self, requester: Requester) -> bool:
-        """Return whether small requests have recently come one at a time, including the one from `requester`.
+    def _has_room(self, requester: Requester) -> bool:
+        """Return whether few requests have recently overlapped, including the one from `requester`.
 
-        Also remember this request for the next call. A lone request is fastest over the direct socket to the local
-        daemon. Concurrent ones are faster in batches over ZeroMQ.
+        A few requests are fastest over the direct socket to the local daemon. Many are faster in batches over ZeroMQ.
         """
-        last, self._last = self._last, requester
-        if last is not requester and last.request and last.request.small:
+        if len(self._in_flight) > PACKETS_MAX:
             self._busy_until = requester.started + BUSY_S
         return requester.started >= self._busy_until
 

@@ -24,7 +24,7 @@ from food.gateway.backend.batched_gets import VALUE_BYTES_MAX
 from food.gateway.backend.caller import CALLER, Caller
 from food.gateway.backend.fast_channel import FastChannel
 from food.shared.wire import credentials
-from food.shared.wire.codec import PACKET_BYTES_MAX
+from food.shared.wire.codec import PACKET_BYTES_MAX, PACKETS_MAX
 
 
 @pytest.fixture(scope="module")
@@ -89,13 +89,13 @@ async def test_a_deferred_deletion_that_is_cancelled_never_runs(cluster, way):
 
 
 @connected
-async def test_the_largest_small_request_fits_and_a_burst_goes_in_a_batch(cluster, way):
+async def test_the_largest_small_request_fits_and_the_rest_of_a_burst_goes_in_a_batch(cluster, way):
     key, value = bytes(KEY_BYTES_MAX), bytes(VALUE_BYTES_MAX)
     revision, *_ = await way.ask("w", "txn", [["revision", "=", 0, key]], [["put", key, value, 0]], [])
     assert (await way.ask("r", "gets", key))[1][0][:2] == [value, revision] and way.sent == 2
-    burst = [asyncio.create_task(way.ask("r", "gets", key)) for _ in range(20)]
+    burst = [asyncio.create_task(way.ask("r", "gets", key)) for _ in range(2 * PACKETS_MAX)]
     await asyncio.sleep(0)
-    assert way.sent == 3
+    assert way.sent == 2 + PACKETS_MAX
     await asyncio.gather(*burst)
 
 
