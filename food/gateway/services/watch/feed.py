@@ -163,7 +163,7 @@ class Feed:
         if revision - delivered > 1 and batch.revisions < revision - delivered:
             # The revisions have jumped. A watch that starts inside the gap may have its revision from another history.
             self._detach_matching(lambda watcher: delivered < watcher.after < revision, delivered)
-        watchers = self._following.candidates(batch.keys)
+        watchers = self._following.containing(batch.keys)
         await self._deliver(batch, watchers, attrgetter("following"), lambda watcher: self._detach(watcher, delivered))
         self._delivering = False
         return None

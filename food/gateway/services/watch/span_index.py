@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Generic, TypeVar
@@ -48,17 +49,18 @@ class SpanIndex(Generic[Item]):
             if not self._lengths[len(stem)]:
                 del self._lengths[len(stem)]
 
-    def candidates(self, keys: Sequence[bytes]) -> list[Item]:
-        """Return each item whose range contains one of the keys, once. The result may include false positives."""
-        if not keys:
-            return []
-        distinct = dict.fromkeys(keys)
+    def containing(self, keys: Sequence[bytes]) -> list[Item]:
+        """Return each item whose range contains one of the keys, once."""
+        distinct = sorted({*keys})
         spans: list[Span] = [one for key in distinct if (one := (key, key + b"\0")) in self._items]
         stems: Iterable[bytes] = self._ranges
-        if 0 < len(distinct) * len(self._lengths) <= len(self._ranges):
+        if self._ranges and len(distinct) * len(self._lengths) <= len(self._ranges):
             stems = dict.fromkeys([key[:length] for length in self._lengths for key in distinct])
         for stem in stems:
-            spans += self._ranges.get(stem, ())
+            for first, end in self._ranges.get(stem, ()):
+                at = bisect_left(distinct, first)
+                if at < len(distinct) and (end is None or distinct[at] < end):
+                    spans.append((first, end))
         return [item for span in spans for item in self._items[span]]
 
 

@@ -1,11 +1,11 @@
-"""Tests that SpanIndex finds every range that contains a key."""
+"""Tests that SpanIndex finds exactly the ranges that contain a key."""
 
 from random import Random
 
 from food.gateway.services.watch.span_index import SpanIndex
 
 
-def test_index_finds_everything_that_linear_scan_finds():
+def test_index_finds_what_a_linear_scan_finds():
     r, index, spans = Random(1), SpanIndex(), {}
 
     def key():
@@ -19,9 +19,9 @@ def test_index_finds_everything_that_linear_scan_finds():
             gone = r.choice([*spans])
             index.remove(spans.pop(gone), gone)
         keys = [key() for _ in range(r.choice([0, 1, 1, 20]))]
-        found = index.candidates(keys)
+        found = index.containing(keys)
         holding = {n for n, (first, end) in spans.items() if any(first <= k and (not end or k < end) for k in keys)}
-        assert len(found) == len({*found}) and holding <= {*found} <= {*spans} == {*index}
+        assert len(found) == len({*found}) and holding == {*found} and {*spans} == {*index}
     for number, span in spans.items():
         index.remove(span, number)
     assert not (index or index._ranges or index._lengths)
