@@ -11,11 +11,12 @@ from collections.abc import Callable
 
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
+from food.guardian.controllers.cib_version import CibReading
 from food.guardian.processes import package_command
 from food.pacemaker.tools import EXIT_OK, Argv, Instance, parse_xml_tree, xpath_literal
 from food.shared.cluster.drill_attributes import FAILED_VERDICTS, RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
 
-EVERY_S = 15.0
+EVERY_S = 15.0  # while the CIB keeps changing
 # The interval while a result is expected. A node that has just joined learns the fencing history after about 5 s.
 RETRY_S = 2.0
 RETRIES_MAX = 15  # after that, the condition `drill_unread` asks the operator to store the result
@@ -24,9 +25,10 @@ RETRIES_MAX = 15  # after that, the condition `drill_unread` asks the operator t
 class DrillWatch:
     """Keeps `conditions` up to date. Its commands run one at a time, and no other work waits for them."""
 
-    def __init__(self, instance: Instance, log: Callable[[str, str], None]) -> None:
+    def __init__(self, instance: Instance, reading: CibReading, log: Callable[[str, str], None]) -> None:
         self.conditions: list[Condition] = []
         self._instance, self._log = instance, log
+        self._reading = reading
         self._task = ChildTask()
         self._due_at = 0.0
         self._has_read = False
@@ -36,10 +38,13 @@ class DrillWatch:
         self._must_store = False  # the next or running command stores the result, instead of reading the attributes
 
     def begin_if_due(self, now: float) -> None:
-        if now >= self._due_at and not self._task.is_running:
+        has_work = self._must_store or self._reading.is_outdated(now)
+        if has_work and now >= self._due_at and not self._task.is_running:
+            self._reading.begin()
             self._due_at = now + EVERY_S
             argv = package_command("food.foodctl.drill") if self._must_store else _query(self._instance.node)
-            self._task.start_command(argv)
+            if not self._task.start_command(argv):
+                self._reading.discard()
 
     def cancel(self) -> None:
         self._task.cancel()
@@ -50,12 +55,15 @@ class DrillWatch:
         if output is None:
             return False
         if self._must_store:
+            self._reading.discard()
             self._must_store, self._due_at = False, now + RETRY_S if output else now
             if output and not self._retries_left:
                 self._log("warning", f"storing the drill's result failed: {output.strip()}")
             return True
         _, root = parse_xml_tree(EXIT_OK, output)
-        if root is not None:  # after a failed query, the last conditions stay
+        if root is None:  # the last conditions stay
+            self._reading.discard()
+        else:
             self._on_attributes({pair.get("name", ""): pair.get("value", "") for pair in root.iter("nvpair")}, now)
         return True
 
@@ -67,6 +75,7 @@ class DrillWatch:
         self._has_read = True
         if self._retries_left:
             self._retries_left -= 1
+            self._reading.discard()
             self._must_store = self._predates_start
             self._due_at = now if self._must_store else now + RETRY_S
 

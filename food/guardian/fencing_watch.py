@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
+from food.guardian.controllers.cib_version import CibReading
 from food.guardian.processes import package_command
 from food.pacemaker.tools import EXIT_OK, Argv, Instance, parse_xml_tree
 from food.shared.parameters import Value
@@ -38,8 +39,11 @@ QUERY_VOTES = ["corosync-quorumtool", "-l", "-i"]  # the members, and whether a 
 class FencingWatch:
     """Keeps `conditions` up to date. Its commands run one at a time, and no other work waits for them."""
 
-    def __init__(self, instance: Instance, now: float) -> None:
+    def __init__(self, instance: Instance, reading: CibReading, now: float) -> None:
         self._instance = instance
+        self._reading = reading
+        self._cib_inputs: list[object] = []  # empty unless the last query of the CIB has succeeded
+        self._cib_read_at = now
         self._task = ChildTask()
         self._on_output: Callable[[str, float], None] = self._on_cib
         self._polled_at, self._expires_at = now, 0.0
@@ -56,15 +60,25 @@ class FencingWatch:
     def begin_if_due(self, other_members: list[str], parameters: Mapping[str, Value], now: float) -> None:
         """Begin the next round if it is due, or record that the running one is overdue."""
         interval_s = FAULT_EVERY_S if self._faults else EVERY_S
+        must_read_cib = not self._cib_inputs or self._reading.is_outdated(now)
         if self._task.is_running:
             # Otherwise, a starved or hung command would leave `check` at OK for minutes after a fault.
             if now >= self._polled_at + ROUND_S_MAX:
                 self._failures, self._expires_at = FAILURES_MAX, now
-        elif now >= self._polled_at + interval_s:
-            self._polled_at = now
-            self._members = sorted({self._instance.node, *other_members})
-            self._inputs = [self._members, dict(parameters)]
+        elif must_read_cib and now >= self._cib_read_at + interval_s:
+            self._begin_round(other_members, parameters, now)
+            self._reading.begin()
+            self._cib_read_at = now
+            self._cib_inputs = []
             self._run(QUERY_CIB, self._on_cib)
+        elif not must_read_cib and now >= self._polled_at + interval_s:
+            self._begin_round(other_members, parameters, now)
+            self._query_corosync()
+
+    def _begin_round(self, other_members: list[str], parameters: Mapping[str, Value], now: float) -> None:
+        self._polled_at = now
+        self._members = sorted({self._instance.node, *other_members})
+        self._inputs = [self._members, dict(parameters)]
 
     def cancel(self) -> None:
         self._task.cancel()
@@ -84,8 +98,12 @@ class FencingWatch:
         _, root = parse_xml_tree(EXIT_OK, output)
         elements = [] if root is None else [*root.iter()]
         if any("epoch" in one.attrib for one in elements):  # other conditions report a Pacemaker that is down
-            self._inputs += [[one.get(name) for name in CIB_FIELDS] for one in elements]
-            self._run(QUERY_COROSYNC, self._on_corosync)
+            self._cib_inputs = [[one.get(name) for name in CIB_FIELDS] for one in elements]
+            self._query_corosync()
+
+    def _query_corosync(self) -> None:
+        self._inputs += self._cib_inputs
+        self._run(QUERY_COROSYNC, self._on_corosync)
 
     def _on_corosync(self, output: str, now: float) -> None:
         self._inputs.append(output)

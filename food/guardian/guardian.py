@@ -23,6 +23,7 @@ from food.guardian.adoption import Adoption
 from food.guardian.cleanup import clear_pacemaker_state
 from food.guardian.cli_runner import CliRunner
 from food.guardian.controllers.attributes import attribute_prefixes
+from food.guardian.controllers.cib_version import CibReading
 from food.guardian.crash_reporter import CrashReporter, wait_for_guardian_exit
 from food.guardian.daemon_link import DaemonLink
 from food.guardian.daemon_process import DaemonProcess
@@ -127,8 +128,8 @@ class Guardian:
         self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log, self.files.file(locks.GATEWAY_LOCK))
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
         self.reloader = Reload(self.last_good, self.instance_id)
-        self.drill_watch = DrillWatch(self.instance, self.log)
-        self.fencing_watch = FencingWatch(self.instance, time.monotonic())
+        self.drill_watch = DrillWatch(self.instance, CibReading(self.reconciler.cib_version), self.log)
+        self.fencing_watch = FencingWatch(self.instance, CibReading(self.reconciler.cib_version), time.monotonic())
         self.witness_watch = WitnessWatch()
         self.witness_watch.configure(self.parameters["witness"], may_be_incomplete=not self.has_resource_parameters)
         self.daemon_link = self.new_daemon_link()

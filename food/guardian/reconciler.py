@@ -14,6 +14,7 @@ from food.guardian.adaptive_timeout import BASE_TIMEOUT_S, AdaptiveTimeout
 from food.guardian.controllers import corosync
 from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import RETRY_S_MAX, Job, JobResult, Outbox
+from food.guardian.controllers.cib_version import CibReading, CibVersionController, get_cib_version, parse_cib_version
 from food.guardian.controllers.cluster_status import ClusterStatusController, get_crm_mon
 from food.guardian.controllers.corosync import NodeListController
 from food.guardian.controllers.default_score import DefaultScoreController
@@ -52,6 +53,7 @@ SETS, DELETES, QUERIES = "sets", "deletes", "asks"
 CONCURRENT_KINDS = (
     "resolve",
     "get_node_names",
+    "get_cib_version",
     "get_crm_mon",
     "get_fence_events",
     "get_plan",
@@ -112,16 +114,18 @@ class Reconciler:
         self.watchdog = Watchdog(now, watchdog_ms)
         self.outbox = Outbox()
         self.nodes = NodeListController(self.outbox, instance, address, external=external)
-        self.attributes = AttributeController(self.outbox)
-        self.score = ScoreController(self.outbox, instance, self.nodes, self.attributes)
+        self.cib_version = CibVersionController(self.outbox)
+        self.attributes = AttributeController(self.outbox, CibReading(self.cib_version))
+        self.score = ScoreController(self.outbox, instance, self.nodes, self.attributes, CibReading(self.cib_version))
         self.failure_report = FailureReportController(self.outbox)
         self.peer_checks = PeerCheckController(self.outbox, instance, external=external)
-        self.cluster_status = ClusterStatusController(self.outbox, instance)
+        self.cluster_status = ClusterStatusController(self.outbox, instance, CibReading(self.cib_version))
         # Maintains the permanent score of -INFINITY, which applies to a node while it has no other.
         self.default_score = DefaultScoreController(self.outbox, instance, self.nodes, self.attributes)
         self.stalls = StallController(self.outbox, instance, self.nodes, self.score, self.watchdog)
         self._controllers = (
             self.nodes,
+            self.cib_version,
             self.attributes,
             self.score,
             self.failure_report,
@@ -138,6 +142,7 @@ class Reconciler:
         score, default_score, attributes, stalls = self.score, self.default_score, self.attributes, self.stalls
         report, nodes, on_peer_query = self.failure_report, self.nodes, self.peer_checks.on_result
         return {
+            "get_cib_version": JobKind(QUERIES, get_cib_version, parse_cib_version, self._on_cib_version),
             "set_score": JobKind(SETS, tools.set_score, parse_change, score.on_written),
             "delete_score": JobKind(DELETES, tools.delete_score, parse_deletion, score.on_written),
             "get_score": JobKind(QUERIES, tools.get_score, parse_score, score.on_checked),
@@ -167,6 +172,10 @@ class Reconciler:
             "get_node_names": JobKind(QUERIES, corosync.get_node_names, corosync.parse_node_names, nodes.on_names_read),
             "resolve": JobKind(QUERIES, corosync.resolve, corosync.parse_resolved, nodes.on_resolved),
         }
+
+    def _on_cib_version(self, job: Job, result: JobResult, now: float) -> None:
+        self.cib_version.on_result(job, result, now)
+        self.cluster_status.on_cib_version(now)
 
     # Messages from the daemon
 
@@ -450,11 +459,14 @@ class Reconciler:
         else:
             yield from self.attributes.urgent_writes(now)
             yield from self.failure_report.jobs(now)
+        is_running = self.phase == "up" and self.adopted and not self._killed
+        if is_running:
+            yield from self.cib_version.jobs(now)
         if self.daemon_alive:
             yield from self.nodes.jobs(now)
         yield from self.score.jobs(now)  # only queries; the writes came above
         yield from self.attributes.jobs(now)
-        if self.phase == "up" and self.adopted and not self._killed:
+        if is_running:
             yield from self.default_score.jobs(now)
 
     def command(self, job: Job) -> Argv:

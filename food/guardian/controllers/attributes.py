@@ -9,9 +9,10 @@ This module does no I/O; base.py explains how controllers are driven.
 from collections.abc import Iterable, Iterator
 
 from food.guardian.controllers.base import LOST, UNKNOWN, Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.controllers.cib_version import CibReading
 
 ATTRIBUTES_MAX = 64
-CHECK_S = 15.0
+CHECK_S = 15.0  # while the CIB keeps changing
 # Each write of an attribute makes Pacemaker compute a new transition, which delays a promotion in progress.
 QUIET_S = 1.5
 DEFER_S_MAX = 10.0
@@ -26,8 +27,9 @@ def attribute_prefixes(*names: str) -> tuple[str, ...]:
 
 
 class AttributeController(Controller):
-    def __init__(self, outbox: Outbox) -> None:
+    def __init__(self, outbox: Outbox, reading: CibReading) -> None:
         super().__init__(outbox)
+        self._reading = reading
         self._desired: dict[str, str | None] = {}  # values by name; None: there must be no such attribute
         self.exit_attributes: dict[str, str] = {}  # attributes to write after the daemon has died
         self._urgent: dict[str, str] = {}  # `exit_attributes` once the daemon is dead; written without delay
@@ -155,7 +157,8 @@ class AttributeController(Controller):
             return
         self._pending_since = None
         self._backoff.reset()  # no failed write is pending any more
-        if not self._names_to_check and now >= self._check_at:
+        if not self._names_to_check and now >= self._check_at and self._reading.is_outdated(now):
+            self._reading.begin()
             self._check_at = now + CHECK_S
             self._names_to_check = [name for name, value in self._desired.items() if value is not None]
         if self._names_to_check and now >= self.deferred_until:
@@ -195,6 +198,7 @@ class AttributeController(Controller):
         self._backoff.on_success()
         self._observed[job.name] = job.value if job.kind == "set_attribute" else None
         self._check_at = max(self._check_at, now + QUIET_S)
+        self._reading.discard()  # attrd may have accepted the value without changing the CIB
 
     def on_checked(self, job: Job, result: JobResult, now: float) -> None:
         """Compare an attribute read from the CIB with the written value, and schedule a rewrite if they differ."""
@@ -203,6 +207,8 @@ class AttributeController(Controller):
         desired = self._desired.get(job.name)
         is_written = desired is not None and self._observed.get(job.name) == desired
         overlapped_write = job.name != self._name_being_read
+        if not result.succeeded:
+            self._reading.discard()
         if result.succeeded and is_written and not overlapped_write and result.value != desired:
             text = f"node attribute {job.name} was {desired!r}, and is {result.value!r} in the CIB: restoring it"
             self._outbox.log("warning", text)

@@ -1,7 +1,8 @@
 """Poll Pacemaker to learn whether it would promote this node, and whether it is about to promote any node.
 
 A poll runs crm_mon. It then asks the scheduler the daemon's question, and reads the fencing history if a node is
-unclean. food/daemon/cluster_status.py evaluates the result.
+unclean. food/daemon/cluster_status.py evaluates the result. A repeated question gets the last answer instead, if a
+query that began after the request finds the CIB unchanged.
 
 This module does no I/O; base.py explains how controllers are driven.
 """
@@ -11,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.controllers.cib_version import CibReading
 from food.guardian.controllers.scheduler import plan_job
 from food.pacemaker.fencing_history import FencingHistory
 from food.pacemaker.tools import Argv, Element, Fields, Instance
@@ -32,8 +34,11 @@ def get_crm_mon(instance: Instance) -> Argv:
 
 
 class ClusterStatusController(Controller):
-    def __init__(self, outbox: Outbox, instance: Instance) -> None:
+    def __init__(self, outbox: Outbox, instance: Instance, reading: CibReading) -> None:
         super().__init__(outbox)
+        self._reading = reading
+        self._last_status: ClusterStatus | None = None  # if only a change of the CIB can outdate it
+        self._is_confirming = False  # whether the running query of the CIB's version began after the request
         self._instance = instance
         self._is_requested = False
         self._next_question: Question | None = None  # for the poll that begins next
@@ -49,12 +54,13 @@ class ClusterStatusController(Controller):
     def request(self, request_id: int, question: Question | None = None) -> None:
         """Schedule a poll that begins after this request, and acknowledge the request without waiting for it."""
         self._is_requested = True
+        self._is_confirming = False
         self._next_question = question
         self._outbox.reply(request_id)
 
     def reset(self) -> None:
         self._is_requested = False
-        self._status = None
+        self._status = self._last_status = None
 
     def jobs(self, now: float) -> Iterator[Job]:
         self._deliver_if_complete(now)
@@ -63,16 +69,35 @@ class ClusterStatusController(Controller):
         elif self._status:
             yield Job("get_fence_events")
         elif self._is_requested:
-            yield Job("get_crm_mon")
+            yield Job("get_cib_version" if self._known_answer(now) else "get_crm_mon")
+
+    def _known_answer(self, now: float) -> ClusterStatus | None:
+        """Return the last status as the answer to the pending question, unless the question or the CIB has changed."""
+        status, question = self._last_status, self._next_question
+        if not status or not question or self._reading.is_outdated(now):
+            return None
+        if question != status["question"] | {"asked_ms": question["asked_ms"]}:
+            return None
+        return status | {"question": question}
 
     def wake_times(self) -> Iterator[float]:
         if self._status and not self._scenario:
             yield self._history_due_at
 
     def on_job_started(self, job: Job, now: float) -> None:
-        if job.kind == "get_crm_mon":
+        if job.kind == "get_cib_version":
+            self._is_confirming = self._is_requested
+        elif job.kind == "get_crm_mon":
             self._is_requested = False
             self._question = self._next_question
+            self._last_status = None
+            self._reading.begin()
+
+    def on_cib_version(self, now: float) -> None:
+        """Answer the request with the last status, if the query that has just ended shows that it still holds."""
+        if self._is_requested and self._is_confirming and (status := self._known_answer(now)):
+            self._is_requested = False
+            self._outbox.cluster_statuses.append(status)
 
     def on_result(self, job: Job, result: JobResult, now: float) -> None:
         if not isinstance(result.value, list):
@@ -102,6 +127,9 @@ class ClusterStatusController(Controller):
         if result.succeeded:
             self._scheduler_backoff.on_success()
             self._status["plan"] = plan
+            # A failed fencing changes the history, and not always the CIB. An unclean node makes the status busy.
+            if not plan.get("depends_on_time") and not self._status["busy"]:
+                self._last_status = self._status
         else:
             self._scheduler_backoff.on_failure(now, result.error)
             self._status["scheduler_error"] = result.error

@@ -7,11 +7,12 @@ from collections.abc import Iterator
 
 from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import LOST, UNKNOWN, Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.controllers.cib_version import CibReading
 from food.guardian.controllers.corosync import NodeListController
 from food.guardian.controllers.scheduler import may_have_successor, successor_job
 from food.pacemaker.tools import EXIT_NOT_FOUND, Instance
 
-CHECK_S = 2.0
+CHECK_S = 2.0  # while the CIB keeps changing
 CHECK_AFTER_WRITE_S = 0.5
 CHECK_IDLE_S = 10.0  # the check interval while there is no score, and the maximum interval
 CHECK_PAUSE_FACTOR = 4  # pause for this multiple of a check's duration, to leave a slow machine time for other work
@@ -39,9 +40,15 @@ class ScoreController(Controller):
     """
 
     def __init__(
-        self, outbox: Outbox, instance: Instance, nodes: NodeListController, attributes: AttributeController
+        self,
+        outbox: Outbox,
+        instance: Instance,
+        nodes: NodeListController,
+        attributes: AttributeController,
+        reading: CibReading,
     ) -> None:
         super().__init__(outbox)
+        self._reading = reading
         self._instance = instance
         self._nodes = nodes
         self._attributes = attributes
@@ -82,6 +89,7 @@ class ScoreController(Controller):
             self._reply_to_pending(None)
             # The daemon repeats its request when Pacemaker probes the node, because the score may have been lost then.
             self._check_at = min(self._check_at, max(now, self._written_at + CHECK_AFTER_WRITE_S))
+            self._reading.discard()
 
     def request_clear_if_replaceable(self, request_id: int, why: str, now: float) -> None:
         """Start polling the peers, and delete this node's promotion score once a peer could take over.
@@ -167,12 +175,14 @@ class ScoreController(Controller):
                 yield Job("get_other_score", self._peers_to_query[0])
             elif self._peers_to_query:
                 yield successor_job("get_successor", self._instance, {})
-        if self.desired is not UNKNOWN and self._is_converged() and now >= self._check_at:
+        is_check_due = now >= self._check_at and self._reading.is_outdated(now)
+        if self.desired is not UNKNOWN and self._is_converged() and is_check_due:
             yield Job("get_score")
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind == "get_score":
             self._check_started_at = now
+            self._reading.begin()
 
     def on_job_cancelled(self, job: Job) -> None:
         if job.kind == "set_score":
@@ -202,6 +212,7 @@ class ScoreController(Controller):
         self._backoff.on_success()
         self.observed = job.value if job.kind == "set_score" else None
         self._written_at, self._check_at = now, now + CHECK_AFTER_WRITE_S
+        self._reading.discard()  # attrd may have accepted the score without changing the CIB
         self._attributes.defer_writes(now)
         if self._is_converged():
             self._reply_to_pending(None)
@@ -215,10 +226,12 @@ class ScoreController(Controller):
         self._check_at = now + min(max(interval_s, CHECK_PAUSE_FACTOR * check_duration_s), CHECK_IDLE_S)
         # Ignore a failed read, and one that overlapped a change of the score, such as a stall mark.
         if not result.succeeded or not self._is_converged() or self._check_started_at < self._written_at:
+            self._reading.discard()
             return
         if result.value == self.desired:
             self._mismatches = 0
             return
+        self._reading.discard()
         is_missing = result.value is None
         if self._mismatches and not is_missing and now - self._written_at < CIB_LAG_S:
             self._check_at = now + CHECK_AFTER_WRITE_S  # the last correction may not have reached the CIB yet

@@ -7,16 +7,17 @@ import json
 import sys
 from xml.etree import ElementTree
 
-from food.pacemaker.promotion.simulation import ToolFailed, run, simulate
+from food.pacemaker.promotion.simulation import ToolFailed, depends_on_time, run, simulate
 
 
 def main() -> int:
     resource, node, scenario = sys.argv[1:]
     try:
         cib = ElementTree.fromstring(run("cibadmin", "--query"))
+        may_expire = depends_on_time(cib)  # first, because the simulation removes constraints
         plan = simulate(cib, resource, node, json.loads(scenario))
     except (ToolFailed, OSError, ElementTree.ParseError) as error:
         sys.stderr.write(f"{error}\n")
         return 1
-    sys.stdout.write(json.dumps(plan))
+    sys.stdout.write(json.dumps(plan | {"depends_on_time": may_expire}))
     return 0

@@ -58,6 +58,15 @@ def _name_joining_nodes(cib: Element) -> None:
             state.set("uname", names[state.get("id")])
 
 
+def depends_on_time(cib: Element) -> bool:
+    """Return whether the scheduler's plan can change although the CIB does not."""
+    names = [pair.get("name", "") for pair in cib.iter("nvpair")]
+    has_expiring_failure = "failure-timeout" in names and any(name.startswith("fail-count-") for name in names)
+    has_date_rule = cib.find(".//date_expression") is not None
+    has_shutdown_lock = cib.find("status//lrm_resource[@shutdown-lock]") is not None
+    return has_expiring_failure or has_date_rule or has_shutdown_lock
+
+
 def _remove_locations(cib: Element, ids: set[str]) -> None:
     """Remove the location constraints that have one of `ids`, or whose rule has it."""
     for constraints in cib.iterfind("configuration/constraints"):

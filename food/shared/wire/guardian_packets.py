@@ -130,6 +130,7 @@ class Plan(TypedDict):
 
     promoted: list[str]  # the nodes that are promoted in the end
     stopped: list[str]  # the nodes on which it stops food on the way, also for a restart
+    depends_on_time: NotRequired[bool]  # whether the plan can change although the CIB does not
 
 
 class ClusterStatus(TypedDict):

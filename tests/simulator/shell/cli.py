@@ -32,6 +32,8 @@ class NodeState:
     fenced: bool = False
     fencings: int = 0
     last: tuple = ("monitor", 7, 1)  # food's last operation, its exit status, and its number
+    updates: int = field(default=0, repr=False)  # how often a command has found this state changed
+    last_seen: str = field(default="", repr=False)
 
     @property
     def score(self):
@@ -45,6 +47,9 @@ def run_command(cib, own, argv):
     """Apply a command line to the CIB, and return (exit status, output)."""
     options = dict(zip(argv, [*argv[1:], ""], strict=True))
     node = cib[options.get("-N", own)]
+    for state in cib.values():
+        state.updates += repr(state) != state.last_seen
+        state.last_seen = repr(state)
     match argv[0]:
         case "crm_attribute" if options["-l"] == "forever":
             node.default_score = "-INFINITY" if "--update=-INFINITY" in options else node.default_score
@@ -57,6 +62,8 @@ def run_command(cib, own, argv):
             node.attributes |= {} if "-D" in options else {name: options.get("-v") or options["-U"]}
         case "crm_resource":
             node.failed += node.role != "stopped"
+        case "cibadmin" if argv[-1] == "/cib":
+            return 0, f'<cib epoch="1" num_updates="{sum(state.updates for state in cib.values())}"/>'
         case "cibadmin" if "--no-children" in options:
             return 0, _node_state(cib, re.search(r"@uname='(\w+)'", argv[-1])[1])
         case "cibadmin":

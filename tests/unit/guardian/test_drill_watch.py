@@ -6,6 +6,8 @@ import pytest
 
 from food.conditions.catalog import Code
 from food.guardian import drill_watch
+from food.guardian.controllers.base import Outbox
+from food.guardian.controllers.cib_version import CibReading, CibVersionController
 from food.guardian.drill_watch import EVERY_S, RETRIES_MAX, DrillWatch
 from food.pacemaker.tools import Instance
 
@@ -20,12 +22,18 @@ class Node:
         self.cib, self.result, self.attempts = (directory / name for name in ("cib", "result", "attempts"))
         self.attempts.touch()
         self.now, self.lines = 0.0, []
-        self.watch = DrillWatch(Instance("food", "n1"), lambda *line: self.lines.append(line))
+        self.version = CibVersionController(Outbox())
+        self.version.confirmed_until = float("inf")
+        self._content = None
+        self.watch = DrillWatch(Instance("food", "n1"), CibReading(self.version), lambda *line: self.lines.append(line))
 
     def run(self, seconds):
         """Let the time pass, and return the codes of the conditions."""
         end = self.now + seconds
         while self.now < end:
+            content = self.cib.exists() and self.cib.read_text()
+            self.version.generation += content != self._content
+            self._content = content
             self.watch.begin_if_due(self.now)
             if pid := self.watch._task._pid:
                 os.waitpid(pid, 0)

@@ -6,6 +6,8 @@ import pytest
 
 from food.conditions.catalog import Code
 from food.guardian import fencing_watch
+from food.guardian.controllers.base import Outbox
+from food.guardian.controllers.cib_version import CibReading, CibVersionController
 from food.guardian.fencing_watch import EVERY_S, FAILURES_MAX, RESULT_AGE_S_MAX, ROUND_S_MAX, FencingWatch
 from food.pacemaker.tools import Instance
 
@@ -15,7 +17,8 @@ FAULT = '[["fence_race_unsafe", "why"]]'
 class Node:
     def __init__(self, directory):
         self.directory, self.now, self.peers = directory, 0.0, ["n2"]
-        self.watch = FencingWatch(Instance("food", "n1"), self.now)
+        self.version = CibVersionController(Outbox())  # unconfirmed, unless a test changes that
+        self.watch = FencingWatch(Instance("food", "n1"), CibReading(self.version), self.now)
 
     def poll(self, after_s=EVERY_S, **outputs):
         """Change the commands' outputs, play one round, and return the codes of the conditions."""
@@ -52,6 +55,14 @@ def node(tmp_path, monkeypatch):
 def test_the_checks_run_only_after_a_change_or_once_their_result_has_expired(node, change):
     assert node.poll(cib='<cib epoch="1" num_updates="2"/>', result=FAULT) == []
     assert node.poll(**change) == [Code.FENCE_RACE_UNSAFE]
+
+
+def test_an_unchanged_cib_is_not_read_and_its_next_change_is_read_at_once(node):
+    node.version.confirmed_until = float("inf")
+    assert node.poll(cib='<cib epoch="2"/>', result=FAULT) == []
+    node.version.generation += 1
+    assert node.poll(0.1) == [Code.FENCE_RACE_UNSAFE]
+    assert node.poll(corosync="totem.token (u32) = 5000", result="[]") == []
 
 
 def test_the_votes_count_as_a_change_only_with_a_quorum_device(node):

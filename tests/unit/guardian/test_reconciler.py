@@ -53,7 +53,13 @@ def run(reconciler: Reconciler, now: float, found: dict[str, Any] | None = None,
         usual = True if job.kind == "get_history" else reconciler.score.desired
         end(reconciler, job, now, (found or {}).get(job.kind + job.name, usual), fails=job.kind == fails)
         assert len(done) < 50
-    return [name for name in done if name != "list_nodes" and "_default_score" not in name]
+    return [name for name in done if name not in ("list_nodes", "get_cib_version") and "_default_score" not in name]
+
+
+def first_job_after_the_version(reconciler: Reconciler, now: float) -> Job | None:
+    """Begin the query of the CIB's version, which delays no other job, and return the next job."""
+    assert reconciler.next_job(now).kind == "get_cib_version"
+    return reconciler.next_job(now)
 
 
 def others_run(reconciler: Reconciler, now: float) -> None:
@@ -186,7 +192,7 @@ def test_stale_score_in_the_cib_after_a_new_request_is_not_treated_as_lost() -> 
     assert run(reconciler, 2.7, {"get_score": 100}) == ["get_score", "set_score 1000"]
 
 
-def test_the_score_is_checked_about_every_two_seconds() -> None:
+def test_the_score_is_checked_about_every_two_seconds_while_the_version_of_the_cib_is_unknown() -> None:
     reconciler = up()
     checks = sum(run(reconciler, 2.0 + step / 10).count("get_score") for step in range(200))
     assert 9 <= checks <= 11
@@ -209,7 +215,7 @@ def test_failed_query_changes_nothing() -> None:
 
 def test_a_dead_primary_loses_its_score_at_once_even_beside_a_running_cli_tool() -> None:
     reconciler = up("primary", 1000)
-    running = reconciler.next_job(4.9)
+    running = first_job_after_the_version(reconciler, 4.9)
     assert running is not None and running.kind == "get_score"
     reconciler.daemon_died("killed by signal 9", 5.0)
     assert not reconciler.may_outlive_daemon(running)
@@ -514,7 +520,7 @@ def test_a_stop_tries_at_once_although_a_cli_tool_failed_before_it() -> None:
 
 def test_stop_waits_for_no_query() -> None:
     reconciler = up(score=None)
-    job = reconciler.next_job(20.0)
+    job = first_job_after_the_version(reconciler, 20.0)
     assert job is not None and job.kind == "list_nodes"
     reconciler.stop(20.0)
     run(reconciler, 20.0)
@@ -586,7 +592,7 @@ def test_a_candidates_death_is_left_to_the_failing_promote_first() -> None:
 
 def test_one_cli_tool_at_a_time() -> None:
     reconciler = up()
-    job = reconciler.next_job(5.0)
+    job = first_job_after_the_version(reconciler, 5.0)
     assert job is not None
     reconciler.request_score(2, 10, "catching up", False, 5.0)
     assert reconciler.next_job(5.0) is None

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from food.guardian.controllers.base import Job
+from food.guardian.controllers.cib_version import POLL_S, READING_AGE_S_MAX
 from food.guardian.controllers.cluster_status import HISTORY_WAIT_S
 from food.guardian.reconciler import Reconciler
 from food.pacemaker.tools import Instance
@@ -125,6 +126,63 @@ def test_a_question_is_answered_by_a_poll_that_began_after_it(status, output, an
         job = reconciler.next_job(0.1)
     assert job is None
     assert reconciler.outbox.cluster_statuses == [IDLE, IDLE | {"question": QUESTION} | answer]
+
+
+class Poller:
+    """A guardian whose tools end at once. The CIB has the version `updates`, or cannot be read if that is None."""
+
+    def __init__(self, overview="banned", plan=PLAN):
+        self.reconciler = Reconciler(0.0, 1500, Instance("food", "n2"))
+        self.reconciler.role_changed("backup", 0.0)
+        self.outputs = {"get_crm_mon": printed(overview), "get_plan": json.dumps(plan)}
+        self.now, self.updates = 0.0, 1
+        self.run()
+        assert self.ask(QUESTION) >= {"get_crm_mon", "get_plan"}
+
+    def finish(self, job):
+        version = f'<cib num_updates="{self.updates}"/>' if self.updates else ""
+        self.reconciler.on_job_done(job, 0, self.outputs.get(job.kind, version), "", self.now)
+
+    def run(self):
+        kinds = set()
+        while job := self.reconciler.next_job(self.now):
+            kinds.add(job.kind)
+            self.finish(job)
+        return kinds
+
+    def ask(self, question):
+        """Return the kinds of the jobs that were needed for the answer."""
+        self.reconciler.outbox.clear()
+        self.reconciler.request_cluster_status(1, question)
+        kinds = self.run()
+        (status,) = self.reconciler.outbox.cluster_statuses
+        assert status["question"] == question and status["plan"]["promoted"] == ["n2"]
+        return kinds
+
+
+def test_a_repeated_question_costs_only_a_query_of_the_version() -> None:
+    assert Poller().ask(QUESTION | {"asked_ms": 5678}) == {"get_cib_version"}
+
+
+@pytest.mark.parametrize("why", ["changed CIB", "unreadable CIB", "other question", "date rule", "busy", "old answer"])
+def test_the_scheduler_is_asked_again(why) -> None:
+    poller = Poller("unclean" if why == "busy" else "banned", PLAN | {"depends_on_time": why == "date rule"})
+    poller.updates = {"changed CIB": 2, "unreadable CIB": None}.get(why, 1)
+    poller.now += READING_AGE_S_MAX if why == "old answer" else 0
+    assert "get_plan" in poller.ask(QUESTION | {"ignores_bans": why == "other question"})
+
+
+def test_a_version_from_before_the_question_does_not_confirm_the_last_answer() -> None:
+    poller = Poller()
+    poller.now += POLL_S
+    jobs = [*iter(lambda: poller.reconciler.next_job(poller.now), None)]
+    assert "get_cib_version" in [job.kind for job in jobs]
+    poller.reconciler.outbox.clear()
+    poller.reconciler.request_cluster_status(1, QUESTION)
+    for job in jobs:
+        poller.finish(job)
+    poller.updates += 1
+    assert not poller.reconciler.outbox.cluster_statuses and "get_plan" in poller.run()
 
 
 def job_after(overview: str, question: dict) -> Job | None:

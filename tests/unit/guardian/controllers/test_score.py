@@ -7,11 +7,13 @@ from food.guardian.controllers.base import Job, JobResult
 
 
 @pytest.mark.parametrize(("tool_s", "least", "most"), [(0.03, 28, 30), (1.0, 8, 12), (2.5, 3, 5)])
-def test_checks_take_at_most_a_fifth_of_the_time(tool_s, least, most):
+@pytest.mark.parametrize("kind", ["get_cib_version", "get_score"])
+def test_checks_take_at_most_a_fifth_of_the_time(kind, tool_s, least, most):
     guardians = Guardians(1)
+    guardians.failing = {"get_cib_version"} - {kind}
     guardians.cli_s = tool_s
     guardians.run(30.0).jobs.clear()
-    assert least <= len(guardians.run(60.0).ran("get_score")) <= most
+    assert least <= len(guardians.run(60.0).ran(kind)) <= most
 
 
 def test_a_check_that_ends_after_the_release_writes_no_score():
