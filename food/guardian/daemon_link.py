@@ -66,15 +66,21 @@ class DaemonLink:
 
     # Packets from the daemon
 
-    def read(self, now: float) -> None:
+    def read(self, now: float) -> bool:
+        """Handle the daemon's waiting packets, and return whether any of them was more than a heartbeat."""
+        has_news = False
         for packet in self._daemon.packets():
             try:
-                self.handle_packet(packet, now)
+                has_news |= self.handle_packet(packet, now)
             except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
                 self._log("error", f"invalid packet from the daemon, please report it ({error!r}): {packet[:200]!r}")
+        return has_news
 
-    def handle_packet(self, packet: bytes, now: float) -> None:
-        """Parse one JSON packet from the daemon, and act on each field that it has. Raises if it is malformed."""
+    def handle_packet(self, packet: bytes, now: float) -> bool:
+        """Parse one JSON packet from the daemon, and act on each field that it has. Raises if it is malformed.
+
+        Return whether it was more than a heartbeat.
+        """
         if len(packet) > PACKET_BYTES_MAX:
             raise ValueError(f"the packet exceeds the limit of {PACKET_BYTES_MAX} bytes")
         message: ToGuardian = json.loads(packet)
@@ -102,6 +108,7 @@ class DaemonLink:
             self._reload(dict(message["monitored"]))
         if "order" in message:  # the ID of a request that expects a reply
             self.handle_request(message, now)
+        return [*message] != ["beat"]
 
     def handle_request(self, message: ToGuardian, now: float) -> None:
         """Validate and dispatch a request from the daemon, such as one to set the promotion score or node attributes.

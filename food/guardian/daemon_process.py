@@ -145,6 +145,10 @@ class DaemonProcess:
         if self._socket is not None and len(self._unsent) < UNSENT_MAX:
             self._unsent.append(json.dumps(message, separators=(",", ":")).encode())
 
+    @property
+    def has_unsent_packets(self) -> bool:
+        return bool(self._unsent)
+
     def flush(self) -> None:
         while self._unsent and self._socket is not None:
             try:

@@ -154,7 +154,9 @@ class GatewayProcess:
         return any(now < kill_at + EXIT_S_MAX < math.inf for kill_at in (self._kill_at, self._predecessor_kill_at))
 
     def wake_at(self, now: float) -> float:
-        return now + LEAVING_POLL_S if self.is_leaving(now) else math.inf
+        if self.is_leaving(now):
+            return now + LEAVING_POLL_S
+        return self._heartbeat_deadline if self.pid and now < self._heartbeat_deadline else math.inf
 
     def on_guardian_pause(self, late_s: float) -> None:
         """Extend the gateway's heartbeat deadline by the time for which the guardian itself was paused."""

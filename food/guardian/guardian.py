@@ -309,18 +309,33 @@ class Guardian:
         while not self.reconciler.may_exit(now) or self.gateway.is_leaving(now):
             # A long sleep must not look like a pause of the machine.
             pause_check_at = now + self.reconciler.peer_checks.pause_threshold_s / 4
-            tools_at = min(self.cli_runner.wake_at(), self.cli_runner.read_at(now))
-            wake_at = min(self.reconciler.wake_at(now), tools_at, pause_check_at, self.gateway.wake_at(now))
-            timeout_ms = max(0, wake_at - now) * 1000 + 1
+            timers = self.reconciler.wake_at(now), self.cli_runner.wake_at(), self.gateway.wake_at(now)
+            now = self.wait(now, min(*timers, pause_check_at))
+            self.stop_if_lock_file_removed(now)
+            self.act(now)
+
+    def wait(self, now: float, wake_at: float) -> float:
+        """Process input until `wake_at`, or until some of it needs a decision. Return the time.
+
+        Most wakeups bring only a heartbeat or a tool's output. Deciding anew after each would double the idle cost.
+        """
+        while True:
+            timeout_ms = max(0, min(wake_at, self.cli_runner.read_at(now)) - now) * 1000 + 1
             self.poller.poll(timeout_ms)
             late_s = time.monotonic() - now - timeout_ms / 1000
             now = time.monotonic()
             if late_s > LATE_WAKEUP_S:
                 self.reconciler.watchdog.on_guardian_pause(late_s, now)
                 self.gateway.on_guardian_pause(late_s)
-            self.read_input(now)
-            self.stop_if_lock_file_removed(now)
-            self.act(now)
+            has_news = self.read_input(now)
+            if has_news or now >= wake_at or not self.is_steady:
+                return now
+
+    @property
+    def is_steady(self) -> bool:
+        """Whether nothing waits for the next heartbeat, for the gateway's next line, or for room in the socket."""
+        is_daemon_steady = self.reconciler.phase == "up" and not self.reconciler.stalls.stalled
+        return is_daemon_steady and not self.gateway.is_starting and not self.daemon.has_unsent_packets
 
     def stop_if_lock_file_removed(self, now: float) -> None:
         """Shut down if the guardian's lock file was removed or replaced, or kill the daemon if its lock file was.
@@ -341,12 +356,13 @@ class Guardian:
             self.reconciler.set_exit_reason(f"somebody removed {self.files.file(locks.DAEMON_LOCK)}")
             self.daemon.signal(signal.SIGKILL)  # now: the agent considers it dead, so no demote would reach it
 
-    def read_input(self, now: float) -> None:
+    def read_input(self, now: float) -> bool:
         """Process pending input: the daemon's packets, subprocess output, signals and child exits.
 
-        The packets come first, so that the watchdog has seen every heartbeat.
+        Return whether a child has exited, or the daemon has sent more than heartbeats. The packets come first, so that
+        the watchdog has seen every heartbeat.
         """
-        self.daemon_link.read(now)
+        has_news = self.daemon_link.read(now)
         self.daemon.read_stderr()
         self.cli_runner.read()
         if self.signals.termination_requested():
@@ -354,6 +370,8 @@ class Guardian:
             self.stop(now)
         for pid, status in reap_children():
             self.on_child_exit(pid, status, now)
+            has_news = True
+        return has_news
 
     def on_child_exit(self, pid: int, status: int, now: float) -> None:
         """Pass a child's exit to the component that started it.
