@@ -186,6 +186,7 @@ def test_without_crm_simulate_status_says_so_and_pacemakers_own_failover_works(r
     attempts = times_logged(ready, backup, BEGINS)
     ready.sh(backup, "mv /usr/sbin/crm_simulate /usr/sbin/real")
     try:
+        ready.sh(backup, "attrd_updater --name changed --update 1")  # until the CIB changes, the last answer holds
         ready.wait(lambda: ready.status(primary).get("takeover_blocker"), "the last answer to expire", 90)
         line = ready.foodctl("check", code=1).out
         assert "cannot ask Pacemaker's scheduler" in line and "crm_simulate" in ready.foodctl("status").out

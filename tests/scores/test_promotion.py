@@ -196,6 +196,15 @@ def test_a_node_that_has_only_joined_corosync_does_not_hide_the_answer(tmp_path)
     assert cluster.allows("backup")
 
 
+def test_only_a_date_rule_makes_the_plan_of_a_healthy_cluster_depend_on_the_time(tmp_path):
+    cluster = healthy(2, tmp_path)
+    assert not cluster.poll(questions(2)["backup"])["plan"]["depends_on_time"]
+    location = ET.SubElement(next(cluster.root.iter("constraints")), "rsc_location", id="l", rsc=FOOD)
+    rule = ET.SubElement(location, "rule", id="r", score="-INFINITY")
+    ET.SubElement(rule, "date_expression", id="d", operation="gt", start="2099-01-01")
+    assert cluster.poll(questions(2)["backup"])["plan"]["depends_on_time"]
+
+
 def test_maintenance_of_the_primarys_node_prevents_a_takeover(tmp_path):
     cluster = healthy(2, tmp_path)
     cluster._set_permanent("n1", "maintenance", "true")
