@@ -121,7 +121,7 @@ def diverged_pair() -> ScriptedSimulation:
 def test_a_backup_that_differs_from_the_primary_stops_voting() -> None:
     sim = diverged_pair()
     assert sim.replica("n2").divergence.reason.code is Code.DIVERGED
-    assert "foodctl member replace n2" in log_of(sim)
+    assert "foodctl reinit n2" in log_of(sim)
     assert sim.replica("n2").desired_score == (None, sim.replica("n2").divergence.reason, False)
     sim.propose("n1", b"b")
     sim.run(3_000)
