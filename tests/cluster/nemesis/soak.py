@@ -310,9 +310,12 @@ class Soak:
 
     def _round(self, wanted: plan.Round, gaps: Gaps) -> None:
         kind, earlier = plan.KINDS[wanted.faults[0].kind], self.report.rounds
+        is_healthy = not earlier or not earlier[-1].round.hasty
+        if kind.seamless and is_healthy and self.cluster.failures():
+            # Pacemaker may take an old failure for a new one after a demote, and restart food, which closes its port.
+            self.cluster.operator("sh", "-c", "crm_resource --wait && crm_resource --cleanup && crm_resource --wait")
         done = RoundResult(wanted, time.monotonic(), [])
         self.faults.notes = done.notes
-        is_healthy = not earlier or not earlier[-1].round.hasty
         if kind.alone:
             self.faults.recover()
             is_healthy = True
