@@ -125,7 +125,8 @@ class Readiness:
                 ineffective = ineffective or fence_gate.PARAMETER
             return Reading(faults=faults, ineffective=ineffective)
         faults += self._not_in_effect(food, health.status)
-        if self._takeover_ms is not None and (found := [*takeover.faults(food, health.status, self._takeover_ms)]):
+        needs_takeover = self._takeover_ms is not None and not witness_faults  # it would only advise adding a witness
+        if needs_takeover and (found := [*takeover.faults(food, health.status, self._takeover_ms or 0)]):
             faults += found
             ineffective = ineffective or fence_gate.PARAMETER
         starting = (daemon.node for daemon in health.status.nodes.values() if daemon.gateway_starting)
