@@ -29,8 +29,9 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("logger.py", "time.time_ns"),
         ("logger.py", "time.localtime"),
         ("logger.py", "time.strftime"),
-        ("opening.py", "time.strftime"),  # in the name of a quarantined store, like the next one
+        ("opening.py", "time.strftime"),  # in the name of a quarantined store, like the next two
         ("rewrite.py", "time.strftime"),
+        ("data_directory.py", "time.strftime"),
         ("record.py", "time.time"),  # how long a warning of damaged data lasts across a restart
         ("commands.py", "time.strftime"),  # above `foodctl status --watch`
         ("daemon.py", "time.time_ns"),  # for `foodctl history`, like the next two
@@ -53,6 +54,8 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("report.py", "time.localtime"),
         ("report.py", "time.strftime"),
         ("connectivity.py", "asyncio.get_running_loop().time"),
+        ("subscription.py", "asyncio.get_running_loop().time"),
+        ("daemons.py", "asyncio.get_running_loop().time"),
         ("locks.py", "asyncio.get_running_loop().time"),
         ("drain.py", "asyncio.get_running_loop().time"),
         ("port_handover.py", "asyncio.get_running_loop().time"),

@@ -244,7 +244,7 @@ def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -
     replica.tick(3_500)
     _, why = core_conditions(health_of(replica), 3_500)
     diverged = why.text
-    assert why.code is Code.DIVERGED and re.search(r"n2.* 3.* 0{16}.* 0{13}abc.*foodctl member replace n1", diverged)
+    assert why.code is Code.DIVERGED and re.search(r"n2.* 3.* 0{16}.* 0{13}abc.*foodctl reinit n1", diverged)
     assert state_summary(health_of(replica), 3_500) == f"backup, epoch 3, {diverged}"
     found = report(replica, transport, 3_500)
     assert found["self"]["votes"] is False and found["self"]["why"] == diverged
