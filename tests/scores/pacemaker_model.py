@@ -113,7 +113,8 @@ class Instance:
                     self.model.attributes[self.name, job.name] = str(job.value)
                 reconciler.on_job_done(job, 0, str(job.value), "", now)  # read from Corosync, or informational
                 continue
-            if job.kind in ("get_membership", "get_crm_mon", "get_successor"):  # food can do without these
+            # food can do without these.
+            if job.kind in ("get_membership", "get_crm_mon", "get_successor", "get_cib_version"):
                 reconciler.on_job_done(job, 1, "", "not simulated", now)
                 continue
             if job.kind in ("get_fencing", "get_node_state"):
