@@ -3,8 +3,9 @@
 import sys
 
 EXIT_USAGE = 2
+HELP_COLUMNS = 110
 HELP_HINTS = """\
-`food COMMAND --help` and `food --id ID --help` show the options.
+`food COMMAND --help` and `food --id ID --help` explain the options.
 To read and write keys, or to set up and inspect a cluster, use foodctl: see `foodctl --help`."""
 
 
@@ -33,10 +34,7 @@ def main() -> int:
 
         return witness(sys.argv[2:])
     if sys.argv[1:] in ([], ["--help"], ["-h"], ["help"]):
-        from food.shared.host import handbook
-        from food.shared.parameters import overview
-
-        print(f"{overview()}\n\n{HELP_HINTS}\n\n{handbook.help_line()}")
+        _print_help()
         return 0 if sys.argv[1:] else EXIT_USAGE
     if not sys.argv[1].startswith("-"):
         _print_unknown_command(sys.argv[1])
@@ -44,6 +42,19 @@ def main() -> int:
     from food.guardian.__main__ import main as guardian
 
     return guardian()
+
+
+def _print_help() -> None:
+    """Print the commands, and the names of a node's options, in which scripts look for what a version supports."""
+    import re
+    import textwrap
+
+    from food.shared.host import handbook
+    from food.shared.parameters import overview, usage
+
+    names = dict.fromkeys(re.findall(r"--[a-z0-9-]+", usage().removeprefix(overview())))
+    options = textwrap.fill(f"A node's options: {' '.join(names)}", HELP_COLUMNS, break_on_hyphens=False)
+    print(f"{overview()}\n\n{options}\n\n{HELP_HINTS}\n\n{handbook.help_line()}")
 
 
 def _print_unknown_command(word: str) -> None:

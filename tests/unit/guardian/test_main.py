@@ -22,7 +22,7 @@ def test_the_module_prints_its_version_and_its_options(switch, shown, monkeypatc
     ("typed", "code", "shown", "has_options"),
     [
         ("", 2, ["food dev", "foodctl"], False),
-        ("--help", 0, ["food dev", "foodctl", "food --id ID --help"], False),
+        ("--help", 0, ["food dev", "foodctl", "food --id ID --help", "--watchdog-ms", "--foreground"], False),
         ("status", 2, ["'status'", "foodctl"], False),
         ("--id food --help", 0, [], True),
     ],
@@ -31,4 +31,4 @@ def test_a_newcomer_is_shown_the_commands_and_foodctl(typed, code, shown, has_op
     monkeypatch.setattr(sys, "argv", ["food", *typed.split()])
     assert main() == code
     printed = "".join(capsys.readouterr())
-    assert all(text in printed for text in shown) and ("--watchdog-ms" in printed) == has_options
+    assert all(text in printed for text in shown) and ("--watchdog-ms …" in printed) == has_options
