@@ -51,6 +51,10 @@ print(count)
 
 def wait_served(cluster):
     cluster.settle()
+    wait_ports_open(cluster)
+
+
+def wait_ports_open(cluster):
     cluster.wait(lambda: not any(cluster.wait_status(node)["gateway_starting"] for node in cluster.hosts), "the ports")
     assert all(cluster.lab.pids_of(node, GATEWAY) for node in cluster.hosts)
 
@@ -140,12 +144,13 @@ def test_clients_notice_nothing_while_a_node_enters_and_leaves_corosyncs_list(pa
         pair.operator("corosync-cfgtool", "-R")
         for node, (old,) in before.items():
             pair.wait(lambda: old not in pair.lab.pids_of(node, GATEWAY), "the next gateway")  # noqa: B023
-        wait_served(pair)
+        wait_ports_open(pair)  # with a third node in the list, the pair warns, and so does not settle
 
     with contextlib.ExitStack() as stack:
         clients = [Clients(pair, node, stack) for node in pair.hosts]
         replace_gateways(r"/^nodelist/a node {\nring0_addr: 10.77.0.3\nname: n3\nnodeid: 3\n}")
         replace_gateways(r"/^node {$/,/^}$/d")
+        wait_served(pair)
         for one in clients:
             one.assert_undisturbed()
     assert not pair.failures()
