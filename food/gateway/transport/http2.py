@@ -318,7 +318,8 @@ class Http2:
         elif kind == PING and payload == DRAIN_PING and self._stage is Stage.ANNOUNCED:
             self.drain_calls(Stage.ACKNOWLEDGED)
         elif kind == RST_STREAM:
-            self._check_was_opened(stream_id)
+            # RFC 9113 forbids this for a stream that was never opened, but gRPC's C core sends it for a call that has
+            # timed out before its headers were written. etcd ignores it, and an error would end all other calls.
             if stream := self._streams.open.get(stream_id):
                 self._streams.forget(stream)
             else:

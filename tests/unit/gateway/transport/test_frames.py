@@ -78,7 +78,6 @@ OF_THE_CONNECTION = {
     PROTOCOL_ERROR: {
         "DATA on stream 0": frame(DATA, 0, 0, b"a"),
         "DATA on an idle stream": BODY,
-        "RST_STREAM on an idle stream": CANCELLED,
         "WINDOW_UPDATE on an idle stream": frame(WINDOW_UPDATE, 0, 1, NUMBER.pack(1)),
         "HEADERS on stream 0": headers(stream=0),
         "an even stream": headers(stream=2),
@@ -168,6 +167,7 @@ RARE = {
     "padding": frame(HEADERS, PADDED | END_HEADERS, 1, b"\2" + block(FIELDS) + b"..")
     + frame(DATA, PADDED | END_STREAM, 1, b"\1" + KEY + b"."),
     "a priority": frame(HEADERS, PRIORITY_GIVEN | END_HEADERS, 1, bytes(5) + block(FIELDS)) + BODY,
+    "RST_STREAM on an idle stream, as gRPC's C core sends it": frame(RST_STREAM, 0, 7, bytes(4)) + OPEN + BODY,
     "PRIORITY of idle streams": frame(PRIORITY, 0, 7, bytes(5)) + OPEN + BODY,
     "CONTINUATION": headers(FIELDS[:1], flags=0) + frame(CONTINUATION, END_HEADERS, 1, block(FIELDS[1:])) + BODY,
     "trailers": OPEN + frame(DATA, 0, 1, KEY) + headers([("a", "b")], flags=END_HEADERS | END_STREAM),
