@@ -9,7 +9,7 @@ from support.paths import ROOT
 # These functions select the process's job, and import its modules before the work starts.
 AT_THE_START = {
     "__init__.py": {"__getattr__"},
-    "__main__.py": {"main"},
+    "__main__.py": {"main", "_print_help"},
     "gateway/__main__.py": {"main", "check"},
     "daemon/fence_gate_command.py": {"main"},
     "daemon/storage/checks.py": {"check_start"},  # the daemon starts a new scrubber process for this check
