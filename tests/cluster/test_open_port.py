@@ -143,7 +143,7 @@ def test_clients_notice_nothing_while_a_node_enters_and_leaves_corosyncs_list(pa
             pair.lab.run(node, ["sed", "-i", sed_script, "/etc/corosync/corosync.conf"])
         pair.operator("corosync-cfgtool", "-R")
         for node, (old,) in before.items():
-            pair.wait(lambda: old not in pair.lab.pids_of(node, GATEWAY), "the next gateway")  # noqa: B023
+            pair.wait(lambda node=node, old=old: old not in pair.lab.pids_of(node, GATEWAY), "the next gateway")
         wait_ports_open(pair)  # with a third node in the list, the pair warns, and so does not settle
 
     with contextlib.ExitStack() as stack:

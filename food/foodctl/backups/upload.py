@@ -84,7 +84,7 @@ def _run(program: Path, backup: Path) -> int:
     ):
         try:
             return process.wait(UPLOAD_S_MAX)
-        except BaseException:
+        except BaseException:  # a stop signal, too: the program would otherwise run on without its time limit
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             raise

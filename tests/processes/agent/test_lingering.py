@@ -76,7 +76,7 @@ def test_changed_settings_replace_the_gateway_without_closing_its_port(served):
     with unfailing_writes(GATEWAY.endpoint):
         for address in ("127.0.3.8", "127.0.3.9"):  # the second change comes in the middle of the first handover
             reload_addresses(served, address)
-            eventually("a successor", lambda: served.running(address))  # noqa: B023
+            eventually("a successor", lambda address=address: served.running(address))
         assert wait_listening(served) is True
         eventually("one gateway", lambda: len(served.running("food.gateway")) == 1)
     assert served.gateway() != old and Endpoint(f"127.0.3.9:{PORT}").ready()
