@@ -20,7 +20,7 @@ NAME = b"food-successor"  # for ps and top; the command line is the guardian's
 
 
 class CrashReporter:
-    """The guardian's handle on the crash reporter, the forked process that takes over if the guardian is killed."""
+    """The guardian's handle on the crash reporter, the forked process that replaces a killed guardian."""
 
     def __init__(self) -> None:
         self.pid = 0  # 0 while no crash reporter is running
@@ -28,10 +28,10 @@ class CrashReporter:
         self._socket: socket.socket | None = None
         self._last_sent = b""
 
-    def start(self, now: float, take_over: Callable[[socket.socket], int]) -> None:
-        """Fork the crash reporter, a standby process that takes over if the guardian is killed. May raise OSError.
+    def start(self, now: float, child_main: Callable[[socket.socket], int]) -> None:
+        """Fork the crash reporter, a standby process that replaces a killed guardian. May raise OSError.
 
-        The child calls `take_over` with its socket to the guardian, and exits with the returned status.
+        The child calls `child_main` with its socket to the guardian, and exits with the returned status.
         """
         self.next_start_at = now + START_INTERVAL_S
         guardian_end, reporter_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -41,7 +41,7 @@ class CrashReporter:
             try:
                 guardian_end.close()
                 signal.set_wakeup_fd(-1)  # otherwise the guardian would mistake this process's signals for its own
-                status = take_over(reporter_end)
+                status = child_main(reporter_end)
             finally:
                 os._exit(status)  # the child must never return into the guardian's loop
         reporter_end.close()
@@ -49,7 +49,7 @@ class CrashReporter:
         self.pid, self._socket, self._last_sent = pid, guardian_end, b""
 
     def send_state(self, guardian_state: bytes) -> None:
-        """Send the guardian's serialized state to the crash reporter, which needs it to take over.
+        """Send the guardian's serialized state to the crash reporter, which needs it to replace the guardian.
 
         An unchanged state is not sent again, and a failed send is left to the next call.
         """
@@ -66,7 +66,7 @@ class CrashReporter:
         self.pid, self._socket = 0, None
 
     def stop(self) -> None:
-        """Kill and reap the crash reporter, so that it does not take over when the guardian exits cleanly."""
+        """Kill and reap the crash reporter, so that it does not replace a guardian that exits cleanly."""
         if self.pid:
             os.kill(self.pid, signal.SIGKILL)
             os.waitpid(self.pid, 0)

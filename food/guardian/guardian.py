@@ -110,7 +110,7 @@ class Guardian:
     def create_components(self) -> None:
         """Create the poller, the reconciler and the process handles.
 
-        The crash reporter, a fork that takes over if the guardian is killed, calls this again for its own descriptors.
+        The crash reporter, a fork that replaces a killed guardian, calls this again for its own descriptors.
         """
         self.poller = select.poll()
         self.reconciler = Reconciler(
@@ -510,7 +510,7 @@ class Guardian:
     # Crash reporter
 
     def maintain_crash_reporter(self, now: float) -> None:
-        """Keep the crash reporter, a fork that takes over if this guardian is killed, running and up to date.
+        """Keep the crash reporter, a fork that replaces this guardian if it is killed, running and up to date.
 
         It is started only once the daemon is up.
         """
@@ -518,7 +518,7 @@ class Guardian:
             if now < self.crash_reporter.next_start_at:
                 return
             try:
-                self.crash_reporter.start(now, self.take_over)
+                self.crash_reporter.start(now, self.run_crash_reporter)
             except OSError as error:
                 self.log(
                     "warning",
@@ -527,7 +527,7 @@ class Guardian:
         self.crash_reporter.send_state(self.serialize_state())
 
     def serialize_state(self) -> bytes:
-        """Serialize the state that the crash reporter needs to take over if this guardian is killed.
+        """Serialize the state that the crash reporter needs to replace this guardian if it is killed.
 
         That is the daemon's role, why it died, the node attributes to set after its death, whether to stop, and whether
         the other members need this one.
@@ -536,7 +536,7 @@ class Guardian:
         state = [reconciler.role, reconciler.reason, reconciler.attributes.exit_attributes, self.stop_requested]
         return json.dumps([*state, reconciler.stalls.is_indispensable]).encode()
 
-    def take_over(self, guardian_socket: socket.socket) -> int:
+    def run_crash_reporter(self, guardian_socket: socket.socket) -> int:
         """Wait in the forked crash reporter for the guardian to die, then take its place. Return the exit status.
 
         If systemd started the guardian, it starts another, so this only deletes the promotion score and attributes.

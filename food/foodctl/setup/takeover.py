@@ -87,12 +87,12 @@ def notes(facts: Facts, request: Request) -> Iterator[str]:
             "With the takeover, writes resume without waiting for a lost node's fencing. A new primary may serve "
             f"before a resource that is ordered before its promote has started.{decline}"
         )
-    elif given is None and request.parameters.get("witness") and _could_take_over(facts, food):
+    elif given is None and request.parameters.get("witness") and _could_enable_takeover(facts, food):
         command = setup_command(food.resource, f"{PARAMETER}={fence_gate.USUAL_TAKEOVER_MS}")
         yield f"After the loss of a node, writes still wait for its fencing. To turn on the takeover, run: {command}"
 
 
-def _could_take_over(facts: Facts, food: FoodResource) -> bool:
+def _could_enable_takeover(facts: Facts, food: FoodResource) -> bool:
     """Return whether this is a running pair without the takeover, in which nothing prevents the fence gate."""
     if len(food.members) != 2 or fence_gate.takeover_ms(food.resource):
         return False

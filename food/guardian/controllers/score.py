@@ -28,8 +28,8 @@ def has_stall_mark(score: object) -> bool:
     return isinstance(score, int) and score > 0 and score % 10 == 9
 
 
-def can_take_over(score: object) -> bool:
-    """Return whether a peer with this promotion score could take over: it has one, and its daemon is not stalled."""
+def is_healthy_score(score: object) -> bool:
+    """Return whether a promotion score allows a promotion, and does not mark its daemon as stalled."""
     return isinstance(score, int) and score >= 0 and not has_stall_mark(score)
 
 
@@ -253,7 +253,7 @@ class ScoreController(Controller):
     def on_peer_score(self, job: Job, result: JobResult, now: float) -> None:
         if self._peers_to_query[:1] != [job.name]:
             return  # the query belongs to an earlier request
-        if result.succeeded and isinstance(result.value, int) and can_take_over(result.value):
+        if result.succeeded and isinstance(result.value, int) and is_healthy_score(result.value):
             self._peer_score = result.value
         else:
             self._peers_to_query.pop(0)

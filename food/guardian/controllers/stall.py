@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from food.guardian.controllers.base import Controller, Job, JobResult, Outbox
 from food.guardian.controllers.corosync import NodeListController
 from food.guardian.controllers.scheduler import may_have_successor, successor_job
-from food.guardian.controllers.score import ScoreController, can_take_over, has_stall_mark
+from food.guardian.controllers.score import ScoreController, has_stall_mark, is_healthy_score
 from food.guardian.controllers.watchdog import EXTENDED_TIMEOUT_S, Watchdog
 from food.pacemaker.tools import Instance
 
@@ -147,7 +147,7 @@ class StallController(Controller):
             self._next_query_at = now if self._own_mark_in_cib else now + QUERY_INTERVAL_S
             return
         self._peers_to_query.pop(0)
-        if can_take_over(score):
+        if is_healthy_score(score):
             self._healthy_peers += 1
         if self._healthy_peers >= self._voters_needed:
             self._enough_healthy_at = self._round_started_at

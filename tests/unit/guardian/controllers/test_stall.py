@@ -101,7 +101,7 @@ def test_a_daemon_without_a_score_needs_no_mark():
     assert killed_after(guardians.run(5.0)) == {"n3": LIMIT_S}
 
 
-def test_a_member_without_a_score_could_not_take_over():
+def test_a_member_without_a_score_does_not_count_as_healthy():
     guardians = Guardians(2).run(BEGIN_S)
     guardians.of["n2"].request_score(2, None, "isolated", False, guardians.now)
     guardians.stall(4.0, "n1")
