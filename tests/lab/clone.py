@@ -21,7 +21,9 @@ CLIENT_PORT = 10001
 CONCLUSIONS = re.compile(
     "; (the certificate in|writes that need space|the store has reached|attention needed on|losing .+ would stop).*"
 )
+HARMLESS = re.compile(", (the store is )?at its quota$|; this node has found damaged data [^;]*;[^;]*$")
 SETTLE_S = 120.0
+LASTING_WARNING_S = 30.0  # a warning that a start or a repair leaves behind ends sooner
 COMMAND_S = 240.0  # longer than any --wait=N, so that pcs can report what it waited for
 
 
@@ -102,16 +104,36 @@ class Operator:
         return node
 
     def settle(self) -> None:
-        """Wait until one node is promoted, all others are in sync, and Pacemaker is idle."""
+        """Wait until one node is promoted, all others are in sync, and Pacemaker is idle.
+
+        Also wait for the nodes' warnings to end, unless they last, as one about the configuration does.
+        """
+        shown: dict[str, str] | None = None
+        shown_since = time.monotonic()
+
+        def is_settled() -> bool:
+            nonlocal shown, shown_since
+            tree = self.lab.crm_mon(self.on()[0])
+            warnings = self._warnings_if_in_sync(tree)
+            if warnings != shown:
+                shown = warnings
+                shown_since = time.monotonic()
+            if warnings is None or (warnings and time.monotonic() - shown_since < LASTING_WARNING_S):
+                return False
+            return self._idle(tree)
+
         try:
-            self.lab.wait(self.healthy, SETTLE_S, "one primary, all other nodes in sync and Pacemaker idle")
+            self.lab.wait(is_settled, SETTLE_S, "one primary, all other nodes in sync and Pacemaker idle")
         except LabError:
             self.show()
             raise
+        if shown:
+            self.log(f"settled with lasting warnings: {shown}")
 
     def healthy(self) -> bool:
+        """Return whether the cluster has settled, and no node warns of a condition of its own."""
         tree = self.lab.crm_mon(self.on()[0])
-        return self._settled(tree) and self._idle(tree)
+        return self._warnings_if_in_sync(tree) == {} and self._idle(tree)
 
     def idle(self) -> bool:
         return self._idle(self.lab.crm_mon())
@@ -138,20 +160,23 @@ class Operator:
             found[node.get("name") or ""] = attributes.get(f"{self.resource}-state", "")
         return {node: state for node, state in found.items() if node in self.hosts}
 
-    def _settled(self, tree: ElementTree.Element | None) -> bool:
-        harmless = ", (the store is )?at its quota$|; this node has found damaged data [^;]*;[^;]*$"
-        states = {node: re.sub(harmless, "", CONCLUSIONS.sub("", state)) for node, state in self._states(tree).items()}
-        all_in_sync = f"{len(self.hosts)} of {len(self.hosts)} in sync"
+    def _warnings_if_in_sync(self, tree: ElementTree.Element | None) -> dict[str, str] | None:
+        """Return the nodes' own warnings, or None unless one node is promoted and all others are in sync."""
+        states = self._states(tree)
         # Trust Pacemaker: a dead primary's attribute still says "primary" and all in sync until it restarts.
         promoted = None if tree is None else baselines.promoted_in(tree, self.resource)
-        primary = states.get(promoted or "", "")
-        others = [state for node, state in states.items() if node != promoted]
-        return (
-            len(states) == len(self.hosts)
-            and primary.startswith("primary")
-            and primary.endswith(all_in_sync)
-            and all(state.startswith("backup") and state.endswith("in sync") for state in others)
-        )
+        count = len(self.hosts)
+        if len(states) != count or promoted not in states:
+            return None
+        warnings = {}
+        for node, state in states.items():
+            role, sync = ("primary", f"{count} of {count} in sync") if node == promoted else ("backup", "in sync")
+            found = re.fullmatch(rf"{role}, epoch \d+, {sync}(.*)", HARMLESS.sub("", CONCLUSIONS.sub("", state)))
+            if not found:
+                return None
+            if found[1]:
+                warnings[node] = found[1].lstrip(",; ")
+        return warnings
 
     def show(self) -> None:
         """Print crm_mon's output without the summary."""
