@@ -42,14 +42,13 @@ class Shell(Protocol):
         """Send `result` to the client or operator that made `request`."""
 
     def log_line(self, severity: Severity, text: str) -> None:
-        """Write a log line.
-
-        Writing a line of severity debug must have no other effect.
-        """
+        """Write a log line, with no other effect."""
 
 
-def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> None:
+def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> bool:
     """Carry out the replica's pending disk writes, then send its messages, replies and log lines.
+
+    Return whether the core has reported a change of its state, which the shell should follow up with ticks.
 
     A primary may publish entries before saving them, because it counts itself toward the quorum only after the save.
     Fetch requests promise nothing, so they go first too. Nothing else leaves this node before the state that it refers
@@ -73,6 +72,7 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> None:
             replica.local.load(partial(shell.load_state, fetches))
         replica.saved(now_ms)
         assert len(readies) <= SAVES_MAX, "a loop iteration needs too many saves"
+    has_state_changed = False
     for ready in readies:
         for message in ready.publish_saved:
             shell.publish(message)
@@ -82,3 +82,6 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> None:
             shell.reply(request, result)
         for severity, text in ready.log_lines:
             shell.log_line(severity, text)
+        if ready.has_state_changed:
+            has_state_changed = True
+    return has_state_changed

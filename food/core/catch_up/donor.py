@@ -143,7 +143,9 @@ class Donor:
             except RowDamaged as error:
                 scrubber.report(error.key)
                 self._close_snapshot()
-                self._local.outbox.log("error", f"snapshot for {sender.node} aborted: the data in memory is damaged")
+                self._local.outbox.log_change(
+                    "error", f"snapshot for {sender.node} aborted: the data in memory is damaged"
+                )
                 return
         if snapshot is None or chunk is None:
             if snapshot and snapshot.finished:  # the receiver may have rejected it, for example for a damaged lease

@@ -74,7 +74,7 @@ class Fetcher:
                 self._receiver, self._started_ms = SnapshotReceiver(chunk.at, chunk.data), now_ms
                 local.require_supported_version(self._receiver.snapshot.metadata.log_version)
                 local.stage(self._receiver.begin())
-                local.outbox.log(
+                local.outbox.log_change(
                     "notice", f"catch-up: receiving a snapshot at log index {chunk.at.index} from {self.source.node}"
                 )
             elif self._receiver and (self._receiver.at, self._receiver.next) == (chunk.at, chunk.number):
@@ -83,7 +83,7 @@ class Fetcher:
                     keys = pluralize(self._receiver.snapshot.keys, "key", grouped=False)
                     local.install(self._receiver.snapshot, self._receiver.finish())
                     self.on_fetch_reply(now_ms)
-                    local.outbox.log(
+                    local.outbox.log_change(
                         "notice", f"catch-up: installed a snapshot at log index {chunk.at.index} with {keys}"
                     )
                     return chunk.at
@@ -92,7 +92,7 @@ class Fetcher:
                 return None  # a duplicate, or a chunk of another snapshot
         except ValueError as error:
             text = f"snapshot from {self.source.node} rejected, retrying: {error}"
-            local.outbox.log("warning", f"{text}; if this happens often, please report it")
+            local.outbox.log_change("warning", f"{text}; if this happens often, please report it")
             self._receiver = None
             return None
         self._requested_ms, self.progress_ms = None, now_ms
@@ -124,7 +124,7 @@ class Fetcher:
         local = self._local
         if not local.staged_only and growth.size(local.state) + receiver.size > local.budget.default_quota:
             local.staged_only = True
-            local.outbox.log(
+            local.outbox.log_change(
                 "notice",
                 "catch-up: the snapshot does not fit in memory beside this node's current data: staging it on disk",
             )

@@ -30,7 +30,7 @@ class LostSaves:
         self._needed_log: Position | None = None  # from step 2 on: such a log has all that this store acknowledged
         if lost := local.metadata.lost_saves:
             assert local.log.members is not None, "an empty store gets a new ID instead"
-            local.outbox.log(
+            local.outbox.log_change(
                 "error",
                 "lost saves: this store lacks what it had saved, as happens if food.db-wal is deleted or cut short;"
                 f" its log ends at entry {local.log.last.index}, and had reached at least entry {lost.log_index}",
@@ -80,7 +80,9 @@ class LostSaves:
             # The store may have forgotten a renunciation, on which its peer relies. The primary then renews the list.
             if (members := local.committed_members) and members.witness and len(members.members) == 2:
                 self._pair.witness.renounce(members)
-            local.outbox.log("notice", "lost saves recovered: this store has caught up, and is a full member again")
+            local.outbox.log_change(
+                "notice", "lost saves recovered: this store has caught up, and is a full member again"
+            )
         return None
 
     def forget(self) -> None:

@@ -224,7 +224,9 @@ class Takeover:
                     TAKE_BACK_DELAY_MS << min(self._false_alarms - FALSE_ALARMS_MAX, DOUBLINGS_MAX)
                 )
                 text = f"this node has fallen silent {self._false_alarms} times as the primary"
-                self._local.outbox.log("warning", f"takeover: {text}, and leaves the role to other nodes for now")
+                self._local.outbox.log_change(
+                    "warning", f"takeover: {text}, and leaves the role to other nodes for now"
+                )
         self._was_superseded = False
 
     def _postpone_take_back(self, delay_ms: int) -> None:
@@ -371,10 +373,12 @@ class Takeover:
             self.is_suspended = False
         elif self.is_suspended and promotability is Promotability.ALLOWED:
             self.is_suspended = False
-            outbox.log("notice", "takeover resumed: Pacemaker would promote this node again")
+            outbox.log_change("notice", "takeover resumed: Pacemaker would promote this node again")
         elif not self.is_suspended and promotability is Promotability.REFUSED and self.is_needed_for_rejoin:
             self.is_suspended = True
-            outbox.log("warning", "takeover suspended: Pacemaker would not promote this node, so it serves no client")
+            outbox.log_change(
+                "warning", "takeover suspended: Pacemaker would not promote this node, so it serves no client"
+            )
 
     @property
     def is_needed_for_rejoin(self) -> bool:

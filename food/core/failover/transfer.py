@@ -99,7 +99,7 @@ class Transfer:
             return False
         self._offered_ms[successor.store] = now_ms
         self._local.outbox.send(successor.node, Offer(primary.epoch))
-        self._local.outbox.log("notice", f"handover: offering the role to {successor.node}")
+        self._local.outbox.log_change("notice", f"handover: offering the role to {successor.node}")
         return True
 
     def on_decline(self, peer: Member, decline: Decline) -> None:
@@ -135,11 +135,11 @@ class Transfer:
         self._offer = None
         if is_fit and offer.is_acceptable:
             self._accepted_ms = now_ms
-            self._local.outbox.log("notice", f"handover: taking the role from {offer.primary.node}")
+            self._local.outbox.log_change("notice", f"handover: taking the role from {offer.primary.node}")
             return True
         self._local.outbox.send(offer.primary.node, Decline(offer.epoch, offer.is_forbidden))
         cause = "Pacemaker may not promote this node" if is_fit else "this node is not ready in time"
-        self._local.outbox.log("notice", f"handover: declined the role of {offer.primary.node}, because {cause}")
+        self._local.outbox.log_change("notice", f"handover: declined the role of {offer.primary.node}, because {cause}")
         return False
 
     def announce_election(self, backup: Backup | None, now_ms: int) -> bool:

@@ -55,7 +55,7 @@ class CommitConflict:
         """Record that the log of `primary` lacks entries that are committed here."""
         local = self._local
         local.save_metadata(local.metadata._replace(commit_conflict=DivergenceRecord(local.commit, primary.node)))
-        local.outbox.log("error", Code.PRIMARY_LACKS_WRITES(primary=primary.node).text)
+        local.outbox.log_change("error", Code.PRIMARY_LACKS_WRITES(primary=primary.node).text)
 
     def forget(self) -> None:
         """Record that an operator has chosen this store's history."""

@@ -152,7 +152,7 @@ class Divergence:
             return
         is_new, self.differing[node] = node not in self.differing, difference
         if is_new:
-            self._local.outbox.log("error", f"divergence detected: the data on {node} differs {difference}")
+            self._local.outbox.log_change("error", f"divergence detected: the data on {node} differs {difference}")
             scrubber.verify_soon()
             scrubber.tick()  # enough for a small store
             if peer.sender.store not in self._local.voters:
@@ -186,7 +186,7 @@ class Divergence:
         """Note that our state is right at `index`. After a restart, that may be before it diverged."""
         self._differs_since_ms = None
         if self.reason and index >= self._local.recorded_divergence[0]:
-            self._local.outbox.log(
+            self._local.outbox.log_change(
                 "notice", "divergence resolved: the data no longer differs, so this member votes again"
             )
             self._local.record_divergence(0, "")
@@ -214,4 +214,4 @@ class Divergence:
             self._local.record_divergence(difference.index, primary.node)
             self._rival, self._is_only_remembered = primary.node, False
             self.reason = Code.DIVERGED(primary=primary.node, difference=difference, node=self._local.member.node)
-            self._local.outbox.log("error", self.reason.text)
+            self._local.outbox.log_change("error", self.reason.text)

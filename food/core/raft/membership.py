@@ -197,5 +197,5 @@ def set_bootstrap_nodes(names: Iterable[str], local: ReplicaState) -> Result:
         return _refuse(f"{node} is not one of the named bootstrap nodes")
     local.bootstrap.operator_nodes = None if named == corosync_nodes else named
     local.bootstrap.requested = True
-    local.outbox.log("notice", f"bootstrap requested by an operator, nodes: {', '.join(named)}")
+    local.outbox.log_change("notice", f"bootstrap requested by an operator, nodes: {', '.join(named)}")
     return Result(0, list(named))

@@ -101,7 +101,7 @@ class Peers:
         replaced_round = self._replaced_round.get(sender.store)  # set once its node has shown another store
         if replaced_round is not None and reply.round > replaced_round:  # it runs after all: protocol.md, T8
             del self.replaced[sender.store], self._replaced_round[sender.store]
-            self._local.outbox.log(
+            self._local.outbox.log_change(
                 "error",
                 f"FALSE PROOF: {sender.node} still runs on its supposedly replaced data directory: risk of lost writes",
             )

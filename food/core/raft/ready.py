@@ -88,6 +88,7 @@ class Ready:
         self.send: list[tuple[str, Message]] = []  # (node, message), after the save
         self.replies: list[tuple[object, Result]] = []  # (request, result), after the save
         self.log_lines: list[tuple[Severity, str]] = []
+        self.has_state_changed = False  # in a way that may need ticks to progress, or that Pacemaker must learn
 
 
 class Outbox:
@@ -103,7 +104,13 @@ class Outbox:
         self.ready.replies.append((request, result))
 
     def log(self, severity: Severity, text: str) -> None:
+        """Log a line, with no other effect."""
         self.ready.log_lines.append((severity, text))
+
+    def log_change(self, severity: Severity, text: str) -> None:
+        """Log a change of this node's state, and tell the daemon to follow it up, whatever the severity."""
+        self.log(severity, text)
+        self.ready.has_state_changed = True
 
     def take(self) -> Ready:
         ready, self.ready = self.ready, Ready()

@@ -279,7 +279,7 @@ class ReplicaState:
                     continue
                 assert entry.index > self.commit, f"entry {entry.index} conflicts below commit {self.commit}"
                 if entry.index <= matched:
-                    self.outbox.log(
+                    self.outbox.log_change(
                         "error",
                         f"conflicting log entry ignored: entry {entry.index} differs, but the log already matched"
                         f" the sender's up to {matched}; please report it",
@@ -325,7 +325,9 @@ class ReplicaState:
             what = "an export" if view.is_export else "a snapshot for another node"
             why = "exports and snapshots together retain too many overwritten values"
             remedy = advice.EXPORT_ABORTED if view.is_export else "it starts over by itself"
-            self.outbox.log("warning", f"aborted {what}: {why} ({view.kept_bytes >> 20} MiB for this one); {remedy}")
+            self.outbox.log_change(
+                "warning", f"aborted {what}: {why} ({view.kept_bytes >> 20} MiB for this one); {remedy}"
+            )
             view.abort()
 
     def tick(self, now_ms: int) -> None:

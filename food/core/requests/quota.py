@@ -80,12 +80,12 @@ class Quota:
         self._refused_bytes = self.refused_bytes
         if self.full:
             if not self.reached:
-                self._local.outbox.log(
+                self._local.outbox.log_change(
                     "warning", f"quota reached, writes that need space are refused: {self.describe()}"
                 )
             self.reached = True
         elif self.reached and growth.size(self._local.state) * 100 < self.limit.bytes * RELIEVED_PERCENT:
-            self._local.outbox.log("notice", "the store is well below its quota again")
+            self._local.outbox.log_change("notice", "the store is well below its quota again")
             self.reached = False
 
     def _update_limit(self, now_ms: int) -> None:

@@ -230,7 +230,7 @@ class Candidate:
             assert self.epoch is not None
             self._fetcher = Fetcher(self._local, self.epoch, donor, now_ms)
             self._matched = self._local.commit  # the best log has all committed entries; the rest may differ
-            self._local.outbox.log(
+            self._local.outbox.log_change(
                 "notice",
                 f"promotion: {donor.node} has a newer log, so this node first copies its entries after {self._matched}",
             )

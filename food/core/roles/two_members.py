@@ -27,10 +27,10 @@ def update_membership(primary: Primary, local: ReplicaState, peers: Peers, pair:
         refused = primary.change_members(rejoined)
         assert refused is None, refused
         primary.last_rejoin = local.log.members_index, now_ms
-        local.outbox.log("notice", f"member list version {rejoined.number}: {returning.node} is a member again")
+        local.outbox.log_change("notice", f"member list version {rejoined.number}: {returning.node} is a member again")
     elif alone := _membership_before_rejoin(primary, local, now_ms):
         text = f"{', '.join(alone.away)} failed to rejoin in time, continuing ALONE"
-        local.outbox.log("warning", f"member list version {alone.number}: {text}")
+        local.outbox.log_change("warning", f"member list version {alone.number}: {text}")
         primary.force_membership(alone)
     elif (witness := _next_witness(primary, local, pair, now_ms)) is not None and pair.request_renewal(now_ms):
         _renew_membership(primary, local, peers, witness)
@@ -61,7 +61,7 @@ def _renew_membership(primary: Primary, local: ReplicaState, peers: Peers, witne
         return
     members = primary.renew_membership(witness)
     change = f"uses the witness {witness}" if witness else "no longer uses a witness"
-    local.outbox.log("notice", f"member list version {members.number}: the pair {change}")
+    local.outbox.log_change("notice", f"member list version {members.number}: the pair {change}")
 
 
 def _rejoining_member(primary: Primary, local: ReplicaState, peers: Peers, pair: Pair, now_ms: int) -> Member | None:

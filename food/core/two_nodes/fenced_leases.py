@@ -90,4 +90,6 @@ class FencedLeases:
         keys = self._local.state.leases[lease_id].keys
         shown = repr(min(keys)[:KEY_BYTES_SHOWN_MAX])[1:] + (f" and {len(keys) - 1} more" if len(keys) > 1 else "")
         cause = f"its holder ran on {fenced.node}, which was fenced"
-        self._local.outbox.log("notice", f"lease ended early: {lease_id} (hex {lease_id:x}), with key {shown}: {cause}")
+        self._local.outbox.log_change(
+            "notice", f"lease ended early: {lease_id} (hex {lease_id:x}), with key {shown}: {cause}"
+        )

@@ -267,7 +267,7 @@ class Pair:
         last, self.fenced_boot = self.false_proof, None
         if last is None or (last.node, last.process, last.cause) != (node, process, cause):
             self.false_proof = FalseProof(node, process, cause, now_ms)
-            self._local.outbox.log("error", advice.FALSE_PROOF.format(node=node, cause=cause))
+            self._local.outbox.log_change("error", advice.FALSE_PROOF.format(node=node, cause=cause))
 
     def on_boot_seen(self, boot: bytes) -> None:
         """Discard the proof that `boot` was fenced, because a message from it has arrived (protocol.md, K9)."""
@@ -469,7 +469,9 @@ class Pair:
     def _unpair(self, why: str) -> None:
         if self.paired_peer():
             self.unpaired_reason = why
-            self._local.outbox.log("warning", f"this node cannot take over alone until its peer replies again: {why}")
+            self._local.outbox.log_change(
+                "warning", f"this node cannot take over alone until its peer replies again: {why}"
+            )
         self._paired, self._unpaired_round = None, self._peers.round
 
     def liveness_verdict(self, sender: Member, poll: Poll) -> Verdict:
@@ -611,7 +613,7 @@ class Pair:
         if members.away:
             away = ", ".join(members.away)
             text = f"member list version {members.number}: continuing ALONE without {away}: on one disk only"
-            self._local.outbox.log("warning", text)
+            self._local.outbox.log_change("warning", text)
         self._mark_peer_evicted()
 
     def _mark_peer_evicted(self) -> None:
@@ -668,7 +670,7 @@ class Pair:
             members.witness,  # its record must be closed to the abandoned members (protocol.md, T17)
         )
         nodes = ", ".join(self.forced_membership.away) or "the other nodes"
-        local.outbox.log("warning", advice.SURVIVE_ACCEPTED.format(nodes=nodes))
+        local.outbox.log_change("warning", advice.SURVIVE_ACCEPTED.format(nodes=nodes))
         return self.forced_membership.away
 
     def on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
@@ -689,7 +691,7 @@ class Pair:
         # A member that replies with data is not lost, which cancels the operator's `survive` command.
         if self.forced_membership and blocks_survive(self._local, sender.store, reply):
             self.forced_membership = None
-            self._local.outbox.log("warning", advice.SURVIVE_CANCELED)
+            self._local.outbox.log_change("warning", advice.SURVIVE_CANCELED)
 
     def leadership_blocker(self, since_ms: int) -> Condition | None:
         """Return why a process that started as the only member must not lead yet, or None if it may (protocol.md, T5).

@@ -333,7 +333,7 @@ class Witness:
             self._local.save_metadata(self._local.metadata._replace(closed_cluster=members.cluster))
         if record and record.claimant and record != former:
             text = f"witness: member list version {record.number} is claimed by {record.claimant_node}"
-            self._local.outbox.log("notice", text)
+            self._local.outbox.log_change("notice", text)
 
 
 def _id_of(members: MemberList) -> MembershipId:

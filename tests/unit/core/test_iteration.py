@@ -89,6 +89,21 @@ def test_single_node_bootstrap_takes_one_iteration() -> None:
     assert [entry.kind for entry in shell.saves[1].entries] == [Kind.MEMBERS]
 
 
+def test_a_change_of_state_is_reported_whatever_its_severity_and_a_log_line_is_not() -> None:
+    replica, shell = alone()
+    replica.local.outbox.log("error", "only a line")
+    assert not finish_iteration(replica, shell, 10)
+    replica.local.outbox.log_change("debug", "a change")
+    assert finish_iteration(replica, shell, 10)
+
+
+def test_a_change_of_role_is_reported_as_a_change_of_state() -> None:
+    replica, shell = alone()
+    replica.demote(10, 0)
+    replica.tick(10)
+    assert finish_iteration(replica, shell, 10)
+
+
 def test_entries_are_published_before_the_save_and_answers_leave_after_it() -> None:
     replica, shell = alone()
     shell.take()
