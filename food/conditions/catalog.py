@@ -22,7 +22,7 @@ _CONFIRM_WITNESSED = "make sure it is off, or other resources can run twice, the
 # While food is stopped, foodctl knows only that the parameter is set.
 _RUN_TWICE = "or other resources can run twice (a witness that is in use protects only food's writes)"
 _TWO_NODES = "[Two nodes: when writes wait](guides/two-node-recovery.md#when-writes-wait)."
-_NEW_WITNESS_FILE = "add this cluster to the witness under a new name, see handbook/guides/third-machine.md"
+_NEW_WITNESS_FILE = "add this cluster to the witness under a new name, see handbook/guides/witness.md"
 _NO_PEER = "See [a peer that cannot be started](guides/two-node-recovery.md#if-the-other-node-cannot-be-started)."
 _DIVERGED = "See [states that differ](guides/recovery.md#states-that-differ)."
 _LOST_SAVES = "the store has lost its latest saves"
@@ -176,7 +176,7 @@ class Code(Enum):
         "{here} delays the fencing of {node} for up to {seconds} s, because {node} may be serving alone",
         "repair the network and the witness, or fence {here} from {node}. To fence {node} now, which can stop food "
         "until it is back, run kill {pid} on {here}, and end no wait on {node}",
-        doc="The [fence gate](guides/third-machine.md#let-the-witness-decide-a-fence-race) waits. Ending the waits of"
+        doc="The [fence gate](guides/witness.md#let-the-witness-decide-a-fence-race) waits. Ending the waits of"
             " both nodes can turn both off.")
 
     # --- The takeover ---
@@ -200,7 +200,7 @@ class Code(Enum):
     TAKEOVER_NOT_ENABLED = Entry(Kind.FAILOVER, WARNING, "takeover_ms is not in effect on {nodes}",
         "upgrade and restart food there", doc="A takeover needs food 0.7.0 or newer on all members.")
     TAKEOVER_NEEDS_WITNESS = Entry(Kind.FAILOVER, WARNING, "takeover_ms has no effect on two members without a witness",
-        "add one, see handbook/guides/third-machine.md", doc="Without a witness, only fencing keeps the writes safe.")
+        "add one, see handbook/guides/witness.md", doc="Without a witness, only fencing keeps the writes safe.")
     TAKEOVER_NO_CANDIDATE = Entry(Kind.FAILOVER, WARNING, "no backup node knows that Pacemaker would promote it",
         doc="This is normal for a second after a start or a move. If it lasts, run `foodctl doctor`.")
     SCHEDULER_UNUSABLE = Entry(Kind.PACEMAKER, WARNING, "cannot ask Pacemaker's scheduler ({detail})",

@@ -46,7 +46,7 @@ class FormerStore:
             cause = f"see {quarantined}/why" if quarantined else f"a file in {directory} was deleted or cut short"
             raise StoreBroken(
                 f"the witness has lost its records ({cause}). Do not restore them: move the witness's"
-                " directory away, start it again, and give each cluster a new file (handbook/guides/third-machine.md)"
+                " directory away, start it again, and give each cluster a new file (handbook/guides/witness.md)"
             )
         self._had_own_store = recorded or has_vanished
         had_any_store = self._had_own_store or orphaned_stores

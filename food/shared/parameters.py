@@ -323,7 +323,7 @@ PARAMETERS = (
         if_unset="off", reloadable=True),
     Parameter("witness", path, "Witness file of a two-node cluster",
         "The file from `food witness add`, identical on both nodes and readable only by root. With a"
-        " [witness](guides/third-machine.md#add-a-witness), no acknowledged write depends on fencing. Setting it"
+        " [witness](guides/witness.md#add-a-witness), no acknowledged write depends on fencing. Setting it"
         " prevents a downgrade below 0.6.0.",
         if_unset="none", reloadable=True),
     Parameter("takeover_ms", Integer(500, 600_000, "ms"), "Silence after which writes resume without Pacemaker",

@@ -29,7 +29,7 @@ NEXT_STEP = f"Then run `foodctl setup` on one node. If the clone exists already,
 def parser() -> argparse.ArgumentParser:
     result = argparse.ArgumentParser(
         prog="food witness",
-        description="Run a witness for two-node clusters, and manage its clusters (handbook/guides/third-machine.md).",
+        description="Run a witness for two-node clusters, and manage its clusters (handbook/guides/witness.md).",
         epilog="Example: food witness add shop1 --address witness.example > shop1.witness",
         allow_abbrev=False,
     )

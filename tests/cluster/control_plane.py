@@ -43,9 +43,9 @@ APPENDED = {
 Step = list[tuple[str, str]]  # the commands of a code block, each with its node
 
 
-def steps(heading: str) -> list[Step]:
-    """Return the code blocks of a section of the page."""
-    section = PAGE.read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+def steps(heading: str, page: str = PAGE.name) -> list[Step]:
+    """Return the code blocks of a section of a guide."""
+    section = PAGE.with_name(page).read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     blocks = re.findall(r"```\n(.*?)```", section, re.S)
     assert blocks, f"the page has no commands under {heading!r}"
     return [re.findall(r"^ *(n[12])# (.*)$", block, re.M) for block in blocks]
