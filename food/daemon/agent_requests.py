@@ -22,7 +22,7 @@ from food.daemon import fence_gate
 from food.daemon.food_state import state_summary
 from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.handover import Handover
+from food.daemon.successor_wait import SuccessorWait
 from food.shared.wire.codec import REQUEST_ITEMS_MAX, InvalidFrame, pack, short_repr, unpack
 from food.shared.wire.roles import Role
 
@@ -149,13 +149,13 @@ class AgentRequests:
         self._log("notice", f"promote {request.origin_text}")
         for action in self._pending:
             if isinstance(action, Demote):  # this promote supersedes a demote that is still waiting
-                action.handover = None
+                action.successor_wait = None
         self.replica.promote(now_ms, now_ms + int(request.timeout_ms * PROMOTE_SHARE))
         self._pending.append(Promote(request, now_ms))
 
     def _demote(self, request: Request, now_ms: int) -> None:
         self._log("notice", f"demote {request.origin_text}")
-        demote = Demote(request, now_ms, Handover(self.replica, now_ms))
+        demote = Demote(request, now_ms, SuccessorWait(self.replica, now_ms))
         self._pending.append(demote)
         if node := self._step_down_if_due(demote, now_ms):
             self._log("notice", f"demote: this node keeps serving as primary until {node} can take over")
@@ -165,9 +165,9 @@ class AgentRequests:
 
         Return the name of the node that the demote is still waiting for, or "".
         """
-        if demote.handover is None:
+        if demote.successor_wait is None:
             return ""
-        node = demote.handover.awaited_node(now_ms)
+        node = demote.successor_wait.awaited_node(now_ms)
         if node and now_ms < demote.step_down_ms:
             return node
         if node:
@@ -175,7 +175,7 @@ class AgentRequests:
                 "warning",
                 f"demote: {node} cannot take over yet, but the wait timed out: this node steps down as primary anyway",
             )
-        demote.handover = None
+        demote.successor_wait = None
         self._step_down(demote.request, now_ms, demote.step_down_ms)
         return ""
 
@@ -359,9 +359,9 @@ class Demote(PendingAction):
     action reports success even if it is unfinished.
     """
 
-    def __init__(self, request: Request, now_ms: int, handover: Handover):
+    def __init__(self, request: Request, now_ms: int, successor_wait: SuccessorWait):
         super().__init__(request, now_ms)
-        self.handover: Handover | None = handover  # None once that wait is over
+        self.successor_wait: SuccessorWait | None = successor_wait  # None once that wait is over
         self.step_down_ms = now_ms + int(request.timeout_ms * HANDOVER_SHARE)
 
     def outcome(self, agent: AgentRequests, is_overdue: bool) -> Outcome | None:

@@ -77,9 +77,9 @@ class ClusterStatusPoller:
         self.outlook.tick(is_eligible, now_ms)
         if not is_eligible and not silent:  # restarting the interval at every tick keeps it from polling
             self._polled_ms = now_ms
-        if replica.transfer.start_due_query():
+        if replica.handover.start_due_query():
             self.question = offer_question(replica, now_ms)
-        elif replica.transfer.offering_node or not self._is_poll_due(is_eligible, now_ms):
+        elif replica.handover.offering_node or not self._is_poll_due(is_eligible, now_ms):
             return False  # another question could replace the offer's before the guardian has begun with that
         else:
             self.question = leadership_question(replica, now_ms) if is_eligible else None

@@ -92,7 +92,7 @@ class FailoverAssessment:
             return None
         # The primary is lost. One backup that can take over is enough.
         peers = self._replica.peers.known
-        first, *others = dict.fromkeys(_takeover_blocker(peers[store]) for store in voting_stores)
+        first, *others = dict.fromkeys(_promotion_blocker(peers[store]) for store in voting_stores)
         return first.followed_by(*others) if first and all(others) else None
 
     def silent_peer_blocker(self, lost: Member) -> Condition | None:
@@ -168,7 +168,7 @@ class FailoverAssessment:
         return Code.BLOCKED_SILENT(node=node)
 
 
-def _takeover_blocker(peer: Peer) -> Condition | None:
+def _promotion_blocker(peer: Peer) -> Condition | None:
     """Return why this backup could not replace the primary, or None if it could.
 
     A peer of an older version reports no reason, so only a missing promotion score counts against it.

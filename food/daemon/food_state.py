@@ -185,7 +185,7 @@ def core_conditions(health: NodeHealth, now_ms: int) -> list[Condition]:
     conditions = [*_role_conditions(health, now_ms)]
     if divergence.differing and not divergence.reason:  # `reason`: this node diverged, as its score's reason says
         conditions.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
-    awaits_promote = replica.role_state is RoleState.INTERIM_PRIMARY or replica.transfer.is_overdue(now_ms)
+    awaits_promote = replica.role_state is RoleState.INTERIM_PRIMARY or replica.handover.is_overdue(now_ms)
     if awaits_promote and not replica.takeover.is_suspended:
         conditions.append(Code.INTERIM_PRIMARY())
     if is_primary and _are_leases_kept_by_takeovers(replica, now_ms):

@@ -12,8 +12,8 @@ from enum import StrEnum
 
 from food.conditions.catalog import Code, Condition
 from food.core.environment import Promotability
+from food.core.failover.handover import Outlook
 from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_PRIMARY
-from food.core.failover.transfer import Outlook
 from food.core.replica import Replica
 from food.core.roles.transitions import Mandate
 from food.shared.cluster.cluster_options import INFINITY
@@ -33,7 +33,7 @@ class Purpose(StrEnum):
 def offer_question(replica: Replica, now_ms: int) -> Question:
     """Return the question whether this node may accept the pending offer."""
     # The source keeps its score during the demote. After a failure, the plan would restart and promote it.
-    scores = {replica.transfer.offering_node: -INFINITY, replica.local.member.node: _real_score(replica)}
+    scores = {replica.handover.offering_node: -INFINITY, replica.local.member.node: _real_score(replica)}
     return Question(scenario={"scores": scores}, ignores_bans=False, purpose=Purpose.OFFER, asked_ms=now_ms)
 
 
@@ -101,7 +101,7 @@ class PromotionOutlook:
         has_just_ended = takeover.has_epoch_ended and not self._has_epoch_ended
         self._has_epoch_ended = takeover.has_epoch_ended
         # An answer from before a demote may lack its reason, such as a revoked ticket. An offer is its first sign.
-        if not is_eligible or has_just_ended or self._replica.transfer.offering_node:
+        if not is_eligible or has_just_ended or self._replica.handover.offering_node:
             self._is_promoted = None
             self._valid_from_ms = now_ms
         if not is_eligible:
@@ -113,7 +113,7 @@ class PromotionOutlook:
         """Record the answer in a poll's result, which is None if crm_mon has failed."""
         replica = self._replica
         if status is None:
-            replica.transfer.on_outlook(None)
+            replica.handover.on_outlook(None)
             return
         question, plan = status.get("question"), status.get("plan")
         if question is None:
@@ -123,7 +123,7 @@ class PromotionOutlook:
         self._error = status.get("scheduler_error", "")
         self._failures = self._failures + 1 if self._error else 0
         if question["purpose"] == Purpose.OFFER:
-            replica.transfer.on_outlook(offer_outlook(question, plan, replica.local.member.node))
+            replica.handover.on_outlook(offer_outlook(question, plan, replica.local.member.node))
             return
         if self._error or question["asked_ms"] < self._valid_from_ms:
             return

@@ -78,9 +78,9 @@ def _explain_isolated_primary(inputs: ScoreInputs, members: MemberList) -> Condi
 
 def _explain_isolated_backup(inputs: ScoreInputs, members: MemberList) -> Condition:
     """Return why this voter reaches no majority, and which nodes an operator should start or fence."""
-    if inputs.can_take_over and inputs.fencing != FencingOutlook.POSSIBLE:
+    if inputs.could_continue_alone and inputs.fencing != FencingOutlook.POSSIBLE:
         return _explain_silent_peer(inputs).preceded_by(Code.IN_SYNC())
-    if inputs.can_take_over:
+    if inputs.could_continue_alone:
         return Code.AWAITING_TAKEOVER(node=inputs.silent_peer)
     if inputs.silent_peer:
         return _explain_silent_peer(inputs)

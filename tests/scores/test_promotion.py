@@ -48,7 +48,7 @@ def questions(nodes):
     sim.replica("n1").demote(sim.now, 0, 10_000)
     sim.run(50)
     found["offer"] = offer_question(n2, sim.now)
-    n2.transfer.on_outlook(offer_outlook(found["offer"], {"promoted": ["n2"], "stopped": []}, "n2"))
+    n2.handover.on_outlook(offer_outlook(found["offer"], {"promoted": ["n2"], "stopped": []}, "n2"))
     sim.run(500)
     assert n2.primary
     found["planned"] = leadership_question(n2, sim.now)

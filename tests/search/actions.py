@@ -12,7 +12,7 @@ from typing import Any
 
 from food.conditions.quota import DiskSpace
 from food.core.environment import Promotability
-from food.core.failover.transfer import Outlook
+from food.core.failover.handover import Outlook
 from food.core.raft.local_metadata import LocalMetadata, LogEnd
 from food.core.raft.membership import MembershipChange
 from food.core.raft.messages import Kind, Message
@@ -426,7 +426,7 @@ def answer_query(node: Node, how: str = "answered") -> None:
         return
     node.query_ms = None
     outlook = Outlook(requested_ms, node.core.environment.promotability is Promotability.ALLOWED)
-    node.core.transfer.on_outlook(None if how == "failed" else outlook)
+    node.core.handover.on_outlook(None if how == "failed" else outlook)
     node.tick(1)
 
 

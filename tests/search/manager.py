@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from food.daemon.cluster_status import ClusterStatusPoller
 from food.daemon.food_state import NodeHealth
-from food.daemon.handover import Handover
+from food.daemon.successor_wait import SuccessorWait
 from food.shared.cluster.cluster_options import INFINITY
 from food.shared.wire.guardian_packets import ClusterStatus, Plan, Question
 
@@ -38,7 +38,9 @@ class Manager:
         self.refused: set[str] = set()  # the nodes that the configuration rules out, and that have got such an answer
         self._pollers: dict[str, tuple[object, ClusterStatusPoller]] = {}  # by node, with its process
         self._polls: dict[str, list[tuple[int, ClusterStatus]]] = {name: [] for name in world.nodes}  # with their ends
-        self._handovers: dict[str, tuple[Handover, int]] = {}  # by node: of its demote or stop, with the deadline
+        self._successor_waits: dict[
+            str, tuple[SuccessorWait, int]
+        ] = {}  # by node: of its demote or stop, with the deadline
         self._due_ms: dict[tuple[str, str], int] = {}  # by start or promote
 
     @property
@@ -107,7 +109,7 @@ class Manager:
     def _has_running_action(self) -> bool:
         """Whether a demote or a stop has not returned yet. An action on a stalled node would not, either."""
         is_demoting = any(_is_demoting(node) for node in self._world.nodes.values())
-        return is_demoting or bool(self._handovers or self.stalled)
+        return is_demoting or bool(self._successor_waits or self.stalled)
 
     @property
     def is_idle(self) -> bool:
@@ -124,7 +126,7 @@ class Manager:
             if node.is_up:
                 yield from self._demote_or_stop(node)
                 continue
-            self._handovers.pop(name, None)
+            self._successor_waits.pop(name, None)
             if name != self.lost and name not in self.standby and self._is_due(("start", name), due_ms):
                 yield from [("report_exit", name, "stopped"), ("start", name)]
         if self.lost or self._has_running_action or any(node.core.promoted for node in nodes.values()):
@@ -145,18 +147,18 @@ class Manager:
 
     def _demote_or_stop(self, node: Node) -> Iterator[Action]:
         name, core = node.name, node.core
-        if name not in self._handovers:
+        if name not in self._successor_waits:
             must_stop = name in self.standby and not _is_demoting(node)
             if not (self._must_demote(node) if core.promoted else must_stop):
                 return
-            self._handovers[name] = Handover(core, node.now_ms), node.now_ms + HANDOVER_MS
-        handover, deadline_ms = self._handovers[name]
+            self._successor_waits[name] = SuccessorWait(core, node.now_ms), node.now_ms + HANDOVER_MS
+        wait, deadline_ms = self._successor_waits[name]
         if core.promoted:
-            if not handover.awaited_node(node.now_ms) or node.now_ms >= deadline_ms:
-                del self._handovers[name]
+            if not wait.awaited_node(node.now_ms) or node.now_ms >= deadline_ms:
+                del self._successor_waits[name]
                 yield "demote", name, max(0, deadline_ms - node.now_ms)
-        elif not handover.advance_stop(node.now_ms):
-            del self._handovers[name]
+        elif not wait.advance_stop(node.now_ms):
+            del self._successor_waits[name]
             yield "stop", name
 
 

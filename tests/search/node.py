@@ -138,7 +138,7 @@ class Node:
             raise LostWrite(f"{self.name} reports that a primary lacks committed entries")
         if call := self.core.witness.start_due_call(self.now_ms):
             self.witness_calls = [*self.witness_calls, (call, self.process)][-CALLS_MAX:]
-        if not self.world.service and self.core.transfer.start_due_query():
+        if not self.world.service and self.core.handover.start_due_query():
             self.query_ms = self.now_ms
         if self.local.commit != self._read_index:
             self._read_index = self.local.commit

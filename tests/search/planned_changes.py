@@ -278,7 +278,7 @@ def await_events(node: Node, count: int) -> None:
 
 def _progress(world: World) -> list[object]:
     return [
-        (node.is_up, node.core.role_state, node.core.role, node.core.transfer.offering_node, node.local.log.members)
+        (node.is_up, node.core.role_state, node.core.role, node.core.handover.offering_node, node.local.log.members)
         for node in world.nodes.values()
     ]
 

@@ -111,8 +111,8 @@ class Moves(Outages):
                 replica.local.members_pending,
                 replica.backup is None,
                 replica.hold.is_active,
-                replica.transfer._offer,
-                len(replica.transfer._offered_ms),
+                replica.handover._offer,
+                len(replica.handover._offered_ms),
             )
             for replica in replicas
         ]

@@ -12,7 +12,7 @@ from random import Random
 from support.setups import TAKEOVER_MS, Setup
 
 from food.core.environment import Promotability
-from food.core.failover.transfer import Outlook
+from food.core.failover.handover import Outlook
 from food.core.roles.transitions import RoleState
 from food.core.state.commands import LOG_VERSION
 from food.shared.wire.witness import NO_WITNESS, WitnessCall, WitnessReply, unpack_record
@@ -83,7 +83,7 @@ class SetupRun(Simulation):
         """Also wait for the renewal of a claimed membership, during which neither node can continue alone (T19)."""
 
         def is_ready() -> bool:
-            if not survivor.up or not survivor.running.pair.can_take_over():
+            if not survivor.up or not survivor.running.pair.could_continue_alone():
                 return False
             members = survivor.running.local.log.members
             return not (members.witness and self.witnesses.claimant(members))
@@ -108,14 +108,14 @@ class SetupRun(Simulation):
             self._states[node.name] = state
             if call := node.running.witness.start_due_call(node.now):
                 self.after(self._witness_delay_ms(), self._execute, node, node.incarnation, call)
-            if node.running.transfer.start_due_query():
+            if node.running.handover.start_due_query():
                 self.after(CLI_MS + self._witness_delay_ms(), self._answer_query, node, node.incarnation, node.now)
 
     def _answer_query(self, node: Node, incarnation: int, requested_ms: int) -> None:
         if node.incarnation == incarnation and not node.frozen:
             is_promotable = self._promotability(node) is Promotability.ALLOWED
             fails = self.chaos and self.rng.random() < 0.1
-            node.running.transfer.on_outlook(None if fails else Outlook(requested_ms, is_promotable))
+            node.running.handover.on_outlook(None if fails else Outlook(requested_ms, is_promotable))
 
     def _promotability(self, node: Node) -> Promotability:
         if node.running.promoted or node.running.desired_score.score is None:

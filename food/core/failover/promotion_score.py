@@ -82,7 +82,7 @@ class ScoreInputs(NamedTuple):
     reaches_majority: bool  # enough members answer to elect a primary
     silent_peer: str  # the peer in a two-member cluster, if it has stopped replying
     fencing: FencingOutlook  # whether fencing can prove that peer's termination
-    can_take_over: bool  # this member may continue alone once the peer's termination is proven
+    could_continue_alone: bool  # this member may continue alone once the peer's termination is proven
     survive_requested: bool  # an operator ran `foodctl member survive`
     leadership_blocker: Condition | None  # why a member whose list names no other must not lead yet
     was_just_demoted: bool
@@ -102,7 +102,7 @@ class ScoreInputs(NamedTuple):
     copies: frozenset[str] = frozenset()  # the stores in `peers` that are learners with a part of this member's log
     not_voting: frozenset[str] = frozenset()  # the nodes that reply, but are not in `peers` because they do not vote
     interim_ms: int | None = None  # for how long this node has had its role without a promote (takeover.py)
-    is_planned: bool = False  # the former primary has offered it that role (transfer.py)
+    is_planned: bool = False  # the former primary has offered it that role (handover.py)
     lent_ms: int | None = None  # for how long an interim primary has had the role of this promoted node
 
     @property
@@ -173,7 +173,9 @@ def backup_score(inputs: ScoreInputs) -> DesiredScore:
     if not inputs.reaches_majority:
         # One of two members keeps its score if it could continue alone once the peer is fenced, or Pacemaker would have
         # no node to promote. Both members hold every acknowledged write.
-        return DesiredScore(SCORE_IN_SYNC if inputs.can_take_over else None, Blocked(Obstacle.BACKUP_ISOLATED, inputs))
+        return DesiredScore(
+            SCORE_IN_SYNC if inputs.could_continue_alone else None, Blocked(Obstacle.BACKUP_ISOLATED, inputs)
+        )
     if inputs.in_sync:
         # As primary, a node without disk space would refuse writes, so any other node that is in sync must come first.
         return DesiredScore(SCORE_ELIGIBLE if inputs.environment.no_space else SCORE_IN_SYNC, Code.IN_SYNC())
@@ -254,7 +256,7 @@ class ScoreKeeper:
             reaches_majority=local.is_quorum({local.store, *peers}),
             silent_peer=silent_member.node if silent_member else "",
             fencing=pair.fencing,
-            can_take_over=pair.can_take_over(),
+            could_continue_alone=pair.could_continue_alone(),
             survive_requested=pair.forced_membership is not None,
             leadership_blocker=pair.leadership_blocker(pair.absence_cutoff_ms(now_ms)),
             was_just_demoted=self.hysteresis.current.score == SCORE_PRIMARY and now_ms - self.demoted_ms < HANDOVER_MS,

@@ -319,7 +319,7 @@ class Takeover:
             return False
         if local.environment.promotability is not Promotability.ALLOWED or self._cluster_blocker():
             return False
-        if self._pair.is_peer_suspected and self._pair.can_take_over():
+        if self._pair.is_peer_suspected and self._pair.could_continue_alone():
             return True
         if any(peer.reply.role != Role.BACKUP for peer in self._recent_voters(now_ms).values()):
             return False
@@ -448,7 +448,7 @@ class Takeover:
         if not local.is_voter or now_ms < self._next_attempt_ms:
             return False
         if self._is_leaderless(now_ms):  # the takeover has failed, or the interim primary is gone too
-            is_alone = self._pair.is_peer_gone(now_ms) and self._pair.can_take_over()
+            is_alone = self._pair.is_peer_gone(now_ms) and self._pair.could_continue_alone()
             return is_alone or local.is_quorum({local.store, *self._leaderless_voters(now_ms)})
         leader = self._peers.known.get(backup.primary.store) if backup else None
         if leader is None or not leader.reply.takeover & TakeoverFlag.INTERIM:

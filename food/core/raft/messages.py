@@ -249,7 +249,7 @@ class Refused(NamedTuple):
     led: bool  # the sender knows that a primary leads that epoch
 
 
-# --- Transfer of the leadership: food/core/failover/transfer.py ---
+# --- The handover: food/core/failover/handover.py ---
 
 
 class Offer(NamedTuple):

@@ -271,7 +271,7 @@ class Candidate:
 
     def tick(self, now_ms: int) -> None:
         """Fail at the deadline or after `isolation_ms` without a majority; otherwise resend unanswered requests."""
-        awaits_pacemaker = self._pair.can_take_over() or self._pair.awaits_peer_check(self.started_ms)
+        awaits_pacemaker = self._pair.could_continue_alone() or self._pair.awaits_peer_check(self.started_ms)
         if awaits_pacemaker or (self.epoch and self._has_enough_replies({*self._votes}, now_ms)):
             self._majority_ms = now_ms  # no reply is missing, so this time does not count as isolation
         if self.epoch is None:

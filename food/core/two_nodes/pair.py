@@ -306,7 +306,7 @@ class Pair:
             return FencingOutlook.POSSIBLE
         return FencingOutlook.UNPROVEN if check.off else FencingOutlook.LEFT if check.left else FencingOutlook.POSSIBLE
 
-    def can_take_over(self) -> bool:
+    def could_continue_alone(self) -> bool:
         """Return whether this member could continue alone if its only peer were lost.
 
         Both must have committed the same membership, and the peer's termination must be proven already or provable by

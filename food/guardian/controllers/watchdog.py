@@ -9,7 +9,7 @@ This module does no I/O: the time is passed in.
 START_LIMIT_S = 50.0
 START_MARGIN_S = 10.0
 STOP_LIMIT_S = 3.0  # for the goodbye and for closing the store, once the daemon's loop has ended
-STOP_DELAY_S_MAX = 3.0  # the loop of an interim primary may go on for this long (food/daemon/handover.py)
+STOP_DELAY_S_MAX = 3.0  # the loop of an interim primary may go on for this long (food/daemon/successor_wait.py)
 # If the other nodes cannot continue without the daemon, it may stall for about as long as its recovery would take. That
 # is less than a monitor's timeout.
 EXTENDED_TIMEOUT_S = 10.0

@@ -40,7 +40,7 @@ from food.daemon.agent_requests import DRAIN_MS_MAX, HANDOVER_SHARE, PENDING_MAX
 from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_client import ATTRIBUTE_QUIET_MS, FAIL_AGAIN_MS, RESTART_MS, ROLE_MOVE_MS, GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.handover import Handover
+from food.daemon.successor_wait import SuccessorWait
 from food.shared.wire.codec import pack, unpack
 
 GOLDEN = json.loads((Path(__file__).parents[2] / "support/agent_requests.json").read_text())
@@ -682,12 +682,12 @@ def test_a_daemon_started_by_pacemaker_is_neither_adopted_nor_released(node: Nod
 def test_demote_waits_for_the_handover_up_to_a_timeout(
     primary: Node, monkeypatch: pytest.MonkeyPatch, ends: str
 ) -> None:
-    monkeypatch.setattr(Handover, "awaited_node", lambda *_: "n2")
+    monkeypatch.setattr(SuccessorWait, "awaited_node", lambda *_: "n2")
     reply = primary.request("demote")
     primary.wait_ms(int(10_000 * HANDOVER_SHARE) - 500)
     assert not reply and primary.replica.primary and not primary.replica.primary.draining
     if ends == "ready":
-        monkeypatch.setattr(Handover, "awaited_node", lambda *_: "")
+        monkeypatch.setattr(SuccessorWait, "awaited_node", lambda *_: "")
     elif ends == "promoted":
         primary.request("promote")
     primary.wait_ms(400 if ends == "ready" else 900)

@@ -54,7 +54,7 @@ IN_SYNC = ScoreInputs(
     reaches_majority=True,
     silent_peer="",
     fencing=FencingOutlook.POSSIBLE,
-    can_take_over=False,
+    could_continue_alone=False,
     survive_requested=False,
     leadership_blocker=None,
     was_just_demoted=False,
@@ -105,7 +105,7 @@ CASES: dict[str, tuple[ScoreInputs, DesiredScore | None]] = {
         DesiredScore(None, Code.PEER_SILENT_FENCING_DISABLED(node="n2")),
     ),
     "one of two, and fencing the other one has failed": (
-        ALONE_OF_TWO._replace(silent_peer="n2", fencing=FencingOutlook.FAILED, can_take_over=True),
+        ALONE_OF_TWO._replace(silent_peer="n2", fencing=FencingOutlook.FAILED, could_continue_alone=True),
         DesiredScore(100, Code.PEER_SILENT_FENCING_FAILED(node="n2").preceded_by(Code.IN_SYNC())),
     ),
     "one of two, and the peer has not answered since the start": (

@@ -32,7 +32,7 @@ from food.core.roles.primary import HEARTBEAT_MS
 from food.core.roles.transitions import RoleState
 from food.core.two_nodes.witness import CALL_INTERVAL_MS
 from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, AgentRequests
-from food.daemon.handover import Handover
+from food.daemon.successor_wait import SuccessorWait
 
 pytestmark = pytest.mark.quick
 
@@ -246,8 +246,8 @@ def test_the_parameter_can_be_removed_during_a_takeover():
 
 def test_an_interim_primary_that_is_stopped_first_lets_the_promoted_node_rejoin():
     sim = after_a_takeover(two)
-    handover = Handover(sim.replica("n2"), sim.now)
-    while handover.advance_stop(sim.now):
+    stop = SuccessorWait(sim.replica("n2"), sim.now)
+    while stop.advance_stop(sim.now):
         sim.run(50)
     sim.node("n2").stop()
     sim.run(DONE_MS)

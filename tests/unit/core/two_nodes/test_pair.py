@@ -233,7 +233,7 @@ def test_termination_counts_only_if_the_process_was_seen_running() -> None:
     sim.show_terminated("n1", "n2")
     sim.run(1_000, "n1")
     assert members(sim, "n1") == (["n1", "n2"], ())
-    assert not sim.replica("n1").pair.can_take_over()
+    assert not sim.replica("n1").pair.could_continue_alone()
 
 
 def test_an_older_fencing_proves_nothing() -> None:
@@ -286,7 +286,7 @@ def test_manually_started_daemon_does_not_count_as_seen_running() -> None:
     sim.run(500)
     pair, now = sim.replica("n1").pair, sim.node("n1").now
     pair.on_peer_check(PeerCheck("n2", ProcessId("n2.1", 1), False, True, False, False, operation=(1, 1)), now)
-    assert not pair.can_take_over()
+    assert not pair.could_continue_alone()
 
 
 def test_another_store_on_the_same_node_proves_termination() -> None:
@@ -644,7 +644,7 @@ def test_a_primary_says_why_its_writes_wait(failed: str, disabled: bool, code: C
     sim.replica("n1").pair.on_peer_check(look, sim.now)
     sim.run(100, "n1")
     assert sim.score_code("n1") is code
-    assert sim.replica("n1").pair.can_take_over() != disabled
+    assert sim.replica("n1").pair.could_continue_alone() != disabled
 
 
 def test_an_acknowledgement_of_the_list_is_needed_to_return() -> None:

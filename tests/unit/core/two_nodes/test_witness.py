@@ -460,7 +460,7 @@ def test_a_record_that_is_ahead_of_both_members_is_reported_until_the_witness_is
     sim.run(NOTICE_MS)
     assert blockers(sim) == {Code.WITNESS_RECORD_AHEAD}
     assert all(Code.WITNESS_RECORD_AHEAD in codes(sim, name) for name in sim.names)
-    assert not any(sim.replica(name).pair.can_take_over() for name in sim.names)
+    assert not any(sim.replica(name).pair.could_continue_alone() for name in sim.names)
     sim.set_parameter(sim.witnesses.add())
     sim.run(NOTICE_MS)
     assert blockers(sim) == {None} and Code.WITNESS_RECORD_AHEAD not in codes(sim, "n1")

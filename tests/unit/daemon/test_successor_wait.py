@@ -1,4 +1,4 @@
-"""Tests for the handover, in which a primary keeps serving briefly before its demotion."""
+"""Tests for the wait for a successor, in which a primary keeps serving briefly before its demotion."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from support.long import size
 from food.conditions.catalog import Code
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.raft.peers import POLL_INTERVAL_MS
-from food.daemon.handover import FIRST_REPLY_MS, PAIRING_ROUNDS, Handover
+from food.daemon.successor_wait import FIRST_REPLY_MS, PAIRING_ROUNDS, SuccessorWait
 
 STEP_MS = 50
 
 
 def demote_waits_ms(sim: ScriptedSimulation, limit_ms: int = 15_000) -> int:
-    hand_over, began_ms = Handover(sim.node("n1").running, sim.node("n1").now), sim.now
-    while hand_over.awaited_node(sim.node("n1").now) and sim.now - began_ms < limit_ms:
+    wait, began_ms = SuccessorWait(sim.node("n1").running, sim.node("n1").now), sim.now
+    while wait.awaited_node(sim.node("n1").now) and sim.now - began_ms < limit_ms:
         sim.run(STEP_MS)
     return sim.now - began_ms
 
@@ -31,7 +31,7 @@ def alone() -> ScriptedSimulation:
 
 @pytest.mark.parametrize("shown", [True, False])
 @pytest.mark.parametrize("after_ms", range(0, 800, size(300, 100, 50)))
-def test_returning_node_can_take_over_whenever_the_demote_comes(after_ms: int, shown: bool) -> None:
+def test_returning_node_can_continue_whenever_the_demote_comes(after_ms: int, shown: bool) -> None:
     sim = alone()
     sim.node("n2").start()
     if shown:

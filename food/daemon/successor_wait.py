@@ -2,7 +2,7 @@
 
 Pacemaker considers a node ready as soon as its start action returns. But in a two-node cluster, only a primary can let
 the peer rejoin, and the peer can continue alone only once it is paired (food/core/two_nodes/pair.py). If the primary
-stepped down earlier, no node could take over. food/core/failover/transfer.py takes over from there.
+stepped down earlier, no node could lead. The handover (food/core/failover/handover.py) begins after this wait.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ INTERIM_STOP_MS_MAX = 3_000  # the guardian allows for this: food/guardian/contr
 REDIRECT_MS = 100  # a former primary names its successor to clients for this long before it exits
 
 
-class Handover:
-    """Tracks, during one demote or stop of a two-node cluster's primary, whether the peer is ready to take over."""
+class SuccessorWait:
+    """Tracks, during one demote or stop of a two-node cluster's primary, whether the peer is ready to lead."""
 
     def __init__(self, replica: Replica, now_ms: int) -> None:
         self._replica = replica
@@ -44,7 +44,7 @@ class Handover:
         return now_ms < self._redirects_until_ms
 
     def awaited_node(self, now_ms: int) -> str:
-        """Return the node that will soon be able to take over but cannot yet, or "" if there is no reason to wait."""
+        """Return the node that will soon be able to lead but cannot yet, or "" if there is no reason to wait."""
         replica, members = self._replica, self._replica.local.log.members
         if not replica.primary or replica.role_state.is_leaving or members is None or len(members.members) > 2:
             return ""

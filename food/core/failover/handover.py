@@ -1,9 +1,9 @@
-"""Transfer the leadership to a peer before a primary steps down, as with Raft's TimeoutNow (protocol.md, H1 to H4).
+"""Hand the leadership over to a peer before a primary steps down, as with Raft's TimeoutNow (protocol.md, H1 to H4).
 
 The primary keeps serving, and offers its role to one peer at a time. That peer asks Pacemaker whether it would be
 promoted, and then starts an election. The winner is the *planned primary* until Pacemaker promotes a node.
 
-Invariant: a transfer decides only when a node tries an ordinary election, and when a primary steps down. No write
+Invariant: a handover decides only when a node tries an ordinary election, and when a primary steps down. No write
 depends on it.
 
 This module only reads the state of the role. `Replica` changes it.
@@ -46,8 +46,8 @@ class ReceivedOffer(NamedTuple):
     is_forbidden: bool = False  # no node may accept it
 
 
-class Transfer:
-    """One node's part in a transfer of the leadership: as the primary that offers it, or as its successor."""
+class Handover:
+    """One node's part in a handover: as the primary that offers its role, or as its successor."""
 
     def __init__(self, local: ReplicaState, peers: Peers, takeover: Takeover, role: RoleMachine):
         self._local, self._peers, self._takeover, self._role = local, peers, takeover, role
@@ -59,7 +59,7 @@ class Transfer:
 
     @property
     def _is_supported(self) -> bool:
-        """Whether the takeover is in effect, and all members that have replied support a transfer (H1)."""
+        """Whether the takeover is in effect, and all members that have replied support a handover (H1)."""
         known = self._peers.known
         replies = (known[store].reply for store in self._local.voters if store in known)
         return self._takeover.is_in_effect and all(reply.takeover & TakeoverFlag.TRANSFER for reply in replies)

@@ -10,13 +10,13 @@ from unit.core.clusters import Unpickler, pickled
 
 from food.conditions.catalog import Code
 from food.core.environment import Promotability
+from food.core.failover.handover import ACCEPT_MS, OFFER_MS, PLANNED_MS_MAX, Outlook
 from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_PRIMARY
-from food.core.failover.transfer import ACCEPT_MS, OFFER_MS, PLANNED_MS_MAX, Outlook
 from food.core.raft.messages import Decline, ElectionNotice, Epoch, Member, Offer, Refused, Seal, TakeoverFlag
 from food.core.requests import hold
 from food.core.requests.hold import HOLD_MS_MAX
 from food.core.roles.transitions import RoleState
-from food.daemon.handover import INTERIM_STOP_MS_MAX, Handover
+from food.daemon.successor_wait import INTERIM_STOP_MS_MAX, SuccessorWait
 
 pytestmark = pytest.mark.quick
 
@@ -52,9 +52,9 @@ def demote(sim, offer_ms=OFFERS_MS):
 
 def answer(sim, name, **fields):
     """Answer the query that is due on a node, and leave its next messages in flight."""
-    transfer = sim.replica(name).transfer
-    assert transfer.start_due_query() and not transfer.start_due_query()
-    transfer.on_outlook(Outlook(sim.now, is_promotable=True)._replace(**fields))
+    handover = sim.replica(name).handover
+    assert handover.start_due_query() and not handover.start_due_query()
+    handover.on_outlook(Outlook(sim.now, is_promotable=True)._replace(**fields))
     sim.tick(name)
 
 
@@ -81,7 +81,7 @@ def test_the_primary_serves_until_its_successor_does_and_the_promote_only_confir
     sim = demote(cluster(nodes))
     n1, n2 = sim.replica("n1"), sim.replica("n2")
     assert writes(sim, "n1") and (n1.pacemaker_role, n1.desired_score.score) == ("primary", SCORE_PRIMARY)
-    assert (n1.transfer.offering_node, n2.transfer.offering_node) == ("", "n1")
+    assert (n1.handover.offering_node, n2.handover.offering_node) == ("", "n1")
     answer(sim, "n2")
     sim.deliver_next("n2", "n1", ElectionNotice)
     sim.propose("n1", b"at the old one")
@@ -125,7 +125,7 @@ def test_if_all_peers_decline_no_node_leads_until_a_promote(outlook):
         if outlook:
             answer(sim, name, **outlook)
         else:
-            sim.replica(name).transfer.on_outlook(None)
+            sim.replica(name).handover.on_outlook(None)
         sim.run(100)
     sim.run(50)
     assert not primaries(sim)
@@ -137,7 +137,7 @@ def test_a_reason_that_applies_to_every_node_ends_the_offers_at_the_first_peer()
     sim = demote(cluster(3))
     answer(sim, "n2", is_promotable=False, is_forbidden=True)
     sim.run(150)
-    assert not primaries(sim) and not sim.replica("n3").transfer.start_due_query()
+    assert not primaries(sim) and not sim.replica("n3").handover.start_due_query()
     sim.run(NO_TAKEOVER_MS)
     assert not primaries(sim)
 
@@ -167,7 +167,7 @@ def test_the_best_score_gets_the_first_offer_and_a_silent_peer_is_passed_over():
 def test_a_peer_that_is_busy_for_a_moment_keeps_its_offer():
     sim = demote(cluster(3))
     sim.run(800, "n1", "n3")
-    assert primaries(sim) == ["n1"] and not sim.replica("n3").transfer.start_due_query()
+    assert primaries(sim) == ["n1"] and not sim.replica("n3").handover.start_due_query()
     sim.run(100)
     answer(sim, "n2")
     sim.flow()
@@ -306,7 +306,7 @@ def test_a_promote_during_the_offers_opens_a_new_epoch():
 def test_a_planned_primary_steps_down_if_pacemaker_would_promote_no_node_and_no_takeover_follows(nodes):
     sim = handed_over(nodes)
     sim.run(1_500)
-    sim.replica("n2").transfer.on_outlook(None)
+    sim.replica("n2").handover.on_outlook(None)
     assert primaries(sim) == ["n2"]
     sim.node("n2").change_environment(promotability=Promotability.REFUSED)
     sim.run(100)
@@ -346,7 +346,7 @@ def test_a_promote_that_is_overdue_is_a_warning():
 def test_an_interim_primary_that_must_give_way_offers_its_role(how):
     sim = handed_over(2)
     sim.run(1_500)
-    stop, began_ms = Handover(sim.replica("n2"), sim.now), sim.now
+    stop, began_ms = SuccessorWait(sim.replica("n2"), sim.now), sim.now
     if how == "banned":
         sim.node("n2").change_environment(promotability=Promotability.REFUSED)
     while not sim.is_in_flight("n2", "n1", Offer):
