@@ -32,7 +32,7 @@ def own(drilled):
         forget(drilled, node)
     drilled.wait_failover_ready()
     yield drilled
-    for node in drilled.hosts:  # with a failed drill, the cluster would never count as settled
+    for node in drilled.hosts:  # or the next test would begin with a warning
         forget(drilled, node)
 
 

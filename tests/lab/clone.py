@@ -23,7 +23,7 @@ CONCLUSIONS = re.compile(
 )
 HARMLESS = re.compile(", (the store is )?at its quota$|; this node has found damaged data [^;]*;[^;]*$")
 SETTLE_S = 120.0
-LASTING_WARNING_S = 30.0  # a warning that a start or a repair leaves behind ends sooner
+LASTING_WARNING_S = 75.0  # a warning ends sooner once its cause is gone: the gateway's take longest, with 70 s
 COMMAND_S = 240.0  # longer than any --wait=N, so that pcs can report what it waited for
 
 
