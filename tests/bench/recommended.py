@@ -37,8 +37,8 @@ class Plan:
 def measure(plan: Plan, directory: Path) -> dict[str, Any]:
     """Return the samples of one setup.
 
-    `food_ms` has the write gaps by event, and `trace` the writes through the median power loss. Without the takeover,
-    `doctor_s` has the doctor's estimate before each power loss.
+    `food_ms` has the write gaps by event, and `trace` the writes through the median power loss. `doctor_s` has the
+    doctor's estimate before each power loss.
     """
     with started(plan.setup, directory) as cluster:
         with cluster.load(writers=WRITERS, readers=READERS, rate=RATE) as load:
@@ -178,8 +178,7 @@ class Events:
     def power_loss(self, victim: str, heartbeat_share: float) -> None:
         cluster = self._cluster
         cluster.move_primary(victim)
-        if not cluster.has_takeover:
-            self.doctor_s.append(cluster.doctors_estimate_s(victim))
+        self.doctor_s.append(cluster.doctors_estimate_s(victim))
         time.sleep(traces.BEFORE_S)
         cluster.wait_for_heartbeat_phase(victim, heartbeat_share)
         with self._until_promotion() as began:

@@ -52,6 +52,7 @@ OPTIONS = "Settings"
 POWER_LOSS_PICTURE = "power-loss.svg"
 POWER_LOSS_TITLE = "Acknowledged writes when the primary's node loses power"
 NOT_MEASURED = "Not measured: run `tests/bench/figures --only {}`."
+NO_SAMPLE = "not measured"  # in a cell
 
 PEER = "etcd-grpc"
 WAYS = {"food": "food's client", "gateway-grpc": "food's gateway", "plaintext": "food, raw sockets"}
@@ -182,11 +183,10 @@ def recommended(results: Results) -> str:
     stores = _stores(results, setups.PAUSES, setups.ETCD_PAUSES)
     rows, columns, acknowledged = [], _pause_columns(stores), 0
     for label, options, result in stores:
-        gaps_ms, estimates_s = _gaps_ms(result), result.get("doctor_s")
-        cells = [_spread(gaps_ms[event]) if event in gaps_ms else "" for event in columns]
-        doctor = f"{statistics.median(estimates_s) * 1000:,.0f}" if estimates_s and all(estimates_s) else ""
+        gaps_ms = _gaps_ms(result)
+        cells = [_spread(gaps_ms[event]) if event in gaps_ms else NO_SAMPLE for event in columns]
         samples = " / ".join(str(len(gaps_ms[event])) for event in PAUSE_COLUMNS if event in gaps_ms)
-        rows.append([label, options, samples, *cells, doctor])
+        rows.append([label, options or "defaults", samples, *cells, _doctors_estimate(result)])
         acknowledged += result.get("acknowledged", 0)
     head = ["Write gap, ms", OPTIONS, "Samples", *columns.values(), "Doctor's estimate"]
     paragraphs = [_table(head, rows, text_columns=2)] if rows else []
@@ -195,6 +195,16 @@ def recommended(results: Results) -> str:
             f"Of food's {acknowledged:,} acknowledged writes, none was lost or duplicated, and no read was stale."
         )
     return "\n\n".join(paragraphs + _not_measured(results, [*setups.PAUSES, setups.ETCD_PAUSES]))
+
+
+def _doctors_estimate(result: Result) -> str:
+    """Return the cell with the median of the doctor's estimates, in ms."""
+    if "etcd_ms" in result:
+        return "only for food"
+    estimates_s = result["doctor_s"]
+    if not estimates_s or not all(estimates_s):
+        return NO_SAMPLE
+    return f"{statistics.median(estimates_s) * 1000:,.0f}"
 
 
 def patroni(results: Results) -> str:

@@ -54,7 +54,7 @@ def pauses(setup):
     return {
         "options": list(setup.options),
         "food_ms": {"power_off": power_off, **others},
-        "doctor_s": [] if has_takeover else [8.6, 9.6],
+        "doctor_s": [1.3, 1.3] if has_takeover else [8.6, 9.6],
         "acknowledged": 1000,
         "trace": trace(power_off[1] / 1000),
     }
@@ -110,16 +110,20 @@ def empty(page):
 def test_recommended_setups_are_compared_with_etcd_and_the_doctor():
     rows = tables.block("recommended", RESULTS).splitlines()
     assert rows[3].startswith("| food 2.0, three nodes | takeover | 3 / 1 / 3 / 1 | 1,700 (1,500 to 1,900)")
+    assert rows[3].endswith("| 1,300 |")
     assert rows[4].endswith(
         "no takeover | 3 / 1 / 3 / 1 | 9,300 (8,300 to 10,300) | 260 | 150 (140 to 190) | 180 | 9,100 |"
     )
-    assert rows[7] == "| etcd 3.5.9, three members |  | 1 / 1 / 1 / 1 | 1,300 | 1,200 | 20 | 60 |  |"
+    assert (
+        rows[7] == "| etcd 3.5.9, three members | defaults | 1 / 1 / 1 / 1 | 1,300 | 1,200 | 20 | 60 | only for food |"
+    )
+    assert [row for row in rows if "|  |" in row] == []
 
 
 def test_a_recommended_setup_without_a_result_or_an_estimate_shows_no_figure():
     pair = {"recommended-two-nodes": RESULTS["recommended-two-nodes"] | {"doctor_s": [8.6, None]}}
     text = tables.block("recommended", pair)
-    assert "| 180 |  |" in text and "--only recommended-etcd" in text and "three nodes" not in text
+    assert "| 180 | not measured |" in text and "--only recommended-etcd" in text and "three nodes" not in text
 
 
 def test_each_row_of_the_readme_names_its_version_and_options():
