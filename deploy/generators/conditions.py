@@ -13,8 +13,8 @@ food reports these conditions in the node attribute `food-state`, in `foodctl st
 metrics and in the log.
 
 Each heading below is a condition's code. Programs should decide by the code, because messages may be reworded. In the
-messages, words in capitals stand for values. food leaves a remedy out of a message when the remedy cannot work at that
-moment.
+messages, words in capitals stand for values. A message omits its remedy at times when that remedy cannot
+work.
 
 A condition is a warning unless its entry gives another severity. Any condition that stops the primary's writes is
 reported as critical.

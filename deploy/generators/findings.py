@@ -8,8 +8,8 @@ from generators import markdown
 INTRODUCTION = """\
 `foodctl doctor` prints each problem that it finds as a *finding*, with a level, a name and a remedy. A *danger* is an
 outage, or something that endangers data or failover, and makes the doctor exit with 1. A *warning* or a *note* does
-not change the exit code. The level often depends on the cluster, above all on whether food has exactly
-[two members](../concepts/two-nodes.md).
+not change the exit code. The same finding can have different levels in different clusters. What matters most is
+whether food has exactly [two members](../concepts/two-nodes.md).
 """
 JSON_OUTPUT = """\
 ## JSON output
@@ -31,14 +31,14 @@ JSON_OUTPUT = """\
 
 - `safe` is false if a finding is a danger.
 - Scripts should rely on a finding's `level` (`danger`, `warning` or `note`) and `name`, because `text` and `remedy` may
-  be reworded. `command` is empty if there is none. `suggestions` have the same fields. As text, they appear only on a
-  terminal, or with `--pause`.
+  be reworded. `command` is the command that applies the remedy, or empty if there is none.
+- `suggestions` have the same fields as findings. The text output shows them only on a terminal, or with `--pause`.
 - `pause` is present with or without the option `--pause`. In each estimate, `seconds` is the sum of the terms, or 0 if
   writes would not stop. If there is no estimate, `seconds` is null, and `unknown` gives the reason in words.
-  If a takeover would end the pause, `without_takeover` has the estimate for Pacemaker's failover. If none would
-  despite `takeover_ms`, `no_takeover` says why.
-- `timeouts` has the settings for applications, in seconds. If `is_set` is false, `failover_s` is unset or too short,
-  and the entry is for the recommended value.
+- If a takeover would end the pause, the estimate is that of the takeover, and its field `without_takeover` has the
+  estimate for Pacemaker's own failover. If `takeover_ms` is set but no takeover would happen, `no_takeover` says why.
+- `timeouts` has the settings for applications, in seconds. `is_set` is false if the parameter `failover_s` is unset or
+  too short. The entry then shows the settings for the value of `failover_s` that the doctor recommends.
 
 With the [exit codes](foodctl.md#exit-codes) 2 and 3, the object has the fields `error` and `code` instead.
 
@@ -51,7 +51,7 @@ omits those that are zero.
 |---|---|
 | `token` | Corosync notices the loss, after 0.9 times its runtime token timeout. |
 | `consensus` | Corosync's runtime consensus timeout. |
-| `quorum_device` | Its vote, after 0.8 times `quorum.device.timeout`, minus the two terms above. |
+| `quorum_device` | The quorum device's vote, after 0.8 times `quorum.device.timeout`, minus the two terms above. |
 | `transition_delay` | Pacemaker's `transition-delay`. |
 | `controller_sleep` | 1 s for pending CIB updates, unless `transition-delay` is at least 30 ms. |
 | `controller` | 0.3 s for Pacemaker to plan the recovery and request the fencing. |
@@ -62,8 +62,8 @@ omits those that are zero.
 | `sbd_msgwait` | The `msgwait` timeout in the header of sbd's shared disk. |
 | `watchdog_timeout` | Pacemaker's `stonith-watchdog-timeout`, if the node has no fence device. |
 | `food` | 0.15 s from the fencing report to the first acknowledged write. |
-| `silence` | With a takeover: `takeover_ms`, or 1.5 times that for the primary of two members. |
-| `takeover` | 0.3 s from then to the first acknowledged write. |
+| `silence` | The silence before a takeover: `takeover_ms`, or 1.5 times that if the primary of two members is lost. |
+| `takeover` | 0.3 s from the end of that silence to the first acknowledged write. |
 """
 
 

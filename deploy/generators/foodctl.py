@@ -9,8 +9,8 @@ from generators import markdown
 from generators.subcommands import arguments, commands, option_names, subcommands, synopsis
 
 INTRODUCTION = """\
-`foodctl` reads and writes keys, and administers the cluster. On a node, or beside `food dev`, it needs no settings. On
-other machines it needs [endpoints and a key file](../guides/connect.md).
+`foodctl` reads and writes keys, and administers the cluster. It needs no settings on a cluster node, or on a machine
+that runs `food dev`. Elsewhere, it needs [endpoints and a key file](../guides/connect.md).
 
 `foodctl COMMAND --help` and `man foodctl` show the same texts, with more examples.
 [Use food from a shell script](../guides/shell.md) is the introduction, and describes the JSON output.

@@ -17,8 +17,65 @@ Each node serves these Prometheus metrics at `/metrics`, on `metrics_port` and o
 [Monitor a cluster](../guides/monitoring.md#prometheus) shows how to enable and scrape them.
 
 A gauge whose description begins with "Whether" is 1 or 0. A node omits a metric whose value it does not know: for
-example, only the primary reports `food_failover_ready`. [Status output](status.md#metric-labels) lists the labels'
-values.
+example, only the primary reports `food_failover_ready`. The section [Labels](#labels) explains the labels' values.
+"""
+LABELS = """\
+## Labels
+
+The labels `code` and `severity` of `food_condition` are those of a [condition](conditions.md). The label `why` holds a
+text for people, which may be reworded, so do not match it in an alert rule.
+
+### Kinds of problems
+
+The label `kind` of the metric `food_trouble` has one of these values:
+
+| kind | the problem concerns |
+|---|---|
+| `writes` | a primary that acknowledges no writes |
+| `role` | the node's role, or its ability to be promoted |
+| `members` | members that are missing or not in sync |
+| `differs` | data that differs between nodes |
+| `damage` | damaged data in a node's memory or on its disk |
+| `quota` | the size limit of the data |
+| `import` | an unfinished import of an etcd snapshot, or `restore --replace` |
+| `restore` | an unfinished restore of a backup |
+| `backup` | a scheduled backup |
+| `memory`, `space`, `inodes` | a shortage of memory, disk space or inodes |
+| `links` | a Corosync link that food cannot use |
+| `fencing` | a fault of the fencing, or a false report that a node was fenced or stopped |
+| `witness` | the witness of a two-node cluster |
+| `resource` | the Pacemaker resource or its agent |
+| `pacemaker` | Pacemaker's command-line tools |
+| `guardian` | parameters, the files that they name, or the etcd gateway |
+
+### Why a connection was refused
+
+These are the values of the label `reason` of `food_refused_connections`. They also appear in `foodctl status`, and in
+the log line `refused N incoming connections`.
+
+| reason | meaning |
+|---|---|
+| `no key, or hung up`, `hung up` | A client without a key file, a port check, or a node that died at that moment. |
+| `made for another key` | A node of another cluster, or a client with an outdated key file. |
+| `key not admitted` | Usually a client that has connected to one of the two ports that are only for nodes. |
+| `no ZMTP` | Something that does not speak ZeroMQ's protocol, such as an HTTP client or a port scan. |
+| `silent` | The other side connected and then sent nothing. |
+| `it has a key, and here is none` | Only this node runs without encryption. Check the parameter `plaintext`. |
+| `too many connections for this node's memory` | Close some clients, or give the node more memory. |
+
+### Reasons for refusing an etcd client
+
+The label `reason` of the metric `food_etcd_refusals_total` has one of these values:
+
+| reason | meaning |
+|---|---|
+| `user` | The parameter `etcd_local` does not admit this local user. |
+| `origin` | The request has an `Origin` header, so it may come from a web page. |
+| `host` | The request's `Host` header is not a name of this node. |
+| `revoked` | The client's certificate was revoked, or its authority was removed. |
+| `login` | The user name or the password is wrong. |
+| `handshake` | The TLS handshake failed. |
+| `connections` | The gateway has reached its limit of connections. |
 """
 
 # The gateway omits a metric whose value is unknown, so this status has every value that a metric is made from.
@@ -76,4 +133,5 @@ def list_item(family: Metric) -> str:
 
 def reference_page() -> str:
     items = "\n".join(map(list_item, families()))
-    return markdown.page("Metrics", "food/gateway/services/metrics.py", INTRODUCTION, items)
+    source = "food/gateway/services/metrics.py and deploy/generators/metrics.py"
+    return markdown.page("Metrics", source, INTRODUCTION, items, LABELS)

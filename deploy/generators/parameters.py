@@ -19,7 +19,7 @@ RELOADABLE = {reloadable}
 COMMON = {common}
 '''
 INTRODUCTION = """\
-These are the parameters of the resource agent `ocf:food:food`. food runs without any of them.
+These are the parameters of the resource agent `ocf:food:food`. All of them are optional.
 [Change the configuration](../guides/configure.md) shows how to set one, and what food does with an invalid value.
 
 A *reloadable* parameter takes effect while food runs. Changing any other one restarts food on all nodes. If a parameter

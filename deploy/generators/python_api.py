@@ -30,13 +30,24 @@ SECTIONS: dict[str, list[Any]] = {
     "Leases, locks and queues": [client.Lease, client.Term, leases.Queue, leases.Job, listing.LeaseInfo],
     "Results of reads and watches": [
         *(client.Row, client.Item, client.Event, listing.Listed, listing.Snapshot, listing.Page, listing.Changes),
-        *(keys.Export, keys.ChunkedExport),
+        keys.Export,
     ],
-    "Cluster status and users": [
-        *(client.Status, client.Members, status.Promotion, users.Users, users.User, users.Permission),
-    ],
+    "Cluster status and users": [client.Status, status.Promotion, users.Users, users.User, users.Permission],
     "Exceptions": [item for item in vars(client).values() if isinstance(item, type) and issubclass(item, Exception)],
 }
+PLUMBING_INTRODUCTION = """\
+## Plumbing for foodctl
+
+foodctl uses these methods and types to back up and restore the data, and to change the members. Applications do not
+need them. Prefer [foodctl's commands](foodctl.md), which add checks that these methods lack.
+
+### Further methods of `Client`
+"""
+PLUMBING_METHODS = {
+    *("export_pieces", "keep_export", "export_with_users", "users_ever_changed", "raise_revision", "import_step"),
+    *("change_members", "found_cluster", "survive"),
+}
+PLUMBING_TYPES = [keys.ChunkedExport, client.Members]
 # The client creates all other objects, so their constructors are not part of the API.
 CALLED_BY_USERS = [client.Client, *SECTIONS["Conditions"], client.Put, client.Delete, client.Get]
 # These members have public names, which releases must keep, but only food's own code calls them.
@@ -105,10 +116,16 @@ def signature(name: str, function: Callable[..., Any]) -> str:
     return markdown.code_block(f"{name}({inside}){result}", "python")
 
 
-def members(cls: type) -> Iterator[str]:
-    """Yield the blocks for a class's documented public methods and properties, base classes first."""
+def members(cls: type, *, plumbing: bool = False) -> Iterator[str]:
+    """Yield the blocks for a class's documented public methods and properties, base classes first.
+
+    With `plumbing`, yield only the client's methods in PLUMBING_METHODS, and otherwise all others.
+    """
     own = [base for base in reversed(cls.__mro__) if base.__module__.startswith("food.")]
     for name, member in {name: member for base in own for name, member in vars(base).items()}.items():
+        is_plumbing = cls is client.Client and name in PLUMBING_METHODS
+        if is_plumbing != plumbing:
+            continue
         is_property = isinstance(member, property | functools.cached_property)
         is_public = not name.startswith("_") and name not in INTERNAL
         if is_public and (is_property or inspect.isfunction(member)) and member.__doc__:
@@ -135,4 +152,6 @@ def reference_page() -> str:
     blocks = [INTRODUCTION]
     for title, items in SECTIONS.items():
         blocks += [f"## {title}", *(block for item in items for block in entry(item))]
+    blocks += [PLUMBING_INTRODUCTION, *members(client.Client, plumbing=True)]
+    blocks += [block for item in PLUMBING_TYPES for block in entry(item)]
     return markdown.page("Python API", "the docstrings in food/client", *blocks)

@@ -29,7 +29,9 @@ def test_the_generated_files_are_up_to_date(path: str) -> None:
 
 
 def test_the_python_reference_has_every_exported_name() -> None:
-    documented = {item.__name__ for items in python_api.SECTIONS.values() for item in items}
+    documented = {
+        item.__name__ for items in (*python_api.SECTIONS.values(), python_api.PLUMBING_TYPES) for item in items
+    }
     assert {*food.client.__all__} - documented == set()
 
 

@@ -19,7 +19,7 @@ from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 from food.shared.wire.codec import pack, unpack
 
 HANDBOOK = ROOT / "deploy" / "handbook"
-PAGE = (HANDBOOK / "reference/wire-protocol.md").read_text()
+PAGE = (HANDBOOK / "internals/wire-protocol.md").read_text()
 GUIDES = "".join((HANDBOOK / "guides" / name).read_text() for name in ("python.md", "locks.md"))
 PORT = 20_040
 
