@@ -27,7 +27,11 @@ ON_LOOPBACK = ("small", "large", "tls")
 RECOMMENDED = (*setups.PAUSES, setups.ETCD_PAUSES)
 PATRONI = (*setups.PATRONI, setups.ETCD_PATRONI)
 # The parts run in this order. The README's come first, and of those the most important.
-PARTS = tuple(dict.fromkeys((*tables.README_PARTS, *RECOMMENDED, "tls", "idle", "kubernetes")))
+PARTS = tuple(
+    dict.fromkeys(
+        (*tables.README_PARTS, setups.ETCD_PATRONI, *setups.PATRONI, *RECOMMENDED, "tls", "idle", "kubernetes")
+    )
+)
 SELECTIONS = {"readme": tables.README_PARTS, "recommended": RECOMMENDED, "patroni": PATRONI}
 NEED_ETCD = (*ON_LOOPBACK, "idle", "kubernetes", setups.ETCD_PAUSES, setups.ETCD_PATRONI)
 # Odd numbers, so that the median is a pause that the plot can show.

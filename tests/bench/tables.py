@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import statistics
+import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -30,9 +31,10 @@ PAGES = {
     "README.md": ("headline",),
 }
 END = "<!-- end of figures -->"
+PAGE_WIDTH = 120
 
 # In the order in which they are measured: the most important first, in case the run is cut short.
-README_PARTS = (setups.ETCD_PAUSES, *setups.README_PAUSES, "small", "large", setups.ETCD_PATRONI, *setups.PATRONI)
+README_PARTS = (setups.ETCD_PAUSES, *setups.README_PAUSES, "small", "large")
 PAUSE_COLUMNS = {
     "power_off": "Node loses power",
     "kill": "Daemon is killed",
@@ -382,69 +384,53 @@ def headline(results: Results) -> str:
     shown = {part: results[part] for part in README_PARTS if part in results}
     if not shown:
         return NOT_MEASURED.format("readme")
-    paragraphs = [*_headline_pauses(shown), *_headline_patroni(shown), *_headline_ratios(shown)]
+    paragraphs = list(_headline_pauses(shown))
+    if sentences := list(_headline_speed(shown)):
+        paragraphs.append(textwrap.fill(" ".join(sentences), PAGE_WIDTH))
     return "\n\n".join([*paragraphs, f"Measured by `tests/bench/figures` on {'; '.join(_grouped(shown, _hardware))}."])
 
 
 def _headline_pauses(results: Results) -> Iterator[str]:
+    """Yield the plot of a power loss, and the table of the default setup's pauses beside etcd's."""
     if _power_loss_strips(results):
         yield f"![{POWER_LOSS_TITLE}, on food and on etcd](deploy/handbook/images/{POWER_LOSS_PICTURE})"
-    stores = _stores(results, setups.README_PAUSES, setups.ETCD_PAUSES)
+    default = {part: setup for part, setup in setups.README_PAUSES.items() if setup == setups.WITNESSED_PAIR}
+    stores = _stores(results, default, setups.ETCD_PAUSES)
     rows, columns = [], _pause_columns(stores)
-    for label, options, result in stores:
+    for label, _, result in stores:
         gaps_ms = _gaps_ms(result)
-        rows.append([label, options, *(_seconds(gaps_ms[event]) if event in gaps_ms else "" for event in columns)])
+        rows.append([label, *(_seconds(gaps_ms[event]) if event in gaps_ms else "" for event in columns)])
     if rows:
-        yield _table(["Pause in writes", OPTIONS, *columns.values()], rows, text_columns=2)
+        yield _table(["Pause in writes", *columns.values()], rows)
 
 
-def _headline_patroni(results: Results) -> Iterator[str]:
-    stores = _stores(results, setups.PATRONI, setups.ETCD_PATRONI)
-    if stores:
-        rows = [[label, options, _seconds(result["pause_ms"])] for label, options, result in stores]
-        head = ["Pause in commits, Patroni with default timeouts", OPTIONS, "Leader's node loses power"]
-        yield _table(head, rows, text_columns=2)
-    if any(setups.FENCED_LEASES in options for _, options, _ in stores):
-        yield (
-            "With [`fenced_leases`](deploy/handbook/guides/locks.md#release-the-locks-of-a-fenced-node), the leader's\n"
-            "lease ends once its node is fenced, so add the time that your fence device takes to that row. **If the\n"
-            "device reports success while the node still runs, this option can give PostgreSQL two leaders.**"
-        )
-
-
-def _headline_ratios(results: Results) -> Iterator[str]:
-    rows = []
+def _headline_speed(results: Results) -> Iterator[str]:
+    """Yield one sentence on small requests, and one on large ones. Each gives the worst and the best ratio to etcd."""
     if found := results.get("small"):
-        if _has_pair(found):
-            rows += _headline_rates(found, "two nodes", PAIR_WAYS)
-        rows += _headline_rates(found, "three nodes", ("food", "gateway-grpc"))
-    if found := results.get("large"):
-        shares = (_medians(found, step) for step in ("range_ms", "backup_s", "restore_s", "start_s"))
-        label = f"three nodes: cost of a range read / backup / restore / restart with {found['plan']['keys']:,} keys"
-        cell = " / ".join(ratio(ours / theirs) for ours, theirs in shares)
-        rows.append([f"{label}; lower is better", _versions(found), cell])
-    if not rows:
-        return
-    title = "Speed beside etcd's three members"
-    if len({versions for _, versions, _ in rows}) == 1:
-        yield _table([title, rows[0][1]], [[label, cell] for label, _, cell in rows], text_columns=2)
-    else:
-        yield _table([title, "Versions", "Ratio"], rows, text_columns=3)
-
-
-def _headline_rates(result: Result, nodes: str, systems: Iterable[str]) -> Iterator[list[str]]:
-    """Yield a row for each kind of request. `systems` are those with food's own client and with the gateway."""
-    counts = result["plan"]["clients"]
-    for kind in result["plan"]["kinds"]:
-        own, gateway = (
-            " / ".join(ratio(_beside_etcd(result, system, kind, clients)) for clients in counts) for system in systems
+        sentence = (
+            f"For small reads and writes, three nodes of {_version(found, 'food')} reach"
+            f" {_rate_range(found, ('food', 'gateway-grpc'))} times the throughput of {_version(found, 'etcd')}"
         )
-        label = f"{nodes}: {kind} per second with {' / '.join(map(str, counts))} clients; higher is better"
-        yield [label, _versions(result), f"food's own client {own}; etcd's clients {gateway}"]
+        if _has_pair(found):
+            sentence += f", and two nodes {_rate_range(found, PAIR_WAYS)} times"
+        yield f"{sentence}, depending on the number and kind of clients."
+    if found := results.get("large"):
+        medians = (_medians(found, step) for step in ("range_ms", "backup_s", "restore_s", "start_s"))
+        costs = _ratio_range([ours / theirs for ours, theirs in medians])
+        yield (
+            f"With {found['plan']['keys']:,} keys, reading them all, a backup, a restore or a restart costs"
+            f" {costs} times as much on {_version(found, 'food')} as on {_version(found, 'etcd')}."
+        )
 
 
-def _versions(result: Result) -> str:
-    return f"{_version(result, 'food')} ÷ {_version(result, 'etcd')}"
+def _rate_range(result: Result, systems: Iterable[str]) -> str:
+    """Return the range of these systems' throughput ratios, over all kinds of request and numbers of clients."""
+    stages = _stages(result)
+    return _ratio_range([_beside_etcd(result, system, kind, clients) for system in systems for kind, clients in stages])
+
+
+def _ratio_range(ratios: Sequence[float]) -> str:
+    return f"{ratio(min(ratios))} to {ratio(max(ratios))}"
 
 
 def _seconds(samples_ms: Sequence[float]) -> str:

@@ -126,21 +126,19 @@ def test_a_recommended_setup_without_a_result_or_an_estimate_shows_no_figure():
     assert "| 180 | not measured |" in text and "--only recommended-etcd" in text and "three nodes" not in text
 
 
-def test_each_row_of_the_readme_names_its_version_and_options():
-    old = {part: RESULTS[part] | {"software": "food 1.0; etcd 3.5.1"} for part in ("recommended-two-nodes", "large")}
+def test_the_readme_compares_the_default_setup_with_etcd_and_names_each_version():
+    old = {"large": RESULTS["large"] | {"software": "food 1.0; etcd 3.5.1"}}
     text = tables.block("headline", RESULTS | old)
-    for row in (
-        "| food 2.0, two nodes and a witness | takeover | 1.7 s | 0.26 s | 0.15 s | 0.18 s |",
-        "| food 1.0, two nodes | no takeover | 9.3 s | 0.26 s | 0.15 s | 0.18 s |",
-        "| etcd 3.5.9, three members |  | 1.3 s | 1.2 s | 0.020 s | 0.060 s |",
-        "takeover, `etcd_port=2379 fenced_leases=/service/` | 15 s |",
-        "| etcd 3.5.9, three members |  | 35 s |",
-        "| food 2.0 ÷ etcd 3.5.9 | food's own client 2.0; etcd's clients 0.50 |",
-        "| two nodes: writes per second with 64 clients; higher is better | food 2.0 ÷ etcd 3.5.9 |"
-        " food's own client 3.0; etcd's clients 0.80 |",
-        "| food 1.0 ÷ etcd 3.5.1 | 220 / 220 / 220 / 220 |",
+    assert [line for line in text.splitlines() if line.startswith("| ")][1:] == [
+        "| food 2.0, two nodes and a witness | 1.7 s | 0.26 s | 0.15 s | 0.18 s |",
+        "| etcd 3.5.9, three members | 1.3 s | 1.2 s | 0.020 s | 0.060 s |",
+    ]
+    for phrase in (
+        "three nodes of food 2.0 reach 0.50 to 2.0 times the throughput of etcd 3.5.9",
+        "two nodes 0.80 to 3.0 times",
+        "220 to 220 times as much on food 1.0 as on etcd 3.5.1",
     ):
-        assert row in text
+        assert phrase in " ".join(text.split())
 
 
 @pytest.mark.parametrize("count", range(len(tables.README_PARTS) + 1))
@@ -148,8 +146,9 @@ def test_the_readme_shows_only_what_an_interrupted_run_has_measured(count):
     results = only(*tables.README_PARTS[:count], "recommended-three-nodes")
     text = tables.block("headline", results)
     assert (tables.POWER_LOSS_PICTURE in text) == (tables.POWER_LOSS_PICTURE in tables.pictures(results)) == (count > 1)
-    assert text.count("| food 2.0, ") == len(results.keys() & {*setups.README_PAUSES, *setups.PATRONI})
-    assert ("two leaders" in text) == ("patroni-fenced-leases" in results)
+    assert text.count("| food 2.0, ") == ("recommended-witness-takeover" in results)
+    assert ("throughput" in text) == ("small" in results)
+    assert ("backup" in text) == ("large" in results)
 
 
 def test_the_plot_of_a_power_loss_has_the_medians_of_the_table():
