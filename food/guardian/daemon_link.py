@@ -255,9 +255,10 @@ class DaemonLink:
             self._daemon.send({"done": request_id, "error": error})
         # Report a pause before any peer check, whose proof may be newer than the peer's writes during the pause.
         if self.addresses:  # the hello packet has been sent
-            threshold_s = self._reconciler.peer_checks.pause_threshold_s
+            peer_checks = self._reconciler.peer_checks
+            has_read_threshold = any(outbox.peer_checks) and not peer_checks.has_reused_state
             if longest_s := self._recent_pauses.record_and_take_reportable(
-                paused_s, threshold_s, peer_check_ended=any(outbox.peer_checks)
+                paused_s, peer_checks.pause_threshold_s, peer_check_ended=has_read_threshold
             ):
                 self._daemon.send({"paused_s": longest_s})
         for peer_check in outbox.peer_checks:

@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping
 
 from food.conditions.catalog import Code, Condition
 from food.guardian import locks
+from food.guardian.activity_watch import ActivityWatch
 from food.guardian.adoption import Adoption
 from food.guardian.cleanup import clear_pacemaker_state
 from food.guardian.cli_runner import CliRunner
@@ -130,6 +131,7 @@ class Guardian:
         self.reloader = Reload(self.last_good, self.instance_id)
         self.drill_watch = DrillWatch(self.instance, CibReading(self.reconciler.cib_version), self.log)
         self.fencing_watch = FencingWatch(self.instance, CibReading(self.reconciler.cib_version), time.monotonic())
+        self.activity_watch = ActivityWatch(self.reconciler.quiet, self.poller, time.monotonic())
         self.witness_watch = WitnessWatch()
         self.witness_watch.configure(self.parameters["witness"], may_be_incomplete=not self.has_resource_parameters)
         self.daemon_link = self.new_daemon_link()
@@ -227,6 +229,7 @@ class Guardian:
         finally:
             self.reloader.cancel()
             self.witness_watch.cancel()
+            self.activity_watch.cancel()
             self.drill_watch.cancel()
             self.fencing_watch.cancel()
             self.cli_runner.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
@@ -359,10 +362,11 @@ class Guardian:
     def read_input(self, now: float) -> bool:
         """Process pending input: the daemon's packets, subprocess output, signals and child exits.
 
-        Return whether a child has exited, or the daemon has sent more than heartbeats. The packets come first, so that
-        the watchdog has seen every heartbeat.
+        Return whether a child has exited, Corosync has reported activity, or the daemon has sent more than heartbeats.
+        The packets come first, so that the watchdog has seen every heartbeat.
         """
         has_news = self.daemon_link.read(now)
+        has_news |= self.activity_watch.read(now)
         self.daemon.read_stderr()
         self.cli_runner.read()
         if self.signals.termination_requested():
@@ -392,6 +396,7 @@ class Guardian:
             self.apply_reload(reload_result)
         elif (
             self.witness_watch.on_child_exit(pid)
+            or self.activity_watch.on_child_exit(pid, now)
             or self.drill_watch.on_child_exit(pid, now)
             or self.fencing_watch.on_child_exit(pid, now)
             or self.bootstrap_record.on_child_exit(pid, now)
@@ -412,6 +417,7 @@ class Guardian:
             self.witness_watch.begin_if_due(now)
         self.daemon_link.send_witness(self.witness_watch.witness)
         if self.reconciler.phase == "up" and self.reconciler.adopted:
+            self.activity_watch.begin_if_due(now)
             self.drill_watch.begin_if_due(now)
             self.fencing_watch.begin_if_due(self.reconciler.other_members, self.parameters, now)
         self.gateway.reconcile(self.gateway_command(), now)

@@ -20,6 +20,7 @@ from food.guardian.controllers.corosync import NodeListController
 from food.guardian.controllers.default_score import DefaultScoreController
 from food.guardian.controllers.failure_report import ROLE_MOVE_LIMIT_S, FailureReportController
 from food.guardian.controllers.peer_check import PeerCheckController
+from food.guardian.controllers.quiet_period import QuietPeriod
 from food.guardian.controllers.scheduler import get_plan, parse_plan
 from food.guardian.controllers.score import ScoreController
 from food.guardian.controllers.stall import StallController
@@ -113,12 +114,13 @@ class Reconciler:
         self.timeouts = AdaptiveTimeout()  # of the CLI tools
         self.watchdog = Watchdog(now, watchdog_ms)
         self.outbox = Outbox()
-        self.nodes = NodeListController(self.outbox, instance, address, external=external)
-        self.cib_version = CibVersionController(self.outbox)
+        self.quiet = QuietPeriod()
+        self.nodes = NodeListController(self.outbox, instance, address, self.quiet, external=external)
+        self.cib_version = CibVersionController(self.outbox, self.quiet)
         self.attributes = AttributeController(self.outbox, CibReading(self.cib_version))
         self.score = ScoreController(self.outbox, instance, self.nodes, self.attributes, CibReading(self.cib_version))
         self.failure_report = FailureReportController(self.outbox)
-        self.peer_checks = PeerCheckController(self.outbox, instance, external=external)
+        self.peer_checks = PeerCheckController(self.outbox, instance, self.quiet, external=external)
         self.cluster_status = ClusterStatusController(self.outbox, instance, CibReading(self.cib_version))
         # Maintains the permanent score of -INFINITY, which applies to a node while it has no other.
         self.default_score = DefaultScoreController(self.outbox, instance, self.nodes, self.attributes)

@@ -1,7 +1,8 @@
 """Poll the CIB's version, so that everything else is read from the CIB only after it has changed.
 
-Invariant: a reading counts as current only if the CIB's version has not changed since before the reading began, and a
-recent poll has confirmed that. While the polls fail or hang, each reader therefore polls at its own interval.
+Invariant: a reading counts as current only if the CIB's version has not changed since before the reading began, a
+poll has confirmed that, and the next poll is not overdue. While the polls fail or hang, each reader therefore polls at
+its own interval. A quiet cluster is polled less often (quiet_period.py).
 
 This module does no I/O; base.py explains how controllers are driven.
 """
@@ -11,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Controller, Job, JobResult, Outbox
+from food.guardian.controllers.quiet_period import QuietPeriod
 from food.pacemaker.tools import Argv, Fields, Instance, parse_xml_tree
 
 POLL_S = 2.0  # a lost promotion score is noticed within this time
@@ -34,14 +36,26 @@ def parse_cib_version(status: int, output: str) -> tuple[bool, Fields | None]:
 
 
 class CibVersionController(Controller):
-    def __init__(self, outbox: Outbox) -> None:
+    def __init__(self, outbox: Outbox, quiet: QuietPeriod) -> None:
         super().__init__(outbox)
+        self._quiet = quiet
         self.generation = 0  # rises whenever the CIB may have changed
-        self.confirmed_until = 0.0  # the generation means nothing after this time
+        self._has_succeeded = False  # the last poll
         self._version: object = None
         self._expires_at = 0.0
         self._started_at = 0.0
-        self._poll_at = 0.0
+        self._finished_poll_started_at = 0.0
+        self._due_at = 0.0  # of the next poll, unless the cluster is quiet
+
+    @property
+    def _poll_at(self) -> float:
+        if not self._has_succeeded:
+            return self._due_at
+        return self._quiet.postpone(self._due_at, self._finished_poll_started_at)
+
+    def is_confirmed(self, now: float) -> bool:
+        """Return whether `generation` is up to date."""
+        return self._has_succeeded and now < self._poll_at + OVERDUE_S
 
     def jobs(self, now: float) -> Iterator[Job]:
         if now >= self._poll_at:
@@ -58,8 +72,9 @@ class CibVersionController(Controller):
             self._expires_at = now + READING_AGE_S_MAX
         self._version = result.value
         pause_s = min(POLL_PAUSE_FACTOR * (now - self._started_at), POLL_S_MAX)
-        self._poll_at = max(self._started_at + POLL_S, now + pause_s)
-        self.confirmed_until = self._poll_at + OVERDUE_S if result.succeeded else 0.0
+        self._due_at = max(self._started_at + POLL_S, now + pause_s)
+        self._finished_poll_started_at = self._started_at
+        self._has_succeeded = result.succeeded
 
     def wake_times(self) -> Iterator[float]:
         yield self._poll_at
@@ -73,7 +88,7 @@ class CibReading:
         self._generation: int | None = None
 
     def is_outdated(self, now: float) -> bool:
-        return self._generation != self._version.generation or now >= self._version.confirmed_until
+        return self._generation != self._version.generation or not self._version.is_confirmed(now)
 
     def begin(self) -> None:
         self._generation = self._version.generation

@@ -6,6 +6,7 @@ This module does no I/O; base.py explains how controllers are driven.
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.controllers.quiet_period import QuietPeriod
 from food.pacemaker.tools import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, parse_xml_tree
 from food.shared.cluster.cmap import parse_cmap
 from food.shared.net.addresses import is_loopback, is_numeric_address
@@ -103,8 +104,11 @@ class NodeListController(Controller):
     It asks Pacemaker for the names that the list lacks, except with `external`, where food starts before Pacemaker.
     """
 
-    def __init__(self, outbox: Outbox, instance: Instance, own_address: str, *, external: bool = False) -> None:
+    def __init__(
+        self, outbox: Outbox, instance: Instance, own_address: str, quiet: QuietPeriod, *, external: bool = False
+    ) -> None:
         super().__init__(outbox)
+        self._quiet = quiet
         self._instance = instance
         self._address_override = own_address  # the parameter `address`: replaces this node's Corosync address
         # Comma-separated addresses by node name. Empty until the list is fully resolved and valid.
@@ -122,7 +126,8 @@ class NodeListController(Controller):
         # Node names by ID, for entries that have none in corosync.conf. None until Pacemaker has answered.
         self._pacemaker_names: dict[str, str] | None = {} if external else None
         self._names_query_due = False
-        self._next_read_at = 0.0
+        self._next_read_at = 0.0  # unless the cluster is quiet
+        self._read_began_at = 0.0
         self._backoff = Backoff("reading Corosync's node list", outbox)
 
     # Jobs
@@ -141,11 +146,26 @@ class NodeListController(Controller):
                 yield Job("resolve", host, database)
 
     def jobs(self, now: float) -> Iterator[Job]:
-        if now >= max(self._next_read_at, self._backoff.retry_at):
+        if now >= self._read_at():
             yield Job("list_nodes")
 
+    def on_job_started(self, job: Job, now: float) -> None:
+        if job.kind == "list_nodes":
+            self._read_began_at = now
+
+    def on_job_cancelled(self, job: Job) -> None:
+        if job.kind == "list_nodes":
+            self._read_began_at = 0.0
+
     def wake_times(self) -> Iterator[float]:
-        yield max(self._next_read_at, self._backoff.retry_at)
+        yield self._read_at()
+
+    def _read_at(self) -> float:
+        due_at = max(self._next_read_at, self._backoff.retry_at)
+        has_failed_lookup = not self._resolving or self._awaits_pacemaker_names()
+        if self.read_error or has_failed_lookup:  # only the next reading repeats what has failed
+            return due_at
+        return self._quiet.postpone(due_at, self._read_began_at)
 
     # Job results
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.controllers.quiet_period import QuietPeriod
 from food.pacemaker.fencing_history import FencingHistory, FencingRecord
 from food.pacemaker.node_state import CorosyncMembership, NodeState
 from food.pacemaker.tools import Instance
@@ -20,15 +21,32 @@ if TYPE_CHECKING:
 FALLBACK_PAUSE_THRESHOLD_S = 1.0  # while Corosync's timeouts are unknown; a third of its default token timeout
 
 
+class RunningPeer:
+    """The results of a peer check that showed a running daemon, and the time at which that check started."""
+
+    def __init__(
+        self, node: str, fencing: FencingRecord, state: NodeState, membership: CorosyncMembership, started_at: float
+    ) -> None:
+        self.node = node
+        self.fencing = fencing
+        self.state = state
+        self.membership = membership
+        self.started_at = started_at
+
+
 class PeerCheckController(Controller):
     """Controller that queries a peer's fencing history first, and then its CIB state and Corosync membership.
 
     In the other order, the node could be fenced in between. The state would still show its process running, and the
     history already the fencing that ended it, which would then seem to be older than the process.
+
+    While the cluster is quiet and the history stays the same, a state that shows a running daemon is used again. That
+    keeps the order, because the state was read after the same history. Such a state proves no termination.
     """
 
-    def __init__(self, outbox: Outbox, instance: Instance, *, external: bool) -> None:
+    def __init__(self, outbox: Outbox, instance: Instance, quiet: QuietPeriod, *, external: bool) -> None:
         super().__init__(outbox)
+        self._quiet = quiet
         self._instance = instance
         self._external = external  # systemd started this node's daemon, not Pacemaker
         self._node = ""  # the node being checked; empty if no check is in progress
@@ -39,6 +57,9 @@ class PeerCheckController(Controller):
         self._membership: CorosyncMembership | None = None
         # The jobs of this check. Results of an earlier check may predate the fencing history.
         self._started_jobs: list[Job] = []
+        self._started_at = 0.0  # of the check's first query
+        self._reusable: RunningPeer | None = None
+        self.has_reused_state = False  # the last check did not read the CIB and Corosync again
         # A shorter pause of this machine cannot get it fenced (protocol.md, T9).
         self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S
         self._external_nodes: set[str] = set()  # nodes whose food-store last said that systemd started the daemon
@@ -58,6 +79,7 @@ class PeerCheckController(Controller):
 
     def reset(self) -> None:
         self._node = ""
+        self._reusable = None
 
     def jobs(self, now: float) -> Iterator[Job]:
         started = {job.kind for job in self._started_jobs}
@@ -66,6 +88,8 @@ class PeerCheckController(Controller):
             yield from (Job(kind, self._node) for kind in kinds if kind not in started)
 
     def on_job_started(self, job: Job, now: float) -> None:
+        if job.kind == "get_fencing":
+            self._started_at = now
         if job.kind in ("get_fencing", "get_node_state", "get_membership"):
             self._started_jobs.append(job)
 
@@ -87,6 +111,8 @@ class PeerCheckController(Controller):
                 self._fencing = parsed.record_of(self._node)
             except ValueError as error:
                 self._report_failed_check(f"stonith_admin: {error}", now)
+            else:
+                self._reuse_state_if_unchanged(self._fencing, now)
         elif isinstance(parsed, NodeState):
             self._state = parsed
         elif isinstance(parsed, CorosyncMembership):
@@ -97,9 +123,30 @@ class PeerCheckController(Controller):
         else:  # the tool failed
             self._report_failed_check(result.error, now)
         if self._fencing and self._state and self._membership:
-            self._failure_log.on_success()
-            self._outbox.peer_checks.append(self._build_result(self._state, self._membership, self._fencing))
-            self._node = ""
+            self._report_check(self._state, self._membership, self._fencing)
+
+    def _reuse_state_if_unchanged(self, fencing: FencingRecord, now: float) -> None:
+        last = self._reusable
+        self.has_reused_state = False
+        if last is None:
+            return
+        is_same_history = last.node == self._node and vars(last.fencing) == vars(fencing)
+        if is_same_history and self._quiet.postpone(now, last.started_at) > now:
+            self.has_reused_state = True
+            self._state = last.state
+            self._membership = last.membership
+        else:
+            self._reusable = None
+
+    def _report_check(self, state: NodeState, membership: CorosyncMembership, fencing: FencingRecord) -> None:
+        check = self._build_result(state, membership, fencing)
+        is_running = check["process"] and not (check["ended"] or check["absent"] or check["lost"])
+        has_membership = membership.join_count(state) is not None  # a failed query yields none
+        if is_running and has_membership and not self.has_reused_state:
+            self._reusable = RunningPeer(self._node, fencing, state, membership, self._started_at)
+        self._failure_log.on_success()
+        self._outbox.peer_checks.append(check)
+        self._node = ""
 
     def _report_failed_check(self, error: str, now: float) -> None:
         self._failure_log.on_failure(now, error)

@@ -8,6 +8,7 @@ from food.conditions.catalog import Code
 from food.guardian import drill_watch
 from food.guardian.controllers.base import Outbox
 from food.guardian.controllers.cib_version import CibReading, CibVersionController
+from food.guardian.controllers.quiet_period import QuietPeriod
 from food.guardian.drill_watch import EVERY_S, RETRIES_MAX, DrillWatch
 from food.pacemaker.tools import Instance
 
@@ -22,8 +23,8 @@ class Node:
         self.cib, self.result, self.attempts = (directory / name for name in ("cib", "result", "attempts"))
         self.attempts.touch()
         self.now, self.lines = 0.0, []
-        self.version = CibVersionController(Outbox())
-        self.version.confirmed_until = float("inf")
+        self.version = CibVersionController(Outbox(), QuietPeriod())
+        self.version.is_confirmed = lambda now: True
         self._content = None
         self.watch = DrillWatch(Instance("food", "n1"), CibReading(self.version), lambda *line: self.lines.append(line))
 

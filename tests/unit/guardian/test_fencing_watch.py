@@ -8,6 +8,7 @@ from food.conditions.catalog import Code
 from food.guardian import fencing_watch
 from food.guardian.controllers.base import Outbox
 from food.guardian.controllers.cib_version import CibReading, CibVersionController
+from food.guardian.controllers.quiet_period import QuietPeriod
 from food.guardian.fencing_watch import EVERY_S, FAILURES_MAX, RESULT_AGE_S_MAX, ROUND_S_MAX, FencingWatch
 from food.pacemaker.tools import Instance
 
@@ -17,7 +18,7 @@ FAULT = '[["fence_race_unsafe", "why"]]'
 class Node:
     def __init__(self, directory):
         self.directory, self.now, self.peers = directory, 0.0, ["n2"]
-        self.version = CibVersionController(Outbox())  # unconfirmed, unless a test changes that
+        self.version = CibVersionController(Outbox(), QuietPeriod())  # unconfirmed, unless a test changes that
         self.watch = FencingWatch(Instance("food", "n1"), CibReading(self.version), self.now)
 
     def poll(self, after_s=EVERY_S, **outputs):
@@ -58,7 +59,7 @@ def test_the_checks_run_only_after_a_change_or_once_their_result_has_expired(nod
 
 
 def test_an_unchanged_cib_is_not_read_and_its_next_change_is_read_at_once(node):
-    node.version.confirmed_until = float("inf")
+    node.version.is_confirmed = lambda now: True
     assert node.poll(cib='<cib epoch="2"/>', result=FAULT) == []
     node.version.generation += 1
     assert node.poll(0.1) == [Code.FENCE_RACE_UNSAFE]

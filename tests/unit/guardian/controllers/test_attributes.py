@@ -3,10 +3,11 @@
 from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import Job, JobResult, Outbox
 from food.guardian.controllers.cib_version import CibReading, CibVersionController
+from food.guardian.controllers.quiet_period import QuietPeriod
 
 
 def test_jobs_that_end_after_the_release_cause_no_further_job():
-    attributes = AttributeController(Outbox(), CibReading(CibVersionController(Outbox())))
+    attributes = AttributeController(Outbox(), CibReading(CibVersionController(Outbox(), QuietPeriod())))
     attributes.request(1, {"food-state": "in sync"}, {})
     (write,) = attributes.writes(1.0)
     attributes.reset()

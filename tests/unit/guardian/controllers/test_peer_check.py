@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from food.guardian.controllers.base import Job
+from food.guardian.controllers.quiet_period import POSTPONE_S_MAX
 from food.guardian.reconciler import Reconciler
 from food.pacemaker.fencing_history import parse_fencing
 from food.pacemaker.node_state import get_node_state
@@ -303,3 +304,41 @@ def test_a_nodes_name_is_quoted() -> None:
     assert "/node_state[@uname='n2'] |" in get_node_state(instance, "n2")[-1]
     odd = get_node_state(instance, "n'2\"")[-1]
     assert odd.startswith("""/cib | /cib/status/node_state[@uname=concat('n', "'", '2"')] |""")
+
+
+def queries_of_next_check(reconciler: Reconciler, history: str, now: float = 2.0) -> list[str]:
+    """Answer the first query of a check, and return the kinds of those that follow it."""
+    reconciler.request_peer_check(1, "n2")
+    reconciler.on_job_done(next_look(reconciler, "get_fencing"), 0, history, "", now)
+    return [job.kind for job in reconciler.peer_checks.jobs(now)]
+
+
+def checked_while_quiet(state: str = "running", corosync: str = COROSYNC, quiet_since: float = -5.0) -> Reconciler:
+    reconciler = new()
+    reconciler.quiet.begin(quiet_since)
+    look(reconciler, printed(state), corosync=corosync)
+    return reconciler
+
+
+def test_a_running_peers_state_is_reused_while_the_cluster_is_quiet() -> None:
+    reconciler = checked_while_quiet()
+    assert queries_of_next_check(reconciler, printed("history")) == []
+    assert reconciler.outbox.peer_checks == [look(new(), printed("running"), corosync=COROSYNC)]
+    assert reconciler.peer_checks.has_reused_state
+
+
+@pytest.mark.parametrize(
+    "doubt", ["activity", "recent activity", "new history", "age", "no membership", "fenced", "stopped", "unclean"]
+)
+def test_a_peers_state_is_read_again_in_any_doubt(doubt: str) -> None:
+    reconciler = checked_while_quiet(
+        state=doubt if doubt in ("fenced", "stopped", "unclean") else "running",
+        corosync="" if doubt == "no membership" else COROSYNC,
+        quiet_since=0.0 if doubt == "recent activity" else -5.0,
+    )
+    if doubt == "activity":
+        reconciler.quiet.end(1.5)
+    history = printed("history-failed" if doubt == "new history" else "history")
+    now = 1.0 + POSTPONE_S_MAX if doubt == "age" else 2.0
+    assert queries_of_next_check(reconciler, history, now) == ["get_node_state", "get_membership"]
+    assert not reconciler.peer_checks.has_reused_state

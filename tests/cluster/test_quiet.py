@@ -1,0 +1,61 @@
+"""Tests that a guardian which has stopped polling a quiet cluster still notices a change at once."""
+
+import time
+
+import pytest
+from cluster.operations import RESOURCE
+from support.marks import only_long
+
+from food.guardian.controllers.cib_version import POLL_S
+from food.guardian.controllers.quiet_period import POSTPONE_S_MAX, SETTLE_S
+
+pytestmark = pytest.mark.cluster
+
+TRACKER = "^corosync-cmapctl -T"
+SCORE = f"master-{RESOURCE}"
+
+
+def wait_until_polls_are_postponed(cluster, node):
+    """Return the PID of the process that tracks Corosync's messages, once it has seen none for long enough."""
+    first_seen_s = {}
+
+    def has_lasted():
+        for pid in cluster.lab.pids_of(node, TRACKER):
+            if time.monotonic() - first_seen_s.setdefault(pid, time.monotonic()) > SETTLE_S + POLL_S:
+                return True
+        return False
+
+    cluster.wait(has_lasted, f"a quiet period on {node}")
+    return [*first_seen_s][-1]
+
+
+@pytest.mark.parametrize(
+    "case",
+    ["deleted from the CIB", *(pytest.param(case, marks=only_long) for case in ("deleted locally", "tracker killed"))],
+)
+def test_a_lost_score_is_restored_in_a_quiet_cluster(settled_pair, case):
+    pair = settled_pair
+    (backup,) = pair.backups()
+    score = pair.score(backup)
+    tracker = wait_until_polls_are_postponed(pair, backup)
+    if case == "tracker killed":
+        pair.operator("kill", "-KILL", str(tracker), node=backup)
+    xpath = f"//node_state[@uname='{backup}']//nvpair[@name='{SCORE}']"
+    options = ["--local"] if case == "deleted locally" else []
+    pair.operator("cibadmin", "--delete", *options, "--xpath", xpath, node=backup)
+
+    def is_restored():
+        return f'value="{score}"' in pair.lab.run(backup, ["cibadmin", "--query", "--xpath", xpath], check=False).stdout
+
+    pair.wait(is_restored, "the score, well before the postponed poll", timeout_s=0.6 * POSTPONE_S_MAX)
+    assert tracker not in pair.lab.pids_of(backup, TRACKER)
+
+
+@only_long
+def test_the_tracker_does_not_outlive_a_killed_guardian(settled_pair):
+    pair = settled_pair
+    (backup,) = pair.backups()
+    tracker = wait_until_polls_are_postponed(pair, backup)
+    pair.kill(backup, "guardian")
+    pair.wait(lambda: tracker not in pair.lab.pids_of(backup, TRACKER), "the tracker's exit")
+    assert len(pair.lab.pids_of(backup, TRACKER)) <= 1
