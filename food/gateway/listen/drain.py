@@ -12,8 +12,9 @@ from food.gateway.transport.drain_stages import Stage
 
 LIMIT_S = 1.5  # for the calls in a stop; the guardian kills the gateway after 2 s
 # How long an idle connection stays open, in case a request is on its way. It is short in a stop, because Pacemaker may
-# be waiting to promote another node. After a handover, it outlasts the 5 s after which gRPC's C core reads the GOAWAY
-# on an idle channel. A client that has not read it sends its next calls into the closed connection.
+# be waiting to promote another node. After a handover, it outlasts the 5 s for which gRPC's C core may leave the GOAWAY
+# unread: unless its EventEngine is on, only a backup poller reads an idle channel (DEFAULT_POLL_INTERVAL_MS in
+# backup_poller.cc). Such a client could otherwise send its next call into a closed connection.
 STOP_GRACE_S, HANDOVER_GRACE_S = 0.25, 6.0
 POLL_S = 0.02
 TURN_S, TURNS_MAX = 0.1, 100
