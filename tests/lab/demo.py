@@ -166,7 +166,8 @@ class Demo(Operator):
         if event.name not in ("move", "all_off"):
             self.show()
             event.notes += self._failures()
-            self.operator("pcs", "resource", "cleanup")
+            self.operator("crm_resource", "--wait")  # a cleanup while food restarts can get a node fenced
+            self.operator("crm_resource", "--cleanup", "--resource", RESOURCE)
 
     def _begin(self, name: str, node: str) -> None:
         self.events.append(Event(name, time.monotonic(), time.time(), node))
