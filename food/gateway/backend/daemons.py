@@ -175,10 +175,13 @@ class Daemons:
         reply: list[Any] = await self._channels.run(poll, left_s)
         return reply[1:]
 
-    async def status(self) -> NodeStatus:
-        """Return the local daemon's status, with all fields empty if it does not reply."""
+    async def status(self, timeout_s: float = STATUS_S) -> NodeStatus:
+        """Return the local daemon's status, with all fields empty if it does not reply in time.
+
+        The default suits a poll. A client's call passes TIMEOUT_S, so that it does not fail while the daemon is busy.
+        """
         try:
-            return parse(await self._channels.run(Request("i", "", (), self._own), STATUS_S))
+            return parse(await self._channels.run(Request("i", "", (), self._own), timeout_s))
         except FoodError:
             return parse(None)
 

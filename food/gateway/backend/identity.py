@@ -10,7 +10,7 @@ from hashlib import blake2b
 
 from food.client.status import MemberStatus, NodeStatus, parse
 from food.gateway.backend.connectivity import Connectivity
-from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.daemons import TIMEOUT_S, Daemons
 from food.gateway.proto.errors import STOPPED, UNIMPLEMENTED, refuse_if
 from food.gateway.proto.messages import Message
 
@@ -158,7 +158,7 @@ class Identity:
 
     async def hash(self, request: Message) -> Message:
         """Handle Maintenance.Hash: return a hash that is equal on all nodes that have applied the same commands."""
-        status = await self._daemons.status()
+        status = await self._daemons.status(TIMEOUT_S)
         refuse_if(status.state_hash is None, STOPPED)
         number = int(status.state_hash or "", 16) & 0xFFFF_FFFF or 1  # 0 would look like a missing hash
         return {"header": self.header(status.revision or 0), "hash": number}

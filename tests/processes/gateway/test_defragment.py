@@ -1,7 +1,10 @@
 """`etcdctl defrag` releases disk space, including for a store created by an older version."""
 
 import os
+import signal
 import sqlite3
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
@@ -10,6 +13,8 @@ from support.gateways import gateway_of
 from support.marks import only_long
 from support.memory import MIB
 from support.waiting import eventually
+
+from food.gateway.backend.daemons import STATUS_S
 
 PORT = 19_370
 
@@ -40,3 +45,16 @@ def test_the_file_shrinks_and_keeps_all_that_is_left(older):
         cluster.promote("n1")
         kept = {key.encode(): value for key, value in values.items() if key.startswith("kept")}
         assert {item.key: item.value for item in food.items()} == kept | {b"later": b"1"}
+
+
+def test_defragment_and_hash_wait_for_a_busy_daemon():
+    with serving(1, PORT) as cluster, gateway_of(node := cluster["n1"]) as door, ThreadPoolExecutor() as threads:
+        eventually("the gateway is healthy", door.ready)
+        node.process.send_signal(signal.SIGSTOP)
+        try:
+            defragmented = threads.submit(door.ok, "maintenance/defragment")
+            hashed = threads.submit(door.ok, "maintenance/hash")
+            time.sleep(STATUS_S + 0.5)
+        finally:
+            node.process.send_signal(signal.SIGCONT)
+        assert defragmented.result()["header"] and hashed.result()["hash"]

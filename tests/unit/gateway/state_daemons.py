@@ -90,7 +90,7 @@ class StateDaemons:
 
     query, query_auth, execute = Daemons.query, Daemons.query_auth, Daemons.execute
 
-    async def status(self) -> NodeStatus:
+    async def status(self, timeout_s: float = 0) -> NodeStatus:
         node = {"node": "n1", "voting": True, "answers": True, "role": "primary", "endpoint": "127.0.0.1:1"}
         own = {"state_hash": f"{self.state.hash:016x}"}
         found = {"cluster": CLUSTER, "epoch": [1, "s"], "node": "n1", "primary": node, "members": [node], "self": own}
