@@ -147,6 +147,18 @@ def test_a_witness_whose_file_is_on_only_one_node_is_withdrawn(tmp_path):
 
 
 @only_long
+def test_a_default_that_a_killed_setup_has_not_withdrawn_fails_the_next_one(tmp_path):
+    with new_cluster("setup-kept", 2, tmp_path) as cluster:
+        witness.start(cluster.lab)
+        for node in cluster.hosts:
+            witness.install_file(cluster.lab, witness.new_file(cluster.lab, node), node)
+        kill_setup(cluster, AFTER_COMMIT[0])
+        (advice,) = re.findall(r"run: foodctl setup ([^)]+)", setup(cluster, code=UNAVAILABLE)["error"])
+        setup(cluster, *advice.split())
+        cluster.foodctl("check", code=0)
+
+
+@only_long
 def test_a_killed_setup_is_finished_by_the_next_one(tmp_path):
     with new_cluster("setup-killed", 2, tmp_path) as cluster:
         empty = configuration(cluster)

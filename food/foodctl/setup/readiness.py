@@ -153,6 +153,11 @@ class Readiness:
         for daemon in status.nodes.values():
             if wanted and daemon.failover_s != wanted and daemon.node not in food.outdated:  # those report no value
                 yield f"{daemon.node} has not applied failover_s={wanted}: see crm_mon -A1f"
+        # An interrupted run may have left a default that does not work. Nothing tells that from the operator's choice.
+        if self._witness_id is None:
+            yield from witness.faults_of_earlier_setting(food)
+        if self._takeover_ms is None:
+            yield from takeover.faults_of_earlier_setting(food)
 
     def _check_failures(self, facts: Facts) -> None:
         """Raise Unavailable if Pacemaker has given up on a node, so that waiting cannot help."""

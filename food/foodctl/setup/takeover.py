@@ -109,6 +109,17 @@ def faults(food: FoodResource, status: Status, wanted_ms: int) -> Iterator[str]:
         yield f"no takeover would work: {status.primary.takeover_blocker}"
 
 
+def faults_of_earlier_setting(food: FoodResource) -> Iterator[str]:
+    """Yield why the takeover that was configured before this command would not work, although a failover would."""
+    blocker = food.takeover_blocker
+    if not blocker or food.failover_blockers or len(food.members) < 2 or not fence_gate.takeover_ms(food.resource):
+        return
+    if blocker.code is Code.TAKEOVER_NEEDS_WITNESS:  # the witness's own faults cover that, if one is configured
+        return
+    command = setup_command(food.resource, f"{PARAMETER}=")
+    yield f"no takeover would work: {blocker} (to do without it, run: {command})"
+
+
 def gate_faults(primary: NodeStatus) -> Iterator[str]:
     """Yield the failover blockers that the takeover's fence gate causes, on any node."""
     for node, blocker in primary.failover_blockers.items():

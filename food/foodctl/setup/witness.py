@@ -13,6 +13,8 @@ from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
 from food.conditions.entry import Kind
 from food.foodctl.setup.request import Request
+from food.pacemaker.checks.takeover import setup_command
+from food.pacemaker.facts.fence_gate import has_witness
 from food.pacemaker.facts.locations import hosts, is_pair
 from food.pacemaker.facts.model import Facts, FoodResource
 from food.shared.net.witness_host import find_witness_host
@@ -130,3 +132,11 @@ def faults(food: FoodResource, wanted: str) -> Iterator[str]:
     yield from reported
     if food.witness != wanted:
         yield f"the pair {'still uses' if food.witness else 'does not use'} the witness {food.witness or wanted}"
+
+
+def faults_of_earlier_setting(food: FoodResource) -> Iterator[str]:
+    """Yield why a pair does not use the witness that was configured before this command."""
+    if len(food.members) != 2 or food.witness or not has_witness(food.resource):
+        return
+    yield from (f"{node}: {one}" for node, one in food.conditions if one.kind is Kind.WITNESS)
+    yield f"the pair does not use its witness (to do without one, run: {setup_command(food.resource, f'{PARAMETER}=')})"

@@ -16,7 +16,8 @@ from food.pacemaker.facts import queries
 from food.pacemaker.facts.model import Facts, FoodResource, food_resources
 
 CIB = """<cib dc-uuid="1" have-quorum="1"><configuration><resources><clone id="food-clone">
-<primitive id="food" class="ocf" provider="food" type="food"/></clone></resources></configuration>
+<primitive id="food" class="ocf" provider="food" type="food">
+<instance_attributes id="set">{parameters}</instance_attributes></primitive></clone></resources></configuration>
 <status><node_state uname="n1" in_ccm="true" crmd="online"><lrm><lrm_resources><lrm_resource id="food">
 <lrm_rsc_op operation="start" call-id="1" rc-code="{result}"/>
 </lrm_resource></lrm_resources></lrm></node_state></status></cib>"""
@@ -26,13 +27,14 @@ HEALTHY = Health(OK, "n1 is primary", status=Status("n1:1", {"n1:1": {"node": "n
 
 @pytest.fixture
 def wait(monkeypatch, tmp_path):
-    def wait(pending: list[str], timeout_s: float, start_result: int = 0, health: Health = HEALTHY, **wanted) -> Health:
+    def wait(pending, timeout_s, start_result=0, health=HEALTHY, parameters=None, **wanted) -> Health:
         """Wait while the scheduler has an action for each resource in `pending` in turn. The last one stays."""
 
         def crm_simulate(*argv: str, **_: str) -> None:
             Path(argv[-1]).write_text(GRAPH.format(pending.pop(0) if pending[1:] else pending[0]))
 
-        cib = Cib(ElementTree.fromstring(CIB.format(result=start_result)))
+        pairs = (f'<nvpair id="{name}" name="{name}" value="{value}"/>' for name, value in (parameters or {}).items())
+        cib = Cib(ElementTree.fromstring(CIB.format(result=start_result, parameters="".join(pairs))))
         monkeypatch.setattr(cli, "run", crm_simulate)
         monkeypatch.setattr(queries, "read_cluster", lambda: Facts(cib, {"nodelist.node.0.name": "n1"}, (), 0, ""))
         monkeypatch.setattr(readiness, "probe", lambda *_, **__: health)
@@ -93,3 +95,33 @@ def test_a_gate_that_blocks_the_failover_is_a_fault_of_the_takeover(wait, monkey
     with pytest.raises(readiness.Ineffective, match=r"not ready: .*the gate") as raised:
         wait(["food2"], 1, health=blocked, takeover_ms=1000)
     assert raised.value.parameter == "takeover_ms"
+
+
+def health_of_pair(**fields) -> Health:
+    """Return the health of a pair whose failover is ready, with these fields in the primary's status."""
+    rows = [{"node": node, "answers": True, "voting": True} for node in ("n1", "n2")]
+    answers = {
+        "n1:1": {"node": "n1", "role": "primary", "members": rows, **fields},
+        "n2:1": {"node": "n2", "role": "backup", "members": rows},
+    }
+    return Health(OK, "n1 is primary", status=Status("n1:1", answers), serves=True)
+
+
+def test_a_witness_from_an_earlier_run_must_be_in_use(wait, monkeypatch):
+    monkeypatch.setattr(readiness, "FAULT_S", 0)
+    parameters = {"witness": "/etc/food/witness"}
+    with pytest.raises(Unavailable, match="run: foodctl setup witness="):
+        wait(["food2"], 60, health=health_of_pair(), parameters=parameters)
+    assert wait(["food2"], 60, health=health_of_pair(witness="ab"), parameters=parameters).level == OK
+    assert wait(["food2"], 60, health=health_of_pair()).level == OK
+
+
+def test_a_takeover_from_an_earlier_run_must_work(wait, monkeypatch):
+    monkeypatch.setattr(readiness, "FAULT_S", 0)
+    parameters = {"witness": "/etc/food/witness", "takeover_ms": "1000"}
+    blocked = health_of_pair(
+        witness="ab", takeover_blocker="no candidate", takeover_blocker_code="takeover_no_candidate"
+    )
+    with pytest.raises(Unavailable, match=r"no candidate .*run: foodctl setup takeover_ms="):
+        wait(["food2"], 60, health=blocked, parameters=parameters)
+    assert wait(["food2"], 60, health=health_of_pair(witness="ab"), parameters=parameters).level == OK
