@@ -221,6 +221,59 @@ def test_the_doctor_finds_each_fault_and_its_command_repairs_it(gated, name, fau
     assert gated.resource(DEVICE).parameters["pcmk_delay_base"] == "n1:1s"
 
 
+def add_unfencing_device(cluster, agent="fence_lab", provides="unfencing", hosts=""):
+    xml = f'<primitive id="disk" class="stonith" type="{agent}"/>'
+    cluster.sh(f"cibadmin --create --scope resources --xml-text '{xml}'")
+    if provides:
+        cluster.sh(f"{set_parameter('disk', 'provides', provides)} --meta")
+    if hosts:
+        cluster.sh(set_parameter("disk", "pcmk_host_list", hosts))
+
+
+def nodes_whose_unfencing_can_hang(cluster):
+    texts = [one.text for one in doctor(cluster) if one.name == "unfencing-in-no-level"]
+    return [node for node in cluster.nodes if any(node in text for text in texts)]
+
+
+@only_long
+@pytest.mark.parametrize(
+    "device",
+    [{}, {"hosts": "n1,n2"}, {"agent": "fence_scsi", "provides": ""}],
+    ids=["no host list", "host list", "fabric agent"],
+)
+@pytest.mark.parametrize("is_disabled", [False, True])
+def test_the_levels_of_the_gate_include_an_unfencing_device(cluster, device, is_disabled):
+    cluster.load(new_cib())
+    add_unfencing_device(cluster, **device)
+    if is_disabled:
+        cluster.sh(f"{set_parameter('disk', 'target-role', 'Stopped')} --meta")
+    cluster.setup("--yes", WITNESS, TAKEOVER)
+    assert levels_of(cluster, "n1") == levels_of(cluster, "n2") == [GATE, DEVICE, "disk"]
+    assert not nodes_whose_unfencing_can_hang(cluster)
+
+
+def test_an_unfencing_device_needs_a_level_of_each_node(gated):
+    add_unfencing_device(gated)
+    assert nodes_whose_unfencing_can_hang(gated) == ["n1", "n2"]
+    level = '<fencing-level id="own" target="n1" index="3" devices="disk"/>'
+    gated.sh(f"cibadmin --create --scope fencing-topology --xml-text '{level}'")
+    assert nodes_whose_unfencing_can_hang(gated) == ["n2"]
+    gated.setup("--yes")
+    assert levels_of(gated, "n2") == [GATE, DEVICE, "disk"] and not doctor(gated)
+
+
+@only_long
+def test_no_gate_joins_levels_of_the_operator_that_lack_an_unfencing_device(cluster):
+    cluster.load(new_cib(levels=[{"target": "n1", "index": "1", "devices": DEVICE}]))
+    add_unfencing_device(cluster)
+    findings = cluster.setup("--yes", WITNESS, TAKEOVER, code=REFUSED).json()["findings"]
+    assert [one["name"] for one in findings] == ["device-in-no-level"]
+    cluster.setup("--yes")
+    assert nodes_whose_unfencing_can_hang(cluster) == ["n1"]
+    cluster.path.write_text(re.sub(r'crm_feature_set="[\d.]+"', 'crm_feature_set="3.20.1"', cluster.path.read_text()))
+    assert not nodes_whose_unfencing_can_hang(cluster)
+
+
 @only_long
 def test_a_gate_without_a_long_wait_is_only_a_note_and_setup_completes_it_after_the_upgrade(gated, monkeypatch):
     complete = gated.resource(GATE).parameters

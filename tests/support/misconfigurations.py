@@ -88,7 +88,8 @@ CASES = {
     ),
     "a fabric agent and power in one level": Case(f"{SCSI}; pcs stonith level add 1 n1 scsi fencing", ""),
     "a fabric agent that the levels for an attribute leave out": Case(
-        f"{SCSI}; pcs node attribute n1 rack=a; pcs stonith level add 1 attrib%rack=a fencing", ""
+        f"{SCSI}; pcs node attribute n1 rack=a; pcs stonith level add 1 attrib%rack=a fencing",
+        "warning unfencing-in-no-level",
     ),
     "an action that turns nothing off": Case(
         "pcs stonith create weak fence_lab pcmk_host_list=n1 pcmk_reboot_action=status", "danger node-left-running"

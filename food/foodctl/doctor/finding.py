@@ -77,6 +77,7 @@ MEANINGS = {
     "takeover-no-effect": "`takeover_ms` is set, but has no effect.",
     "trouble": "A node reports a problem in its `food-state`.",
     "two-node-and-device": "Corosync or sbd uses `two_node` beside a quorum device.",
+    "unfencing-in-no-level": "A node's fencing levels lack a device that unfences it, which can hang the fencer.",
     "unsafe-takeover": "Two members have `takeover_ms`, but the witness cannot decide which node is fenced.",
     "versions-differ": "The nodes run different versions of food.",
     "virtual-machines": "The nodes are virtual machines. Never revert one to a snapshot, nor suspend one of two.",

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.pacemaker.checks import false_fencing
-from food.pacemaker.checks.finding import DANGER, LOSS, NOTE, Finding
+from food.pacemaker.checks.finding import DANGER, LOSS, NOTE, WARNING, Finding
 from food.pacemaker.cib import Resource, is_false
 from food.pacemaker.commands import join_commands
 from food.pacemaker.facts import fence_agents, fence_devices, sbd_config
@@ -17,6 +17,7 @@ from food.pacemaker.facts.locations import has_witnesses, locations, removal_com
 from food.pacemaker.facts.model import Facts
 
 HARMLESS = "which is safe for food unless it has exactly two members"
+PACEMAKER_3_0_1 = (3, 20, 1)  # its feature set
 
 
 def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
@@ -36,6 +37,8 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
             facts.commands.option("stonith-enabled", "true") if is_ready else "",
         )
     yield from device_findings
+    for node in facts.nodes:
+        yield from _unfencing_in_no_level(facts, node)
 
 
 def _device_findings(facts: Facts, pair: bool) -> Iterator[Finding]:
@@ -56,6 +59,27 @@ def missing_device(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
     has_device = any(not fence_devices.requires_kernel_crash(method) for method in fence_devices.usable(facts, node))
     if not has_device and not fence_devices.is_fenced_by_watchdog(facts, node):
         yield _no_device_finding(facts, node, pair)
+
+
+def _unfencing_in_no_level(facts: Facts, node: str) -> Iterator[Finding]:
+    """Yield a finding for each device that unfences the node, and is missing from the node's fencing levels.
+
+    From Pacemaker 2.1.5 to 3.0.0, such a device can send get_op_total_timeout (fenced_remote.c) into an endless loop.
+    """
+    if facts.cib.options.feature_set >= PACEMAKER_3_0_1 or not fence_devices.has_levels(facts, node):
+        return
+    in_levels = {name for level in fence_devices.fencing_methods(facts, node) for name in level.ids}
+    for device in fence_devices.devices(facts.cib):
+        if device.id in in_levels or not fence_agents.unfences(device):
+            continue
+        if fence_devices.is_enabled(device) and fence_devices.can_target(facts, device, node):
+            yield Finding(
+                WARNING,
+                "unfencing-in-no-level",
+                f"the fence device {device.id} is in no fencing level of {node}, so Pacemaker's fencer can hang when "
+                f"it unfences {node}",
+                f"Add it to a level that also has a device that turns {node} off, or upgrade to Pacemaker 3.0.1",
+            )
 
 
 def _virtual_machines_finding(facts: Facts, devices: list[Resource], pair: bool) -> Finding:

@@ -39,6 +39,14 @@ def leaves_running(device: Resource, requested: str) -> bool:
     return device.agent in FABRIC | UNSURE or by_network or other_action
 
 
+def unfences(device: Resource) -> bool:
+    """Return whether Pacemaker runs the device's action `on` when a node joins.
+
+    A fabric agent asks for that in its metadata, so it needs no meta attribute.
+    """
+    return device.agent in FABRIC or device.option("provides").lower() == "unfencing"
+
+
 def cycles(device: Resource, requested: str) -> bool:
     """Return whether the device power-cycles the node without verifying that it was off."""
     method = device.parameters.get("method", "cycle" if device.agent in CYCLE_BY_DEFAULT else "onoff")

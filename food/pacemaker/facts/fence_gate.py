@@ -150,17 +150,18 @@ def levels_behind(facts: Facts, node: str) -> list[fence_devices.FencingMethod]:
 def devices_in_no_level(facts: Facts, node: str) -> list[Resource]:
     """Return the devices for this node that none of its levels has, with those first that should be tried first.
 
-    Which nodes a device without a host list can fence is not known, so a level of any node counts for it.
+    Which nodes a device without a host list can fence is not known, so a level of any node counts for it. That does
+    not hold for a device that unfences: the fencer can hang unless the node's own levels have it.
     """
     own = {name for level in fence_devices.levels_without_gate(facts, node) for name in level.ids}
     anywhere = {name for level in facts.cib.levels for name in level.get("devices", "").split(",")}
-    missing = [
-        device
-        for device in fence_devices.devices(facts.cib)
-        if device.agent != fence_agents.WATCHDOG
-        and fence_devices.can_target(facts, device, node)
-        and device.id not in (own if fence_devices.has_host_list(device) or not own else anywhere)
-    ]
+    missing = []
+    for device in fence_devices.devices(facts.cib):
+        if device.agent == fence_agents.WATCHDOG or not fence_devices.can_target(facts, device, node):
+            continue
+        needs_own_level = not own or fence_devices.has_host_list(device) or fence_agents.unfences(device)
+        if device.id not in (own if needs_own_level else anywhere):
+            missing.append(device)
     usable = fence_devices.usable_devices(facts, node)
     return sorted(missing, key=lambda device: (device.id not in usable, device.agent != fence_agents.KDUMP))
 
