@@ -25,7 +25,7 @@ from food.foodctl.interface import REFUSED
 from food.foodctl.setup import report
 from food.guardian.drill_watch import drill_conditions
 from food.pacemaker.checks.finding import DANGER
-from food.pacemaker.facts import drill_times, fence_delays
+from food.pacemaker.facts import drill_times, fence_delays, fence_race
 from food.pacemaker.facts.drill_result import Result, Verdict
 from food.pacemaker.facts.model import FoodResource
 from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE
@@ -80,7 +80,7 @@ def test_setup_raises_its_settings_for_a_slow_device_and_lowers_them_only_on_req
     assert findings(cluster).keys() == {"short-failover-s", "short-fencing-delay"}
     cluster.setup("--yes", "--fence-s=2")  # a guess does not override a measurement
     delay_s, pause_s = slow = settings(cluster)
-    assert delay_s - fence_delays.TIE_DELAY_S > 20 and pause_s > 6 + delay_s + 20 + 3
+    assert delay_s - fence_race.TIE_DELAY_S > 20 and pause_s > 6 + delay_s + 20 + 3
     assert not findings(cluster)
     assert "of n1, one" in dict(report.remaining_steps(facts_of(cluster)))["fencing-test"]
     for node in cluster.nodes:

@@ -1,10 +1,6 @@
-"""The fencing delays with which one of two nodes wins a fence race, and the timeouts that they need.
+"""The changes to the fencing delays with which one of two nodes wins a fence race, and to the timeouts that they need.
 
-Both nodes keep their quorum when the link between them breaks, and each fences the other. The one that waits must be
-off before its wait ends. So the difference between the two waits must exceed the time that the fence device takes.
-
-priority-fencing-delay makes that difference in favor of the primary's node. If the nodes' priorities can be equal, a
-fixed delay of the fence devices must make it too, and the priority's delay must then outweigh that one.
+food/pacemaker/facts/fence_race.py has the formula.
 """
 
 from __future__ import annotations
@@ -14,16 +10,10 @@ from collections.abc import Iterator
 
 from food.foodctl.setup.plan import Change
 from food.foodctl.setup.request import Request
-from food.pacemaker.cib import Resource, score
-from food.pacemaker.facts import fence_agents, fence_delays, fence_devices, fence_timeouts
-from food.pacemaker.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S, can_race
-from food.pacemaker.facts.fence_times import (
-    FENCE_DEVICE_S,
-    POWER_OFF_S,
-    device_report_s,
-    planned_power_off_s,
-    safe_lead_s,
-)
+from food.pacemaker.cib import score
+from food.pacemaker.facts import fence_agents, fence_delays, fence_race, fence_timeouts
+from food.pacemaker.facts.fence_delays import PRIORITY_DELAY, can_race, first_devices, possible_first_levels
+from food.pacemaker.facts.fence_times import FENCE_DEVICE_S, POWER_OFF_S, device_report_s, planned_power_off_s
 from food.pacemaker.facts.model import Facts
 
 
@@ -81,8 +71,8 @@ def _device_changes(facts: Facts, text: str, tie_s: int, *, may_unfence: bool) -
     base = {}
     if tie_s:
         winner = fence_delays.tie_winner(facts)
-        base = {level[0].id: f"{winner}:{tie_s}s" for level in _first_levels(facts, winner)}
-    levels = [level for node in facts.nodes for level in _first_levels(facts, node)]
+        base = {level[0].id: f"{winner}:{tie_s}s" for level in possible_first_levels(facts, winner)}
+    levels = [level for node in facts.nodes for level in possible_first_levels(facts, node)]
     commands = fence_delays.device_delay_commands(facts.commands._replace(may_unfence=may_unfence), levels, base)
     return [Change(text, command, whole_cluster=True) for command in commands]
 
@@ -137,34 +127,21 @@ def _tie_causes(facts: Facts) -> list[str]:
 
 
 def _tie_s(facts: Facts, request: Request) -> int:
-    """Return the shortest delay for the winner of a tie. A token one will do if ties occur only without a primary."""
-    return _safe_lead_s(facts, request) if _tie_causes(facts) else TIE_DELAY_S
+    return fence_race.shortest_tie_delay_s(_power_off_s(facts, request), can_tie=bool(_tie_causes(facts)))
 
 
 def _safe_lead_s(facts: Facts, request: Request) -> int:
-    return safe_lead_s(_power_off_s(facts, request))
-
-
-def _first_levels(facts: Facts, node: str) -> list[list[Resource]]:
-    """Return the sets of devices that Pacemaker may try first against the node. Without levels, each device is one."""
-    if fence_devices.has_levels(facts, node):
-        return [level] if (level := fence_delays.first_level(facts, node)) else []
-    return [level for level in fence_devices.usable(facts, node) if not fence_devices.requires_kernel_crash(level)]
+    return fence_race.safe_lead_s(_power_off_s(facts, request))
 
 
 def _ranges(facts: Facts) -> list[tuple[float, float]]:
     """Return the devices' shortest and longest delay for each node, or [] if some node has no fence device."""
     by_node = []
     for node in facts.nodes:
-        if not (levels := _first_levels(facts, node)):
+        if not (levels := possible_first_levels(facts, node)):
             return []
         by_node.append(fence_delays.delay_range_of_any_s(levels, node))
     return by_node
-
-
-def first_devices(facts: Facts) -> list[Resource]:
-    """Return the devices that Pacemaker may try first against any node."""
-    return [device for node in facts.nodes for level in _first_levels(facts, node) for device in level]
 
 
 def _has_only_sbd(facts: Facts) -> bool:
@@ -177,8 +154,4 @@ def _power_off_s(facts: Facts, request: Request) -> float:
 
 
 def _needed_s(facts: Facts, request: Request, lead_s: float) -> int:
-    """Return the shortest safe priority-fencing-delay, if the devices' own delays favor a node by up to `lead_s`.
-
-    Pacemaker's manual asks for twice that lead.
-    """
-    return max(PRIORITY_DELAY_S, math.ceil(lead_s) + _safe_lead_s(facts, request), math.ceil(2 * lead_s))
+    return fence_race.shortest_priority_delay_s(_power_off_s(facts, request), lead_s)

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.client.errors import Refused
-from food.foodctl.setup.fencing_delay import first_devices
 from food.foodctl.setup.plan import Change
 from food.foodctl.setup.request import Request
 from food.pacemaker.commands import join_commands
 from food.pacemaker.facts import drill_times
-from food.pacemaker.facts.fence_delays import FENCE_S_ATTRIBUTE, remembered_power_off_s
+from food.pacemaker.facts.fence_delays import FENCE_S_ATTRIBUTE, first_devices, remembered_power_off_s
 from food.pacemaker.facts.fence_times import FenceTimes, planned_times
 from food.pacemaker.facts.limits import FENCE_S_MAX
 from food.pacemaker.facts.model import Facts

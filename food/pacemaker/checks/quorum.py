@@ -10,8 +10,9 @@ from food.pacemaker.checks.finding import DANGER, NOTE, WARNING, Finding
 from food.pacemaker.cib import Resource, is_false, score
 from food.pacemaker.commands import join_commands
 from food.pacemaker.facts import fence_delays, fence_devices
-from food.pacemaker.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
-from food.pacemaker.facts.fence_times import assumed_power_off_s, longest_msgwait_s, safe_lead_s
+from food.pacemaker.facts.fence_delays import PRIORITY_DELAY
+from food.pacemaker.facts.fence_race import PRIORITY_DELAY_S, TIE_DELAY_S, outweighing_delay_s, safe_lead_s
+from food.pacemaker.facts.fence_times import assumed_power_off_s, longest_msgwait_s
 from food.pacemaker.facts.locations import is_pair
 from food.pacemaker.facts.model import Facts, food_resources
 
@@ -144,7 +145,7 @@ def _race(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             WARNING, "no-fencing-delay", text, f"{remedy}{' or, for a fast device' if recipe else ''}", recipe
         )
-    elif priority_s and weights and 2 * lead_s > priority_s:  # the margin that Pacemaker's manual asks for
+    elif priority_s and weights and priority_s < outweighing_delay_s(lead_s):
         text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
         remedy = "Reduce the fence device's own delay, so that priority-fencing-delay decides a fence race"
         yield Finding(WARNING, "competing-delays", text, remedy, recipe)
@@ -169,7 +170,7 @@ def _long_delay(facts: Facts) -> Iterator[Finding]:
         msgwait_s = longest_msgwait_s(facts)
         enough_s = max(SLOW_DEVICE_S, safe_lead_s(msgwait_s) + TIE_DELAY_S)  # sbd may take its whole msgwait
         enough_s = max(enough_s, _priority_delay_for_fence_s(facts))
-        only_breaks_tie = fence_delays.is_tie_break(ranges, devices_s) and 2 * devices_s <= priority_s
+        only_breaks_tie = fence_delays.is_tie_break(ranges, devices_s) and priority_s >= outweighing_delay_s(devices_s)
         if delay_s <= enough_s + TIE_DELAY_S or devices_s <= TIE_DELAY_S or only_breaks_tie:
             return
         remedy = (

@@ -16,7 +16,6 @@ from food.shared.cluster.cluster_options import PACEMAKER_3_0_2
 
 PRIORITY_DELAY = "priority-fencing-delay"
 DELAYS = ("pcmk_delay_base", "pcmk_delay_max", "delay")  # the last one is the agents' own
-PRIORITY_DELAY_S, TIE_DELAY_S = 5, 1  # as in the recommended two-node setup
 FENCE_S_ATTRIBUTE = "food-fence-s"  # a permanent node attribute with the value of `foodctl setup --fence-s`
 
 
@@ -40,6 +39,18 @@ def can_race(facts: Facts) -> bool:
 def first_level(facts: Facts, node: str) -> list[Resource]:
     """Return the node's first usable level that needs no kernel crash (fence_kdump), or else its first one, or []."""
     return min(fence_devices.usable(facts, node), key=fence_devices.requires_kernel_crash, default=[])
+
+
+def possible_first_levels(facts: Facts, node: str) -> list[list[Resource]]:
+    """Return the sets of devices that Pacemaker may try first against the node. Without levels, each device is one."""
+    if fence_devices.has_levels(facts, node):
+        return [level] if (level := first_level(facts, node)) else []
+    return [level for level in fence_devices.usable(facts, node) if not fence_devices.requires_kernel_crash(level)]
+
+
+def first_devices(facts: Facts) -> list[Resource]:
+    """Return the devices that Pacemaker may try first against any node."""
+    return [device for node in facts.nodes for level in possible_first_levels(facts, node) for device in level]
 
 
 def delay_range_s(level: list[Resource], node: str) -> tuple[float, float]:

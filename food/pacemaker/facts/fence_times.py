@@ -1,4 +1,4 @@
-"""Compute how long a fence device takes, and the head start that it needs in a race.
+"""Compute how long a fence device takes.
 
 There are four sources: a drill's measurement, `foodctl setup --fence-s`, sbd's msgwait, and the assumed times below.
 A setting must allow for the longest time that is plausible, whereas the doctor reports a fault only for a known time.
@@ -95,11 +95,3 @@ def longest_power_off_s(facts: Facts) -> float:
     """Return the longest time to turn a node off that any of the four sources gives."""
     measured_s = (off_s for off_s, _ in drill_times.device_times_s(facts).values())
     return max(assumed_power_off_s(facts), remembered_power_off_s(facts), *measured_s)
-
-
-def safe_lead_s(power_off_s: float) -> int:
-    """Return the shortest lead with which a node turns its peer off before that one starts its fence agent.
-
-    The extra second is for the fencer's coarse timers, and for the node that must first elect itself DC.
-    """
-    return math.ceil(power_off_s) + 1
