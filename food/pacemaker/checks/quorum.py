@@ -9,10 +9,10 @@ from food.pacemaker.checks import false_fencing, sbd_quorum
 from food.pacemaker.checks.finding import DANGER, NOTE, WARNING, Finding
 from food.pacemaker.cib import Resource, is_false, score
 from food.pacemaker.commands import join_commands
-from food.pacemaker.facts import fence_delays, fence_devices
+from food.pacemaker.facts import fence_delays, fence_devices, fence_race
 from food.pacemaker.facts.fence_delays import PRIORITY_DELAY
-from food.pacemaker.facts.fence_race import PRIORITY_DELAY_S, TIE_DELAY_S, outweighing_delay_s, safe_lead_s
-from food.pacemaker.facts.fence_times import assumed_power_off_s, longest_msgwait_s
+from food.pacemaker.facts.fence_race import PRIORITY_DELAY_S, TIE_DELAY_S
+from food.pacemaker.facts.fence_times import standing_power_off_s
 from food.pacemaker.facts.locations import is_pair
 from food.pacemaker.facts.model import Facts, food_resources
 
@@ -129,9 +129,7 @@ def _race(facts: Facts) -> Iterator[Finding]:
     else:  # food does not run as it should, so its priority says nothing yet
         waits = bool(priority_s and weights)
     waits = waits and all(fence_devices.serves_priority_delay(facts, node) for node in facts.nodes)
-    recipe = _recommended_delay_commands(
-        facts, first, priority_s if priority_s >= 2 * TIE_DELAY_S else PRIORITY_DELAY_S
-    )
+    recipe = _recommended_delay_commands(facts, first, priority_s)
     food = max(food_resources(facts.cib), key=lambda one: bool(score(one.option("priority"))))
     causes = fence_delays.tie_causes(facts, food) if priority_s and weights else ["no priority delays a fencing"]
     if not lead_s and not waits:
@@ -145,65 +143,86 @@ def _race(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             WARNING, "no-fencing-delay", text, f"{remedy}{' or, for a fast device' if recipe else ''}", recipe
         )
-    elif priority_s and weights and priority_s < outweighing_delay_s(lead_s):
+    elif priority_s and weights and priority_s < fence_race.outweighing_delay_s(lead_s):
         text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
         remedy = "Reduce the fence device's own delay, so that priority-fencing-delay decides a fence race"
         yield Finding(WARNING, "competing-delays", text, remedy, recipe)
 
 
 def _long_delay(facts: Facts) -> Iterator[Finding]:
-    """Yield a finding if the fencing of a lost node, and so the failover, can be delayed by more than DELAY_S_MAX.
+    """Yield a finding if the fencing of a lost node, and so the failover, can be delayed by more than DELAY_S_MAX."""
+    if not facts.foods or len(facts.nodes) < 2 or is_false(facts.cib.option("stonith-enabled")):
+        return
+    first_levels = [fence_delays.first_level(facts, node) for node in facts.nodes]
+    if not all(first_levels):  # some node cannot be fenced at all, which is another finding
+        return
+    priority_s = fence_delays.possible_priority_delay_s(facts)
+    devices_s = max(longest_s for _, longest_s in fence_delays.first_level_ranges(facts))
+    total_s = priority_s + devices_s
+    if total_s <= DELAY_S_MAX:
+        return
+    text = f"fencing can be delayed by {total_s:g} s, and the loss of a node stops writes for that much longer"
+    if not fence_delays.can_race(facts):
+        commands = fence_delays.device_delay_commands(facts.commands, first_levels)
+        if priority_s:
+            commands.insert(0, facts.commands.option(PRIORITY_DELAY, ""))
+        remedy = "Remove the delays, because quorum decides which nodes may fence"
+        yield Finding(WARNING, "long-fencing-delay", text, remedy, join_commands(*commands))
+    elif not _may_race_need(facts, priority_s, devices_s):
+        yield _shorter_delays_finding(facts, first_levels, priority_s, text)
+
+
+def _may_race_need(facts: Facts, priority_s: int, devices_s: float) -> bool:
+    """Return whether a fence race may need this priority-fencing-delay, and this longest delay of the devices.
 
     Delays of the form that `foodctl setup` gives them are accepted at any length: a slow fence device needs them.
     """
-    if not facts.foods or len(facts.nodes) < 2 or is_false(facts.cib.option("stonith-enabled")):
-        return
-    first = [fence_delays.first_level(facts, node) for node in facts.nodes]
-    priority_s = fence_delays.possible_priority_delay_s(facts)
-    ranges = fence_delays.first_level_ranges(facts)
-    devices_s = max(most for _, most in ranges)
-    delay_s = priority_s + devices_s
-    if delay_s <= DELAY_S_MAX or not all(first):
-        return
-    level, removals = WARNING, fence_delays.device_delay_commands(facts.commands, first)
-    if fence_delays.can_race(facts):
-        msgwait_s = longest_msgwait_s(facts)
-        enough_s = max(SLOW_DEVICE_S, safe_lead_s(msgwait_s) + TIE_DELAY_S)  # sbd may take its whole msgwait
-        enough_s = max(enough_s, _priority_delay_for_fence_s(facts))
-        only_breaks_tie = fence_delays.is_tie_break(ranges, devices_s) and priority_s >= outweighing_delay_s(devices_s)
-        if delay_s <= enough_s + TIE_DELAY_S or devices_s <= TIE_DELAY_S or only_breaks_tie:
-            return
-        remedy = (
-            f"Shorten the delays, but keep {PRIORITY_DELAY} longer than your fence device takes to switch a node off "
-            f"({PRIORITY_DELAY_S} s is enough for a fast one)"
-        )
-        is_suitable = max(2 * TIE_DELAY_S, msgwait_s + TIE_DELAY_S) <= priority_s <= enough_s
-        command = _recommended_delay_commands(facts, first, priority_s if is_suitable else enough_s)
-        if not all(removals):  # setup then keeps the devices' delays, and must outweigh them
-            level = NOTE
-    else:
-        remedy = "Remove the delays, because quorum decides which nodes may fence"
-        command = join_commands(*([facts.commands.option(PRIORITY_DELAY, "")] if priority_s else []), *removals)
-    text = f"fencing can be delayed by {delay_s:g} s, and the loss of a node stops writes for that much longer"
-    yield Finding(level, "long-fencing-delay", text, remedy, command)
+    if priority_s + devices_s <= _generous_priority_delay_s(facts) + TIE_DELAY_S:
+        return True
+    if devices_s <= TIE_DELAY_S:
+        return True
+    is_tie_break = fence_delays.is_tie_break(fence_delays.first_level_ranges(facts), devices_s)
+    return is_tie_break and priority_s >= fence_race.outweighing_delay_s(devices_s)
 
 
-def _priority_delay_for_fence_s(facts: Facts) -> int:
-    """Return the shortest `priority-fencing-delay` that allows for the remembered --fence-s, if there is one."""
-    return safe_lead_s(fence_delays.remembered_power_off_s(facts)) + TIE_DELAY_S
+def _shorter_delays_finding(facts: Facts, first_levels: list[list[Resource]], priority_s: int, text: str) -> Finding:
+    """Return the finding that replaces long delays of two nodes with the recommended ones."""
+    generous_s = _generous_priority_delay_s(facts)
+    if not _shortest_priority_delay_s(facts) <= priority_s <= generous_s:
+        priority_s = generous_s
+    remedy = (
+        f"Shorten the delays, but keep {PRIORITY_DELAY} longer than your fence device takes to switch a node off "
+        f"({PRIORITY_DELAY_S} s is enough for a fast one)"
+    )
+    # If no command can remove the devices' delays, setup keeps them too, and must outweigh them.
+    can_remove_delays = all(fence_delays.device_delay_commands(facts.commands, first_levels))
+    command = _recommended_delay_commands(facts, first_levels, priority_s)
+    return Finding(WARNING if can_remove_delays else NOTE, "long-fencing-delay", text, remedy, command)
+
+
+def _shortest_priority_delay_s(facts: Facts) -> int:
+    """Return the priority-fencing-delay that `foodctl setup` would set if the nodes' priorities cannot be equal."""
+    return fence_race.shortest_priority_delay_s(standing_power_off_s(facts), TIE_DELAY_S)
+
+
+def _generous_priority_delay_s(facts: Facts) -> int:
+    return max(SLOW_DEVICE_S, _shortest_priority_delay_s(facts))
 
 
 def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], priority_s: int) -> str:
     """Return the shell commands that set the fencing delays recommended for two nodes.
 
     With them the primary wins a fence race, or one fixed node if the priorities are equal. `first` holds the devices
-    that are tried first against each node, and `priority_s` is the `priority-fencing-delay` that would do without ties.
+    that are tried first against each node, and `priority_s` is a `priority-fencing-delay` whose margin is to be kept.
     """
-    commands, food, tie_s = [], facts.foods[0].resource, TIE_DELAY_S
-    priority_s = max(priority_s, _priority_delay_for_fence_s(facts))
-    if fence_delays.tie_causes(facts, food):  # the tie needs the same margin as the priority
-        tie_s = max(priority_s - TIE_DELAY_S, safe_lead_s(assumed_power_off_s(facts)))
-        priority_s = 2 * tie_s
+    food = facts.foods[0].resource
+    power_off_s = standing_power_off_s(facts)
+    can_tie = bool(fence_delays.tie_causes(facts, food))
+    tie_s = fence_race.shortest_tie_delay_s(power_off_s, can_tie=can_tie)
+    if can_tie:  # the tie needs the same margin as the priority
+        tie_s = max(tie_s, max(priority_s, PRIORITY_DELAY_S) - TIE_DELAY_S)
+    priority_s = max(priority_s, fence_race.shortest_priority_delay_s(power_off_s, tie_s))
+    commands = []
     if priority_s != fence_delays.priority_delay_s(facts.cib):
         commands.append(facts.commands.option(PRIORITY_DELAY, f"{priority_s}s"))
     if not score(food.option("priority")):

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from food.pacemaker.cib import Resource
 from food.pacemaker.facts import drill_times
-from food.pacemaker.facts.fence_delays import remembered_power_off_s
+from food.pacemaker.facts.fence_delays import first_devices, remembered_power_off_s
 from food.pacemaker.facts.model import Facts
 
 POWER_OFF_S = 3  # a fence device is assumed to cut the power within this time
@@ -33,9 +33,10 @@ class FenceTimes(NamedTuple):
         return cls(power_off_s, power_off_s + VERIFY_S)
 
 
-def planned_times(facts: Facts, first_devices: Iterable[Resource], *, is_newly_given: bool) -> FenceTimes | None:
+def planned_times(facts: Facts, devices: Iterable[Resource], *, is_newly_given: bool) -> FenceTimes | None:
     """Return the longest of the measured times, with a margin, and of --fence-s. Without either, return None.
 
+    `devices` are those that Pacemaker may try first.
     Without --fence-s, and while some node has had no drill, the result is no shorter than what is assumed without one.
     sbd guarantees only its msgwait, however fast it was in a drill.
     """
@@ -47,7 +48,7 @@ def planned_times(facts: Facts, first_devices: Iterable[Resource], *, is_newly_g
     if given_s:
         times.append(FenceTimes.from_power_off(given_s))
         if not is_newly_given:  # a remembered value may be for a faster device, which sbd has replaced
-            times += [by_sbd[device.id] for device in first_devices if device.id in by_sbd]
+            times += [by_sbd[device.id] for device in devices if device.id in by_sbd]
     else:
         times += by_sbd.values()
         if measured.keys() != {*facts.nodes}:
@@ -59,7 +60,13 @@ def planned_power_off_s(facts: Facts, planned: FenceTimes | None, devices: Itera
     """Return how long the slowest of these devices takes to turn a node off. `planned` is from `planned_times`."""
     if planned:
         return planned.power_off_s
-    return max(facts.sbd.msgwait_s.get(device.id, POWER_OFF_S) for device in devices)
+    return max((facts.sbd.msgwait_s.get(device.id, POWER_OFF_S) for device in devices), default=POWER_OFF_S)
+
+
+def standing_power_off_s(facts: Facts) -> float:
+    """Return the time to turn a node off with which `foodctl setup` would plan now, without a new --fence-s."""
+    devices = first_devices(facts)
+    return planned_power_off_s(facts, planned_times(facts, devices, is_newly_given=False), devices)
 
 
 def planned_report_s(planned: FenceTimes | None) -> float:
@@ -72,11 +79,6 @@ def device_report_s(facts: Facts, planned: FenceTimes | None, device: Resource) 
     return max(planned_report_s(planned), facts.sbd.msgwait_s.get(device.id, 0))
 
 
-def assumed_power_off_s(facts: Facts) -> float:
-    """Return how long any fence device is assumed to take to turn a node off, without a drill or --fence-s."""
-    return max(POWER_OFF_S, longest_msgwait_s(facts))
-
-
 def assumed_report_s(facts: Facts) -> float:
     """Return how long a fence device is assumed to take until it reports success, going by an earlier --fence-s."""
     return FenceTimes.from_power_off(remembered_power_off_s(facts) or POWER_OFF_S).report_s
@@ -87,11 +89,7 @@ def known_time_s(facts: Facts, device: Resource) -> float:
     return facts.sbd.msgwait_s.get(device.id, remembered_power_off_s(facts))
 
 
-def longest_msgwait_s(facts: Facts) -> float:
-    return max(facts.sbd.msgwait_s.values(), default=0.0)
-
-
 def longest_power_off_s(facts: Facts) -> float:
     """Return the longest time to turn a node off that any of the four sources gives."""
     measured_s = (off_s for off_s, _ in drill_times.device_times_s(facts).values())
-    return max(assumed_power_off_s(facts), remembered_power_off_s(facts), *measured_s)
+    return max(POWER_OFF_S, *facts.sbd.msgwait_s.values(), remembered_power_off_s(facts), *measured_s)
