@@ -270,8 +270,13 @@ def test_no_gate_joins_levels_of_the_operator_that_lack_an_unfencing_device(clus
     assert [one["name"] for one in findings] == ["device-in-no-level"]
     cluster.setup("--yes")
     assert nodes_whose_unfencing_can_hang(cluster) == ["n1"]
-    cluster.path.write_text(re.sub(r'crm_feature_set="[\d.]+"', 'crm_feature_set="3.20.1"', cluster.path.read_text()))
-    assert not nodes_whose_unfencing_can_hang(cluster)
+    fixed_pacemaker = facts_of(cluster)
+    fixed_pacemaker.cib.options.feature_set = (3, 20, 1)
+    assert "unfencing-in-no-level" not in [one.name for one in run_checks(fixed_pacemaker)]
+    (finding,) = doctor(cluster)
+    cluster.sh(finding.command)
+    cluster.setup("--yes", WITNESS, TAKEOVER)
+    assert levels_of(cluster, "n1") == [GATE, DEVICE, f"disk,{DEVICE}"] and not doctor(cluster)
 
 
 @only_long

@@ -223,6 +223,7 @@ def _recorded() -> dict[str, bytes]:
 def recorded(name: str) -> ElementTree.Element:
     cib = ElementTree.fromstring(_recorded()[name])
     cib.attrib |= {"validate-with": "pacemaker-3.7", "admin_epoch": "0", "epoch": "1", "num_updates": "0"}
+    cib.set("crm_feature_set", "3.16.1")  # of Pacemaker 2.1.5
     ElementTree.SubElement(cib, "status")
     return cib
 

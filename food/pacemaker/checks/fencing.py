@@ -12,12 +12,12 @@ from food.pacemaker.checks import false_fencing
 from food.pacemaker.checks.finding import DANGER, LOSS, NOTE, WARNING, Finding
 from food.pacemaker.cib import Resource, is_false
 from food.pacemaker.commands import join_commands
-from food.pacemaker.facts import fence_agents, fence_devices, sbd_config
+from food.pacemaker.facts import fence_agents, fence_devices, fence_gate, sbd_config
 from food.pacemaker.facts.locations import has_witnesses, locations, removal_command
 from food.pacemaker.facts.model import Facts
 
 HARMLESS = "which is safe for food unless it has exactly two members"
-PACEMAKER_3_0_1 = (3, 20, 1)  # its feature set
+PACEMAKER_2_1_5, PACEMAKER_3_0_1 = (3, 16, 1), (3, 20, 1)  # their feature sets
 
 
 def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
@@ -62,24 +62,41 @@ def missing_device(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
 
 
 def _unfencing_in_no_level(facts: Facts, node: str) -> Iterator[Finding]:
-    """Yield a finding for each device that unfences the node, and is missing from the node's fencing levels.
+    """Yield a finding if a device that unfences the node is missing from the node's fencing levels.
 
     From Pacemaker 2.1.5 to 3.0.0, such a device can send get_op_total_timeout (fenced_remote.c) into an endless loop.
     """
-    if facts.cib.options.feature_set >= PACEMAKER_3_0_1 or not fence_devices.has_levels(facts, node):
+    is_affected = PACEMAKER_2_1_5 <= facts.cib.options.feature_set < PACEMAKER_3_0_1
+    if not is_affected or not fence_devices.has_levels(facts, node):
         return
     in_levels = {name for level in fence_devices.fencing_methods(facts, node) for name in level.ids}
-    for device in fence_devices.devices(facts.cib):
-        if device.id in in_levels or not fence_agents.unfences(device):
-            continue
-        if fence_devices.is_enabled(device) and fence_devices.can_target(facts, device, node):
-            yield Finding(
-                WARNING,
-                "unfencing-in-no-level",
-                f"the fence device {device.id} is in no fencing level of {node}, so Pacemaker's fencer can hang when "
-                f"it unfences {node}",
-                f"Add it to a level that also has a device that turns {node} off, or upgrade to Pacemaker 3.0.1",
-            )
+    unfencing = (one for one in fence_devices.devices(facts.cib) if fence_agents.unfences(one))
+    active = (one for one in unfencing if fence_devices.is_enabled(one) and fence_devices.can_target(facts, one, node))
+    if missing := [device.id for device in active if device.id not in in_levels]:
+        yield Finding(
+            WARNING,
+            "unfencing-in-no-level",
+            f"no fencing level of {node} has {', '.join(missing)}, so Pacemaker's fencer can hang when it unfences "
+            f"{node}",
+            f"Upgrade to Pacemaker 3.0.1, or add a last level with that and a device that turns {node} off",
+            _last_level_command(facts, node, missing),
+        )
+
+
+def _last_level_command(facts: Facts, node: str, added: list[str]) -> str:
+    """Return the commands that append a level of these devices and those that turn the node off, or "" if none do."""
+    requested = fence_devices.requested_action(facts.cib)
+    candidates = (
+        level for level in fence_devices.usable(facts, node) if not fence_devices.requires_kernel_crash(level)
+    )
+    strong = [device.id for device in next(candidates, []) if not fence_agents.leaves_running(device, requested)]
+    methods = fence_devices.fencing_methods(facts, node)
+    number = int(methods[-1].number) + 1
+    if not strong or number > fence_gate.LEVELS_MAX:
+        return ""
+    # A level that names the node hides those for a pattern or an attribute, so these need a copy that names it too.
+    copies = [facts.commands.level(node, method.number, method.ids) for method in methods if not method.own_id]
+    return join_commands(*copies, facts.commands.level(node, str(number), [*added, *strong]))
 
 
 def _virtual_machines_finding(facts: Facts, devices: list[Resource], pair: bool) -> Finding:
