@@ -196,15 +196,24 @@ class Channels:
     def close(self) -> None:
         """Close the sessions and the sockets. A channel that other threads are using is closed once they are done."""
         self._closed = True
-        if self._pid != os.getpid():
+        if self._pid != os.getpid():  # this is a forked child, and the sessions and sockets belong to its parent
             return
         deadline = time.monotonic() + CLOSE_WAIT_S
-        for shared in list(self._shared.values()):
+        for shared in list(self._shared.values()):  # a copy, because another thread may add a channel meanwhile
             shared.close(deadline)
+        self._close_direct_if_free(deadline)
+
+    def _close_direct_if_free(self, deadline: float) -> None:
+        """Close the direct channel by the monotonic time `deadline`, unless another call is using it.
+
+        That call then closes the channel when it is done, because it finds the client closed.
+        """
         token = object()
         try:
+            # `setdefault` is an atomic test-and-set: the call whose token is stored has reserved the channel.
             if self._direct_user.setdefault(USER, token) is token:
-                channel, self._direct = self._direct, None
+                channel = self._direct
+                self._direct = None
                 if channel:
                     channel.close(deadline - time.monotonic())
                 del self._direct_user[USER]

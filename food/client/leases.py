@@ -588,19 +588,26 @@ class Job:
             LeaseLost: The reservation was lost, so another worker may have the job.
         """
         removal = [Delete(self._item.key), Delete(self.term.key)]
-        done_before, self._maybe_done = self._maybe_done, True  # first, since an exception may strike after the write
+        # `_maybe_done` says that a call may have removed the job without returning. Set it before the write, because an
+        # exception such as KeyboardInterrupt may strike at any point after that.
+        is_repetition = self._maybe_done
+        self._maybe_done = True
         try:
-            removed = self._lease.food.txn(when=[self.term], then=removal, otherwise=[Get(self._item.key)])
+            # The result is true if this worker still had the reservation. Otherwise it holds the job, or None.
+            result = self._lease.food.txn(when=[self.term], then=removal, otherwise=[Get(self._item.key)])
         except FoodError as error:
-            self._maybe_done = done_before or error.maybe_executed
+            self._maybe_done = is_repetition or error.maybe_executed
             raise
-        kept = self._lease.held and self._lease.number == self.term.lease_number
+        has_same_lease = self._lease.held and self._lease.number == self.term.lease_number
         self.term.over()
-        if not removed and not (done_before and kept and removed.answers == [None]):
-            self._maybe_done = False
-            raise LeaseLost(
-                f"job {self.id} cannot be marked done: its reservation was lost, so another worker may have it"
-            )
+        if not result:
+            # While the lease lasts, no other worker gets the job. So if it is gone, the earlier call removed it.
+            was_done_earlier = is_repetition and has_same_lease and result.answers == [None]
+            if not was_done_earlier:
+                self._maybe_done = False
+                raise LeaseLost(
+                    f"job {self.id} cannot be marked done: its reservation was lost, so another worker may have it"
+                )
         self._maybe_done = False  # last, so that the call can be repeated after any interruption
 
     def give_back(self) -> None:

@@ -367,44 +367,67 @@ class Call:
         """
         endpoint = self.open_attempts.get(attempt)
         if endpoint is None:
+            # The reply is to a request for buffer memory, which precedes a large write, or to an earlier message.
             if self.memory_requests and attempt in self.memory_requests:
                 self._on_memory_granted(self.memory_requests.pop(attempt), attempt, code, result, now, finder)
             return None
-        if code == 0:
-            if self.kind in ANYWHERE and not self.endpoint:
-                finder.last_responder = finder.endpoints.index(endpoint)
-            elif attempt == self.last_attempt:
-                finder.on_served(now - self.sent_at)
-            return new(Outcome, (result, None))
+        if code != 0:
+            return self._on_error(endpoint, attempt, code, result, now, finder)
+        if self.kind in ANYWHERE and not self.endpoint:
+            finder.last_responder = finder.endpoints.index(endpoint)  # the next stale read or watch goes there first
+        elif attempt == self.last_attempt:  # `sent_at` belongs to that attempt, so only its latency is known
+            finder.on_served(now - self.sent_at)
+        return new(Outcome, (result, None))
+
+    def _on_error(
+        self, endpoint: str, attempt: int, code: Any, result: Any, now: float, finder: PrimaryFinder
+    ) -> Outcome | None:
+        """Handle an error reply to an open attempt. Return the outcome if it is final, or else schedule a retry."""
         fields = result if isinstance(result, dict) else {}
         text = printable(fields.get("text", "no text"))
-        if code == "bad_request" and self.boot:  # food 0.5.0 and older know no boot tokens
-            self.boot, self.last_with_boot = b"", self.last_attempt
+        if code == "bad_request" and self.boot:  # food 0.5.0 and older know no boot tokens, so retry without one
+            self.boot = b""
+            self.last_with_boot = self.last_attempt
         is_token_refused = code == "bad_request" and attempt <= self.last_with_boot
-        if not is_token_refused and (not isinstance(code, str) or code not in RETRYABLE_CODES):
-            error: FoodError | None = error_from_reply(code, text, fields, endpoint)
-            if self.kind == "e" and isinstance(error, Compacted) and not error.everywhere:
-                error = self._on_compacted(error, endpoint, now, finder)
-            elif code == "denied" and self.kind in ANYWHERE and not (self.endpoint or self.denied):
-                self.denied, error = True, None  # that node may not have applied a recent permission grant yet
-            if error:
-                return Outcome(None, error)
+        is_retryable = is_token_refused or (isinstance(code, str) and code in RETRYABLE_CODES)
+        if not is_retryable:
+            error = error_from_reply(code, text, fields, endpoint)
+            if final_error := self._final_error(code, error, endpoint, now, finder):
+                return Outcome(None, final_error)
+
         del self.open_attempts[attempt]
-        if self.kind == "e" and (code == "no_quorum" or self.ask_again_at):
+        is_watch = self.kind == "e"
+        if is_watch and (code == "no_quorum" or self.ask_again_at):
             self._search_beyond(endpoint, now, finder)
         if code == "busy" and self.compacted:  # the node is alive and may have the changes, so keep waiting
             self.compacted.since = now
+        # This error claims that nothing was written, which is true only if no other attempt can have been executed.
         if code == "no_space" and not self.uncertain:
             return Outcome(None, error_from_reply(code, text, fields, endpoint))
         if code == "unknown":
             # The next primary can tell from the session and seq whether the write was executed. Only a request without
             # a session stays unknown, because no primary would recognize it.
             self.maybe_executed = True
+
         pause_s = self._pause_s(code, endpoint, fields.get("primary"), text, now, finder)
         self.why = text if code == "not_primary" else f"{endpoint}: {text}"
         if attempt == self.last_attempt:  # the refusal of an older attempt says nothing about the one in flight
-            self.sent_to, self.pause_until = None, now + pause_s
+            self.sent_to = None
+            self.pause_until = now + pause_s
         return None
+
+    def _final_error(
+        self, code: Any, error: FoodError, endpoint: str, now: float, finder: PrimaryFinder
+    ) -> FoodError | None:
+        """Return the error to raise for a reply that is not retryable, or None if another node may still succeed."""
+        is_watch = self.kind == "e"
+        if is_watch and isinstance(error, Compacted) and not error.everywhere:
+            return self._on_compacted(error, endpoint, now, finder)
+        may_use_any_node = self.kind in ANYWHERE and not self.endpoint
+        if code == "denied" and may_use_any_node and not self.denied:
+            self.denied = True  # that node may not have applied a recent permission grant yet, so ask the primary
+            return None
+        return error
 
     def _on_memory_granted(
         self, endpoint: str, attempt: int, code: Any, result: Any, now: float, finder: PrimaryFinder

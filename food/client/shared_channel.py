@@ -197,28 +197,36 @@ class SharedChannel:
         self._ring()
 
     def _wait_for(self, ticket: Ticket, caller: Caller, deadline: Callable[[], float], is_write: bool) -> Outcome:
-        """Post a ticket and return its outcome. The background thread ends it at `deadline`, unless it stalls.
+        """Hand a ticket to the background thread, and wait for its outcome.
 
-        After a stall, raise Stalled if the work can move to another channel, or else a FoodError at the deadline.
+        The thread ends the ticket at the monotonic time that `deadline` returns, unless the thread stalls. After a
+        stall, raise Stalled if the work can move to another channel, or else a FoodError at the deadline.
         """
         self._post(ticket)
-        patience_s = min(STALL_SHARE * (deadline() - caller.started), STALL_S_MAX)
+        timeout_s = deadline() - caller.started
+        stall_limit_s = min(STALL_SHARE * timeout_s, STALL_S_MAX)
         while True:
-            steps = self._steps
-            if ticket.gate.acquire(timeout=max(STALL_S_MIN, min(patience_s, deadline() - time.monotonic()))):
+            steps_before = self._steps
+            wait_s = max(STALL_S_MIN, min(stall_limit_s, deadline() - time.monotonic()))
+            if ticket.gate.acquire(timeout=wait_s):  # the thread releases this lock once it has stored the outcome
                 assert ticket.outcome
                 return ticket.outcome
-            if self._steps != steps:
+            if self._steps != steps_before:  # the thread makes progress, so it will enforce the deadline itself
                 continue
-            self._stalled_at_step = steps
+
+            self._stalled_at_step = steps_before  # other callers avoid this channel until it makes progress again
             is_late = time.monotonic() >= deadline()
             if not is_late and not caller.has_other_channel():
                 continue
-            # A write that the thread has taken cannot move: in another session, it could be executed a second time.
-            if self._withdraw(ticket) or not is_write:
-                raise Unavailable(f"the request has timed out: {STALLED}") if is_late else Stalled
+            is_withdrawn = self._withdraw(ticket)
+            if is_write and not is_withdrawn:
+                # The thread may have sent the write. In another channel's session, it could be executed a second time.
+                if is_late:
+                    raise OutcomeUnknown(f"the write has timed out, and its outcome is unknown: {STALLED}")
+                continue
             if is_late:
-                raise OutcomeUnknown(f"the write has timed out, and its outcome is unknown: {STALLED}")
+                raise Unavailable(f"the request has timed out: {STALLED}")
+            raise Stalled
 
     def _withdraw(self, ticket: Ticket) -> bool:
         """Remove a ticket from the inbox. Return False if the background thread has already taken it."""

@@ -116,39 +116,58 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
     """
     if status is None:
         return FoodResource(resource, {}, unreachable=True)
-    members = [one for one in status.best_informed.stores if one.voting or one.away] if status.best_informed else []
-    answering = {member.node for node in status.nodes.values() for member in node.stores if member.answers}
-    ports = ((member.endpoint or "").rpartition(":")[2] for node in status.nodes.values() for member in node.stores)
-    return FoodResource(
+    daemons = list(status.nodes.values())
+    by_node = [(daemon.node, daemon) for daemon in daemons if daemon.node]
+    members = _member_nodes(status.best_informed)
+    # Each daemon reports a row for every store that it knows, and whether that store's daemon answers it.
+    answering = {row.node for daemon in daemons for row in daemon.stores if row.answers}
+    food = FoodResource(
         resource,
-        versions={daemon.node: daemon.version or "an older one" for daemon in status.nodes.values() if daemon.node},
-        members=sorted({member.node for member in members}),
-        primary=(status.primary.node or "") if status.primary else "",
+        versions={node: daemon.version or "an older one" for node, daemon in by_node},
+        members=sorted(members),
         conditions=[(node, condition) for node, conditions in status.conditions.items() for condition in conditions],
-        silent=sorted({member.node for member in members} - answering),
-        unheard=sorted({name for node in status.nodes.values() for name in _unheard_by(node)}),
-        client_port=next((int(port) for port in ports if port.isdecimal()), 0),
-        unreachable=bool(status.failed) and not status.nodes,
-        had_data=any(node.member_list or node.had_store for node in status.nodes.values()),
+        silent=sorted(members - answering),
+        unheard=sorted({node for daemon in daemons for node in _unheard_by(daemon)}),
+        client_port=_client_port(daemons),
+        unreachable=bool(status.failed) and not daemons,
+        had_data=any(daemon.member_list or daemon.had_store for daemon in daemons),
         with_data=nodes_with_data(status),
-        outdated=sorted(one.node for one in status.nodes.values() if one.node and _has_old_pause_threshold(one)),
-        without_takeover=sorted(one.node for one in status.nodes.values() if one.node and not one.supports_takeover),
-        failover_s=max((daemon.failover_s or 0 for daemon in status.nodes.values()), default=0),
-        cluster=(status.best_informed and status.best_informed.cluster) or "",
-        witness=(status.best_informed and status.best_informed.witness) or "",
-        failover_blockers=status.primary.failover_blockers if status.primary else {},
-        takeover_ms=(status.primary and status.primary.takeover_ms) or 0,
-        takeover_blocker=_takeover_blocker(status.primary),
-        witness_offers={
-            one.node: one.witness_offered
-            for one in status.nodes.values()
-            if one.node and one.witness_offered is not None
-        },
+        outdated=sorted(node for node, daemon in by_node if _has_old_pause_threshold(daemon)),
+        without_takeover=sorted(node for node, daemon in by_node if not daemon.supports_takeover),
+        failover_s=max((daemon.failover_s or 0 for daemon in daemons), default=0),
+        witness_offers={node: daemon.witness_offered for node, daemon in by_node if daemon.witness_offered is not None},
     )
+    if best_informed := status.best_informed:
+        food = food._replace(cluster=best_informed.cluster or "", witness=best_informed.witness or "")
+    if primary := status.primary:
+        food = food._replace(
+            primary=primary.node or "",
+            failover_blockers=primary.failover_blockers,
+            takeover_ms=primary.takeover_ms or 0,
+            takeover_blocker=_takeover_blocker(primary),
+        )
+    return food
 
 
-def _takeover_blocker(primary: NodeStatus | None) -> Condition | None:
-    if primary is None or not primary.takeover_blocker:
+def _member_nodes(status: NodeStatus | None) -> set[str]:
+    """Return the nodes that this daemon counts as members: the voters, and a paired member that is away."""
+    if status is None:
+        return set()
+    return {row.node for row in status.stores if row.voting or row.away}
+
+
+def _client_port(daemons: list[NodeStatus]) -> int:
+    """Return the port of the first client endpoint that one of these daemons reports, or 0 if there is none."""
+    for daemon in daemons:
+        for row in daemon.stores:
+            _, _, port = (row.endpoint or "").rpartition(":")
+            if port.isdecimal():
+                return int(port)
+    return 0
+
+
+def _takeover_blocker(primary: NodeStatus) -> Condition | None:
+    if not primary.takeover_blocker:
         return None
     return Condition.parse(primary.takeover_blocker_code, primary.takeover_blocker)
 
