@@ -75,5 +75,6 @@ def test_command_in_food_state_fixes_a_clone_that_is_not_promotable(settled: Clu
         state = plain.states()[plain.hosts[0]].removesuffix(f"; {Code.NO_PRIMARY()}")
         plain.operator(*state.rpartition(": ")[2].split())
         plain.settle()
+        assert plain.primary() in plain.hosts
     finally:
         plain.delete()

@@ -16,6 +16,7 @@ from faults.decoders import DECODERS, Decoder, _disk, pack, parts
 from faults.fuzzing import INSERTS, Fuzzer, TooSlow, limited, mutated, outcome, within
 from support.long import LONG, SEED, size
 
+from food.client.errors import error_from_reply
 from food.shared.wire import codec
 from food.shared.wire.codec import ITEMS_MAX, InvalidFrame
 
@@ -157,4 +158,5 @@ def test_store_with_a_non_string_id_is_refused():
 
 
 def test_refusal_without_a_text_still_has_a_message():
-    DECODERS["replies"].run(pack([pack([1, "refused", {"text": ""}])]))  # it asserts that
+    assert str(error_from_reply("refused", "", {"text": ""}, "10.0.0.1:10001"))
+    assert DECODERS["replies"].run(pack([pack([1, "refused", {"text": ""}])]))

@@ -53,7 +53,7 @@ with limited(1):
 
 @only_long
 def test_the_limit_is_not_passed_at_once_if_the_exact_clock_lags_behind_the_kernels_ticks():
-    subprocess.run([sys.executable, "-c", CLOCKS_DIFFER], cwd=ROOT / "tests", check=True)
+    assert subprocess.run([sys.executable, "-c", CLOCKS_DIFFER], cwd=ROOT / "tests", check=False).returncode == 0
 
 
 def test_timeout_reports_the_machines_load() -> None:

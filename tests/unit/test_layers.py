@@ -246,7 +246,10 @@ def test_entries_of_a_folder_have_no_import_cycle() -> None:
             depth = next(at for at in itertools.count(1) if here[:at] != there[:at])
             if "__init__" not in here:
                 uses.setdefault(tuple(here[:depth]), set()).add(tuple(there[:depth]))
-    graphlib.TopologicalSorter(uses).prepare()
+    try:
+        graphlib.TopologicalSorter(uses).prepare()
+    except graphlib.CycleError as error:
+        pytest.fail(f"these import each other: {', '.join(map('.'.join, error.args[1]))}")
 
 
 def test_no_folder_has_too_many_modules_and_each_says_what_it_holds() -> None:

@@ -175,11 +175,15 @@ def add_until_full(food, prefix, value, batch):
 
 
 def overwrite(food, prefix, batches, value, times):
+    """Try to overwrite the keys `times` times, and return how many writes the store has accepted."""
+    accepted = 0
     for number in range(times if batches else 0):
         try:
             food.put(f"{prefix}/{number % batches % 8}/{number % batches}/0", value)
+            accepted += 1
         except NoSpace:
             time.sleep(0.01)
+    return accepted
 
 
 def test_large_values_are_overwritten_where_small_ones_have_been():
@@ -187,7 +191,8 @@ def test_large_values_are_overwritten_where_small_ones_have_been():
         add_until_full(food, "small", bytes(400), 128)
         for group in range(1, 8):
             food.delete_all(f"small/{group}/")
-        overwrite(food, "large", add_until_full(food, "large", VALUE[:100_000], 1), VALUE[:100_000], 600)
+        batches = add_until_full(food, "large", VALUE[:100_000], 1)
+        assert overwrite(food, "large", batches, VALUE[:100_000], 600) > 0
 
 
 def test_a_backup_with_fragmented_memory_keeps_up_with_large_writes_to_a_larger_primary():

@@ -106,7 +106,7 @@ def test_setting_the_same_password_keeps_logins_valid(cluster, nodes, tmp_path, 
     (tmp_path / "password").touch(0o600)
     (tmp_path / "password").write_text("secret")
     cluster["n1"].local_foodctl("user", "passwd", "alice", "--password-file", tmp_path / "password", code=0)
-    alice.ok("kv/put", key=b"app/k")
+    assert alice.error("kv/put", key=b"app/k") == ""
 
 
 def test_token_expiry_extended_by_one_gateway_reaches_the_others(cluster, nodes, monkeypatch):

@@ -275,8 +275,9 @@ def test_guardian_keeps_polling_for_a_missing_node_list(node):
     broken.write_text("Failed to initialize the cmap API")
     node.start()
     eventually("asking again", lambda: len(node.cli.calls("corosync-cmapctl")) > 1)
+    assert not node.heard("hello"), "the daemon was started without a node list"
     broken.unlink()
-    node.hello()
+    assert node.hello()
 
 
 # --- Reloads, and disks that hang ---

@@ -165,12 +165,17 @@ def test_the_session_is_opened_by_the_first_write_and_closed_at_the_end(
         client.get(b"k")
 
 
-def test_two_threads_may_close_a_client_at_once(client: Client) -> None:
+def test_two_threads_may_close_a_client_at_once(
+    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("food.client.channels.CLOSE_WAIT_S", HANG_TIMEOUT_S)
     client.put(b"k", b"v")
     with direct_channel_in_use(client):
         client.put(b"k", b"v")
+    assert len(cluster.state.sessions) == 2
     with ThreadPoolExecutor(2) as threads:
         list(threads.map(Client.close, [client, client]))
+    assert not cluster.state.sessions
 
 
 # --- Watches ---
@@ -228,7 +233,8 @@ def test_client_survives_loss_of_only_configured_node(cluster: FakeCluster) -> N
         cluster.promote(1)
         cluster.stopped.add(0)
         with ThreadPoolExecutor(2) as threads:  # the second one opens connections of its own
-            list(threads.map(client.put, (b"k", b"l"), (b"2", b"2")))
+            revisions = list(threads.map(client.put, (b"k", b"l"), (b"2", b"2")))
+        assert [client.get(b"k"), client.get(b"l")] == [Row(b"2", revision) for revision in revisions]
 
 
 def test_the_primary_of_the_highest_epoch_wins(cluster: FakeCluster) -> None:

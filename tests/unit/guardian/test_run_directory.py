@@ -30,6 +30,7 @@ def test_named_pipe_in_place_of_a_file_does_not_block(tmp_path: Path) -> None:
     finally:
         signal.alarm(0)
         signal.signal(signal.SIGALRM, before)
+    assert (tmp_path / "moving").is_file() and (tmp_path / "moving").read_text() == "0.000"
 
 
 def test_a_directory_that_others_use_is_not_taken_from_them(tmp_path: Path) -> None:

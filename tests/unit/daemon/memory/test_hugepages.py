@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from support.paths import ROOT
@@ -62,4 +63,6 @@ def test_without_huge_pages_the_thread_ends_quietly(tmp_path: Path, monkeypatch:
     monkeypatch.setattr(hugepages, "ENABLED", tmp_path / "missing")
     monkeypatch.setattr(hugepages, "CHECK_EVERY_S", 0.0)
     monkeypatch.setattr(hugepages, "GROWTH_BYTES", 0)
+    monkeypatch.setattr(hugepages, "collapse", collapse := Mock(wraps=hugepages.collapse))
     hugepages._run()
+    assert collapse.call_count == 1

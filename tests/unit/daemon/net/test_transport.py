@@ -279,22 +279,28 @@ def test_a_link_that_is_added_is_listened_on_or_named(opened: Transport) -> None
     assert opened.change_keys(derive(bytes(32), "food", "/new")) == []
 
 
-def test_sending_to_nobody_does_not_wait(run_dir: Path) -> None:
-    opened = Transport(HERE, PORT, run_dir, keys=KEYS)
+def test_sending_to_nobody_does_not_wait(opened: Transport) -> None:
     opened.set_peers({"b": THERE})
+    began = time.monotonic()
     for _ in range(10_000):
-        opened.send("b", b"x" * 100)
-        opened.send("unknown node", b"x")
+        assert opened.send("b", b"x" * 100) is None
+        assert opened.send("unknown node", b"x") is None
         opened.publish(b"x" * 100)
-    opened.close()
+    assert time.monotonic() - began < HANG_TIMEOUT_S
 
 
 @pytest.mark.usefixtures("never_dead")
 def test_a_peer_that_does_not_read_delays_nobody(sockets: tuple[Transport, Transport]) -> None:
-    one, _ = sockets
+    one, two = sockets
     for _ in range(3000):
         one.send("b", bytes(30_000))
         one.publish(bytes(30_000))
+    for incoming in (two.peers, two.published):
+        assert arrives(two, incoming)
+        received = 0
+        while incoming.poll(100):
+            received += len([*receive(incoming)])
+        assert received < 3000, "the sender has queued every frame"
 
 
 def client(context: zmq.Context[zmq.Socket[bytes]], endpoint: str) -> zmq.Socket[bytes]:

@@ -175,7 +175,9 @@ def test_a_sweep_does_not_bring_back_a_former_row_with_the_same_revision(tmp_pat
         world.write("put", b"overwritten", b"%0500d" % number, served=True)
         world.follow(FLUSH_MS)
     world.restart()
+    world.follow()
     world.store.close()
+    assert world.follower.state.hash == world.leader.state.hash
 
 
 def test_partial_import_is_not_salvaged(tmp_path):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import tracemalloc
 from random import Random
@@ -91,9 +90,14 @@ def test_encoded_message_is_decoded_unchanged(name: str) -> None:
 
 def test_other_bytes_are_refused_or_read() -> None:
     r = Random(SEED)
+    outcomes = set()
     for schema in [*SCHEMAS.values()] * 30:
-        with contextlib.suppress(InvalidMessage):
-            decode(schema, bytes(r.randrange(r.choice([32, 256])) for _ in range(r.randrange(60))))
+        noise = bytes(r.randrange(r.choice([32, 256])) for _ in range(r.randrange(60)))
+        try:
+            outcomes.add(type(decode(schema, noise)))
+        except InvalidMessage:
+            outcomes.add(InvalidMessage)
+    assert outcomes == {dict, InvalidMessage}
 
 
 def test_a_message_that_nests_too_deep_is_refused() -> None:
