@@ -11,6 +11,7 @@ import socket
 
 from food.guardian.child_task import ChildTask
 from food.guardian.controllers.quiet_period import QuietPeriod
+from food.guardian.daemon_process import die_with_guardian
 from food.guardian.processes import child_environment
 
 RESTART_S = 5.0  # after any activity, because more usually follows
@@ -39,8 +40,9 @@ class ActivityWatch:
             own_end, tool_end = socket.socketpair()
         except OSError:
             return
+        guardian_pid = os.getpid()
         with tool_end:
-            has_started = self._task.start(_execute_tool, stdout=tool_end.fileno())
+            has_started = self._task.start(lambda: _execute_tool(guardian_pid), stdout=tool_end.fileno())
         if not has_started:
             own_end.close()
             return
@@ -90,11 +92,12 @@ class ActivityWatch:
         self._start_at = now + RESTART_S
 
 
-def _execute_tool() -> str:
+def _execute_tool(guardian_pid: int) -> str:
     """Replace a `ChildTask`'s process with the tool. Its standard output, a socket, also becomes its input.
 
-    The tool exits at the end of its input, so it does not outlive a killed guardian. With a closed pipe, it would spin.
+    The tool exits at the end of that input. If its input were a pipe, it would spin instead.
     """
+    die_with_guardian(guardian_pid)  # it reads no input while it waits for a Corosync that hangs
     os.dup2(1, 0)
     null = os.open(os.devnull, os.O_WRONLY)
     os.set_inheritable(null, True)  # it may be descriptor 2 itself, which dup2 would leave as it is

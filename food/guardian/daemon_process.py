@@ -46,7 +46,6 @@ def start_child(argv: Sequence[str], owner: Owner, stderr: int, prepare: Callabl
 
     The new process calls `prepare` while it is still root.
     """
-    libc = ctypes.CDLL(None, use_errno=True)
     guardian_pid = os.getpid()
     env = child_environment(os.environ)
     pid = os.fork()
@@ -64,15 +63,19 @@ def start_child(argv: Sequence[str], owner: Owner, stderr: int, prepare: Callabl
             os.setgroups([owner.gid])
             os.setgid(owner.gid)
             os.setuid(owner.uid)
-        # Set the parent death signal after setuid, which would clear it.
-        libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-        if os.getppid() != guardian_pid:
-            os._exit(1)  # the guardian died before prctl, so the kernel would not send the signal any more
+        die_with_guardian(guardian_pid)  # after setuid, which would undo it
         os.execve(argv[0], list(argv), env)
     except BaseException as error:  # the forked child must never return into the guardian's loop
         with contextlib.suppress(OSError):
             os.write(2, f"{argv[0]} cannot be run: {error}\n".encode())
     os._exit(1)
+
+
+def die_with_guardian(guardian_pid: int) -> None:
+    """Have the kernel kill this process, a child of the guardian, when the guardian dies."""
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    if os.getppid() != guardian_pid:
+        os._exit(1)  # the guardian died before prctl, so the kernel would not send the signal any more
 
 
 class DaemonProcess:

@@ -56,6 +56,7 @@ def test_the_tracker_does_not_outlive_a_killed_guardian(settled_pair):
     pair = settled_pair
     (backup,) = pair.backups()
     tracker = wait_until_polls_are_postponed(pair, backup)
+    pair.operator("kill", "-STOP", str(tracker), node=backup)  # as if it waited for Corosync
     pair.kill(backup, "guardian")
     pair.wait(lambda: tracker not in pair.lab.pids_of(backup, TRACKER), "the tracker's exit")
     assert len(pair.lab.pids_of(backup, TRACKER)) <= 1

@@ -67,7 +67,11 @@ class CibVersionController(Controller):
 
     def on_result(self, job: Job, result: JobResult, now: float) -> None:
         """Record the CIB's version. A failure is not logged, because the readers report their own."""
-        if not result.succeeded or result.value != self._version or now >= self._expires_at:
+        has_changed = result.value != self._version
+        is_comparable = result.succeeded and self._has_succeeded
+        if has_changed and is_comparable and self._quiet.had_settled_at(self._finished_poll_started_at):
+            self._quiet.end(now)  # if Corosync has not reported this change, it may not report the next either
+        if not result.succeeded or has_changed or now >= self._expires_at:
             self.generation += 1
             self._expires_at = now + READING_AGE_S_MAX
         self._version = result.value

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from food.shared.wire.guardian_packets import Moment, PeerCheck, Process
 
 FALLBACK_PAUSE_THRESHOLD_S = 1.0  # while Corosync's timeouts are unknown; a third of its default token timeout
+ROUTINE_PAUSE_S_MIN = 3.0  # the daemon checks a healthy peer less often than this, and any other more often
 
 
 class RunningPeer:
@@ -40,8 +41,8 @@ class PeerCheckController(Controller):
     In the other order, the node could be fenced in between. The state would still show its process running, and the
     history already the fencing that ended it, which would then seem to be older than the process.
 
-    While the cluster is quiet and the history stays the same, a state that shows a running daemon is used again. That
-    keeps the order, because the state was read after the same history. Such a state proves no termination.
+    While the cluster is quiet and the history stays the same, a routine check reuses a state that shows a running
+    daemon. That keeps the order, because the state was read after the same history. Such a state proves no termination.
     """
 
     def __init__(self, outbox: Outbox, instance: Instance, quiet: QuietPeriod, *, external: bool) -> None:
@@ -89,6 +90,8 @@ class PeerCheckController(Controller):
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind == "get_fencing":
+            if now - self._started_at < ROUTINE_PAUSE_S_MIN:
+                self._reusable = None  # a failover may wait for this check, and must not depend on Corosync's reports
             self._started_at = now
         if job.kind in ("get_fencing", "get_node_state", "get_membership"):
             self._started_jobs.append(job)

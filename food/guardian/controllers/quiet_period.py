@@ -4,7 +4,8 @@ Each change of the CIB passes through Corosync as a message. So while Corosync r
 own settings (food/guardian/activity_watch.py), nothing that the guardian reads has changed.
 
 Invariant: a query is postponed only while Corosync has reported nothing since well before the last query began, and
-for at most POSTPONE_S_MAX. Without Corosync's reports, each query keeps its own interval.
+for at most POSTPONE_S_MAX. Without Corosync's reports, each query keeps its own interval. If the reports stop
+unnoticed, one change is found up to that much later, and then ends the quiet period.
 
 This module does no I/O: the time is passed in.
 """
@@ -30,8 +31,11 @@ class QuietPeriod:
     def end(self, now: float) -> None:
         self._ended_at = min(self._ended_at, now)
 
+    def had_settled_at(self, time: float) -> bool:
+        return time >= self._began_at + SETTLE_S
+
     def postpone(self, due_at: float, last_began_at: float) -> float:
         """Return when to repeat a query that is due at `due_at`, and whose last run began at `last_began_at`."""
-        if last_began_at < self._began_at + SETTLE_S:
+        if not self.had_settled_at(last_began_at):
             return due_at
         return max(due_at, min(self._ended_at, last_began_at + POSTPONE_S_MAX))

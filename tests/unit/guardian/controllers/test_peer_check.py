@@ -62,8 +62,8 @@ def look(reconciler: Reconciler, state: str, history: str = printed("history"), 
     return found
 
 
-def next_look(reconciler: Reconciler, kind: str = "") -> Job:
-    while job := reconciler.next_job(1.0):
+def next_look(reconciler: Reconciler, kind: str = "", now: float = 1.0) -> Job:
+    while job := reconciler.next_job(now):
         if job.kind in ("get_fencing", "get_node_state", "get_membership"):
             assert kind in ("", job.kind)
             return job
@@ -306,10 +306,10 @@ def test_a_nodes_name_is_quoted() -> None:
     assert odd.startswith("""/cib | /cib/status/node_state[@uname=concat('n', "'", '2"')] |""")
 
 
-def queries_of_next_check(reconciler: Reconciler, history: str, now: float = 2.0) -> list[str]:
+def queries_of_next_check(reconciler: Reconciler, history: str, now: float = 6.0) -> list[str]:
     """Answer the first query of a check, and return the kinds of those that follow it."""
     reconciler.request_peer_check(1, "n2")
-    reconciler.on_job_done(next_look(reconciler, "get_fencing"), 0, history, "", now)
+    reconciler.on_job_done(next_look(reconciler, "get_fencing", now), 0, history, "", now)
     return [job.kind for job in reconciler.peer_checks.jobs(now)]
 
 
@@ -328,7 +328,8 @@ def test_a_running_peers_state_is_reused_while_the_cluster_is_quiet() -> None:
 
 
 @pytest.mark.parametrize(
-    "doubt", ["activity", "recent activity", "new history", "age", "no membership", "fenced", "stopped", "unclean"]
+    "doubt",
+    ["activity", "recent activity", "new history", "age", "urgent", "no membership", "fenced", "stopped", "unclean"],
 )
 def test_a_peers_state_is_read_again_in_any_doubt(doubt: str) -> None:
     reconciler = checked_while_quiet(
@@ -339,6 +340,6 @@ def test_a_peers_state_is_read_again_in_any_doubt(doubt: str) -> None:
     if doubt == "activity":
         reconciler.quiet.end(1.5)
     history = printed("history-failed" if doubt == "new history" else "history")
-    now = 1.0 + POSTPONE_S_MAX if doubt == "age" else 2.0
+    now = {"age": 1.0 + POSTPONE_S_MAX, "urgent": 2.0}.get(doubt, 6.0)
     assert queries_of_next_check(reconciler, history, now) == ["get_node_state", "get_membership"]
     assert not reconciler.peer_checks.has_reused_state

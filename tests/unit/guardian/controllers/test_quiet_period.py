@@ -41,10 +41,12 @@ def test_a_lost_score_is_restored_as_soon_as_with_polling(seed):
     assert guardians.run(POLL_S + TOOLS_S).cib["n1"].attributes[SCORE] == "1000"
 
 
-def test_a_change_that_corosync_does_not_report_is_noticed_at_the_limit():
+def test_a_change_that_corosync_does_not_report_is_noticed_at_the_limit_and_resumes_the_polling():
     guardians = quiet_for(10.0)
     guardians.cib["n1"].attributes.clear()
     assert guardians.run(POSTPONE_S_MAX + TOOLS_S).cib["n1"].attributes[SCORE] == "1000"
+    guardians.cib["n1"].attributes.clear()
+    assert guardians.run(POLL_S + TOOLS_S).cib["n1"].attributes[SCORE] == "1000"
 
 
 def test_a_message_that_leaves_the_cib_unchanged_causes_no_other_reading_of_it():
