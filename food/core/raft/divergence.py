@@ -110,22 +110,21 @@ class Divergence:
         self._digests[sender.node] = received
         self._digests = {node: peer for node, peer in self._digests.items() if now_ms - peer.received_ms <= RECENT_MS}
         self._record_difference(received)
+
+        # Hashes are comparable only at the same log index. The newest index that allows a verdict decides.
         own_hashes = self._own_hashes()
         peer_indexes = {index for peer in self._digests.values() for index in peer.hashes}
         for index in sorted(own_hashes.keys() & peer_indexes, reverse=True):
             own_hash = own_hashes[index]
-            peer_hashes = {  # a hash with one flipped bit describes the same state, and its node will correct it
-                peer.sender: own_hash if is_same_hash(own_hash, peer.hashes[index]) else peer.hashes[index]
-                for peer in self._digests.values()
-                if index in peer.hashes
-            }
-            if self._majority_has(own_hash, {**peer_hashes, self._local.member: own_hash}):
+            peer_hashes = self._peer_hashes_at(index, own_hash)
+            all_hashes = {**peer_hashes, self._local.member: own_hash}
+            if self._majority_has(own_hash, all_hashes):
                 self._clear_divergence(index)
                 return None
             for peer_hash in sorted({*peer_hashes.values()}):
                 if self._majority_has(peer_hash, peer_hashes):
                     return self._outvoted_reason(Difference(index, own_hash, peer_hash), peer_hashes, now_ms)
-            if primary in peer_hashes:
+            if primary in peer_hashes:  # without a majority, its state wins, because clients have seen it
                 if peer_hashes[primary] == own_hash:
                     self._clear_divergence(index)
                 else:
@@ -133,31 +132,55 @@ class Divergence:
                 return None
         return None
 
+    def _peer_hashes_at(self, index: int, own_hash: int) -> dict[Member, int]:
+        """Return the state hashes that peers have reported for log index `index`.
+
+        A hash that is one bit off `own_hash` counts as equal: it describes the same state, and will be corrected.
+        """
+        return {
+            peer.sender: own_hash if is_same_hash(own_hash, peer.hashes[index]) else peer.hashes[index]
+            for peer in self._digests.values()
+            if index in peer.hashes
+        }
+
     def _majority_has(self, state_hash: int, hashes: dict[Member, int]) -> bool:
         agreeing = {member.store for member, member_hash in hashes.items() if member_hash == state_hash}
         return quorum.has_majority(self._local.voters, agreeing)
 
     def _record_difference(self, peer: PeerDigest) -> None:
         """Track whether a peer's state differs from ours, and verify our memory if it does."""
-        own_hashes, scrubber = self._own_hashes(), self._local.scrubber
-        self.differing = {node: known for node, known in self.differing.items() if node in self._digests}
-        index, node = max(own_hashes.keys() & peer.hashes.keys(), default=None), peer.sender.node
-        if index is None:
-            return
-        difference = Difference(index, own_hashes[index], peer.hashes[index])
+        node = peer.sender.node
+        scrubber = self._local.scrubber  # it looks for flipped bits in this node's memory
+        # Forget the differences from peers that have not sent their hashes recently.
+        self.differing = {other: known for other, known in self.differing.items() if other in self._digests}
+
+        own_hashes = self._own_hashes()
+        common_indexes = own_hashes.keys() & peer.hashes.keys()
+        if not common_indexes:
+            return  # hashes are comparable only at the same log index
+        index = max(common_indexes)
+        difference = Difference(index, here=own_hashes[index], there=peer.hashes[index])
         if is_same_hash(difference.here, difference.there):
             self.differing.pop(node, None)
+            # Commands up to `suspect_index` may have read a damaged row. Equal states show that it had no effect.
             if index >= scrubber.suspect_index:
-                scrubber.suspect_index = 0  # the damaged row has had no effect
+                scrubber.suspect_index = 0
             return
-        is_new, self.differing[node] = node not in self.differing, difference
-        if is_new:
+
+        was_differing = node in self.differing
+        self.differing[node] = difference
+        if not was_differing:
             self._local.outbox.log_change("error", f"divergence detected: the data on {node} differs {difference}")
-            scrubber.verify_soon()
-            scrubber.tick()  # enough for a small store
+            scrubber.verify_soon()  # either state may be the wrong one
+            scrubber.tick()  # take the first step now, which verifies all of a small store
             if peer.sender.store not in self._local.voters:
-                self._local.discard_applied_log()  # it may have fetched a damaged entry, and would do so again
-        elif self._is_suspect and not scrubber.is_urgent and self._differing_voter() == node:
+                # This learner may have fetched a damaged entry from our log. Make it fetch a snapshot next time.
+                self._local.discard_applied_log()
+            return
+
+        is_still_verifying = scrubber.is_urgent
+        if self._is_suspect and not is_still_verifying and self._differing_voter() == node:
+            # A command may have read a damaged row here, and a voter still disagrees: take our state for the wrong one.
             scrubber.report(cause=f"it differs from {node}'s after a damaged value was overwritten")
 
     def tick(self, primary: Member | None, now_ms: int) -> None:
