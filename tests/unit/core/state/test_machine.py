@@ -115,6 +115,8 @@ def test_keys_are_counted(machine: Machine) -> None:
         ("scan", [b"", None, 0, False]),
         ("scan", [b"", None, 1]),
         ("count", [b""]),
+        ("rows", [b"", None, 0, False, 0]),
+        ("auth", ["login"]),
     ],
 )
 def test_malformed_queries_are_refused(machine: Machine, op: str, args: list[Any]) -> None:
