@@ -70,24 +70,27 @@ class LocalMetadata(NamedTuple):
 
     @classmethod
     def from_rows(cls, store: str, rows: MetadataRows) -> LocalMetadata:
-        """Decode the rows of the store with the ID `store`."""
-        unknown = dict(rows)
+        """Decode the metadata of the store with the ID `store` from its saved rows: (number, text) by key."""
+        unknown = dict(rows)  # each row is removed once it is decoded; the rest must be saved again unchanged
 
         def take(name: str) -> tuple[int, str]:
             return unknown.pop(f"{store} {name}", EMPTY_ROW)
 
         own_starts, peer_starts, peer_quotas = {}, {}, {}
         for key, (number, text) in rows.items():
-            if key == f"{store} {number}":
+            if key == f"{store} {number}":  # a start of this store's daemon: (start count, incarnation)
                 own_starts[number] = text
-            elif key.endswith(" quota"):
+            elif key.endswith(" quota"):  # "NODE quota": (bytes, "")
                 peer_quotas[key.removesuffix(" quota")] = number
-            elif " " not in key:
+            elif " " not in key:  # a peer's store ID: its last known start
                 peer_starts[key] = Start(number, text)
             else:
                 continue
             del unknown[key]
         lost_index, lost_epoch = take("lost saves")
+        _, closed_cluster = take("closed")
+        last_lost_start, _ = take("lost start")
+        _, fencings_text = take("pending fencings")
         return cls(
             own_starts=own_starts,
             peer_starts=peer_starts,
@@ -96,16 +99,17 @@ class LocalMetadata(NamedTuple):
             diverged=DivergenceRecord(*take("diverged")),
             confirmed=MembershipId(*take("confirmed")),
             renounced=MembershipId(*take("renounced")),
-            closed_cluster=take("closed")[1],
+            closed_cluster=closed_cluster,
             lost_saves=LogEnd(int(lost_epoch), lost_index) if lost_epoch else None,
-            last_lost_start=take("lost start")[0],
+            last_lost_start=last_lost_start,
             commit_conflict=DivergenceRecord(*take("conflict")),
-            pending_fencings=_parse_pairs(take("pending fencings")[1]),
+            pending_fencings=_parse_pairs(fencings_text),
             unknown_rows=unknown,
         )
 
     def to_rows(self, store: str) -> MetadataRows:
-        """Encode this metadata for the store with the ID `store`, without the empty rows."""
+        """Encode this metadata as rows for the store with the ID `store`: (number, text) by key, without empty rows."""
+        fencings_text = " ".join(f"{fencing}:{age}" for fencing, age in self.pending_fencings)
         rows: MetadataRows = {
             **self.unknown_rows,
             **{f"{store} {number}": (number, incarnation) for number, incarnation in self.own_starts.items()},
@@ -118,7 +122,7 @@ class LocalMetadata(NamedTuple):
             f"{store} closed": (0, self.closed_cluster),
             f"{store} lost start": (self.last_lost_start, ""),
             f"{store} conflict": self.commit_conflict,
-            f"{store} pending fencings": (0, " ".join(f"{one}:{age}" for one, age in self.pending_fencings)),
+            f"{store} pending fencings": (0, fencings_text),
         }
         if lost := self.lost_saves:
             rows[f"{store} lost saves"] = lost.log_index, str(lost.epoch_number)

@@ -54,8 +54,10 @@ def next_membership(
     if local.members_pending:
         return Result("busy", {"text": "the previous change of members is not committed yet: try again"})
     responsive_stores = {local.store, *(member.store for member in responsive)}
-    if change.op == "remove" and change.member.node in current.away and change.number == current.number:
-        proposed = current.with_members(current.members, change.member.node)  # the node no longer rejoins automatically
+    # A node that is `away` was dropped from a two-member cluster while it was down, and would rejoin automatically.
+    is_removing_away_node = change.op == "remove" and change.member.node in current.away
+    if is_removing_away_node and change.number == current.number:
+        proposed = current.with_members(current.members, change.member.node)  # same voters, but it is no longer `away`
         return _check_pair_responsive(current, responsive_stores) or proposed
     is_already_done = (change.member in current.members) == (change.op == "add")
     if is_already_done:
@@ -70,11 +72,12 @@ def next_membership(
     if isinstance(members, Result):
         return members
     proposed = current.with_members(members, change.member.node)
-    return (
-        _check_pair_responsive(current, responsive_stores)
-        or _check_committable(change, proposed, responsive_stores, far_behind)
-        or proposed
-    )
+    # A membership takes effect when it is appended. If it could not be committed, nobody could ever undo it.
+    if refusal := _check_pair_responsive(current, responsive_stores):
+        return refusal
+    if refusal := _check_committable(change, proposed, responsive_stores, far_behind):
+        return refusal
+    return proposed
 
 
 def _with_added(

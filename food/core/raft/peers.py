@@ -97,21 +97,29 @@ class Peers:
     def on_poll_reply(self, sender: Member, reply: PollReply) -> str | None:
         """Record a poll reply; return an error text if it shows that our store was rolled back or copied."""
         if reply.incarnation != self._local.incarnation:
-            return None
-        replaced_round = self._replaced_round.get(sender.store)  # set once its node has shown another store
-        if replaced_round is not None and reply.round > replaced_round:  # it runs after all: protocol.md, T8
-            del self.replaced[sender.store], self._replaced_round[sender.store]
+            return None  # it answers a poll by an earlier process of this node
+        # A store counts as replaced, and its process as ended, once its node has shown another store. A reply to a
+        # later poll disproves that, and this node must no longer rely on it to write alone (protocol.md, T8).
+        replaced_round = self._replaced_round.get(sender.store)
+        if replaced_round is not None and reply.round > replaced_round:
+            del self.replaced[sender.store]
+            del self._replaced_round[sender.store]
             self._local.outbox.log_change(
                 "error",
                 f"FALSE PROOF: {sender.node} still runs on its supposedly replaced data directory: risk of lost writes",
             )
-        if (polled_ms := self._polled_ms.get(reply.round)) is not None:
+        polled_ms = self._polled_ms.get(reply.round)
+        if polled_ms is not None:  # otherwise the poll has expired
             self._record_reply(sender, reply, polled_ms)
-        # Check replies to expired polls too, because a candidate counts them.
-        if reply.known_start is None or self._was_incarnation(*reply.known_start):
+        # The peer reports the last start of our daemon that it has seen. If our disk lacks that start, it has lost
+        # votes too. Check replies to expired polls as well, because a candidate counts them.
+        if reply.known_start is None:
+            return None
+        start_count, incarnation = reply.known_start
+        if self._was_incarnation(start_count, incarnation):
             return None
         return (
-            f"this store was rolled back or copied: {sender.node} remembers daemon start {reply.known_start[0]}, of "
+            f"this store was rolled back or copied: {sender.node} remembers daemon start {start_count}, of "
             f"which this disk has no record; this is start {self._local.starts}"
         )
 

@@ -269,14 +269,16 @@ class ReplicaState:
         conflict at or below `matched`, the index already known to match the sender's log, comes from a late reply to an
         older Fetch, and also returns None.
         """
-        if prev.index > self.log.last.index or (prev.index > self.commit and not self.log.has(prev)):
+        if prev.index > self.log.last.index:
+            return None
+        if prev.index > self.commit and not self.log.has(prev):  # a committed `prev` may have been compacted
             return None
         for offset, entry in enumerate(entries):
             if entry.index <= self.log.base.index:
-                continue
+                continue  # committed and compacted here
             if entry.index <= self.log.last.index:
                 if self.log.position(entry.index).epoch == entry.epoch:
-                    continue
+                    continue  # the same index and epoch (Raft's term) mean the same entry
                 assert entry.index > self.commit, f"entry {entry.index} conflicts below commit {self.commit}"
                 if entry.index <= matched:
                     self.outbox.log_change(
@@ -292,7 +294,7 @@ class ReplicaState:
                 )
                 self.log.truncate(entry.index)
                 self._save.truncate(entry.index)
-            self.append(entries[offset:])
+            self.append(entries[offset:])  # this entry and all later ones are new
             break
         return entries[-1].index if entries else prev.index
 
@@ -351,19 +353,25 @@ class ReplicaState:
         )
 
     def query(self, op: object, args: list[Any]) -> Result:
-        """Run a read against the local state, which may be stale."""
+        """Run a read against the local state, which may be stale.
+
+        Data for a backup file is first verified against its checksums, so that damage in memory is not copied.
+        """
         if op == "export":
-            if args == ["whole"] and not self.scrubber.verify_leases(self.state.leases):  # it lists them
+            includes_leases = args == ["whole"]
+            if includes_leases and not self.scrubber.verify_leases(self.state.leases):
                 return self.damage_refusal("refused")
             try:
                 return self.exports.query(self.state, args)
             except RowDamaged as error:
                 self.scrubber.report(error.key)
                 return self.damage_refusal("refused")
-        if op == "auth" and not args and not self.scrubber.verify_users():  # a backup holds that table
+        is_reading_all_users = op == "auth" and not args  # for a backup file
+        if is_reading_all_users and not self.scrubber.verify_users():
             return self.damage_refusal("refused")
         if op == "history" and not args:
             return Result(0, [list(promotion) for promotion in self.promotion_history])
+        # The state machine serves all other reads. Charge their bytes to this loop iteration's budget.
         bytes_before = self.state.read_bytes
         result = self.state.query(op, args)
         self.iteration.read_bytes += self.state.read_bytes - bytes_before
@@ -376,9 +384,11 @@ class ReplicaState:
         Stop early if the iteration's budget runs out. The next iteration then continues to `commit_target`.
         """
         assert commit <= self.log.last.index, f"commit {commit} beyond the log's end {self.log.last.index}"
-        self.commit_target, self._may_flush_early = max(self.commit_target, commit), True
+        self.commit_target = max(self.commit_target, commit)
+        self._may_flush_early = True
         results: list[tuple[int, Result]] = []
-        apply, work_before = self.state.apply, self.state.work
+        apply = self.state.apply
+        work_before = self.state.work  # a running estimate of processor time
         work_max = work_before + self.iteration.left_for_commands
         for entry in self.log.between(self.commit, commit):
             index, _, kind, data = entry
@@ -388,16 +398,18 @@ class ReplicaState:
                 results.append((index, apply(index, data)))
             elif kind == VERSION:
                 self.state.raise_log_version(index, unpack_version(data))
-            else:
+            elif kind == MEMBERS:
                 self.state.skip(index)
-                if kind == MEMBERS:
-                    results.append((index, Result(0, self._on_committed_members(index, data))))
-                else:
-                    self.promotion_history = self._save.promotions = with_promotion_from(self.promotion_history, entry)
+                members = self._on_committed_members(index, data)
+                results.append((index, Result(0, members)))
+            else:  # a new primary's no-op entry, which carries the record of its promotion
+                self.state.skip(index)
+                self.promotion_history = with_promotion_from(self.promotion_history, entry)
+                self._save.promotions = self.promotion_history
             if index % HASH_EVERY_ENTRIES == 0:
-                self._keep_state_hash(index)
+                self._keep_state_hash(index)  # all nodes do so at the same indexes, and compare the hashes
             if index % FEED_WATCHDOG_EVERY_ENTRIES == 0 or self.state.work >= work_max:
-                self.feed_watchdog()
+                self.feed_watchdog()  # a long batch must not be taken for a hang
         assert self.commit <= self.state.applied <= max(self.commit, commit)
         self.commit = self.state.applied
         self.iteration.on_applied(self.state.work - work_before)
@@ -500,19 +512,29 @@ class ReplicaState:
         """
         self.iteration.on_ready(self.state.work)
         if self.exports.running:
-            self.exports.on_iteration(self.state.work)
-        if (self._may_flush_early or now_ms - self._flushed_ms >= FLUSH_MS) and not self.needs_state_load:
-            self.scrubber.verify_removed()
+            self.exports.on_iteration(self.state.work)  # they size their chunks by the other clients' load
+
+        flush_may_be_due = self._may_flush_early or now_ms - self._flushed_ms >= FLUSH_MS
+        if flush_may_be_due and not self.needs_state_load:  # never flush a state that a snapshot has superseded
+            self.scrubber.verify_removed()  # a flush waits until the overwritten rows have passed their checksums
             self._flush(now_ms)
-        if self._staged and self._staged[0].index <= self.commit:
-            self.stage(StagedChunk(START, 0, [], []))  # entries have overtaken the staged snapshot: discard it
-            self._staged = None
+
+        if self._staged:  # a partly received snapshot is on disk
+            staged_at, _ = self._staged
+            if staged_at.index <= self.commit:  # entries have overtaken it
+                self.stage(StagedChunk(START, 0, [], []))  # an empty chunk 0 discards it
+                self._staged = None
+
         ready = self.outbox.take()
         if self._save.entries or self._save.has_more_than_entries:
-            ready.save, self._save = self._save, Save()
-            ready.save.commit, ready.save.commit_epoch = self.commit, self.log.position(self.commit).epoch.number
+            # A higher commit index is not worth a disk write of its own, but goes along with every write.
+            save = self._save
+            self._save = Save()
+            save.commit = self.commit
+            save.commit_epoch = self.log.position(self.commit).epoch.number
+            ready.save = save
         elif self.iteration.is_used:
-            self.end_iteration()
+            self.end_iteration()  # with a disk write, the iteration ends only after that write
         return ready
 
     def end_iteration(self) -> None:
@@ -532,25 +554,35 @@ class ReplicaState:
         The change history is saved first, and the log is compacted afterwards. A damaged state is never flushed, so
         that a restart gets the right one from the last flush and the log.
         """
-        unflushed_entries, appended_bytes = self.state.applied - self._flushed_index, self.log.appended_bytes
-        written_bytes = appended_bytes - self._flushed_bytes
-        is_small = (
+        unflushed_entries = self.state.applied - self._flushed_index
+        appended_bytes = self.log.appended_bytes  # a running total
+        unflushed_bytes = appended_bytes - self._flushed_bytes
+        is_backlog_small = (
             unflushed_entries < FLUSH_ENTRIES
-            and written_bytes < FLUSH_BYTES
-            and written_bytes < self.budget.replies
-            and self.state.changed_keys < unflushed_entries + FLUSH_KEYS
+            and unflushed_bytes < FLUSH_BYTES
+            and unflushed_bytes < self.budget.replies  # the lower limit on a node with little memory
+            and self.state.changed_keys < unflushed_entries + FLUSH_KEYS  # one entry can change many keys
         )
-        interval_ms = FLUSH_MS if is_small else 0
-        has_unwanted_entries = self._unwanted_index > self.log.base.index
-        if self._flush_delays or (has_unwanted_entries and self.keep_log_after is None):
-            interval_ms = 1  # do the rest of that work in the next iteration, not in this one
+        has_unwanted_entries = self._unwanted_index > self.log.base.index  # `discard_applied_log` wants them gone
+        may_discard_unwanted = has_unwanted_entries and self.keep_log_after is None  # no peer is about to fetch them
+        is_history_partly_saved = self._flush_delays > 0
+        has_unfinished_work = is_history_partly_saved or may_discard_unwanted
+        if has_unfinished_work:
+            interval_ms = 1  # continue it in the next iteration, not in this one
+        elif is_backlog_small:
+            interval_ms = FLUSH_MS
+        else:
+            interval_ms = 0
         is_due = now_ms - self._flushed_ms >= interval_ms
-        self._may_flush_early = is_due or interval_ms == 1 or has_unwanted_entries or bool(self.state.removed_rows)
+        # While any of this holds, the next iteration must call this method again, without waiting for FLUSH_MS.
+        self._may_flush_early = is_due or has_unfinished_work or has_unwanted_entries or bool(self.state.removed_rows)
         if not is_due or not self.scrubber.verify_before_flush():
             return
-        self._flushed_ms, self._flushed_bytes = now_ms, appended_bytes
-        if unflushed_entries and not self._try_save_all_history(HISTORY_SAVE_BYTES + written_bytes):
-            return
+
+        self._flushed_ms = now_ms
+        self._flushed_bytes = appended_bytes
+        if unflushed_entries and not self._try_save_all_history(HISTORY_SAVE_BYTES + unflushed_bytes):
+            return  # after a restart, a history that ends before the keys' revision would be unusable
         if unflushed_entries or self.environment.sweep_due:  # storage removes outdated rows during a flush
             self._flushed_index = self.state.applied
             self._save.changes = self.state.take_changes()
@@ -573,15 +605,18 @@ class ReplicaState:
 
     def _compact(self, entries_max: int) -> None:
         """Discard old entries that no peer is likely to fetch, at most `entries_max` to keep the iteration short."""
-        log, (kept_bytes, kept_for_reader_bytes) = self.log, self.log_limits_bytes
+        log = self.log
+        kept_bytes, kept_for_reader_bytes = self.log_limits_bytes
         kept_entries = min(KEEP_ENTRIES, self.environment.bounds.kept_entries)
-        last_discarded = max(
-            self._flushed_index - kept_entries, log.compaction_index(kept_bytes, entries_max), self._unwanted_index
-        )
+        # Discard enough to meet the limits on the log's length and size, and the entries that may be damaged.
+        index_for_length = self._flushed_index - kept_entries
+        index_for_size = log.compaction_index(kept_bytes, entries_max)
+        last_discarded = max(index_for_length, index_for_size, self._unwanted_index)
         if self.keep_log_after is not None:
-            last_discarded = min(
-                last_discarded, max(self.keep_log_after, log.compaction_index(kept_for_reader_bytes, entries_max))
-            )
+            # A peer that is receiving a snapshot needs the entries after it. Keep them, up to a higher size limit.
+            index_for_reader = max(self.keep_log_after, log.compaction_index(kept_for_reader_bytes, entries_max))
+            last_discarded = min(last_discarded, index_for_reader)
+        # Never discard an entry whose effect is not flushed to disk, because a restart replays it.
         last_discarded = min(last_discarded, self._flushed_index, log.base.index + entries_max)
         if last_discarded > log.base.index:
             log.compact(last_discarded)

@@ -88,25 +88,30 @@ class SnapshotSender:
 
     def _encode_next(self, bytes_max: int) -> tuple[bytes, bool]:
         """Encode the next items, possibly none; return the data and whether the snapshot is complete."""
-        cost_bytes, keys, final, pack = 0, 0, True, self._packer.pack
-        for item in self._items:
-            if item:
+        pack = self._packer.pack  # appends to the packer's buffer
+        cost_bytes = 0  # the data's size, plus the processing time expressed in bytes
+        key_count = 0
+        is_final = True
+        for item in self._items:  # continues where the last chunk ended
+            if item:  # a row is (key, value, …), and a session or lease is (integer ID, data)
                 pack(item)
                 cost_bytes += ITEM_BYTES + len(item[1])
-                if type(item[0]) is bytes:  # (key, value, ...); a session or lease is (ID, data)
-                    keys += 1
+                is_row = type(item[0]) is bytes
+                if is_row:
+                    key_count += 1
                     cost_bytes += len(item[0])
-            else:  # a key that is not part of the snapshot
+            else:  # () stands for a key that was created after the snapshot began
                 cost_bytes += SKIPPED_KEY_BYTES
             if cost_bytes >= bytes_max:
-                final = False
+                is_final = False
                 break
-        if final:
+        if is_final:
             self.view.close()
         data = self._packer.bytes()
         self._packer.reset()
-        self.chunk_cost_bytes, self.sent_keys = cost_bytes, self.sent_keys + keys
-        return data, final
+        self.chunk_cost_bytes = cost_bytes
+        self.sent_keys += key_count
+        return data, is_final
 
 
 class SnapshotReceiver:
@@ -123,6 +128,7 @@ class SnapshotReceiver:
             case [bytes(members), revision, int(state_hash), records, keys, *newer_metadata] if all(
                 map(is_uint63, (revision, records, keys, *newer_metadata))
             ):
+                # From log version 2 on, the header also has the log version and the compacted revision.
                 metadata = StateMetadata(revision, state_hash, *newer_metadata[:2])
                 self.snapshot = SnapshotHeader(at, unpack_members(members), metadata, records, keys)
             case _:
@@ -159,12 +165,13 @@ class SnapshotReceiver:
         """Decode and validate the next chunk, keep its items for the state, and return them for the disk."""
         assert chunk.number == self.next and chunk.at == self.at, "chunks of different snapshots never mix"
         self.next += 1
-        staged = StagedChunk(self.at, chunk.number, [], [], len(chunk.data))
+        staged = StagedChunk(self.at, chunk.number, records=[], rows=[], size_bytes=len(chunk.data))
         for item in unpack_all(chunk.data, ITEM_PARTS_MAX):
-            if type(item) is list and tuple(map(type, item)) in ROW_TYPES:  # `match` takes three times as long
+            # A row is [key, value, revision, …]. Recognizing it with `match` would take three times as long.
+            if type(item) is list and tuple(map(type, item)) in ROW_TYPES:
                 staged.rows.append(tuple(item))
                 continue
-            match item:
+            match item:  # any other item must be a record, such as a session or a lease
                 case [int(record_id), bytes(packed)] if is_int64(record_id) and record_id not in self._builder.records:
                     self._builder.records[record_id] = packed
                     staged.records.append((record_id, packed))
