@@ -289,14 +289,18 @@ def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
 
 
 def _begin(state: State, announced: Import) -> int:
-    """Begin or resume an import, and return the number of keys that an earlier attempt has loaded."""
+    """Begin or resume the import of an etcd snapshot, and return how many keys an earlier attempt has loaded.
+
+    `announced` has the snapshot's name, totals and users, and the revision that the store is to have at the end.
+    """
     former = state.imported
     is_resuming = former.phase != INACTIVE
     if is_resuming:
         _require_running_import(state, announced.name)
         if (announced.keys, announced.leases, announced.size) != (former.keys, former.leases, former.size):
             raise refused(Reason.OTHER_IMPORT, "this import was begun with other keys: run foodctl restore --give-up")
-        announced = announced._replace(revision=max(announced.revision, former.revision))  # loaded rows are older
+        # The final revision must stay above the rows that the earlier attempt has loaded.
+        announced = announced._replace(revision=max(announced.revision, former.revision))
     else:
         _require_empty(state, announced.name)
     if announced.users and state.access.table.is_customized:

@@ -143,14 +143,18 @@ class LeaseClock:
         if self._next_check_ms is not None and now_ms < self._next_check_ms:
             return []
         self._next_check_ms = now_ms + max(EXPIRY_CHECK_MS, len(self._leases) // LEASES_PER_MS)
+        # Start a countdown for each new lease, and drop those of the leases that are gone.
         self._countdowns = {
             lease_id: self._countdown(lease_id, lease, now_ms) for lease_id, lease in self._leases.items()
         }
-        expired, expired_keys = list[int](), 0
+        expired: list[int] = []
+        expired_keys = 0
         for lease_id, countdown in self._countdowns.items():
             lease = countdown.lease
             is_due = countdown.expires_ms <= now_ms or (ends_early and ends_early(lease_id, lease))
-            if is_due and not countdown.revoked and lease_id not in granting and expired_keys < EXPIRED_KEYS_MAX:
+            if not is_due or countdown.revoked or lease_id in granting:
+                continue
+            if expired_keys < EXPIRED_KEYS_MAX:  # deleting more at once would stall every node; the rest waits
                 countdown.revoked = True
                 expired.append(lease_id)
                 expired_keys += LEASE_COST_KEYS + len(lease.keys)

@@ -159,17 +159,19 @@ class RecentChanges:
         """
         if not self._build_indexes(revision):
             if self._index_wanted_after is None or revision < self._index_wanted_after:
-                self._index_wanted_after = revision
+                self._index_wanted_after = revision  # `tick` works back to the oldest revision that a reader wants
             return None
         indexes = []
         for block in self._blocks_after(revision):
-            if block.index and block.first > revision:
+            if block.index and block.first > revision:  # all its changes are wanted, so its own index fits
                 indexes.append(block.index)
-            else:  # the first or the open block: index only what this reader needs
-                later = block.changes[bisect_right(block.changes, revision, key=REVISION) :]
+            else:  # it begins too early, or is still being filled: index only what this reader needs
+                first_later = bisect_right(block.changes, revision, key=REVISION)
+                later = block.changes[first_later:]
                 in_range = [change for change in later if start <= change[KEY] and (end is None or change[KEY] < end)]
-                indexes.append(KeyIndex.of(in_range))
-                self.work += len(later) // 8 + len(indexes[-1].keys)
+                index = KeyIndex.of(in_range)
+                indexes.append(index)
+                self.work += len(later) // 8 + len(index.keys)  # an estimate of the processor time
         self.work += len(indexes)
         return indexes
 
@@ -195,21 +197,26 @@ class RecentChanges:
 
     def take_unsaved(self, revision: int, bytes_max: int) -> UnsavedHistory:
         """Return about `bytes_max` of unsaved changes, and mark them as saved. `revision` is the state's revision."""
-        saved_before = self._saved_revision
-        changes, size = list[PlainChange](), 0
-        since = max(self.since, self._skipped_revision)
-        while self._unsaved and size < bytes_max:
+        saved_before = self._saved_revision  # None if the history on disk is invalid, and must start over
+        follows = saved_before is not None
+        since = max(self.since, self._skipped_revision)  # the disk need not keep the changes up to this revision
+        changes: list[PlainChange] = []
+        size = 0
+        while self._unsaved and size < bytes_max:  # the full blocks, oldest first
             block = self._unsaved.popleft()
-            changes += block.changes[block.saved :]
+            changes += block.changes[block.saved :]  # its first changes may have been saved while it was being filled
             size += block.bytes
-        if self._unsaved:  # more parts follow
-            self._saved_revision = since if saved_before is None else saved_before
-            return UnsavedHistory(since, follows=saved_before is not None, changes=changes, jumps=[], revision=None)
+        if self._unsaved:  # more parts follow, so the history on disk is not complete up to `revision` yet
+            if not follows:
+                self._saved_revision = since  # the next part continues this one
+            return UnsavedHistory(since, follows, changes, jumps=[], revision=None)
+
+        # This is the last part. Add the block that is still being filled, and the new gaps in the revision numbers.
         changes += self._open_block.changes[self._open_block.saved :]
         self._open_block.saved = len(self._open_block.changes)
         self._saved_revision = revision
-        jumps = [jump for jump in self.jumps if jump.end > (saved_before or 0)]
-        return UnsavedHistory(since, follows=saved_before is not None, changes=changes, jumps=jumps, revision=revision)
+        new_jumps = [jump for jump in self.jumps if jump.end > (saved_before or 0)]
+        return UnsavedHistory(since, follows, changes, new_jumps, revision)
 
     def mark_unsaved(self) -> None:
         """Have the whole history saved again, in place of the one on disk."""
@@ -232,25 +239,34 @@ class RecentChanges:
         those rows' revisions do not match the changes.
         """
         assert not self.size and not self.jumps, "this history has begun already"
-        blocks, jumps = list[Block](), list[RevisionJump]()
-        since, size, has_enough = None, 0, False
-        earlier_rows: dict[bytes, Row | None] = dict(rows)  # copying is faster than two lookups for each change
+        blocks: list[Block] = []  # newest first
+        jumps: list[RevisionJump] = []  # gaps in the revision numbers
+        since = None  # `blocks` has every change after this revision
+        size = 0
+        has_enough = False
+        # `_rebuild_blocks` undoes each change in this copy. Copying is faster than two lookups for each change.
+        earlier_rows: dict[bytes, Row | None] = dict(rows)
         for part in parts:
             since = part.since
             jumps += part.jumps
             for block in self._rebuild_blocks(part, earlier_rows):
                 size += block.bytes
-                if has_enough := size + self._block_bytes > self.bytes_max or block.last < compacted:
-                    since = max(since, block.last)
+                exceeds_limit = size + self._block_bytes > self.bytes_max  # leave room for a block of new changes
+                has_enough = exceeds_limit or block.last < compacted
+                if has_enough:
+                    since = max(since, block.last)  # this block and all older ones are left out
                     break
                 blocks.append(block)
             if has_enough:
                 break
         if since is None:  # there was no part
             return
-        self._saved_revision = self.since  # still the state's revision
+
+        state_revision = self.since  # an empty history begins at the state's revision
+        self._saved_revision = state_revision
         self.since = max(since, compacted - 1)
-        self._full_blocks, self._full_bytes = blocks[::-1], sum(block.bytes for block in blocks)
+        self._full_blocks = blocks[::-1]
+        self._full_bytes = sum(block.bytes for block in blocks)
         for jump in sorted({*jumps}):
             self.record_jump(*jump)
 
@@ -261,9 +277,11 @@ class RecentChanges:
         `earlier_rows`, which must hold the rows after the part's newest change. Raise ValueError if a row does not
         match its change.
         """
-        changes, size, block_bytes = list[PlainChange](), 0, self._block_bytes
+        block_bytes = self._block_bytes
+        changes: list[PlainChange] = []  # newest first, but a block holds them oldest first
+        size = 0
         for revision, key, packed_before in part.changes:  # hot loop at startup: avoid Python-level calls
-            row = earlier_rows.get(key)
+            row = earlier_rows.get(key)  # the row that this change wrote; None if it was a deletion
             # A put leaves a row of its revision, and a deletion needs a previous row.
             is_consistent = REVISION_OF_ROW(row)[0] == revision if row else packed_before
             if not is_consistent:
@@ -274,7 +292,7 @@ class RecentChanges:
             else:
                 before = None
                 size += CHANGE_BYTES + len(key)
-            earlier_rows[key] = before
+            earlier_rows[key] = before  # undo the change
             changes.append((revision, key, row, before))
             if size >= block_bytes:
                 yield Block(changes[::-1], size)

@@ -76,20 +76,26 @@ def check(state: State, op: str, args: Sequence[Any]) -> None:
     A replacement that would be refused must not raise the log version, because that prevents a downgrade.
     """
     if op == BEGIN:
-        _, _, name, keys, size, revision = args
+        _seen_attempt, _resumes, name, keys, size, revision = args
         imports.check_announcement(name, keys, leases=0, size=size, revision=revision, users=b"")
     elif op == SAVED:
-        _check_saved(*args[-2:])
+        *_, saved_name, saved_location = args  # of the file in which the client has saved the former keys
+        _check_saved(saved_name, saved_location)
     elif op == ROWS:
-        for pair in imports.unpack_list(op, args[-1]):
+        _attempt, _offset, packed_pairs = args
+        for pair in imports.unpack_list(op, packed_pairs):
             imports.check_row(pair, [bytes, bytes], f"invalid {op} request: each item must be [key, value]")
-    if state.log_version < REPLACE_VERSION:
-        if op != BEGIN:
-            raise _superseded_error()
-        if state.imported.phase:
-            raise refused(Reason.IMPORTING, imports.IMPORT_IN_PROGRESS.value["text"])
-        _require_may_begin(state, *args[:2])
-        raise NeedsVersion("cannot replace the keys yet", REPLACE_VERSION)
+    if state.log_version >= REPLACE_VERSION:
+        return  # everything else is checked when the command is applied
+
+    # NeedsVersion makes the primary raise the log version, so first rule out every other refusal.
+    if op != BEGIN:  # no replacement can be running at this log version
+        raise _superseded_error()
+    if state.imported.phase != INACTIVE:
+        raise refused(Reason.IMPORTING, imports.IMPORT_IN_PROGRESS.value["text"])
+    seen_attempt, resumes, *_ = args
+    _require_may_begin(state, seen_attempt, resumes)
+    raise NeedsVersion("cannot replace the keys yet", REPLACE_VERSION)
 
 
 def _check_saved(name: str, location: bytes) -> None:
@@ -114,7 +120,9 @@ def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
         return _begin(state, index, *args)
     record = state.imported.replacement
     attempt, *args = args
-    if not record.attempt or attempt != record.attempt or PHASE_OF[op] != state.imported.phase:
+    # Only the newest attempt may proceed, and only in the order of the phases. Otherwise, two files could mix.
+    is_newest_attempt = record.attempt != 0 and attempt == record.attempt
+    if not is_newest_attempt or PHASE_OF[op] != state.imported.phase:
         raise _superseded_error()
     if op == SAVED:
         return _confirm_saved_copy(state, record, *args)
@@ -194,7 +202,8 @@ def _load_batch(state: State, record: Replacement, offset: int, pairs: Sequence[
     if loaded_keys > record.keys or loaded_size > record.size:
         raise InvalidCommand("bad_request", "the replacement has more keys or bytes than announced")
     # A client may watch from the final revision, and gets no event for these keys. So they must be older.
-    revision, skipped = record.revision - 1, 0
+    revision = record.revision - 1
+    skipped = 0
     for key, value in pairs:
         if key in state.rows:
             skipped += 1

@@ -98,9 +98,11 @@ def parse_guarded_put(args: Sequence[Any]) -> GuardedPut | None:
     """
     try:
         [compare], [put], otherwise = args
-        [target, relation, operand, key], [name, put_key, value, lease] = compare, put
+        target, relation, operand, key = compare
+        name, put_key, value, lease = put
     except (TypeError, ValueError):
-        return None
+        return None  # it has another shape
+    # A guarded put skips the general validation, so the types and limits are checked here.
     if (
         (name, relation, put_key) == ("put", "=", key)
         and target in NUMERIC_TARGETS
@@ -205,7 +207,8 @@ def _check_lists(args: Sequence[Any], items_max: int) -> int:
                 )
             for compare in compares:
                 _check_compare(compare)
-            return sum(map(len, args)) + sum(_check_op(op, items_max - longest) for op in then + otherwise)
+            nested_count = sum(_check_op(op, items_max - longest) for op in then + otherwise)
+            return sum(map(len, args)) + nested_count
     raise InvalidCommand("bad_request", "invalid transaction: expected three lists (compares, then, else)")
 
 
@@ -273,7 +276,8 @@ def _check_duplicate_writes(ops: Sequence[Any]) -> Written:
     puts: set[bytes] = set()
     deletions: list[Span] = []
     for op in ops:
-        if op[0] == "put" and not deletions and op[1] not in puts:  # fast path: a restore is mostly plain puts
+        # A fast path for ["put", key, …] without a conflict, because a restore consists mostly of those.
+        if op[0] == "put" and not deletions and op[1] not in puts:
             puts.add(op[1])
             continue
         match op:
@@ -286,6 +290,7 @@ def _check_duplicate_writes(ops: Sequence[Any]) -> Written:
                 by_op = Written(by_then.puts | by_else.puts, by_then.deletions + by_else.deletions)
             case _:
                 continue
+        # Compare what this operation writes with what the earlier ones do. Two deletions may overlap.
         conflicts = chain(
             puts & by_op.puts,
             (key for key in puts for deleted in by_op.deletions if span_contains(deleted, key)),
@@ -374,20 +379,21 @@ def check_chosen(state: State, chosen: Chosen) -> None:
     for op in chosen.steps():
         if op[0] == "put":
             _, key, value, lease = op
-            if (value is None or lease is None) and key not in state.rows:
+            keeps_value_or_lease = value is None or lease is None
+            if keeps_value_or_lease and key not in state.rows:
                 raise InvalidCommand("no_key", f"there is no key {key!r:.80} whose value or lease could be kept")
             if lease:
                 row = state.rows.get(key)
                 joins_lease = row is None or row.lease != lease
                 new_keys_by_lease[lease] = new_keys_by_lease.get(lease, 0) + joins_lease
-                state.check_lease(lease, new_keys_by_lease[lease])
+                state.check_lease(lease, new_keys_by_lease[lease])  # it must exist, and have room for them
             changed_keys += 1
             put_bytes += len(value or b"")
         elif op[0] == "del":
             changed_keys += state.count(*span(op[1:]))
         elif op[0] == "get":
             gets.append(op[1:])
-        else:  # ["refuse", text]
+        else:  # ["refuse", text], with which a client makes the whole transaction fail
             refusals.append(op[1])
     if refusals:
         raise InvalidCommand("refused", refusals[0])
@@ -433,9 +439,13 @@ def _run(state: State, op: Sequence[Any], read_max: int) -> Any:
     """Execute a put, del or get, and return its result. A range ends once `state.read_bytes` exceeds `read_max`."""
     if op[0] == "put":
         _, key, value, lease = op
+        # None keeps the key's current value or lease. `check_chosen` has verified that the key exists.
         if value is None or lease is None:
-            old = state.rows[key]  # `check_chosen` verified that the key exists
-            value, lease = old.value if value is None else value, old.lease if lease is None else lease
+            old = state.rows[key]
+            if value is None:
+                value = old.value
+            if lease is None:
+                lease = old.lease
         return state.put(key, value, lease)
     name, *args = op
     if name == "del":
@@ -447,4 +457,5 @@ def _run(state: State, op: Sequence[Any], read_max: int) -> Any:
         row = state.rows.get(args[0])
         return row.to_wire(args[0]) if row else None
     first, end, limit, keys_only = args
-    return state.page(first, end, limit, keys_only, read_max - state.read_bytes)
+    bytes_left = read_max - state.read_bytes
+    return state.page(first, end, limit, keys_only, bytes_left)
