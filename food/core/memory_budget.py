@@ -63,9 +63,13 @@ class MemoryBudget(NamedTuple):
         kept_log = min(KEPT_LOG_BYTES_MAX, memory // KEPT_LOG_DIVISOR)
         state_and_history = memory - spare - PROCESS_BYTES - kept_log
         history = min(HISTORY_BYTES_MAX, memory // HISTORY_DIVISOR)
-        if history_mib is not None:  # all nodes get the same number, and it must not kill the smallest
-            history = min(history_mib * MIB, max(history, state_and_history // 2))
-        default_quota = max(QUOTA_BYTES_MIN, (state_and_history - history) * 100 // STATE_PERCENT // MIB * MIB)
+        if history_mib is not None:
+            # All nodes get the same setting. On a small one, it must leave room for the state.
+            history_max = max(history, state_and_history // 2)
+            history = min(history_mib * MIB, history_max)
+        # A state takes STATE_PERCENT of what the quota counts, so the quota must be lower than the memory for it.
+        quota_bytes = (state_and_history - history) * 100 // STATE_PERCENT
+        default_quota = max(QUOTA_BYTES_MIN, quota_bytes // MIB * MIB)  # in whole MiB
         return cls(
             memory=memory,
             default_quota=default_quota,

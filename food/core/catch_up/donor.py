@@ -57,30 +57,37 @@ class Donor:
 
     def on_fetch(self, sender: Member, fetch: Fetch, now_ms: int) -> None:
         """Send the entries after `fetch.after` if the rate limit allows it, or a snapshot if they were compacted."""
-        local, log = self._local, self._local.log
-        if sender.store == self._receiver:
+        if sender.store == self._receiver:  # the receiver of the latest snapshot
             self._on_receivers_fetch(fetch, now_ms)
-        if sender.store in self._log_holds:
+        if sender.store in self._log_holds:  # we keep old entries for it, but it no longer needs those up to `after`
             self._keep_log_for(sender.store, fetch.after, now_ms)
         if self._needs_snapshot(fetch.after):
             self._send_chunk(sender, fetch, now_ms)
-        elif fetch.after <= log.last.index and self._admit_or_defer(sender, fetch, now_ms):
-            link = self._links[sender.store]
-            bytes_max = self._reply_bytes_max(link, now_ms, gentle=False)
-            entries = log.after(fetch.after, min(RANGE_BYTES_MAX, bytes_max))
-            if 0 < len(entries) < LARGE_RANGE_ENTRIES and any(len(e.data) > LARGE_ENTRY_BYTES for e in entries):
-                bytes_max = min(local.budget.read_bytes_per_iteration, bytes_max)
-                entries = log.after(fetch.after, bytes_max)[:LARGE_RANGE_ENTRIES]
-            data_bytes = sum(len(entry.data) for entry in entries)
-            cost_bytes = data_bytes + len(entries) * ITEM_BYTES
-            self.send_throttle.spend(cost_bytes)
-            link.on_sent(fetch, data_bytes, self._peers.round, now_ms)
-            if sender.store == self._receiver:
-                self._sent_bytes = cost_bytes
-            local.outbox.log(
-                "debug", f"catch-up: sending entries after log index {fetch.after} to {sender.node}: {cost_bytes} bytes"
-            )
-            local.outbox.send(sender.node, FetchReply(fetch.epoch, log.position(fetch.after), entries, local.commit))
+        elif fetch.after <= self._local.log.last.index and self._admit_or_defer(sender, fetch, now_ms):
+            self._send_entries(sender, fetch, now_ms)
+
+    def _send_entries(self, sender: Member, fetch: Fetch, now_ms: int) -> None:
+        """Reply to a fetch with the next batch of log entries, and charge it to the catch-up rate limit."""
+        local = self._local
+        log = local.log
+        link = self._links[sender.store]  # the flow control for this node
+        bytes_max = self._reply_bytes_max(link, now_ms, gentle=False)
+        entries = log.after(fetch.after, min(RANGE_BYTES_MAX, bytes_max))
+        # Only a few large entries fit in a normal batch, and clients could append them faster. So send a larger one.
+        has_few_entries = 0 < len(entries) < LARGE_RANGE_ENTRIES
+        if has_few_entries and any(len(entry.data) > LARGE_ENTRY_BYTES for entry in entries):
+            bytes_max = min(local.budget.read_bytes_per_iteration, bytes_max)
+            entries = log.after(fetch.after, bytes_max)[:LARGE_RANGE_ENTRIES]
+        data_bytes = sum(len(entry.data) for entry in entries)
+        cost_bytes = data_bytes + len(entries) * ITEM_BYTES  # each entry also costs processing time
+        self.send_throttle.spend(cost_bytes)
+        link.on_sent(fetch, data_bytes, self._peers.round, now_ms)
+        if sender.store == self._receiver:  # after a snapshot, clients may write only in proportion to this
+            self._sent_bytes = cost_bytes
+        local.outbox.log(
+            "debug", f"catch-up: sending entries after log index {fetch.after} to {sender.node}: {cost_bytes} bytes"
+        )
+        local.outbox.send(sender.node, FetchReply(fetch.epoch, log.position(fetch.after), entries, local.commit))
 
     def on_fetch_chunk(self, sender: Member, fetch: FetchChunk, now_ms: int) -> None:
         if sender.store in self._log_holds:
@@ -130,13 +137,19 @@ class Donor:
         on large writes.
         """
         scrubber = self._local.scrubber
-        if scrubber.damage or self._local.recorded_divergence[0] or not self._acquire_snapshot(sender.store, now_ms):
+        if scrubber.damage or self._local.recorded_divergence.log_index:
+            return  # a wrong state must not spread
+        if not self._acquire_snapshot(sender.store, now_ms):
             return  # the sender retries
-        self._chunk_requested_ms = now_ms  # a reader that waits for a chunk is not silent
+        self._chunk_requested_ms = now_ms  # a node that waits for a chunk must not lose its turn for being silent
         if not self._admit_or_defer(sender, fetch, now_ms):
             return
-        snapshot, chunk, link = self._snapshot, None, self._links[sender.store]
-        if snapshot and isinstance(fetch, FetchChunk) and fetch.at == snapshot.at:
+
+        link = self._links[sender.store]  # the flow control for this node
+        snapshot = self._snapshot
+        chunk = None
+        if snapshot and isinstance(fetch, FetchChunk) and fetch.at == snapshot.at:  # continue the open snapshot
+            # Clients wait while a chunk is built, so keep it small for them unless the transfer is urgent.
             gentle = self.send_throttle.has_clients(now_ms) and not self._is_urgent(sender, fetch)
             try:
                 chunk = snapshot.chunk(fetch.epoch, fetch.number, self._reply_bytes_max(link, now_ms, gentle))
@@ -147,17 +160,20 @@ class Donor:
                     "error", f"snapshot for {sender.node} aborted: the data in memory is damaged"
                 )
                 return
-        if snapshot is None or chunk is None:
+        if snapshot is None or chunk is None:  # begin a new one
             if snapshot and snapshot.finished:  # the receiver may have rejected it, for example for a damaged lease
                 scrubber.verify_soon()
             self._close_snapshot()
             self._snapshot = snapshot = self._open_snapshot()
-            self._opened_ms, chunk = now_ms, snapshot.chunk(fetch.epoch, 0)
+            self._opened_ms = now_ms
+            chunk = snapshot.chunk(fetch.epoch, 0)
             self._local.outbox.log(
                 "debug", f"catch-up: sending a snapshot at log index {snapshot.at.index} to {sender.node}"
             )
         assert chunk is not None, "chunk 0 is always available"
-        self._backpressure, self._appended_bytes_max = True, None
+
+        self._backpressure = True
+        self._appended_bytes_max = None  # that limit on writes applies only once the snapshot is installed
         self._installing_index = chunk.at.index if chunk.final else None
         self._record_progress((chunk.at, chunk.number), now_ms)
         self.send_throttle.spend(snapshot.chunk_cost_bytes)
@@ -187,18 +203,22 @@ class Donor:
         is_being_read = is_unfinished and now_ms - self._chunk_requested_ms < self._receiver_timeout_ms
         if is_being_read and store == self._receiver:
             return True
-        next_store, requested_ms = self._next_receiver
+        next_store, requested_ms = self._next_receiver  # it keeps its place in line only while it keeps asking
         other_is_next = next_store != store and now_ms - requested_ms < RECEIVER_TIMEOUT_MS
-        if is_being_read or other_is_next:
-            if not other_is_next:
-                self._next_receiver = (store, now_ms)
+        if other_is_next:
             return False
-        if store != self._receiver:  # back off, or two slow readers would restart each other forever
-            self._receiver_timeout_ms = (
-                min(2 * self._receiver_timeout_ms, SOURCE_IDLE_MS) if is_unfinished else RECEIVER_TIMEOUT_MS
-            )
+        if is_being_read:  # by another node
+            self._next_receiver = (store, now_ms)
+            return False
+        if store != self._receiver:
+            if is_unfinished:  # wait longer for the new receiver, or two slow ones would restart each other forever
+                self._receiver_timeout_ms = min(2 * self._receiver_timeout_ms, SOURCE_IDLE_MS)
+            else:
+                self._receiver_timeout_ms = RECEIVER_TIMEOUT_MS
             self._close_snapshot()
-            self._receiver, self._next_receiver, self._backpressure = store, NO_NEXT_RECEIVER, False
+            self._receiver = store
+            self._next_receiver = NO_NEXT_RECEIVER
+            self._backpressure = False  # writes no longer wait for the former receiver
         return True
 
     def _open_snapshot(self) -> SnapshotSender:

@@ -67,22 +67,25 @@ class Fetcher:
         invalid chunk discards the partly received snapshot.
         """
         local = self._local
-        if chunk.at.index <= local.commit or local.installing:
-            return None  # too late, or too early: then it is requested again
+        if chunk.at.index <= local.commit:
+            return None  # the log has overtaken this snapshot
+        if local.installing:
+            return None  # the last snapshot is not on disk yet; the request will be repeated
         try:
-            if chunk.number == 0:  # also when the source no longer had the snapshot and began another
-                self._receiver, self._started_ms = SnapshotReceiver(chunk.at, chunk.data), now_ms
+            if chunk.number == 0:  # the header; also when the source no longer had the snapshot and began another
+                self._receiver = SnapshotReceiver(chunk.at, chunk.data)
+                self._started_ms = now_ms
                 local.require_supported_version(self._receiver.snapshot.metadata.log_version)
                 local.stage(self._receiver.begin())
                 local.outbox.log_change(
                     "notice", f"catch-up: receiving a snapshot at log index {chunk.at.index} from {self.source.node}"
                 )
             elif self._receiver and (self._receiver.at, self._receiver.next) == (chunk.at, chunk.number):
-                local.stage(self._receiver.add(chunk))
+                local.stage(self._receiver.add(chunk))  # validate it, and add it to the next disk write
                 if chunk.final:
                     keys = pluralize(self._receiver.snapshot.keys, "key", grouped=False)
                     local.install(self._receiver.snapshot, self._receiver.finish())
-                    self.on_fetch_reply(now_ms)
+                    self.on_fetch_reply(now_ms)  # ends the request, and drops the receiver
                     local.outbox.log_change(
                         "notice", f"catch-up: installed a snapshot at log index {chunk.at.index} with {keys}"
                     )
@@ -95,10 +98,11 @@ class Fetcher:
             local.outbox.log_change("warning", f"{text}; if this happens often, please report it")
             self._receiver = None
             return None
-        self._requested_ms, self.progress_ms = None, now_ms
+        self._requested_ms = None  # no request is outstanding
+        self.progress_ms = now_ms
         if len(chunk.data) < PREFETCH_CHUNK_BYTES_MIN:
-            self.request(0, now_ms)
-        else:
+            self.request(0, now_ms)  # during a snapshot, this requests the next chunk and ignores the index
+        else:  # saving a large chunk takes time, in which the source can build the next one
             self._request_before_save(FetchChunk(self._epoch, chunk.at, chunk.number + 1), now_ms)
         return None
 

@@ -52,21 +52,28 @@ class CatchUpThrottle:
 
     def tick(self, now_ms: int) -> None:
         """Every EVALUATION_MS, adapt the rate to the write latency, or learn its baseline if no data was sent."""
-        local, (evaluated_ms, evaluated_commit) = self._local, self._last_evaluation
-        if local.state.work != self._work:
-            self._work, self._client_active_ms = local.state.work, now_ms  # clients were active since the last tick
+        local = self._local
+        if local.state.work != self._work:  # the state machine has served clients since the last tick
+            self._work = local.state.work
+            self._client_active_ms = now_ms
+        evaluated_ms, evaluated_commit = self._last_evaluation
         if now_ms - evaluated_ms < EVALUATION_MS:
             return
         writes = local.commit - evaluated_commit
-        latency_ms = self._total_commit_wait_ms / max(1, writes)
+        latency_ms = self._total_commit_wait_ms / max(1, writes)  # the mean since the last evaluation
         if not self._has_sent:
-            self._baseline_ms += (latency_ms - self._baseline_ms) / 8 if writes else 0
-            self.rate_multiplier = min(SPEEDUP_FIRST, SPEEDUP_MAX) if writes else SPEEDUP_MAX
-        elif latency_ms > SLOWDOWN_FACTOR * self._baseline_ms + SLOWDOWN_MS:
+            if writes:
+                self._baseline_ms += (latency_ms - self._baseline_ms) / 8  # a moving average
+                self.rate_multiplier = min(SPEEDUP_FIRST, SPEEDUP_MAX)  # the next catch-up starts cautiously
+            else:
+                self.rate_multiplier = SPEEDUP_MAX  # there are no writes to slow down
+        elif latency_ms > SLOWDOWN_FACTOR * self._baseline_ms + SLOWDOWN_MS:  # the catch-up is delaying writes
             self.rate_multiplier = max(1, self.rate_multiplier / 2)
         else:
             self.rate_multiplier = min(SPEEDUP_MAX, self.rate_multiplier * 1.5)
-        self._last_evaluation, self._total_commit_wait_ms, self._has_sent = (now_ms, local.commit), 0, False
+        self._last_evaluation = (now_ms, local.commit)
+        self._total_commit_wait_ms = 0
+        self._has_sent = False
 
     def has_clients(self, now_ms: int) -> bool:
         return now_ms - self._client_active_ms < CLIENTS_MS

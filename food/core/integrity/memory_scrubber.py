@@ -114,10 +114,14 @@ class MemoryScrubber:
         return self._verify_rows(bytes_max)
 
     def _verify_rows(self, bytes_max: int) -> bool:
+        """Verify about `bytes_max` more rows in key order, and return whether that completed a pass without damage."""
         state = self._local.state
-        rows, next_key, row_hashes = state.rows, state.scrubbed_below, state.scrubbed_hash
+        rows = state.rows
+        next_key = state.scrubbed_below  # where the last call stopped
+        row_hashes = state.scrubbed_hash  # the XOR of the hashes of all rows before that key
         for key in state.keys.irange(next_key):
             row = rows.get(key)
+            # A flipped bit in a key makes its lookup fail, or puts it out of order. One in a row breaks its checksum.
             if row is None or key < next_key or not is_intact(key, row):
                 self.report(key)
                 return False
@@ -125,31 +129,35 @@ class MemoryScrubber:
             row_hashes ^= HASH_OF_ROW(row)[0]
             bytes_max -= ROW_BYTES + len(key) + len(row)
             if bytes_max <= 0:
-                state.scrubbed_below, state.scrubbed_hash = next_key, row_hashes
+                state.scrubbed_below = next_key
+                state.scrubbed_hash = row_hashes
                 return False
-        self.restart()
+        self.restart()  # the next call begins a new pass
         return self._finish_pass(row_hashes)
 
     def verify_removed(self) -> None:
-        """Verify a bounded number of the rows that commands have removed, and report what they found damaged.
+        """Verify the checksums of a bounded number of the rows that commands have overwritten or deleted.
 
-        If only the value of such a row was damaged, the state is right again. If its hash was, the state hash is wrong
-        now. A new pass tells the two apart.
+        Removing a row subtracts its hash from the state hash. If only the row's value was damaged, the state is right
+        again. If its hash was, the state hash is wrong now. A new pass over all rows tells the two apart.
         """
-        state, work = self._local.state, 0
+        state = self._local.state
+        # First report the damage that the commands themselves have noticed.
         if state.damaged_record:
             self._report_damaged_record()
         if state.damaged_keys:
             self.report(*state.damaged_keys)
+        work = 0
         while state.removed_rows and work < REMOVED_WORK_MAX:
             key, row = state.removed_rows.pop()
-            work += 1 + (len(row) >> 10)
+            work += 1 + (len(row) >> 10)  # one unit for the row, and one per KiB
             if is_intact(key, row):
                 continue
-            if _has_changed_in_place(key):  # no pass would notice, but the flush would delete another key
+            # If the bit flipped in the key, no pass would notice, but the flush would delete another key on disk.
+            if _has_changed_in_place(key):
                 self.report(key)
-            self._is_hash_in_doubt = True
-            self.restart()  # the sum of the running pass may have got the same wrong hash
+            self._is_hash_in_doubt = True  # no flush until a pass has confirmed the state hash
+            self.restart()  # the running pass may have subtracted the same wrong hash
             self.verify_soon()
 
     def verify_before_flush(self) -> bool:
@@ -187,7 +195,9 @@ class MemoryScrubber:
         if not self.verify_users():
             return False
         lease_hashes = (lease.hash(lease_id) for lease_id, lease in state.leases.items())
-        actual = reduce(xor, lease_hashes, row_hashes ^ users.hash_of(state.access.packed) ^ state.imported.hash)
+        hash_without_leases = row_hashes ^ users.hash_of(state.access.packed) ^ state.imported.hash
+        actual = reduce(xor, lease_hashes, hash_without_leases)
+        # Damaged data changes about half of the bits. `is_same_hash` tolerates one, which flipped in the hash itself.
         if not is_same_hash(actual, state.hash):
             self.report(cause="the checksum over all keys, leases and users does not match")
             return False
@@ -205,25 +215,35 @@ class MemoryScrubber:
         A change's new row needs no check here: it is either current, or the old row of a later change.
         """
         state = self._local.state
-        revision, done = max(self._history_position, (state.recent.since + 1, 0))
-        for change in islice(state.recent.after(revision - 1), done, None):
-            if change.revision > self._history_end:
+        # A position is (revision, how many of its changes are verified). Resume there, unless that part is gone.
+        oldest_position = (state.recent.since + 1, 0)
+        revision, verified_count = max(self._history_position, oldest_position)
+        changes_from_revision = state.recent.after(revision - 1)
+        for change in islice(changes_from_revision, verified_count, None):
+            if change.revision > self._history_end:  # under constant writes, a round would otherwise never end
                 break
             if change.before and not is_intact(change.key, change.before):
-                key = repr(change.key[:KEY_CHARS_MAX])[1:]
+                key = repr(change.key[:KEY_CHARS_MAX])[1:]  # without the prefix b
                 self._add_finding(
                     f"the checksum of an old value of key {key} did not match,"
                     f" so the watch history up to revision {change.revision} has been dropped"
                 )
                 state.recent.discard_through(change.revision)
-                self.suspect_index = state.applied
+                self.suspect_index = state.applied  # a command may have read that row while it was current
                 return
-            revision, done = change.revision, done + 1 if change.revision == revision else 1
+            if change.revision == revision:
+                verified_count += 1
+            else:
+                revision = change.revision
+                verified_count = 1
             bytes_max -= ROW_BYTES + len(change.key) + len(change.before or b"")
             if bytes_max <= 0:
-                self._history_position = revision, done
+                self._history_position = (revision, verified_count)
                 return
-        self._history_position, self._history_end, self._is_history_urgent = (0, 0), state.revision, False
+        # This round is complete. The next one goes from the oldest change to the current revision.
+        self._history_position = (0, 0)
+        self._history_end = state.revision
+        self._is_history_urgent = False
 
 
 def _has_changed_in_place(key: bytes) -> bool:

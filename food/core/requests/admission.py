@@ -102,23 +102,30 @@ class Admission:
         Small writes may use the reserve, extra space above the quota. The refusal is "busy" if the answer depends on
         writes in flight. A retry of an earlier write always passes.
         """
-        state, quota_bytes = self._local.state, self._quota.limit.bytes
-        self._recompute_size_bound()
+        state = self._local.state
+        quota_bytes = self._quota.limit.bytes
+        self._recompute_size_bound()  # the most that the store can hold once all writes in flight are applied
+        # The reserve begins at the quota, or higher if the store was already above it, as after the quota was lowered.
         self._reserve_start_bytes = max(quota_bytes, min(self._reserve_start_bytes, self._size_bound))
+
+        # The growth is net of what the write itself frees by deleting or shortening `freed_keys`.
         growth_bytes, freed_keys = growth.of_command(state, op, args)
         reserve_bytes = self._reserve_for(op, args, growth_bytes)
         size_max = self._reserve_start_bytes + reserve_bytes if reserve_bytes else quota_bytes
+        # If a write in flight counts on freeing one of these keys, the same space would be counted twice.
         put_keys = [put.key for put in growth.puts(op, args)]
         conflicts_with_pending = not self._keys_freed_by_pending.isdisjoint(freed_keys + put_keys)
         fits = growth_bytes == 0 or self._size_bound + growth_bytes <= size_max
         if fits and not conflicts_with_pending:
             self._size_bound += growth_bytes
             if freed_keys:
+                entry_index = self._local.log.last.index + 1  # that this write is about to get
                 self._keys_freed_by_pending.update(freed_keys)
-                self._pending_frees.append((self._local.log.last.index + 1, {*freed_keys}))
+                self._pending_frees.append((entry_index, {*freed_keys}))
             return None
+
         if self._is_retry(command):
-            return None
+            return None  # a refusal would be wrong, because the first attempt may have been executed
         fits_applied_state = growth.size(state) + growth_bytes <= size_max
         if conflicts_with_pending or fits_applied_state:
             return BUSY_NEAR_QUOTA
@@ -150,7 +157,9 @@ class Admission:
         To limit that cost, it is skipped until half of those from the last recount are applied; each entry is then
         scanned about twice.
         """
-        local, state = self._local, self._local.state
+        local = self._local
+        state = local.state
+        # `_pending_frees` has (log index, keys) for each write that counted on deleting keys. Forget the applied ones.
         while self._pending_frees and self._pending_frees[0][0] <= local.commit:
             _, applied_frees = self._pending_frees.popleft()
             self._keys_freed_by_pending -= applied_frees
@@ -158,12 +167,16 @@ class Admission:
             return
         entries_in_flight = local.log.last.index - local.commit
         self._next_recount_index = local.commit + 1 + entries_in_flight // 2
-        self._index_by_digest, self._digested_up_to_index = {}, 0
-        longest_values: dict[bytes, int] = {}
+        # Empty the cache with which `_is_retry` recognizes writes in flight, or it would grow without bound.
+        self._index_by_digest = {}
+        self._digested_up_to_index = 0
+
+        # Assume the worst: every lease is granted, and each key keeps the longest value that any write gives it.
         self._size_bound = growth.size(state)
-        for _, (_, _, _, op, args) in self._commands_after(local.commit):
+        longest_values: dict[bytes, int] = {}  # their lengths, by key
+        for _index, (_session, _seq, _done, op, args) in self._commands_after(local.commit):
             self._size_bound += growth.LEASE_BYTES * growth.new_leases(state, op, args)
-            for key, value, _ in growth.puts(op, args):
+            for key, value, _lease in growth.puts(op, args):
                 longest_values[key] = max(longest_values.get(key, 0), len(value))
         self._size_bound += sum(max(0, growth.of_put(state, key, length)) for key, length in longest_values.items())
 

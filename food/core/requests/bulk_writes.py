@@ -78,7 +78,10 @@ class BulkWrites:
         return self._unapplied_work >= UNAPPLIED_WORK_MAX
 
     def try_defer(self, request: object, command: bytes, caller: bytes, boot: bytes) -> bool:
-        """Queue a client's command if it must wait, and return whether it does."""
+        """Queue a client's command if it must wait, and return whether it does.
+
+        A bulk command, which touches many keys, waits while the log holds too much unapplied work or others wait.
+        """
         if not self.deferred and not self.is_log_full():
             return False
         try:
@@ -90,14 +93,19 @@ class BulkWrites:
         if not is_bulk and session not in self._positions_by_session:
             return False
         proposal = Proposal(request, command, caller, boot)
-        positions = self._positions_by_session.setdefault(session, deque())
+        positions = self._positions_by_session.setdefault(session, deque())  # of its commands in `deferred`
         # Clients resend a write that waits. If all copies entered the log, a long queue would make itself longer.
-        if session and positions and (former := self.deferred[positions[-1]][1])[1:] == proposal[1:]:
-            self._local.outbox.reply(former.request, SUPERSEDED)
-        else:
-            positions.append(next(reversed(self.deferred), 0) + 1)
-            self.deferred_bytes += len(command)
-        self.deferred[positions[-1]] = session, proposal
+        if session and positions:
+            _, latest = self.deferred[positions[-1]]
+            is_resent = (latest.command, latest.caller, latest.boot) == (command, caller, boot)
+            if is_resent:  # the new copy takes the old one's place in the queue
+                self._local.outbox.reply(latest.request, SUPERSEDED)
+                self.deferred[positions[-1]] = (session, proposal)
+                return True
+        last_position = next(reversed(self.deferred), 0)
+        positions.append(last_position + 1)
+        self.deferred[last_position + 1] = (session, proposal)
+        self.deferred_bytes += len(command)
         return True
 
     def withdraw_if_close(self, command: bytes, caller: bytes) -> None:
@@ -145,10 +153,13 @@ def expected_work(state: State, op: str, args: list[Any], enough: int) -> int:
     if op == "revoke":
         lease = state.leases.get(args[0])
         return len(lease.keys) if lease else 0
-    work, lists = 0, [*args] if op == "txn" else []
+    if op != "txn":
+        return 0
+    work = 0
+    lists = [*args]  # still to be counted: the compares, then and else of this transaction and of nested ones
     while lists:
         items = lists.pop()
-        work += len(items)
+        work += len(items)  # one key for each item; those with a range add its keys below
         for item in items:
             if work >= enough:
                 return work
@@ -156,7 +167,7 @@ def expected_work(state: State, op: str, args: list[Any], enough: int) -> int:
                 case ["put", *_]:  # the most common item, which needs no further pattern
                     pass
                 case ["del", bytes(first), None | bytes() as end] | [_, _, _, bytes(first), None | bytes() as end]:
-                    work += state.count(first, end)  # a deletion or a compare
+                    work += state.count(first, end)  # a deletion, or a compare [target, relation, operand, from, to]
                 case ["get", bytes(first), None | bytes() as end, int(limit), _] if limit > 1:
                     work += min(limit, state.count(first, end))
                 case ["txn", list(), list(), list()]:

@@ -94,17 +94,22 @@ class Quota:
         Every node does this. Also recompute the reserve, the extra space above the quota that small writes may use.
         """
         local = self._local
-        budget, own_node = local.budget, local.member.node
+        budget = local.budget
+        own_node = local.member.node
+        # Every member must be able to hold the store, so the one with the least memory decides, even while it is down.
         smallest = QuotaLimit(budget.default_quota, own_node)
-        low_memory_quotas = {own_node: local.environment.low_memory_quota}
+        low_memory_quotas = {own_node: local.environment.low_memory_quota}  # None unless a node is short of memory now
         for node in self._member_nodes():
-            if 0 < (quota := self._quota_of(node)) < smallest.bytes:
+            quota = self._quota_of(node)  # 0 if it is unknown
+            if 0 < quota < smallest.bytes:
                 smallest = QuotaLimit(quota, node)
-            if (report := self._reported.get(node)) and now_ms - report.at_ms <= RESPONSIVE_MS:
+            report = self._reported.get(node)
+            if report and now_ms - report.at_ms <= RESPONSIVE_MS:
                 low_memory_quotas[node] = report.reply.low_memory_quota
         self._smallest_member = smallest
         self.limit = smallest if budget.configured_quota is None else QuotaLimit(budget.configured_quota)
         self.reserve = min(RESERVE_BYTES_MAX, min(smallest.bytes, self.limit.bytes) // QUOTA_RESERVE_DIVISOR)
+        # A shortage of memory lowers even a configured quota, for as long as the node reports it.
         for node, low_quota in low_memory_quotas.items():
             if low_quota is not None and low_quota < self.limit.bytes:
                 self.limit = QuotaLimit(low_quota, node, low_memory=True)

@@ -27,24 +27,31 @@ REFUSED_NO_OP = ["txn", [], [["refuse", GRANT_OUTSTANDING]], []]
 def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Sequence[Any] | None:
     """Return a failing no-op to append in place of a command that tampers with a restore's marker leases.
 
+    Two leases with reserved IDs, RESTORE_LEASES, mark an unfinished restore. RESTORE_GRANT_LEASE also records that the
+    restore has lent the role root to the clients' shared key, and has yet to take it back.
+
     Return None if the command is allowed. The no-op is a list of an operation and its arguments. The refusal goes
     through the log so that its result is recorded, and a retry of the write gets the same result.
     """
     if op == "txn":
-        is_guarded = state.access.table.enabled and any(put.lease in RESTORE_LEASES for put in growth.puts(op, args))
+        has_auth = state.access.table.enabled
+        touches_marker = has_auth and any(put.lease in RESTORE_LEASES for put in growth.puts(op, args))
     else:
-        is_guarded = op in ("grant", "revoke") and args[0] in RESTORE_LEASES
-    if not is_guarded:
+        touches_marker = op in ("grant", "revoke") and args[0] in RESTORE_LEASES
+    if not touches_marker:
         return None
     rights = state.access.rights(caller)
+    # A restore that uses the shared key gives up the role root before it revokes its markers.
     is_revoke_by_shared_key = op == "revoke" and rights.sender == callers.SHARED
     if not (rights.unrestricted or is_revoke_by_shared_key):
         return ROOT_ONLY_NO_OP  # fails with "permission denied"
-    if op == "revoke" and has_temporary_root(state):  # the restore gave the shared key the role root
-        # Before the first key, a restore replaces RESTORE_LEASE with its own. The other lease keeps the record.
-        is_replacing_marker = args[0] != RESTORE_GRANT_LEASE and not state.rows
-        return None if is_replacing_marker else REFUSED_NO_OP
-    return None
+    if op != "revoke" or not has_temporary_root(state):
+        return None
+    # Without the markers, nobody would know that the shared key must lose the role root again. But before the first
+    # key is loaded, a restore may replace RESTORE_LEASE with its own, because RESTORE_GRANT_LEASE keeps that record.
+    lease_id = args[0]
+    is_replacing_marker = lease_id != RESTORE_GRANT_LEASE and not state.rows
+    return None if is_replacing_marker else REFUSED_NO_OP
 
 
 def orphans_grant_lease(state: State, revoked: int) -> bool:
