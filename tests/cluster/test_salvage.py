@@ -32,6 +32,7 @@ def steps() -> list[tuple[bool, str]]:
     """Return (whether it runs on every node, command) for each of the page's commands."""
     text = PAGE.read_text().partition("### Rebuild the cluster without some keys")[2].partition("\n## ")[0]
     text = text.replace("/var/tmp/", "/var/lib/food/")  # the nodes of a lab share the former
+    text = text.replace("bootstrap n1 n2", "bootstrap n1 n2 n3")  # the page shows two nodes
     numbered = re.split(r"\n\d\. ", text)[1:]
     return [
         (step.startswith("On each node"), one)

@@ -83,8 +83,8 @@ def restore_into_new_stores(pair: Cluster, installer: Path | None = None) -> Non
     type_step(pair, start)
     for node in pair.hosts:
         pair.wait_state(node, Code.ALL_STORES_LOST)
-    *_, bootstrap, restore, _ = steps("restore.md", "Restore after all disks are lost")
-    type_step(pair, bootstrap.replace(" n3", ""))
+    bootstrap, restore = steps("restore.md", "Restore after all disks are lost")[3:5]
+    type_step(pair, bootstrap)
     pair.wait_primary_not()
     type_step(pair, restore)
     assert values(pair) == ["saved", "saved", ""]
