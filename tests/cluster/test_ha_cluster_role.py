@@ -1,4 +1,4 @@
-"""The variables for the `ha_cluster` system role in ansible.md keep what `foodctl setup` has configured.
+"""The variables for the `ha_cluster` system role in deploy/recipes keep what `foodctl setup` has configured.
 
 The role itself does not run. Its commands are those of version 1.32.1, in tasks/shell_pcs and tasks/shell_crmsh.
 """
@@ -21,16 +21,14 @@ from food.foodctl.setup import witness
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-PAGE = ROOT / "deploy/handbook/guides/ansible.md"
+RECIPES = ROOT / "deploy/recipes"
 DEVICES = {f"fence-{node}": {"pcmk_host_list": node} for node in ("n1", "n2")}
 YAML_TO_JSON = "import json, sys, yaml; json.dump(yaml.safe_load(sys.stdin), sys.stdout)"  # crmsh depends on PyYAML
 
 
 def role_variables(shell):
-    blocks = dict(re.findall(r"(?s)### Role variables (?:with|for the) (.*?)\n.*?```yaml\n(.*?)```", PAGE.read_text()))
-    text = subprocess.check_output(
-        [SYSTEM_PYTHON, "-c", YAML_TO_JSON], input=blocks["fence gate"] + blocks[shell], text=True
-    )
+    recipes = "".join((RECIPES / f"ha-cluster-{name}.yml").read_text() for name in ("common", shell))
+    text = subprocess.check_output([SYSTEM_PYTHON, "-c", YAML_TO_JSON], input=recipes, text=True)
     variables = json.loads(text)
     return json.loads(re.sub(r'"\{\{ (\w+) \}\}"', lambda found: json.dumps(variables[found[1]]), text))
 
