@@ -68,7 +68,7 @@ def test_documented_exchange_matches_real_replies(alone: Cluster) -> None:
 def test_the_short_python_examples_run_in_order(alone: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     connecting = example("Connect")
     for shown, real in (
-        ('["n1:10001", "n2:10001", "n3:10001"]', repr(alone.endpoints)),
+        ('["n1:10001", "n2:10001"]', repr(alone.endpoints)),
         ('"food.key"', repr(str(alone.key_file))),
     ):
         assert connecting.count(shown) == 1
