@@ -25,7 +25,7 @@ exec {AGENT}.real "$@"
 def test_the_advised_cleanup_waits_for_a_start_that_is_about_to_begin(settled_pair):
     pair, (backup,) = settled_pair, settled_pair.backups()
     page = (ROOT / "deploy/handbook/guides/outage.md").read_text()
-    (command,) = re.findall(r"^crm_resource .*--cleanup.*", page, re.M)
+    (command,) = re.findall(r"^ *(crm_resource .*--cleanup.*)", page, re.M)
     mark, daemon = pair.mark(), pair.daemon(backup)
     pair.sh(backup, "install -d -o hacluster /run/slow")
     pair.sh(backup, f"mv {AGENT} {AGENT}.real; install -m 755 /dev/stdin {AGENT}; touch {SLOW}", input=SLOW_AGENT)

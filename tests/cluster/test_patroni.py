@@ -38,6 +38,7 @@ pytestmark = pytest.mark.cluster
 
 PAGE = ROOT / "deploy" / "handbook" / "guides" / "patroni.md"
 MOVES = ROOT / "deploy" / "handbook" / "guides" / "migrate-etcd.md"
+PLAIN_PAIR = ROOT / "deploy" / "handbook" / "guides" / "plain-pair.md"
 ETCD_PORT, FENCED_LEASES = re.findall(r"foodctl setup ([^`\n]+)", PAGE.read_text())  # their parameters
 CONFIG, DATA = "/etc/patroni/config.yml", "/var/lib/postgresql"
 DISK = "/var/cache"  # private to the node, while DATA is shared with the host
@@ -455,7 +456,7 @@ def test_without_a_witness_the_doctors_timeouts_keep_the_leader(slowly_fenced: C
     victim, started = other(cluster, leader), postgres.postmaster(leader)
     postgres.commit(leader, "CREATE TABLE t (n int)")
 
-    (doctor,) = re.findall(r"`(foodctl doctor .*?)`", PAGE.read_text())
+    (doctor,) = re.findall(r"run `(foodctl doctor .*?)`, and then the\s+`patronictl`", PLAIN_PAIR.read_text())
     (edit,) = re.findall(r"patronictl .*", cluster.operator(*doctor.split()))
     cluster.operator(*edit.split())
     timeouts = dict(re.findall(r"(\w+)=(\w+)", edit))
