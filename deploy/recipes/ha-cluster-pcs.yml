@@ -1,4 +1,4 @@
-# Variables for Ansible's `ha_cluster` system role with pcs: food's clone and the cluster's settings. Use them together
+# Variables for Ansible's `ha_cluster` system role with pcs: food's clone and the cluster's settings. Use them
 # with ha-cluster-common.yml, as ../handbook/guides/ansible.md describes. Add your own resources and properties.
 ha_cluster_resource_primitives:
   - id: food

@@ -68,7 +68,7 @@ async function attempt(endpoint, kind, body, waitMs) {
 
 let primary = endpoints[0] // only a guess, but a backup node replies with the primary's endpoint
 
-// Ask all nodes for their role. Two may claim to be the primary for a moment, and the one with the higher epoch is right.
+// Ask all nodes for their role. If two claim to be the primary for a moment, the higher epoch is right.
 async function findPrimary() {
   const replies = await Promise.all(
     endpoints.map(async (endpoint) => {
