@@ -54,7 +54,7 @@ def test_defragment_and_hash_wait_for_a_busy_daemon():
         try:
             defragmented = threads.submit(door.ok, "maintenance/defragment")
             hashed = threads.submit(door.ok, "maintenance/hash")
-            time.sleep(STATUS_S + 0.5)
+            time.sleep(3 * STATUS_S)
         finally:
             node.process.send_signal(signal.SIGCONT)
         assert defragmented.result()["header"] and hashed.result()["hash"]
