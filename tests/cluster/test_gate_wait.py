@@ -222,7 +222,7 @@ def test_a_failed_stop_on_a_lone_primary_is_fenced_once_its_peer_has_rejoined(pa
     pair.sh(loser, "pcs resource delete stuck")
 
 
-# --- The rows of the table in O10 ---
+# --- The cases of O10 ---
 
 
 def stop_food(cluster, node):
