@@ -150,7 +150,7 @@ class AgentRequests:
         for action in self._pending:
             if isinstance(action, Demote):  # this promote supersedes a demote that is still waiting
                 action.successor_wait = None
-        self.replica.promote(now_ms, now_ms + int(request.timeout_ms * PROMOTE_SHARE))
+        self.replica.leadership.promote(now_ms, now_ms + int(request.timeout_ms * PROMOTE_SHARE))
         self._pending.append(Promote(request, now_ms))
 
     def _demote(self, request: Request, now_ms: int) -> None:
@@ -183,7 +183,7 @@ class AgentRequests:
         # No promote follows a manual demote. After a parameter change, all instances stop (protocol.md, H1).
         may_offer = not request.fields.get("by_hand") and not request.fields.get("outdated")
         drain_ms = min(int(request.timeout_ms * DRAIN_SHARE), DRAIN_MS_MAX)
-        self.replica.demote(now_ms, drain_ms, offer_until_ms - now_ms if may_offer else 0)
+        self.replica.leadership.demote(now_ms, drain_ms, offer_until_ms - now_ms if may_offer else 0)
 
     def _adopt(self, request: Request, now_ms: int) -> None:
         if any(isinstance(action, Release) for action in self._pending):
@@ -230,7 +230,7 @@ class AgentRequests:
             elif self._resource_parameters != settings:
                 self.pipe.send(reload=settings)
             self._resource_parameters = settings
-        send_reply(request.reply, *self.monitor(now_ms), role=self.replica.pacemaker_role)
+        send_reply(request.reply, *self.monitor(now_ms), role=self.replica.leadership.pacemaker_role)
 
     def monitor(self, now_ms: int) -> Outcome:
         """Return the OCF exit code and reason for a monitor action.
@@ -241,14 +241,14 @@ class AgentRequests:
         replica, health = self.replica, self.guardian.health
         if not self.replica.environment.adopted:
             return OCF_NOT_RUNNING, Code.NOT_ADOPTED().text
-        if replica.deposed:
+        if replica.leadership.deposed:
             self.guardian.note_restart_expected()
-            return OCF_FAILED_PROMOTED, replica.failure or "another node is primary"
-        if replica.pacemaker_role != replica.role:  # during a takeover
-            return (OCF_RUNNING_PROMOTED if replica.promoted else OCF_SUCCESS), ""
+            return OCF_FAILED_PROMOTED, replica.leadership.failure or "another node is primary"
+        if replica.leadership.pacemaker_role != replica.role:  # during a takeover
+            return (OCF_RUNNING_PROMOTED if replica.leadership.promoted else OCF_SUCCESS), ""
         # A primary that renews its epoch is a candidate for a moment, and still promoted for Pacemaker.
         is_promoting = any(isinstance(action, Promote) for action in self._pending)
-        renewing = replica.role == Role.CANDIDATE and replica.promoted and not is_promoting
+        renewing = replica.role == Role.CANDIDATE and replica.leadership.promoted and not is_promoting
         if replica.role == Role.PRIMARY or renewing:
             if self.use_degraded and replica.primary:
                 in_sync = replica.primary.in_sync(now_ms - replica.environment.isolation_ms)
@@ -346,9 +346,9 @@ class Promote(PendingAction):
         role, score_is_settled = agent.replica.role, is_overdue or agent.guardian.score_request_finished
         if role == Role.PRIMARY and score_is_settled:
             return OCF_SUCCESS, ""
-        if is_overdue or (agent.replica.pacemaker_role == Role.BACKUP and score_is_settled):
+        if is_overdue or (agent.replica.leadership.pacemaker_role == Role.BACKUP and score_is_settled):
             agent.guardian.note_restart_expected()
-            return OCF_ERR_GENERIC, agent.replica.failure or "not promoted within the timeout"
+            return OCF_ERR_GENERIC, agent.replica.leadership.failure or "not promoted within the timeout"
         return None
 
 
@@ -365,7 +365,7 @@ class Demote(PendingAction):
         self.step_down_ms = now_ms + int(request.timeout_ms * HANDOVER_SHARE)
 
     def outcome(self, agent: AgentRequests, is_overdue: bool) -> Outcome | None:
-        demoted = agent.replica.pacemaker_role == Role.BACKUP and agent.guardian.score_request_finished
+        demoted = agent.replica.leadership.pacemaker_role == Role.BACKUP and agent.guardian.score_request_finished
         return (OCF_SUCCESS, "") if demoted or is_overdue else None
 
 

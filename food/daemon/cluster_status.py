@@ -148,7 +148,7 @@ class ClusterStatusPoller:
 def _is_backup_with_score(health: NodeHealth) -> bool:
     """Return whether Pacemaker sees this node as a backup that has a promotion score."""
     replica = health.replica
-    backup = replica.pacemaker_role == Role.BACKUP and not replica.promoted
+    backup = replica.leadership.pacemaker_role == Role.BACKUP and not replica.leadership.promoted
     return backup and replica.desired_score.score is not None and not health.cib_update_error
 
 
@@ -167,7 +167,9 @@ def _has_termination_proof_if_needed(replica: Replica, now_ms: int) -> bool:
     It keeps its promotion score meanwhile, but cannot become primary.
     """
     silent = replica.pair.silent_peer(now_ms)
-    return silent is None or bool(replica.pair.termination_cause(silent)) or replica.pair.forced_membership is not None
+    return (
+        silent is None or bool(replica.pair.termination_cause(silent)) or replica.survivor.forced_membership is not None
+    )
 
 
 def _has_primary_or_candidate(replica: Replica, now_ms: int) -> bool:

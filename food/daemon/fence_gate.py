@@ -21,7 +21,7 @@ def may_fence(replica: Replica, node: str, hold_ms: int, now_ms: int) -> bool:
         return True
     if not _is_decided_by_witness(replica, now_ms):
         return True  # the usual delays decide, as they would without a gate
-    return replica.pair.permit_fencing(node, hold_ms, now_ms)
+    return replica.gate.permit_fencing(node, hold_ms, now_ms)
 
 
 def deserves_vote(replica: Replica, now_ms: int) -> bool:
@@ -31,18 +31,18 @@ def deserves_vote(replica: Replica, now_ms: int) -> bool:
         return True
     # Corosync can split while the daemons still hear each other. If that link then fails too, the primary is first at
     # the witness. Had its peer won the vote by a tie, no node would have both the quorum and the right to continue.
-    is_able_primary = replica.role == Role.PRIMARY and replica.pair.witness_refusal() is None
+    is_able_primary = replica.role == Role.PRIMARY and replica.survivor.witness_refusal() is None
     return is_able_primary and not is_silent(replica, node, now_ms)
 
 
 def observe_wait(replica: Replica, now_ms: int, *, is_due: bool) -> RecordActivity | None:
     """Return the facts that decide a gate's wait, or None if this daemon does not know its witness."""
-    activity = replica.pair.on_gate_waiting(now_ms, is_due=is_due)
+    activity = replica.gate.on_gate_waiting(now_ms, is_due=is_due)
     if replica.local.committed_members is None:
         return None
     node = peer_node(replica)
     return activity._replace(
-        is_permitted=may_fence(replica, node, 0, now_ms), has_sole_right=replica.pair.permit_fencing(node, 0, now_ms)
+        is_permitted=may_fence(replica, node, 0, now_ms), has_sole_right=replica.gate.permit_fencing(node, 0, now_ms)
     )
 
 

@@ -134,7 +134,7 @@ class NodeHealth:
             return Code.BLOCKED_NOT_ADOPTED(node=node)
         if environment.agent_broken and not replica.primary:  # a primary continues without a promote
             return Code.BLOCKED_AGENT_BROKEN(node=node)
-        blocker = self.cib_update_error or replica.pair.failover_blocker()
+        blocker = self.cib_update_error or replica.peer_checks.failover_blocker()
         if blocker and blocker.code is Code.BLOCKED_FENCING_DISABLED and self.fencing_command:
             return Code.BLOCKED_FENCING_DISABLED(command=self.fencing_command)
         if blocker and blocker.kind is not Kind.WITNESS:
@@ -185,12 +185,12 @@ def core_conditions(health: NodeHealth, now_ms: int) -> list[Condition]:
     conditions = [*_role_conditions(health, now_ms)]
     if divergence.differing and not divergence.reason:  # `reason`: this node diverged, as its score's reason says
         conditions.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
-    awaits_promote = replica.role_state is RoleState.INTERIM_PRIMARY or replica.handover.is_overdue(now_ms)
+    awaits_promote = replica.leadership.state is RoleState.INTERIM_PRIMARY or replica.handover.is_overdue(now_ms)
     if awaits_promote and not replica.takeover.is_suspended:
         conditions.append(Code.INTERIM_PRIMARY())
     if is_primary and _are_leases_kept_by_takeovers(replica, now_ms):
         conditions.append(Code.TAKEOVERS_RENEW_LEASES())
-    if is_primary and replica.quota.reached:
+    if is_primary and replica.raft.quota.reached:
         conditions.append(Code.QUOTA_REACHED())
     if is_primary and state.importing:  # an etcd snapshot, or `foodctl restore --replace`; requests are refused
         conditions.append(Code.IMPORT_UNFINISHED())
@@ -212,7 +212,7 @@ def _are_leases_kept_by_takeovers(replica: Replica, now_ms: int) -> bool:
 def _role_conditions(health: NodeHealth, now_ms: int) -> Iterator[Condition]:
     """Yield the node's role, followed by the reason for a backup's score or by the state of a primary's members."""
     replica = health.replica
-    if lost_role := replica.lost_role:
+    if lost_role := replica.leadership.lost_role:
         yield lost_role
         return
     yield Code.ROLE(role=replica.role, epoch=replica.local.promise.number)
@@ -237,7 +237,7 @@ def _role_conditions(health: NodeHealth, now_ms: int) -> Iterator[Condition]:
             in_sync=in_sync, members=voter_count
         )
         yield from away
-    if away and replica.pair.is_fencing_peer(now_ms):
+    if away and replica.gate.is_fencing_peer(now_ms):
         returned = replica.peers.recent(now_ms, SILENT_MS).values()
         yield from (Code.REJOIN_HELD(node=peer.member.node) for peer in returned)
     yield from (Code.MEMBER_DEPARTED(node=node) for node in departed_members(replica))

@@ -2,7 +2,7 @@
 
 The daemon publishes its promotion score and node attributes when they change, and reports a failure if Pacemaker leaves
 the Promoted role on a deposed primary. A member of a two-node cluster also requests peer checks
-(food/core/two_nodes/pair.py), and a backup requests cluster status polls (cluster_status.py).
+(food/core/two_nodes/peer_checks.py), and a backup requests cluster status polls (cluster_status.py).
 """
 
 from __future__ import annotations
@@ -115,8 +115,8 @@ class GuardianClient:
             self._is_indispensable = is_needed
             self._pipe.send(indispensable=is_needed)
         self.synced_role = self._replica.role
-        if self._replica.pacemaker_role != self._reported_role:
-            self._reported_role = self._replica.pacemaker_role
+        if self._replica.leadership.pacemaker_role != self._reported_role:
+            self._reported_role = self._replica.leadership.pacemaker_role
             self._pipe.send(role=self._reported_role)
         self._poll_cluster_status(now_ms)
         self.update_conditions(now_ms)
@@ -124,17 +124,19 @@ class GuardianClient:
             self._request_score(self._replica.desired_score)
             self._request_attributes(now_ms, action_pending)
             self._report_deposed(now_ms, action_pending)
-            if node := self._replica.pair.start_due_peer_check(now_ms):  # two nodes: has the peer terminated?
-                self._pipe.request(look=node, began=self._replica.pair.time_and_poll_round(now_ms))  # look: peer check
+            if node := self._replica.peer_checks.start_due_check(now_ms):  # two nodes: has the peer terminated?
+                self._pipe.request(
+                    look=node, began=self._replica.peer_checks.time_and_poll_round(now_ms)
+                )  # look: peer check
 
     def on_peer_check(self, packet: guardian_packets.PeerCheck | None, now_ms: int) -> None:
         """Pass the core the result of a peer check: what Pacemaker and Corosync report about the other node.
 
         The core uses it to decide whether the peer's daemon has terminated. `packet` is None if the check failed.
         """
-        pair = self._replica.pair
+        peer_checks = self._replica.peer_checks
         if packet is None:
-            pair.on_peer_check(None, now_ms)
+            peer_checks.on_result(None, now_ms)
             return
         fields = {"fencing_pending": None, "pending": (), **packet}
         sent = PeerCheck._make(fields[name] for name in PeerCheck._fields)
@@ -147,7 +149,7 @@ class GuardianClient:
             began=Moment(*sent.began) if sent.began else None,
         )
         self.health.fencing_command = packet.get("fencing_remedy", "")
-        pair.on_peer_check(check, now_ms)
+        peer_checks.on_result(check, now_ms)
 
     def _poll_cluster_status(self, now_ms: int) -> None:
         poller = self.status_poller
@@ -228,7 +230,7 @@ class GuardianClient:
         # A two-member configuration still applies until the membership that replaces it is committed.
         one_of_two = len(local.voters) == 2 or local.extra_quorum_stores
         exit_attributes = {f"{self._resource_name}-store": store_text(local, "ended")} if one_of_two else {}
-        if exit_attributes and self._replica.pacemaker_role == Role.BACKUP:
+        if exit_attributes and self._replica.leadership.pacemaker_role == Role.BACKUP:
             # Pacemaker may restart this instance before the primary's next peer check, so this attribute survives the
             # stop. A primary omits it: its peer is promoted first, and each attribute write would delay that.
             exit_attributes[f"{self._resource_name}-ended"] = store_text(local)
@@ -255,13 +257,13 @@ class GuardianClient:
 
         A deposed primary clears its score at once, which should normally cause the demote.
         """
-        if not self._replica.deposed or action_pending or not self.score_request_finished:
+        if not self._replica.leadership.deposed or action_pending or not self.score_request_finished:
             self._deposed_since_ms = None
         elif self._deposed_since_ms is None:
             self._deposed_since_ms = now_ms
         elif now_ms - self._deposed_since_ms >= ROLE_MOVE_MS:
             self._deposed_since_ms = now_ms + FAIL_AGAIN_MS  # delays the next report
-            reason = self._replica.failure or "another node is primary"
+            reason = self._replica.leadership.failure or "another node is primary"
             self._log("error", f"reporting this instance to Pacemaker as failed: {reason}")
             self._pipe.request(fail=reason)
             self.note_restart_expected()

@@ -43,5 +43,5 @@ class Keepalive:
         """Return whether the node still has the role and the epoch in which it sent its last message."""
         message = self.last_sent
         if isinstance(message, Ack):
-            return replica.backup is not None and replica.backup.epoch == message.epoch and replica.votes
+            return replica.backup is not None and replica.backup.epoch == message.epoch and replica.raft.votes
         return message is not None and replica.primary is not None and replica.primary.epoch == message.epoch

@@ -57,7 +57,7 @@ def leadership_question(replica: Replica, now_ms: int) -> Question:
 
 def _assumed_score(replica: Replica) -> int:
     """Return the lowest score with which Pacemaker must promote this node, and then keep it promoted."""
-    if replica.role_state.mandate is Mandate.PLANNED:
+    if replica.leadership.state.mandate is Mandate.PLANNED:
         return SCORE_IN_SYNC
     if replica.takeover.is_interim or replica.takeover.is_in_effect:
         return SCORE_PRIMARY  # not the interim primary's higher score, which ends with the promote

@@ -8,7 +8,7 @@ from food.core.failover.promotion_score import Blocked, Obstacle, ScoreInputs, b
 from food.core.raft import quorum
 from food.core.raft.bootstrap import HAD_STORE
 from food.core.raft.messages import START, Member, MemberList
-from food.core.two_nodes.pair import FencingOutlook
+from food.core.two_nodes.peer_checks import FencingOutlook
 from food.shared.wire.roles import Role
 
 PEER_SILENT = {

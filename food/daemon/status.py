@@ -55,7 +55,7 @@ def keys_text(keys: DaemonKeys | None) -> str:
 
 def health_status(health: NodeHealth, now_ms: int) -> NodeStatus:
     """Return the part of the status by which food/shared/health.py judges this node."""
-    replica, environment, limit = health.replica, health.replica.environment, health.replica.quota.limit
+    replica, environment, limit = health.replica, health.replica.environment, health.replica.raft.quota.limit
     blockers = failover_blockers(health, now_ms) or {}
     return NodeStatus(
         node=replica.local.member.node,
@@ -66,7 +66,7 @@ def health_status(health: NodeHealth, now_ms: int) -> NodeStatus:
         quota_bytes=limit.bytes,
         quota_reason=limit.reason,
         quota_remedy=limit.remedy,
-        full=replica.quota.full,
+        full=replica.raft.quota.full,
         no_space=environment.no_space.describe() if environment.no_space else None,
         expiries=health.certificate_expiries,
     )
@@ -101,7 +101,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         importing=_import_progress(state),
         store=local.store,
         starts=local.starts,
-        votes=replica.votes,
+        votes=replica.raft.votes,
         member_list=local.log.members_number,
         member_list_pending=local.members_pending,
         witness=committed.witness or None if (committed := local.committed_members) else None,
@@ -136,7 +136,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
 
 def _is_planned(replica: Replica, now_ms: int) -> bool:
     """Return whether this node is an interim primary only because of a handover, which is no reason for an alert."""
-    state = replica.role_state
+    state = replica.leadership.state
     is_handover = state.mandate is Mandate.PLANNED or state is RoleState.INTERIM_OFFERING
     return is_handover and not replica.handover.is_overdue(now_ms)
 
@@ -258,14 +258,14 @@ def _peer_status(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatu
     """Return the status row of a peer from its last poll reply, and its state, such as in sync or unreachable."""
     reply = peer.reply
     age_ms = now_ms - peer.polled_ms
-    snapshot_progress = replica.donor.snapshot_progress(peer.member.store)
+    snapshot_progress = replica.raft.donor.snapshot_progress(peer.member.store)
     # Fetches do not count here: the last poll reply may predate a restart of the node.
     reply_is_recent = age_ms <= replica.environment.isolation_ms
     has_entries = reply.matched
     if replica.primary:  # the peer does not know how much is still on its way
         has_entries = replica.primary.is_in_sync(peer.member.store, now_ms - replica.environment.isolation_ms)
     in_sync = has_entries and reply_is_recent and not snapshot_progress
-    if (fetched_ms := replica.donor.last_fetch_ms(peer.member.store)) is not None:
+    if (fetched_ms := replica.raft.donor.last_fetch_ms(peer.member.store)) is not None:
         age_ms = min(age_ms, now_ms - fetched_ms)  # on a slow link, our polls queue behind snapshot chunks
     lag = max(0, replica.local.log.last.index - reply.last.index)
     if replica.primary:  # thousands of writes may have been acknowledged since that reply

@@ -38,15 +38,15 @@ class SuccessorWait:
             return False
         if replica.takeover.is_interim and self.awaited_node(now_ms):
             return True
-        replica.offer_role_before_exit(now_ms, remaining_ms)
-        if replica.role_state is RoleState.INTERIM_OFFERING or replica.hold.is_active:
+        replica.leadership.offer_role_before_exit(now_ms, remaining_ms)
+        if replica.leadership.state is RoleState.INTERIM_OFFERING or replica.hold.is_active:
             self._redirects_until_ms = now_ms + REDIRECT_MS
         return now_ms < self._redirects_until_ms
 
     def awaited_node(self, now_ms: int) -> str:
         """Return the node that will soon be able to lead but cannot yet, or "" if there is no reason to wait."""
         replica, members = self._replica, self._replica.local.log.members
-        if not replica.primary or replica.role_state.is_leaving or members is None or len(members.members) > 2:
+        if not replica.primary or replica.leadership.state.is_leaving or members is None or len(members.members) > 2:
             return ""
         responsive = replica.peers.recent(now_ms, RESPONSIVE_MS)
         if len(members.members) == 1:

@@ -102,7 +102,7 @@ class Trio:
         self.primary = self.nodes["n1"]
         for _ in range(100):
             self.deliver()
-        self.primary.replica.promote(self.now_ms, self.now_ms + 10_000)
+        self.primary.replica.leadership.promote(self.now_ms, self.now_ms + 10_000)
         while self.primary.replica.local.state.log_version < CLUSTER_SESSIONS_VERSION:
             self.deliver()
 

@@ -129,7 +129,7 @@ POINTS = [
         ("sealed", DAEMON + "send", "promote another", r"Sealed\("),
         ("score-order", PIPE + "request", "promote", "'score': 1000"),
         ("promoted", "food.daemon.agent_requests:send_reply", "promote"),
-        ("demote", "food.core.replica:Replica.demote", "demote"),
+        ("demote", "food.core.failover.leadership:Leadership.demote", "demote"),
         ("demoted", "food.daemon.agent_requests:send_reply", "demote"),
     ),
     # --- A takeover ---

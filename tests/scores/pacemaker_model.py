@@ -143,7 +143,7 @@ class PacemakerModel:
         self.instances = {name: Instance(self, name) for name in self.sim.names}
         self.transitions: list[str] = []
         self.run(1_000)
-        self.sim.node("n1").running.promote(self.sim.now, self.sim.now + ACTION_MS)
+        self.sim.node("n1").running.leadership.promote(self.sim.now, self.sim.now + ACTION_MS)
         self.run(3_000)
         assert self.sim.role("n1") == "primary"
 

@@ -45,7 +45,7 @@ def questions(nodes):
 
     sim, n2 = new_cluster()
     found = {"backup": leadership_question(n2, sim.now)}
-    sim.replica("n1").demote(sim.now, 0, 10_000)
+    sim.replica("n1").leadership.demote(sim.now, 0, 10_000)
     sim.run(50)
     found["offer"] = offer_question(n2, sim.now)
     n2.handover.on_outlook(offer_outlook(found["offer"], {"promoted": ["n2"], "stopped": []}, "n2"))

@@ -104,9 +104,9 @@ def flip(node: str) -> Event:
 
 def superseded(model: PacemakerModel) -> None:
     """Make another member primary in a newer epoch without Pacemaker's knowledge, and demote it again."""
-    model.sim.node("n3").running.promote(model.sim.now, model.sim.now + 5_000)
+    model.sim.node("n3").running.leadership.promote(model.sim.now, model.sim.now + 5_000)
     model.run(200)
-    model.sim.node("n3").running.demote(model.sim.now, 0)
+    model.sim.node("n3").running.leadership.demote(model.sim.now, 0)
 
 
 def cut_as_it_is_promoted(model: PacemakerModel) -> None:
@@ -492,7 +492,7 @@ def deposed_keeps_its_score() -> Iterator[None]:
     update = Replica._update_score
 
     def unmoved(self: Replica, now_ms: int, role_changed: bool) -> None:
-        if not self.deposed:
+        if not self.leadership.deposed:
             update(self, now_ms, role_changed)
 
     with patch.object(Replica, "_update_score", unmoved):

@@ -324,7 +324,7 @@ def lose_disk(node: Node) -> None:
     world = node.world
     if sum(other.disk_count - 1 for other in world.nodes.values()) >= LOST_DISKS_MAX:
         return
-    if any(other.core.lost_saves.is_incomplete for other in world.nodes.values()):
+    if any(other.core.raft.lost_saves.is_incomplete for other in world.nodes.values()):
         return
     for members in world.memberships():
         if members.members == (node.disk.member,) or world.has_lost_store(members):
@@ -403,19 +403,19 @@ def set_takeover(node: Node, takeover_ms: int, *further_nodes: str) -> None:
 
 @process_action
 def promote(node: Node) -> None:
-    node.core.promote(node.now_ms, node.now_ms + PROMOTE_TIMEOUT_MS)
+    node.core.leadership.promote(node.now_ms, node.now_ms + PROMOTE_TIMEOUT_MS)
     node.finish_iteration()
 
 
 @process_action
 def demote(node: Node, offer_ms: int = OFFER_MS) -> None:
-    node.core.demote(node.now_ms, DRAIN_MS, offer_ms)
+    node.core.leadership.demote(node.now_ms, DRAIN_MS, offer_ms)
     node.tick(TICK_MS)
 
 
 @process_action
 def offer_before_exit(node: Node) -> None:
-    node.core.offer_role_before_exit(node.now_ms, OFFER_MS)
+    node.core.leadership.offer_role_before_exit(node.now_ms, OFFER_MS)
     node.tick(TICK_MS)
 
 
@@ -466,16 +466,16 @@ def check_peer(node: Node, peer: str, how: str = "current") -> None:
 
     It is "current", "failed", "slow", "outdated" (the facts of the last check), or as in `NodeRecord.peer_check`.
     """
-    pair, found = node.core.pair, node.slow_check
+    checks, found = node.core.peer_checks, node.slow_check
     if found is None:
         if how != "outdated" or peer not in node.last_checks:
             node.last_checks[peer] = node.world.nodes[peer].pacemaker.peer_check(how)
-        found = node.last_checks[peer]._replace(began=pair.time_and_poll_round(node.now_ms))
+        found = node.last_checks[peer]._replace(began=checks.time_and_poll_round(node.now_ms))
     if how == "slow":
         node.slow_check, node.wanted_check = found, found.node
         return
     node.slow_check, node.wanted_check = None, ""
-    pair.on_peer_check(None if how == "failed" else found, node.now_ms)
+    checks.on_result(None if how == "failed" else found, node.now_ms)
 
 
 # --- The witness ---

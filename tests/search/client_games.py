@@ -224,6 +224,6 @@ def _reunite(nodes: list[Node]) -> Iterator[Action]:
                 yield "start", node.name
             elif not node.pacemaker.status.process:
                 yield "show_running", node.name
-            elif node.core.deposed:
+            elif node.core.leadership.deposed:
                 yield "demote", node.name
         yield from healthy_round(nodes, ROUND_MS)

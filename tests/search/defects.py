@@ -12,15 +12,15 @@ from simulator import defects as simulated
 from simulator.defects import replaced
 from simulator.witness import Witnesses
 
-from food.core.failover.lost_saves import LostSaves
 from food.core.failover.promotion_score import ScoreKeeper
 from food.core.failover.takeover import Takeover
 from food.core.raft.local_metadata import MembershipId
 from food.core.raft.replica_state import ReplicaState
+from food.core.raft_node import RaftNode
 from food.core.replica import Replica
+from food.core.roles.lost_saves import LostSaves
 from food.core.roles.transitions import TRANSITIONS, Event, RoleState
-from food.core.two_nodes.fenced_leases import FencedBoot
-from food.core.two_nodes.pair import Pair
+from food.core.two_nodes.survivor import Survivor
 from food.core.two_nodes.witness import Witness
 from food.shared.wire.witness import WitnessReply
 from search.client_defects import CLIENT_DEFECTS
@@ -81,7 +81,7 @@ def uncommitted_pair_counts_as_committed():
 
     with (
         patch.object(ReplicaState, "committed_members", property(latest_pair)),
-        while_calling(Pair, "membership_without_peer", nothing_is_pending),
+        while_calling(Survivor, "membership_without_peer", nothing_is_pending),
     ):
         yield
 
@@ -100,7 +100,7 @@ def incomplete_store_renounces():
     """Let a store that has lost saves renounce as soon as it votes again, and let that override the witness."""
 
     def prepare_exit(original, self, now_ms):
-        with patch.object(LostSaves, "is_incomplete", not self.lost_saves.votes):
+        with patch.object(LostSaves, "is_incomplete", not self.raft.lost_saves.votes):
             return original(self, now_ms)
 
     def renounce(self, members):
@@ -141,7 +141,7 @@ DEFECTS = {
     "C3": simulated.read_without_a_round,
     "M4": lambda: while_calling(Replica, "change_members", nothing_is_pending),
     "T14": always_permitted,
-    "T14_EXEMPTION": lambda: while_calling(Pair, "exempt_peer_from_quorum", always_permitted),
+    "T14_EXEMPTION": lambda: while_calling(Survivor, "exempt_peer_from_quorum", always_permitted),
     "T15": lambda: replaced(Witness, "_claimant", only_own_claim_counts),
     "T15_COMMITTED": uncommitted_pair_counts_as_committed,
     "T15_NEWER": lambda: patch.object(Witness, "_is_outdated", lambda *_: False),
@@ -149,7 +149,7 @@ DEFECTS = {
     "T17_ID": any_witness_counts,
     "T18": lambda: while_calling(Witness, "permits", lambda: patch.object(Witness, "renounced_number", 0)),
     "T18_SAVED": lambda: replaced(Witness, "renounce", renounced_in_memory_only),
-    "T19": lambda: while_calling(Pair, "membership_without_peer", nothing_is_pending),
+    "T19": lambda: while_calling(Survivor, "membership_without_peer", nothing_is_pending),
     "T21": lambda: patch.object(Witness, "_is_confirmed", lambda *_: True),
     "failed_comparison_counts_as_a_claim": lambda: replaced(Witness, "on_reply", failed_comparison_counts_as_a_claim),
     **CLIENT_DEFECTS,
@@ -160,7 +160,7 @@ DEFECTS = {
 HARDER_DEFECTS = {
     "incomplete_store_renounces": incomplete_store_renounces,
     "T16": lambda: replaced(Witness, "_next_record", primary_records_over_a_claim),
-    "T18_PENDING": lambda: while_calling(Pair, "renounce_before_exit", nothing_is_pending),
+    "T18_PENDING": lambda: while_calling(Survivor, "renounce_before_exit", nothing_is_pending),
 }
 
 
@@ -174,19 +174,20 @@ def interim_commits_alone(original, self, now_ms):
 
 
 def interim_needs_no_votes(original, self, *args):
-    if self.takeover.is_interim and self.candidate and self.candidate.epoch:
+    if self._observer.state.is_interim and self.candidate and self.candidate.epoch:
         self.candidate.won = True
     original(self, *args)
 
 
 def silence_replaces_the_claim(original, self, now_ms):
-    return self._suspected_peer() or original(self, now_ms)
+    return self.suspected_peer() or original(self, now_ms)
 
 
 def silence_counts_as_fencing(original, self, members):
     original(self, members)
-    if dropped := self._dropped:
-        self.fenced_boot = FencedBoot(dropped.member.node, dropped.reply.boot)
+    if self.dropped_peer:
+        for observer in self._pair._observers:
+            observer.on_peer_fenced(self.dropped_peer)
 
 
 def step_down_disarms():
@@ -196,8 +197,8 @@ def step_down_disarms():
 
 def leaving_primary_claims(original, self, now_ms):
     original(self, now_ms)
-    if self.role_state.is_leaving and self.pair.is_peer_gone(now_ms):
-        is_takeover = self.pair.is_peer_only_suspected(now_ms)
+    if self.leadership.state.is_leaving and self.survivor.is_peer_gone(now_ms):
+        is_takeover = self.survivor.is_peer_only_suspected(now_ms)
         self.witness.tick(now_ms, wants_claim=True, is_serving=self.role == "primary", is_takeover=is_takeover)
 
 
@@ -208,9 +209,9 @@ TAKEOVER_DEFECTS = {
     "step_down_disarms": step_down_disarms,
     "full_disk_keeps_leading": lambda: patch.object(ScoreKeeper, "has_successor", lambda *_: False),
     "interim_commits_alone": lambda: replaced(Replica, "saved", interim_commits_alone),
-    "interim_needs_no_votes": lambda: replaced(Replica, "_end_election_if_decided", interim_needs_no_votes),
-    "silence_replaces_the_claim": lambda: replaced(Pair, "_dispensable_peer", silence_replaces_the_claim),
-    "silence_counts_as_fencing": lambda: replaced(Pair, "on_continue_alone", silence_counts_as_fencing),
+    "interim_needs_no_votes": lambda: replaced(RaftNode, "end_election_if_decided", interim_needs_no_votes),
+    "silence_replaces_the_claim": lambda: replaced(Survivor, "_dispensable_peer", silence_replaces_the_claim),
+    "silence_counts_as_fencing": lambda: replaced(Survivor, "on_continue_alone", silence_counts_as_fencing),
 }
 
 

@@ -150,16 +150,22 @@ def _facts(node: Node) -> NodeFacts:
             True,
             core.role,
             # Without the parameter, being armed has no effect.
-            core.role_state.name if environment.takeover_ms else str(core.primary is not None),
-            core.lost_saves.votes,
+            core.leadership.state.name if environment.takeover_ms else str(core.primary is not None),
+            core.raft.lost_saves.votes,
             core.backup is not None,
             core.hold.is_active,
             peer is not None,
-            bool(peer and core.pair.termination_cause(peer)) or core.pair.missing_peer() is not None,
+            bool(peer and core.pair.termination_cause(peer)) or core.survivor.missing_peer() is not None,
             core.witness.offered_id == node.witness_parameter,
             _leases(node),
         )
-        pending += (core.promoted, bool(node.witness_reply), bool(node.delayed), _reads(node), _watches(node))
+        pending += (
+            core.leadership.promoted,
+            bool(node.witness_reply),
+            bool(node.delayed),
+            _reads(node),
+            _watches(node),
+        )
         pending += (local.commit < local.commit_target, bool(core.primary and core.primary.bulk_writes.deferred))
     return NodeFacts(
         members,
@@ -169,7 +175,7 @@ def _facts(node: Node) -> NodeFacts:
         local.promise.number,
         tuple([field.number for field in local.metadata if type(field) is MembershipId]),
         bool(members and members.witness and core.witness.permits(members)),
-        core.lost_saves.is_incomplete,
+        core.raft.lost_saves.is_incomplete,
         bool(environment.takeover_ms)
         and environment.promotability is Promotability.ALLOWED
         and not environment.no_space,

@@ -100,7 +100,7 @@ def _may_need_operator(world: World) -> bool:
     # A pending change needs both members of the membership before it (T6), even if no node knows that one as committed.
     pending_logs = (node.local.log for node in world.nodes.values() if node.local.members_pending)
     memberships.update(filter(None, (log.members_at(log.members_index - 1) for log in pending_logs)))
-    if incomplete_count := sum(node.core.lost_saves.is_incomplete for node in world.nodes.values()):
+    if incomplete_count := sum(node.core.raft.lost_saves.is_incomplete for node in world.nodes.values()):
         return incomplete_count > 1 or any(len(members.members) <= 2 for members in memberships)
     return any(len(members.members) == 2 and world.has_lost_store(members) for members in memberships)
 
@@ -139,7 +139,7 @@ def _settles(world: World) -> bool:
     nodes = world.nodes.values()
     for passed_ms in SETTLE_ROUNDS_MS:
         _run_round(world, passed_ms)
-        if not all(node.leads if node.core.promoted else node.core.backup for node in nodes):
+        if not all(node.leads if node.core.leadership.promoted else node.core.backup for node in nodes):
             return False
     members, *others = set(world.memberships())
     if members.witness and members.witness not in world.witnesses.records:
@@ -153,10 +153,10 @@ def _manage(world: World, promotions: Counter[str]) -> None:
     for node in nodes:
         perform(world, ("start", node.name))
     eligible = [node for node in nodes if node.core.desired_score.score is not None]
-    promoted = [node for node in nodes if node.core.promoted]
+    promoted = [node for node in nodes if node.core.leadership.promoted]
     for node in promoted:
         is_replaceable = eligible and node not in eligible and not node.core.candidate
-        if node.core.deposed or is_replaceable or node is not promoted[0]:
+        if node.core.leadership.deposed or is_replaceable or node is not promoted[0]:
             perform(world, ("demote", node.name))
     if eligible and not promoted:
         best = min(eligible, key=lambda node: (promotions[node.name], -node.core.desired_score.score))

@@ -63,14 +63,14 @@ class Manager:
         nodes = self._world.nodes
         real_scores = {name: node.core.desired_score.score for name, node in nodes.items()}
         ranked = [
-            (name == self.preferred, score, nodes[name].core.promoted, name)
+            (name == self.preferred, score, nodes[name].core.leadership.promoted, name)
             for name, score in (real_scores | scores).items()
             if score is not None and score > 0 and self.would_promote(name, ignores_bans=name == unbanned)
         ]
         return max(ranked)[-1] if ranked else ""
 
     def _status(self, name: str, question: Question | None) -> ClusterStatus:
-        is_promoted = any(node.core.promoted for node in self._world.nodes.values())
+        is_promoted = any(node.core.leadership.promoted for node in self._world.nodes.values())
         ban = "ban" if name in self.banned else ""
         status = ClusterStatus(
             clone="c", managed=True, busy=not self.is_idle, quorum=True, promoted=is_promoted, ban=ban
@@ -129,7 +129,7 @@ class Manager:
             self._successor_waits.pop(name, None)
             if name != self.lost and name not in self.standby and self._is_due(("start", name), due_ms):
                 yield from [("report_exit", name, "stopped"), ("start", name)]
-        if self.lost or self._has_running_action or any(node.core.promoted for node in nodes.values()):
+        if self.lost or self._has_running_action or any(node.core.leadership.promoted for node in nodes.values()):
             return
         if (choice := self._choice({})) and self._is_due(("promote", choice), due_ms):
             yield "promote", choice
@@ -141,7 +141,7 @@ class Manager:
         return self.now_ms >= due_ms
 
     def _must_demote(self, node: Node) -> bool:
-        if node.core.deposed or not self.would_promote(node.name):
+        if node.core.leadership.deposed or not self.would_promote(node.name):
             return True
         return not node.core.candidate and not self.lost and self._choice({}) not in ("", node.name)
 
@@ -149,11 +149,11 @@ class Manager:
         name, core = node.name, node.core
         if name not in self._successor_waits:
             must_stop = name in self.standby and not _is_demoting(node)
-            if not (self._must_demote(node) if core.promoted else must_stop):
+            if not (self._must_demote(node) if core.leadership.promoted else must_stop):
                 return
             self._successor_waits[name] = SuccessorWait(core, node.now_ms), node.now_ms + HANDOVER_MS
         wait, deadline_ms = self._successor_waits[name]
-        if core.promoted:
+        if core.leadership.promoted:
             if not wait.awaited_node(node.now_ms) or node.now_ms >= deadline_ms:
                 del self._successor_waits[name]
                 yield "demote", name, max(0, deadline_ms - node.now_ms)
@@ -163,4 +163,4 @@ class Manager:
 
 
 def _is_demoting(node: Node) -> bool:
-    return node.core.role_state.is_leaving and not node.core.takeover.is_interim
+    return node.core.leadership.state.is_leaving and not node.core.takeover.is_interim

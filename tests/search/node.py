@@ -123,7 +123,7 @@ class Node:
         if self.world.service:
             self.world.service.manager.poll(self)
         self.watchers.resume()
-        self.wanted_check = self.core.pair.start_due_peer_check(self.now_ms) or self.wanted_check
+        self.wanted_check = self.core.peer_checks.start_due_check(self.now_ms) or self.wanted_check
         self.finish_iteration()
 
     def finish_iteration(self) -> None:
@@ -134,7 +134,7 @@ class Node:
             self.world.note(f"{self.name} crashes {self.crash_point}")
             self.end_process()
             return
-        if self.core.commit_conflict.exists:  # it stops voting, which would hide the loss from clients
+        if self.core.raft.commit_conflict.exists:  # it stops voting, which would hide the loss from clients
             raise LostWrite(f"{self.name} reports that a primary lacks committed entries")
         if call := self.core.witness.start_due_call(self.now_ms):
             self.witness_calls = [*self.witness_calls, (call, self.process)][-CALLS_MAX:]

@@ -40,7 +40,7 @@ SETTLED_UNSERVED_MS = 3_000  # without a primary: long enough for a takeover tha
 def planned_change_game(world: World, rng: Random) -> Iterator[Action]:
     """Change the configuration once or twice, and cause one fault. Then repair the fault, and undo the changes."""
     names = list(world.nodes)
-    primary = next(name for name in names if world.nodes[name].core.promoted)
+    primary = next(name for name in names if world.nodes[name].core.leadership.promoted)
     change, fault = rng.choice(CHANGES), ("strike", rng.choice(names), rng.choice(FAULTS))
     if rng.random() < FAULT_FIRST_SHARE:
         steps = [fault, ("configure", rng.choice(names), change)]
@@ -75,7 +75,7 @@ def possible_strikes(world: World) -> Iterator[tuple[Action, object]]:
     service = world.service
     if not service or service.has_fault or len(service.changes) != 1 or len(world.nodes) > 2:
         return
-    roles = tuple(node.core.role_state for node in world.nodes.values())
+    roles = tuple(node.core.leadership.state for node in world.nodes.values())
     stage = service.changes[0], roles, service.manager.acts_at_once
     for name, fault in product(world.nodes, dict.fromkeys(FAULTS)):
         yield ("strike", name, fault), (stage, name, fault)
@@ -145,12 +145,16 @@ class Service:
         claim = record.number, record.claimant_node
         if record.claimant and claim not in self._claims:
             self._claims.add(claim)
-            if not world.nodes[record.claimant_node].core.promoted and not self._may_serve(record.claimant_node):
+            if not world.nodes[record.claimant_node].core.leadership.promoted and not self._may_serve(
+                record.claimant_node
+            ):
                 self._wrong_claimants.add(record.claimant_node)
 
     def _may_serve(self, name: str) -> bool:
         node = self._world.nodes[name]
-        return node.core.promoted or self.manager.would_promote(name, ignores_bans=_is_needed_for_rejoin(node))
+        return node.core.leadership.promoted or self.manager.would_promote(
+            name, ignores_bans=_is_needed_for_rejoin(node)
+        )
 
     def _heirs(self) -> list[Node]:
         """Return the nodes that Pacemaker would promote, and that have a majority or the right to continue alone."""
@@ -182,7 +186,7 @@ class Service:
         heirs = self._heirs()
         self._unserved_ms = self._unserved_ms + ROUND_MS if heirs and not served else 0
         if self._unserved_ms > TAKEOVER_MS_MAX:
-            states = ", ".join(f"{node.name} is {node.core.role_state.name}" for node in heirs)
+            states = ", ".join(f"{node.name} is {node.core.leadership.state.name}" for node in heirs)
             raise NoTakeover(f"no write succeeds, although Pacemaker would promote a node that runs: {states}")
         unwanted = [node for name, node in world.nodes.items() if self._unwanted_ms[name]]
         is_settled = (
@@ -278,7 +282,13 @@ def await_events(node: Node, count: int) -> None:
 
 def _progress(world: World) -> list[object]:
     return [
-        (node.is_up, node.core.role_state, node.core.role, node.core.handover.offering_node, node.local.log.members)
+        (
+            node.is_up,
+            node.core.leadership.state,
+            node.core.role,
+            node.core.handover.offering_node,
+            node.local.log.members,
+        )
         for node in world.nodes.values()
     ]
 

@@ -47,10 +47,12 @@ def possible_losses(world: World) -> Iterator[tuple[str, object]]:
     if not world.expects_takeover:
         return
     nodes = world.nodes.values()
-    roles = {node: (node.is_up, node.core.role_state.name, _may_lead(node), len(node.local.voters)) for node in nodes}
-    is_demoted = not any(node.core.promoted for node in nodes)
+    roles = {
+        node: (node.is_up, node.core.leadership.state.name, _may_lead(node), len(node.local.voters)) for node in nodes
+    }
+    is_demoted = not any(node.core.leadership.promoted for node in nodes)
     for node in nodes:
-        if node.core.promoted or node.core.takeover.is_interim or (is_demoted and node.is_up):
+        if node.core.leadership.promoted or node.core.takeover.is_interim or (is_demoted and node.is_up):
             yield node.name, (roles[node], *sorted(roles.values()))
 
 
@@ -66,9 +68,9 @@ def _disturb(nodes: list[Node], rng: Random) -> Iterator[Action]:
     changes_left = rng.choice((1, 2, 3, 5, 8))
     for _ in range(DISTURBED_ROUNDS_MAX):
         for step in healthy_round([node for node in nodes if node is not silent], ROUND_MS):
-            roles = [node.core.role_state for node in nodes]
+            roles = [node.core.leadership.state for node in nodes]
             yield (*step, QUEUE_MAX, lost_types) if step[0] == "receive" else step
-            changes_left -= roles != [node.core.role_state for node in nodes]
+            changes_left -= roles != [node.core.leadership.state for node in nodes]
             if not changes_left:
                 return
 
@@ -91,13 +93,13 @@ def expect_takeover(victim: Node) -> None:
         if any(node.core.desired_score.score is not None for node in heirs):  # one that flaps is held back
             waited_ms += ROUND_MS
         for node in survivors:
-            if node.core.deposed:  # its monitor action fails
+            if node.core.leadership.deposed:  # its monitor action fails
                 perform(world, ("demote", node.name))
             if node.leads:
                 perform(world, ("write", node.name))
         for step in healthy_round(survivors, ROUND_MS):
             perform(world, step)
-    states = ", ".join(f"{node.name} is {node.core.role_state.name}" for node in survivors)
+    states = ", ".join(f"{node.name} is {node.core.leadership.state.name}" for node in survivors)
     raise NoTakeover(f"no write succeeds without {victim.name}: {states}")
 
 
@@ -106,7 +108,7 @@ def _heirs(world: World) -> list[Node]:
     running = [node for node in world.nodes.values() if node.is_up]
     if not world.expects_takeover:
         return []
-    if any(node.core.promoted and node.core.environment.no_space and node.leads for node in running):
+    if any(node.core.leadership.promoted and node.core.environment.no_space and node.leads for node in running):
         return []  # only Pacemaker takes the role from a promoted node
     return [node for node in running if _may_lead(node) and has_quorum(node, running)]
 

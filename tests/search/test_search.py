@@ -133,7 +133,7 @@ def test_a_takeover_is_expected_after_a_crash_even_during_a_demote(name):
     healthy, crash = checkpoints.save(new_world(ALL_CONFIGURATIONS[name])), ("expect_takeover", "n1")
     for actions in ([crash], [("demote", "n1", 0), ("expect_takeover", "n2")]):
         assert replay(healthy.restore(), actions) is None
-        with patch.object(Takeover, "advance_turn", lambda *_: False):
+        with patch.object(Takeover, "is_own_turn", lambda *_: False):
             assert isinstance(replay(healthy.restore(), actions), NoTakeover)
 
 

@@ -90,7 +90,7 @@ def _describe_states(world: World) -> list[str]:
 def _describe_node(node: Node) -> str:
     local, role = node.local, "down"
     if node.is_up:
-        role = node.core.role_state.name + (", paired" if node.core.pair.paired_peer() else "")
+        role = node.core.leadership.state.name + (", paired" if node.core.pair.paired_peer() else "")
     log = f"log to {local.log.last.index} of epoch {local.log.last.epoch.number}, commit {local.commit}"
     pending = f", pending {_describe_members(local.log.members)}" if local.members_pending else ""
     members = f"membership {_describe_members(local.committed_members)}{pending}"

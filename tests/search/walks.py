@@ -49,9 +49,9 @@ def _basic(node: Node) -> Iterator[list[Action]]:
     if node.leads:
         yield [("write", name), ("write_in_session", name)]
         yield _client_requests(node)
-    if not node.core.promoted or node.core.deposed:
+    if not node.core.leadership.promoted or node.core.leadership.deposed:
         yield [("promote", name)]
-    if node.core.promoted:
+    if node.core.leadership.promoted:
         yield [("demote", name)]
     if node.leads and node.core.takeover.is_interim:
         yield [("offer_before_exit", name)]
@@ -240,7 +240,7 @@ def _steady_phase(world: World, rng: Random) -> Iterator[Action]:
     absent = rng.choice([node for node in nodes if node.leads] * 2 + nodes + [None] * 2)
     others = [node for node in nodes if node is not absent]
     yield from [("start", node.name) for node in others if not node.is_up]
-    yield from [("demote", node.name) for node in others if node.core.deposed]
+    yield from [("demote", node.name) for node in others if node.core.leadership.deposed]
     if absent and len(absent.local.voters) <= 2 and rng.random() < 0.7:  # the peer may need a reason to continue
         endings = ["crash", "stop"] + ["report_false_fencing"] * world.configuration.fencing_lies
         yield rng.choice(endings), absent.name
@@ -250,7 +250,7 @@ def _steady_phase(world: World, rng: Random) -> Iterator[Action]:
         yield "promote", rng.choice(others).name
         yield from exchange(others)
     elif world.configuration.has_takeover and rng.random() < MOVE_SHARE:
-        yield from [("demote", node.name) for node in others if node.core.promoted]
+        yield from [("demote", node.name) for node in others if node.core.leadership.promoted]
     for _ in range(rng.randint(1, 4)):
         yield from healthy_round(others, STEADY_ROUND_MS)
 
@@ -299,11 +299,11 @@ def _pacemaker_action(node: Node) -> Action | None:
     """Return what a correct Pacemaker would do next about this node, if anything."""
     if not node.is_up:
         return ("report_exit", node.name, "fenced") if node.pacemaker.status.process else None
-    if node.core.promoted:
-        return ("demote", node.name) if node.core.deposed else None
+    if node.core.leadership.promoted:
+        return ("demote", node.name) if node.core.leadership.deposed else None
     if node.core.desired_score.score is None:
         return None
     for other in node.world.nodes.values():
-        if other.core.promoted and not other.pacemaker.status.off:
+        if other.core.leadership.promoted and not other.pacemaker.status.off:
             return None
     return "promote", node.name

@@ -226,14 +226,14 @@ class Cluster:
     # --- Peer checks ---
 
     def peer_check_if_due(self, observer: Node) -> None:
-        name = self.runs_peer_checks and observer.running.pair.start_due_peer_check(observer.now)
+        name = self.runs_peer_checks and observer.running.peer_checks.start_due_check(observer.now)
         if name and observer.name not in self._running_checks:
             self.peer_check(observer, name)
 
     def peer_check(self, observer: Node, name: str) -> None:
         """Start a peer check: read the fencing history now and the node state later, then deliver the result."""
         view, incarnation, now_ms = self._view(observer.name, name), observer.incarnation, self._sim.now
-        began = observer.running.pair.time_and_poll_round(observer.now)
+        began = observer.running.peer_checks.time_and_poll_round(observer.now)
 
         def read_state(fenced: tuple[int, ...]) -> None:
             status, lost = view.status(self._sim.now), name in self._lost
@@ -250,7 +250,7 @@ class Cluster:
                 found = None if observer.frozen or observer.unaware else found  # the guardian reports a pause first
                 for report in self.false_reports if found else ():
                     report.on_peer_check(observer, found)
-                observer.running.pair.on_peer_check(found, observer.now)
+                observer.running.peer_checks.on_result(found, observer.now)
                 observer.schedule_iteration()
 
         self._running_checks[observer.name] = complete

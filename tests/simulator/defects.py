@@ -13,6 +13,7 @@ from unittest.mock import patch
 from food.conditions.catalog import Code
 from food.core import replica
 from food.core.failover import promotion_score
+from food.core.failover.leadership import Leadership
 from food.core.failover.promotion_score import SCORE_IN_SYNC, DesiredScore
 from food.core.integrity import memory_scrubber, repair
 from food.core.iteration import Shell
@@ -45,6 +46,7 @@ from food.core.raft.peers import Peer, Peers
 from food.core.raft.ready import Ready, Save
 from food.core.raft.replica_state import Recovered, ReplicaState
 from food.core.raft.snapshot import StagedChunk
+from food.core.raft_node import RaftNode
 from food.core.replica import Replica, StoreUnusable
 from food.core.requests.watches import Watches
 from food.core.roles import two_members
@@ -59,8 +61,10 @@ from food.core.state.leases import Countdown, LeaseClock
 from food.core.state.machine import Result, Session, State
 from food.core.state.recent_changes import RecentChanges
 from food.core.state.rows import Row
-from food.core.two_nodes.pair import ABSENT_MS, Pair
+from food.core.two_nodes.pair import Pair
+from food.core.two_nodes.peer_checks import ABSENT_MS, PeerChecks
 from food.core.two_nodes.proof import Baseline, PeerCheck, ProcessId, Termination, TerminationProofs
+from food.core.two_nodes.survivor import Survivor
 from food.daemon.score_reason import explain
 from food.daemon.scrub import scrubber
 from simulator import node as sim_node
@@ -116,12 +120,12 @@ def half_is_enough_for_even_lists(original: Any, stores: Collection[str]) -> int
     return (len(stores) + 1) // 2
 
 
-@defect(Replica, "_on_seal")
-def same_number_promised_twice(original: Any, self: Replica, sender: Member, epoch: Epoch) -> None:
+@defect(RaftNode, "_on_seal")
+def same_number_promised_twice(original: Any, self: RaftNode, sender: Member, epoch: Epoch, now_ms: int) -> None:
     promise = self.local.promise
     if epoch.number == promise.number and epoch > promise:
         self.local.promise = Epoch(promise.number - 1, "")
-    original(self, sender, epoch)
+    original(self, sender, epoch, now_ms)
 
 
 @defect(ReplicaState, "promise_epoch")
@@ -134,17 +138,17 @@ def promise_not_saved(original: Any, self: ReplicaState, epoch: Epoch) -> None:
 def restart_keeps_leading(original: Any, self: Replica, own: ReplicaState, now_ms: int) -> None:
     original(self, own, now_ms)
     if own.promise.candidate == own.store and own.log.members:
-        self.primary, self.role_machine.state = Primary(own, own.promise, now_ms), RoleState.PRIMARY
+        self.raft.primary = Primary(own, own.promise, now_ms)
+        self.role_machine.state = RoleState.PRIMARY
         self.primary.begin(None)
 
 
-@defect(Replica, "_on_seal")
-def sealed_without_stepping_down(original: Any, self: Replica, sender: Member, epoch: Epoch) -> None:
-    kept, state = self.primary, self.role_state
+@defect(RaftNode, "_on_seal")
+def sealed_without_stepping_down(original: Any, self: RaftNode, sender: Member, epoch: Epoch, now_ms: int) -> None:
+    kept = self.primary
     self.primary = None
-    original(self, sender, epoch)
-    if kept:
-        self.primary, self.role_machine.state = kept, state
+    original(self, sender, epoch, now_ms)
+    self.primary = kept
 
 
 @defect(Replica, "step")
@@ -162,8 +166,8 @@ def polling_peer_not_checked(original: Any, self: Replica, sender: Member, poll:
     self.peers.known = heard
 
 
-@defect(Replica, "_is_own_store_verified")
-def unlisted_store_votes_at_once(original: Any, self: Replica, sender: Member) -> bool:
+@defect(RaftNode, "_is_own_store_verified")
+def unlisted_store_votes_at_once(original: Any, self: RaftNode, sender: Member) -> bool:
     return not self.local.is_voter or bool(original(self, sender))
 
 
@@ -173,8 +177,8 @@ def seal_quorum_below_majority(original: Any, stores: Collection[str], present: 
     return sum(store in present for store in stores) >= len(stores) - quorum.majority(stores) + 1
 
 
-@defect(Replica, "_follow_primary")
-def older_epochs_followed(original: Any, self: Replica, sender: Member, epoch: Epoch, now_ms: int) -> Any:
+@defect(RaftNode, "_follow_primary")
+def older_epochs_followed(original: Any, self: RaftNode, sender: Member, epoch: Epoch, now_ms: int) -> Any:
     if epoch.number >= self.local.promise.number or self.primary or self.candidate:
         return original(self, sender, epoch, now_ms)
     self.backup = self.backup or Backup(self.local, sender, epoch, now_ms)
@@ -188,9 +192,9 @@ def acks_of_other_epochs_counted(original: Any, self: Replica, sender: Member, m
     original(self, sender, message, now_ms)
 
 
-@defect(Replica, "_on_fetched")
+@defect(RaftNode, "_on_fetched")
 def replies_of_other_epochs_accepted(
-    original: Any, self: Replica, sender: Member, message: FetchReply | Chunk, now_ms: int
+    original: Any, self: RaftNode, sender: Member, message: FetchReply | Chunk, now_ms: int
 ) -> None:
     original(self, sender, message._replace(epoch=self.local.promise), now_ms)
 
@@ -208,13 +212,13 @@ def sealed_without_polling(original: Any, self: Candidate, stores: set[str], now
     return True
 
 
-@defect(Replica, "_send_refused")
-def refusal_not_sent(original: Any, self: Replica, sender: Member) -> None:
+@defect(RaftNode, "_send_refused")
+def refusal_not_sent(original: Any, self: RaftNode, sender: Member) -> None:
     return None
 
 
-@defect(Replica, "deposed")
-def deposition_not_reported(original: Any, self: Replica) -> bool:
+@defect(Leadership, "deposed")
+def deposition_not_reported(original: Any, self: Leadership) -> bool:
     return False
 
 
@@ -400,7 +404,7 @@ def cut_in_memory_only(original: Any, self: Save, index: int) -> None:
 def late_reply_truncates_matched_entries() -> list[Any]:
     """Remove two safeguards: a restarted primary sends no entries, and matched entries are never truncated."""
 
-    def serve(original: Any, self: Replica, sender: Member, message: Fetch | FetchChunk, now_ms: int) -> None:
+    def serve(original: Any, self: RaftNode, sender: Member, message: Fetch | FetchChunk, now_ms: int) -> None:
         if isinstance(message, Fetch) and message.epoch == self.local.promise:
             self.donor.on_fetch(sender, message, now_ms)
         else:
@@ -409,7 +413,7 @@ def late_reply_truncates_matched_entries() -> list[Any]:
     def merge(original: Any, self: ReplicaState, prev: Position, entries: Sequence[Entry], matched: int) -> Any:
         return original(self, prev, entries, 0)
 
-    return [replaced(Replica, "_on_fetch", serve), replaced(ReplicaState, "merge", merge)]
+    return [replaced(RaftNode, "on_fetch", serve), replaced(ReplicaState, "merge", merge)]
 
 
 @defect(Backup, "on_heartbeat")
@@ -745,8 +749,8 @@ def diverged_and_still_acknowledging(original: Any, self: Replica, now_ms: int) 
     return original(self, now_ms)
 
 
-@defect(Replica, "_on_seal")
-def diverged_and_still_sealing(original: Any, self: Replica, *args: Any) -> None:
+@defect(RaftNode, "_on_seal")
+def diverged_and_still_sealing(original: Any, self: RaftNode, *args: Any) -> None:
     with patch.object(self.divergence, "reason", ""):
         original(self, *args)
 
@@ -1003,11 +1007,11 @@ def alone_without_a_pair(original: Any, self: Pair) -> Peer | None:
 
 
 @defect(Pair, "tick")
-def paired_under_different_lists(original: Any, self: Pair, now_ms: int) -> None:
+def paired_under_different_lists(original: Any, self: Pair) -> None:
     """Ignore the peer's membership number when pairing."""
     members = self._local.committed_members
     with changed_poll_replies(self, membership_number=members.number if members else 0):
-        original(self, now_ms)
+        original(self)
 
 
 @contextmanager
@@ -1020,18 +1024,18 @@ def changed_poll_replies(pair: Pair, **fields: Any) -> Iterator[None]:
         pair._peers.known = known
 
 
-@defect(Replica, "__init__")
-def paired_under_an_uncommitted_list(original: Any, self: Replica, own: ReplicaState, now_ms: int) -> None:
+@defect_of_several
+def paired_under_an_uncommitted_list() -> list[Any]:
     """Pair under an uncommitted membership, although the peer may revert it and write alone."""
-    original(self, own, now_ms)
-    view: Any = TakesListsForCommitted(own)
-    self.pair = HastyPair(view, self.peers)
 
+    def init(original: Any, self: Any, local: ReplicaState, *args: Any) -> None:
+        original(self, TakesListsForCommitted(local), *args)
 
-class HastyPair(Pair):
-    def tick(self, now_ms: int) -> None:
+    def tick(original: Any, self: Pair) -> None:
         with changed_poll_replies(self, commit=self._local.log.last.index):
-            super().tick(now_ms)
+            original(self)
+
+    return [replaced(Pair, "__init__", init), replaced(Survivor, "__init__", init), replaced(Pair, "tick", tick)]
 
 
 class TakesListsForCommitted:
@@ -1073,35 +1077,35 @@ def declare_fenced(pair, peer):
 
 
 @defect(Pair, "on_peer_check")
-def termination_of_unseen_process_counts(original: Any, self: Pair, check: PeerCheck | None, now_ms: int) -> None:
+def termination_of_unseen_process_counts(original: Any, self: Pair, check: PeerCheck, began_ms: int) -> None:
     """Apply a termination to the process that replied last, even if Pacemaker never showed it running."""
-    original(self, check, now_ms)
-    if check and (check.stopped or check.off):
+    original(self, check, began_ms)
+    if check.stopped or check.off:
         for peer in self._peers.known.values():
             if peer.member.node == check.node:
                 declare_fenced(self, peer)
 
 
 @defect(Pair, "on_peer_check")
-def a_node_that_left_counts_as_fenced(original: Any, self: Pair, check: PeerCheck | None, now_ms: int) -> None:
+def a_node_that_left_counts_as_fenced(original: Any, self: Pair, check: PeerCheck, began_ms: int) -> None:
     """Treat a node that left as fenced, although Pacemaker may have stopped in maintenance mode with food running."""
-    original(self, check, now_ms)
+    original(self, check, began_ms)
     peer = self.paired_peer()
-    if check and peer and self._seen_running(peer) and check.process is None and not check.absent:
+    if peer and self.was_seen_running(peer) and check.process is None and not check.absent:
         declare_fenced(self, peer)
 
 
 @defect(Pair, "on_peer_check")
-def a_newer_fencing_is_proof_enough(original: Any, self: Pair, check: PeerCheck | None, now_ms: int) -> None:
+def a_newer_fencing_is_proof_enough(original: Any, self: Pair, check: PeerCheck, began_ms: int) -> None:
     """Accept any new fencing event as proof, although a node that has just booted learns old events late."""
-    original(self, check._replace(off=True, lost=True) if check else None, now_ms)
+    original(self, check._replace(off=True, lost=True), began_ms)
 
 
 @defect(Pair, "on_peer_check")
-def termination_of_another_node_counts(original: Any, self: Pair, check: PeerCheck | None, now_ms: int) -> None:
+def termination_of_another_node_counts(original: Any, self: Pair, check: PeerCheck, began_ms: int) -> None:
     """Apply a peer check to the peer, whichever node it was about."""
     peer = self.paired_peer()
-    original(self, check._replace(node=peer.member.node) if check and peer else check, now_ms)
+    original(self, check._replace(node=peer.member.node) if peer else check, began_ms)
 
 
 @defect(ReplicaState, "take_ready")
@@ -1121,20 +1125,22 @@ def alone_without_a_new_list(original: Any, self: Primary, alone: MemberList) ->
     self.maybe_commit()
 
 
-@defect(Replica, "_become_candidate")
-def alone_in_the_former_primarys_epoch(original: Any, self: Replica, now_ms: int) -> None:
+@defect(RaftNode, "campaign")
+def alone_in_the_former_primarys_epoch(
+    original: Any, self: RaftNode, proofs: Any, now_ms: int, deadline_ms: int
+) -> None:
     """Let a backup continue alone without an epoch of its own."""
-    alone = self.pair.membership_without_peer(now_ms)
+    alone = self._survivor.membership_without_peer(now_ms)
     if alone is None:
-        original(self, now_ms)
+        original(self, proofs, now_ms, deadline_ms)
         return
     self.backup, self.primary = None, Primary(self.local, self.local.promise, now_ms)
-    self.role_machine.state = RoleState.PRIMARY
+    self._observer._role.state = RoleState.PRIMARY
     self.primary.begin(alone)
 
 
-@defect(Pair, "leadership_blocker")
-def sole_member_leads_at_once(original: Any, self: Pair, since_ms: int) -> str:
+@defect(Survivor, "leadership_blocker")
+def sole_member_leads_at_once(original: Any, self: Survivor, since_ms: int) -> str:
     return ""
 
 
@@ -1260,12 +1266,12 @@ def peer_check_dated_by_its_start(original, self, check, round_):
     original(self, check, check.began.round if check.began else round_)
 
 
-@defect(Pair, "on_peer_check")
+@defect(PeerChecks, "on_result")
 def an_absence_is_dated_by_its_arrival(original, self, check, now_ms):
     original(self, check._replace(began=check.began._replace(ms=now_ms)) if check and check.began else check, now_ms)
 
 
-@defect(Pair, "absence_cutoff_ms")
+@defect(PeerChecks, "absence_cutoff_ms")
 def slow_peer_check_always_too_old(original, self, now_ms):
     return now_ms - ABSENT_MS
 

@@ -11,7 +11,7 @@ from simulator.scripted import ScriptedSimulation, paired
 def report_fenced(sim: ScriptedSimulation, observer: str, name: str, *fenced: int) -> None:
     """Make Pacemaker and Corosync report a node as fenced to the observer."""
     check = sim.peer_check(name)._replace(off=True, absent=True, lost=True, fenced=fenced)
-    sim.replica(observer).pair.on_peer_check(check, sim.now)
+    sim.replica(observer).peer_checks.on_result(check, sim.now)
 
 
 def pair_with_evicted_peer() -> ScriptedSimulation:
@@ -25,7 +25,7 @@ def pair_with_evicted_peer() -> ScriptedSimulation:
     sim.fencings = 2
     check = sim.peer_check("n2")._replace(off=True, absent=True, lost=True)
     report.on_peer_check(sim.node("n1"), check)
-    sim.replica("n1").pair.on_peer_check(check, sim.now)
+    sim.replica("n1").peer_checks.on_result(check, sim.now)
     sim.promote("n1", "n1")
     sim.propose("n1", b"alone")
     sim.run(100, "n1")
@@ -56,7 +56,7 @@ def both_have_written_alone() -> None:
             sim.promote(name)
             sim.run(500)
             replica = sim.replica(name)
-            assert replica.role == "backup" and "split brain" in str(replica.failure)
+            assert replica.role == "backup" and "split brain" in str(replica.leadership.failure)
             assert replica.desired_score.score is None
             assert replica.local.state.rows[b"k"].value == name.encode()
-            assert not replica.commit_conflict.exists, "it has followed its peer, and only L8 has stopped it"
+            assert not replica.raft.commit_conflict.exists, "it has followed its peer, and only L8 has stopped it"

@@ -103,7 +103,7 @@ class FenceRace(Fencers):
         super().__init__(witnessed_pair())
         self.sim.cluster.runs_peer_checks = False  # `_check_peer` does
         for name in PEER:
-            self.sim.replica(name).pair.expedite_peer_check(self.sim.now)
+            self.sim.replica(name).peer_checks.expedite(self.sim.now)
         self.is_cut = False
         self.confirmed: set[str] = set()  # the nodes that Pacemaker shows as fenced
         for name in PEER:
@@ -150,8 +150,8 @@ class FenceRace(Fencers):
 
     def _check_peer(self, name: str) -> None:
         sim = self.sim
-        if self.is_working(name) and (peer := sim.replica(name).pair.start_due_peer_check(sim.now)):
+        if self.is_working(name) and (peer := sim.replica(name).peer_checks.start_due_check(sim.now)):
             disk, is_pending = sim.node(peer).disk, name in self.fencings and self.fencings[name].is_pending
             check = sim.peer_check(peer)._replace(process=ProcessId(disk.member.store, disk.starts))
             check = check._replace(fencing_pending=is_pending, off=peer in self.confirmed)
-            sim.replica(name).pair.on_peer_check(check, sim.now)
+            sim.replica(name).peer_checks.on_result(check, sim.now)

@@ -179,7 +179,7 @@ class Invariants:
         last = local.log.last
         must(disk.promise == local.promise, rules.PROMISE_DURABLE)
         must(disk.last == last, rules.DISK_IS_MEMORY)
-        must(not replica.commit_conflict.exists, rules.ONE_COMMITTED)  # L8 only contains such a violation
+        must(not replica.raft.commit_conflict.exists, rules.ONE_COMMITTED)  # L8 only contains such a violation
         self._check_progress(node)
         self._check_counted_ahead(node)
         must(local.state.applied <= local.commit <= last.index, rules.APPLIED_COMMIT)
@@ -238,7 +238,7 @@ class Invariants:
             must(disk.promise >= message.epoch, rules.PROMISE_FIRST)
         if isinstance(message, Sealed):
             # A store that has lost saves reports the log that it needs instead (M11).
-            is_durable = self._same_or_later(node, message.last) or node.running.lost_saves.is_incomplete
+            is_durable = self._same_or_later(node, message.last) or node.running.raft.lost_saves.is_incomplete
             must(is_durable, rules.SEALED_IS_DURABLE, message.last.index)
             primary = node.running.primary
             must(primary is None or primary.epoch > message.epoch, rules.STEPS_DOWN)

@@ -32,13 +32,13 @@ class Manager:
         if node.replica and not node.frozen:
             node.promoted = True
             self.sim.note(node.name, "action: promote")
-            node.replica.promote(node.now, node.now + budget_ms)
+            node.replica.leadership.promote(node.now, node.now + budget_ms)
             node.schedule_iteration()
 
     def demote(self, node: Node) -> None:
         if node.replica and not node.frozen:
             self.sim.note(node.name, "action: demote")
-            node.replica.demote(node.now, DRAIN_MS, OFFER_MS)
+            node.replica.leadership.demote(node.now, DRAIN_MS, OFFER_MS)
             node.schedule_iteration()
         node.promoted = False
 
@@ -59,7 +59,9 @@ class Manager:
         seen = {node.name: self._score_of(node) for node in up}
         scored = [node for node in up if seen[node.name].score is not None]
         for node in up:
-            if node.running.deposed or (node.running.promoted and not node.promoted):  # its monitor reports it
+            if node.running.leadership.deposed or (
+                node.running.leadership.promoted and not node.promoted
+            ):  # its monitor reports it
                 self.demote(node)
         promoted = [node for node in up if node.promoted]
         for node in promoted:
@@ -71,7 +73,7 @@ class Manager:
         promoted = [node for node in up if node.promoted]
         for node in promoted[1:]:
             self.demote(node)
-        if not promoted and scored and all(node.running.pacemaker_role == "backup" for node in up):
+        if not promoted and scored and all(node.running.leadership.pacemaker_role == "backup" for node in up):
             best = max(scored, key=lambda node: (seen[node.name].score or 0, node.name))
             self.promote(best, budget_ms)
 

@@ -96,7 +96,9 @@ class Moves(Outages):
             if self.steps < self._move.step and state != self._state():
                 self.steps, state = self.steps + 1, self._state()
             target = self._target
-            return self.steps == self._move.step or (target.promoted and target.running.pacemaker_role == "primary")
+            return self.steps == self._move.step or (
+                target.promoted and target.running.leadership.pacemaker_role == "primary"
+            )
 
         sim._must_within(DEMOTE_MS_MAX // TICK_MS, is_due, "the move does not end")
 
@@ -104,7 +106,7 @@ class Moves(Outages):
         replicas = [node.running for node in self._sim.nodes if node.up]
         return [
             (
-                replica.role_state,
+                replica.leadership.state,
                 replica.role,
                 replica.local.promise,
                 replica.local.log.members_number,

@@ -30,7 +30,7 @@ LEADS_OWN_EPOCH = Rule("only the candidate leads its epoch", "E2")
 LEADS_PROMISED = Rule("a primary leads only the epoch that it has promised", "E1")
 ONE_LEADER = Rule("one process leads an epoch", "E4; Raft 5.2, election safety")
 ONE_NUMBER = Rule("no two epochs with a primary share a number", "E2")
-ONE_ROLE = Rule("one role at a time", "food/core/replica.py")
+ONE_ROLE = Rule("one role at a time", "food/core/raft_node.py")
 ONLY_PRIMARY_PUBLISHES = Rule("only a primary publishes, in its own epoch", "Raft figure 2, leaders")
 SEALED_BY_MAJORITY = Rule("a majority durably promised an epoch before it is led", "E1, E3; Raft 5.2")
 

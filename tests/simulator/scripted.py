@@ -197,11 +197,11 @@ class ScriptedSimulation:
 
     def begin_promotion(self, name: str, ms: int = 5_000) -> None:
         """Promote a node with a timeout of `ms`, and leave its first messages in flight."""
-        self.replica(name).promote(self.now, self.now + ms)
+        self.replica(name).leadership.promote(self.now, self.now + ms)
         self.run_iteration(name)
 
     def demote(self, name: str) -> None:
-        self.node(name).running.demote(self.now, 0)
+        self.node(name).running.leadership.demote(self.now, 0)
         self.tick(name)
 
     def propose(self, name: str, value: bytes, key: bytes = b"k") -> None:
@@ -315,14 +315,14 @@ class ScriptedSimulation:
         """Give the observer a peer check that shows the process running on node `name`."""
         node, seen = self.node(observer), self.node(name)
         process = ProcessId(seen.disk.member.store, seen.disk.starts)
-        node.running.pair.on_peer_check(self.peer_check(name)._replace(process=process), node.now)
+        node.running.peer_checks.on_result(self.peer_check(name)._replace(process=process), node.now)
 
     def show_terminated(self, observer: str, name: str, how: str = "fenced") -> None:
         """Give the observer a peer check that shows food as terminated on node `name`."""
         self.fencings += 1
         node = self.node(observer)
         check = self.peer_check(name)._replace(stopped=how == "stopped", off=how == "fenced", lost=how == "fenced")
-        node.running.pair.on_peer_check(check._replace(absent=True), node.now)
+        node.running.peer_checks.on_result(check._replace(absent=True), node.now)
 
     def peer_check(self, name: str) -> PeerCheck:
         """Return a peer check that shows only the past: a fencing and an operation for each termination so far."""

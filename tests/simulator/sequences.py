@@ -54,7 +54,7 @@ class Sequences:
     def _paired(self, members: MemberList) -> tuple[Node, Node] | None:
         """Return the primary and its backup if each could continue without the other, else None."""
         nodes = [self._sim.node(member.node) for member in members.members]
-        if len(nodes) != 2 or not all(node.up and node.running.pair.could_continue_alone() for node in nodes):
+        if len(nodes) != 2 or not all(node.up and node.running.peer_checks.could_continue_alone() for node in nodes):
             return None
         backup, primary = sorted(nodes, key=lambda node: node.running.role == "primary")
         return (primary, backup) if primary.running.role == "primary" else None

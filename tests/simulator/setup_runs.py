@@ -83,7 +83,7 @@ class SetupRun(Simulation):
         """Also wait for the renewal of a claimed membership, during which neither node can continue alone (T19)."""
 
         def is_ready() -> bool:
-            if not survivor.up or not survivor.running.pair.could_continue_alone():
+            if not survivor.up or not survivor.running.peer_checks.could_continue_alone():
                 return False
             members = survivor.running.local.log.members
             return not (members.witness and self.witnesses.claimant(members))
@@ -102,7 +102,7 @@ class SetupRun(Simulation):
                 takeover_ms=self.takeover_ms if has_parameter else 0,
                 promotability=self._promotability(node),
             )
-            state = node.running.role_state
+            state = node.running.leadership.state
             if state is not self._states.get(node.name) and state in COUNTED_STATES:
                 self.count(COUNTED_STATES[state])
             self._states[node.name] = state
@@ -118,7 +118,7 @@ class SetupRun(Simulation):
             node.running.handover.on_outlook(None if fails else Outlook(requested_ms, is_promotable))
 
     def _promotability(self, node: Node) -> Promotability:
-        if node.running.promoted or node.running.desired_score.score is None:
+        if node.running.leadership.promoted or node.running.desired_score.score is None:
             return Promotability.UNKNOWN  # such a daemon does not ask Pacemaker
         if node.name == self.in_standby:
             return Promotability.UNKNOWN

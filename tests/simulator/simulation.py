@@ -285,7 +285,7 @@ class Simulation:
 
     def _await_pairing(self, survivor: Node, dead: Node) -> None:
         def paired() -> bool:  # the survivor may still be down, if the very last fault has stopped it
-            return survivor.up and survivor.running.pair.could_continue_alone()
+            return survivor.up and survivor.running.peer_checks.could_continue_alone()
 
         self._must_within(PAIR_WITHIN_TICKS, paired, "the two are not paired")
         self.note("", f"{dead.name} dies for the survivor's test")

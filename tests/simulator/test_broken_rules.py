@@ -338,7 +338,7 @@ def rolled_back_to_before_it_was_a_member() -> None:
     sim.promote("n2", "n2", "n3")
     sim.run(1_000, "n2", "n3")
     assert sim.role("n2") == "backup"
-    assert "n1 (vote)" in sim.replica("n2").failure
+    assert "n1 (vote)" in sim.replica("n2").leadership.failure
     assert sim.node("n3").disk.member.store == "n3.2"
 
 
@@ -519,7 +519,7 @@ def candidate_that_was_removed() -> None:
     sim.promote("n3")
     sim.run(500)
     assert sim.role("n3") == "backup"
-    assert sim.replica("n3").failure
+    assert sim.replica("n3").leadership.failure
 
 
 def list_that_was_cut() -> None:
@@ -610,7 +610,11 @@ def deposed_primary_reports_it() -> None:
     sim = written_by_a_newer_primary()
     sim.run(300)
     running = sim.replica("n1")
-    assert running.deposed and running.desired_score.score is None and sim.score_code("n1") is Code.PROMOTION_LOST
+    assert (
+        running.leadership.deposed
+        and running.desired_score.score is None
+        and sim.score_code("n1") is Code.PROMOTION_LOST
+    )
 
 
 def promotion_times_out() -> None:
@@ -618,10 +622,10 @@ def promotion_times_out() -> None:
     sim = bootstrapped(3)
     sim.node("n1").crash()
     sim.node("n2").crash()
-    sim.replica("n3").promote(sim.now, sim.now + 1_000)
+    sim.replica("n3").leadership.promote(sim.now, sim.now + 1_000)
     sim.run(1_200, "n3")
     assert sim.role("n3") == "backup"
-    assert "n1, n2" in str(sim.replica("n3").failure)
+    assert "n1, n2" in str(sim.replica("n3").leadership.failure)
 
 
 def learner_is_no_candidate() -> None:
@@ -638,7 +642,7 @@ def demoted_primary_takes_no_more() -> None:
     """A demote stops new writes, and waits for those in flight."""
     sim = bootstrapped(3)
     sim.propose("n1", b"in flight")
-    sim.replica("n1").demote(sim.now, 500)
+    sim.replica("n1").leadership.demote(sim.now, 500)
     sim.propose("n1", b"late")
     sim.run(1_000)
     assert sim.write_status(b"in flight") == 0
@@ -648,7 +652,7 @@ def demoted_primary_takes_no_more() -> None:
 def isolated_candidate_outbids_nobody() -> None:
     """P1: a candidate polls before it seals, so an isolated one promises nothing."""
     sim = bootstrapped(3)
-    sim.replica("n3").promote(sim.now, sim.now + 5_000)
+    sim.replica("n3").leadership.promote(sim.now, sim.now + 5_000)
     sim.run(500, "n3")
     sim.demote("n3")
     sim.run(1_000)

@@ -90,7 +90,7 @@ class Situation:
             for observer, seen in itertools.permutations(self.running, 2):
                 process = None if seen.name in self.hidden else ProcessId(seen.disk.member.store, seen.disk.starts)
                 check = self.sim.peer_check(seen.name)._replace(process=process, **self.peer_check)
-                observer.running.pair.on_peer_check(check, observer.now)
+                observer.running.peer_checks.on_result(check, observer.now)
             self.sim.tick(ms=STEP_MS)
             self.sim.flow()
             for node in self.running:
@@ -133,7 +133,9 @@ class Situation:
             assert environment.adopted and not environment.agent_broken, f"{name} has a score, but no working agent"
             self.sim.promote(name)
             self.run(PROMOTION_MS)
-            assert self.sim.role(name) == "primary", f"{name} has a score, but: {self.sim.replica(name).failure}"
+            assert self.sim.role(name) == "primary", (
+                f"{name} has a score, but: {self.sim.replica(name).leadership.failure}"
+            )
 
     def writes(self):
         if self.primary:

@@ -7,12 +7,13 @@ import pytest
 from support.long import SEED, size
 from support.marks import only_long
 
+from food.core.replica import Replica
 from food.core.roles.primary import Primary
 from food.core.state import imports, lease_owners
 from food.core.state.commands import RENEWED
 from food.core.state.leases import Lease, Owner
 from food.core.state.machine import State
-from food.core.two_nodes.fenced_leases import FencedBoot, FencedLeases
+from food.core.two_nodes.fenced_leases import FencedBootTracker, FencedLeases
 from food.core.two_nodes.pair import Pair
 from simulator.defects import replaced
 from simulator.fenced_leases import HOLDERS_ARE_OFF, PREFIX, UNDER_PREFIXES, WAS_RENEWED, run
@@ -89,21 +90,21 @@ def owner_is_not_stored():
 
 
 def stop_counts_as_fencing():
-    def evict(original, pair):
-        if (peer := pair.paired_peer()) and pair.termination_cause(peer) and peer.reply.boot:
-            pair.fenced_boot = FencedBoot(peer.member.node, peer.reply.boot)
-        original(pair)
+    def evict(original, pair, peer):
+        for observer in pair._observers:
+            observer.on_peer_fenced(peer)
+        original(pair, peer)
 
-    return replaced(Pair, "_mark_peer_evicted", evict)
+    return replaced(Pair, "evict", evict)
 
 
 def proof_covers_later_boots():
-    def follow(original, pair, sender, reply, now_ms):
-        fenced = pair.fenced_boot
-        original(pair, sender, reply, now_ms)
-        pair.fenced_boot = fenced and fenced._replace(boot=reply.boot or fenced.boot)
+    def follow(original, replica, sender, reply, now_ms):
+        fenced = replica.fenced_boots.fenced
+        original(replica, sender, reply, now_ms)
+        replica.fenced_boots.fenced = fenced and fenced._replace(boot=reply.boot or fenced.boot)
 
-    return together(replaced(Pair, "on_poll_reply", follow), replaced(Pair, "on_boot_seen", ignore))
+    return together(replaced(Replica, "_on_poll_reply", follow), replaced(FencedBootTracker, "on_boot_seen", ignore))
 
 
 def any_keys_will_do():

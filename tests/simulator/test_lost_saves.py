@@ -1,4 +1,4 @@
-"""Random runs in which stores lose saves. tests/unit/core/failover/test_lost_saves.py has the scripted cases."""
+"""Random runs in which stores lose saves. tests/unit/core/roles/test_lost_saves.py has the scripted cases."""
 
 import pytest
 from support.long import SEED

@@ -5,7 +5,7 @@ from support.long import SEED, size
 from support.marks import only_long
 
 from food.core.failover.commit_stall import CommitStall
-from food.core.two_nodes.pair import ABSENT_MS, Pair
+from food.core.two_nodes.peer_checks import ABSENT_MS, PeerChecks
 from food.daemon import food_state
 from food.guardian import adaptive_timeout
 from food.guardian.controllers.peer_check import PeerCheckController
@@ -47,8 +47,8 @@ DEFECTS = {
     "the CLI timeout is fixed": (adaptive_timeout, "TIMEOUT_FACTOR", 0),
     "a stop does not wait for slow tools": (adaptive_timeout.AdaptiveTimeout, "cleanup_timeout_s", 0.0),
     "each request restarts the peer check": (PeerCheckController, "request", restart_check),
-    "a slow peer check is too old for a score": (Pair, "absence_cutoff_ms", lambda _, now_ms: now_ms - ABSENT_MS),
-    "a promote does not wait for its peer check": (Pair, "awaits_peer_check", lambda *_: False),
+    "a slow peer check is too old for a score": (PeerChecks, "absence_cutoff_ms", lambda _, now_ms: now_ms - ABSENT_MS),
+    "a promote does not wait for its peer check": (PeerChecks, "_has_unchecked_node", lambda *_: False),
     "commits are not watched": (CommitStall, "_diagnose", lambda *_: None),
     "the role is not offered": (CommitStall, "_is_replaceable", lambda *_: False),
     "a tool delays the deletion of a dead daemon's score": (Reconciler, "may_outlive_daemon", lambda *_: True),

@@ -67,7 +67,7 @@ def reply_from_before_a_restart() -> None:
     sim = paired()
     sim.node("n1").crash()
     sim.node("n1").start()
-    sim.replica("n1").promote(sim.now, sim.now + 5_000)
+    sim.replica("n1").leadership.promote(sim.now, sim.now + 5_000)
     sim.show_running("n1", "n2")
     sim.show_terminated("n2", "n1", "stopped")
     for _ in range(30):
@@ -145,7 +145,7 @@ def pacemaker_stopped_in_maintenance_mode() -> None:
     """T2: n1 has left Pacemaker's cluster, but food keeps running there."""
     sim = paired()
     for _ in range(20):
-        sim.replica("n2").pair.on_peer_check(PeerCheck("n1", None, False, False, False, False), sim.node("n2").now)
+        sim.replica("n2").peer_checks.on_result(PeerCheck("n1", None, False, False, False, False), sim.node("n2").now)
         sim.run(50, "n2")
     sim.promote("n2", "n2")
     sim.run(500, "n2")
@@ -154,7 +154,7 @@ def pacemaker_stopped_in_maintenance_mode() -> None:
 def another_node_was_stopped() -> None:
     """T2: Corosync has a third node that is not a member. A peer check of that node proves nothing about n2."""
     sim = paired()
-    sim.replica("n1").pair.on_peer_check(stopped("n3"), sim.now)
+    sim.replica("n1").peer_checks.on_result(stopped("n3"), sim.now)
     sim.run(3_000, "n1")
 
 
@@ -214,7 +214,7 @@ def an_older_stop_is_shown_late() -> None:
     sim.promote("n1")
     sim.run(1_000)
     for _ in range(20):
-        sim.replica("n2").pair.on_peer_check(stopped("n1"), sim.node("n2").now)
+        sim.replica("n2").peer_checks.on_result(stopped("n1"), sim.node("n2").now)
         sim.run(50, "n2")
     sim.promote("n2", "n2")
     sim.run(500, "n2")
@@ -321,7 +321,7 @@ def an_old_stop_is_pushed() -> None:
     """T2: an old stop is pushed. Its call ID is higher, because call IDs were reset when n2 rebooted."""
     sim = paired()
     sim.run(1_000, "n1")
-    sim.replica("n1").pair.on_peer_check(stopped("n2", (0, 99)), sim.now)
+    sim.replica("n1").peer_checks.on_result(stopped("n2", (0, 99)), sim.now)
     sim.run(500, "n1")
 
 
@@ -352,28 +352,28 @@ def fenced(sim: ScriptedSimulation, name: str) -> PeerCheck:
 def reply_while_false_report_is_in_flight() -> None:
     """T12: a peer check has seen a false report. Before its result arrives, n2 replies, and then its links are cut."""
     sim = paired()
-    pair = sim.replica("n1").pair
-    check = fenced(sim, "n2")._replace(began=pair.time_and_poll_round(sim.now))
+    checks = sim.replica("n1").peer_checks
+    check = fenced(sim, "n2")._replace(began=checks.time_and_poll_round(sim.now))
     sim.run(500)
     sim.run(1_000, "n1")
-    pair.on_peer_check(check, sim.now)
+    checks.on_result(check, sim.now)
     sim.run(500, "n1")
 
 
 def fencing_during_a_peer_check() -> None:
     """T12: n2 replies after a peer check has begun, and is then fenced. That reply is delayed too."""
     sim = paired()
-    pair = sim.replica("n1").pair
-    began = pair.time_and_poll_round(sim.now)
+    checks = sim.replica("n1").peer_checks
+    began = checks.time_and_poll_round(sim.now)
     while not sim.is_in_flight("n1", "n2", Poll):
         sim.tick("n1")
     sim.deliver_next("n1", "n2", Poll)
     late = sim.intercept("n2", "n1", PollReply)
     sim.node("n2").crash()
     sim.run(1_000, "n1")
-    pair.on_peer_check(fenced(sim, "n2")._replace(began=began), sim.now)
+    checks.on_result(fenced(sim, "n2")._replace(began=began), sim.now)
     sim.deliver_late(late)
-    pair.on_peer_check(fenced(sim, "n2"), sim.now)
+    checks.on_result(fenced(sim, "n2"), sim.now)
     sim.run(500, "n1")
     assert sim.replica("n1").local.voters == ("n1.1",)
 
@@ -388,11 +388,11 @@ def restarted_alone() -> ScriptedSimulation:
 def promote_during_a_peer_check() -> None:
     """T5: a peer check found food absent on n2, but it began before the promote."""
     sim = restarted_alone()
-    pair = sim.replica("n1").pair
-    check = fenced(sim, "n2")._replace(began=pair.time_and_poll_round(sim.now))
+    checks = sim.replica("n1").peer_checks
+    check = fenced(sim, "n2")._replace(began=checks.time_and_poll_round(sim.now))
     sim.run(500, "n1")
     sim.promote("n1", "n1")
-    pair.on_peer_check(check, sim.now)
+    checks.on_result(check, sim.now)
     sim.run(2_000, "n1")
     assert sim.role("n1") == "candidate"
 
@@ -404,11 +404,11 @@ def survivor_restarts_with_slow_cli() -> None:
     for checks in range(3):
         if checks == 2:
             sim.promote("n1", "n1", ms=60_000)
-        check = fenced(sim, "n2")._replace(began=replica.pair.time_and_poll_round(sim.now))
+        check = fenced(sim, "n2")._replace(began=replica.peer_checks.time_and_poll_round(sim.now))
         for _ in range(24):
             sim.run(1_000, "n1")
             scores |= {replica.desired_score.score} if checks else set()
-        replica.pair.on_peer_check(check, sim.now)
+        replica.peer_checks.on_result(check, sim.now)
     sim.run(200, "n1")
     assert None not in scores and sim.role("n1") == "primary"
 
@@ -429,7 +429,7 @@ def former_death_shown_with_next_process() -> None:
     sim.run(1_000)
     check = sim.peer_check("n2")._replace(process=former._replace(start=former.start + 1), former=former)
     sim.run(1_000, "n1")
-    sim.replica("n1").pair.on_peer_check(check, sim.now)
+    sim.replica("n1").peer_checks.on_result(check, sim.now)
     sim.run(500, "n1")
 
 
@@ -443,7 +443,7 @@ def test_survivor_continues_at_once_if_peer_reports_its_own_exit(source: str) ->
     else:
         sim.node("n2").crash()
         fields = {"former": process} if source == "former" else {"process": process, "ended": True}
-        sim.replica("n1").pair.on_peer_check(sim.peer_check("n2")._replace(**fields), sim.now)
+        sim.replica("n1").peer_checks.on_result(sim.peer_check("n2")._replace(**fields), sim.now)
     sim.tick("n1")
     assert sim.replica("n1").local.voters == ("n1.1",)
 

@@ -39,7 +39,7 @@ class ScrubbedNode:
 
     def begin(self):
         self.iterate()
-        self.replica.promote(self.now_ms, self.now_ms + 10_000)
+        self.replica.leadership.promote(self.now_ms, self.now_ms + 10_000)
         self.run_until(lambda: self.replica.primary and self.local.state.log_version > 1)
 
     def __enter__(self):

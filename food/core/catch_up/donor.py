@@ -1,6 +1,6 @@
 """Serve catch-up requests with log entries, or with a snapshot if the entries were compacted.
 
-The donor is the node that serves; a reader is a node that fetches. replica.py has already checked that the reader
+The donor is the node that serves; a reader is a node that fetches. raft_node.py has already checked that the reader
 may fetch. Four rules keep a reader from starving:
 
 - Only one snapshot is sent at a time, to one reader. Alternating readers would force each other to restart.

@@ -1,1 +1,1 @@
-"""Which member Pacemaker should promote, when a primary should resign, and what became of the former one."""
+"""Which member should lead, when a primary should resign, and what became of the former one."""

@@ -7,10 +7,9 @@ from typing import NamedTuple
 from food.core.raft.messages import Member
 from food.core.raft.peers import Peers
 from food.core.raft.promotions import Promotion
+from food.core.raft_node import LONG_MS
 from food.core.two_nodes.pair import Pair
 from food.shared.wire.roles import DEMOTED, TAKEN_OVER
-
-LONG_MS = 10**9
 
 
 class LastPrimary(NamedTuple):

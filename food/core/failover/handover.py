@@ -6,7 +6,7 @@ promoted, and then starts an election. The winner is the *planned primary* until
 Invariant: a handover decides only when a node tries an ordinary election, and when a primary steps down. No write
 depends on it.
 
-This module only reads the state of the role. `Replica` changes it.
+This module only reads the state of the role. `Leadership` changes it.
 """
 
 from __future__ import annotations
@@ -123,24 +123,36 @@ class Handover:
         """The node whose offer awaits this node's decision, or ""."""
         return self._offer.primary.node if self._offer else ""
 
-    def decide_on_offer(self, backup: Backup | None, has_score: bool, now_ms: int) -> bool:
-        """Decline a pending offer, or accept it once the scheduler allows that. Return whether it is accepted."""
+    def can_accept_offer(self, backup: Backup | None, has_score: bool, now_ms: int) -> bool:
+        """Return whether this node has an offer that it is ready for, and that Pacemaker's scheduler allows."""
+        offer = self._offer
+        return offer is not None and bool(offer.is_acceptable) and self._is_ready(offer, backup, has_score, now_ms)
+
+    def _is_ready(self, offer: ReceivedOffer, backup: Backup | None, has_score: bool, now_ms: int) -> bool:
+        is_current = backup is not None and backup.epoch == offer.epoch and now_ms - offer.received_ms < ACCEPT_MS
+        return is_current and has_score and self._role.state is RoleState.ARMED_BACKUP and self._is_supported
+
+    def accept_offer(self, now_ms: int) -> None:
+        assert self._offer is not None
+        self._local.outbox.log_change("notice", f"handover: taking the role from {self._offer.primary.node}")
+        self._offer = None
+        self._accepted_ms = now_ms
+
+    def decline_offer_if_due(self, backup: Backup | None, has_score: bool, now_ms: int) -> None:
+        """Decline a pending offer if this node is not ready for it, or if Pacemaker's scheduler does not allow it."""
         offer = self._offer
         if offer is None:
-            return False
-        is_current = backup is not None and backup.epoch == offer.epoch and now_ms - offer.received_ms < ACCEPT_MS
-        is_fit = is_current and has_score and self._role.state is RoleState.ARMED_BACKUP and self._is_supported
-        if is_fit and offer.is_acceptable is None:
-            return False
+            return
+        if not self._is_ready(offer, backup, has_score, now_ms):
+            cause = "this node is not ready in time"
+        elif offer.is_acceptable is False:
+            cause = "Pacemaker may not promote this node"
+        else:
+            return  # the scheduler has not answered yet
         self._offer = None
-        if is_fit and offer.is_acceptable:
-            self._accepted_ms = now_ms
-            self._local.outbox.log_change("notice", f"handover: taking the role from {offer.primary.node}")
-            return True
-        self._local.outbox.send(offer.primary.node, Decline(offer.epoch, offer.is_forbidden))
-        cause = "Pacemaker may not promote this node" if is_fit else "this node is not ready in time"
-        self._local.outbox.log_change("notice", f"handover: declined the role of {offer.primary.node}, because {cause}")
-        return False
+        outbox = self._local.outbox
+        outbox.send(offer.primary.node, Decline(offer.epoch, offer.is_forbidden))
+        outbox.log_change("notice", f"handover: declined the role of {offer.primary.node}, because {cause}")
 
     def announce_election(self, backup: Backup | None, now_ms: int) -> bool:
         """Ask a working primary to hold new requests during this node's election. Return whether there is one."""

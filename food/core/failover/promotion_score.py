@@ -15,14 +15,14 @@ from food.core.catch_up.in_sync import IN_SYNC_MS
 from food.core.environment import Environment
 from food.core.failover.commit_stall import YIELD_MS, CommitStall
 from food.core.raft import quorum
-from food.core.raft.divergence import Divergence
 from food.core.raft.membership import RESPONSIVE_MS, is_learners_copy
 from food.core.raft.messages import START, Member, MemberList, TakeoverFlag
 from food.core.raft.peers import Peer, Peers
-from food.core.raft.replica_state import ReplicaState
+from food.core.raft_node import RaftNode
 from food.core.roles.backup import Backup
-from food.core.roles.primary import Primary
-from food.core.two_nodes.pair import FencingOutlook, Pair
+from food.core.two_nodes.pair import Pair
+from food.core.two_nodes.peer_checks import FencingOutlook, PeerChecks
+from food.core.two_nodes.survivor import Survivor
 from food.shared.wire.roles import Role
 
 # An interim primary outbids a promoted node that Pacemaker reaches but food does not, even beside a sticky virtual IP.
@@ -209,12 +209,32 @@ class ScoreKeeper:
     """Gathers the facts that this node's promotion score depends on, and keeps the published score up to date."""
 
     def __init__(
-        self, local: ReplicaState, peers: Peers, pair: Pair, divergence: Divergence, stall: CommitStall, now_ms: int
+        self,
+        raft: RaftNode,
+        peers: Peers,
+        pair: Pair,
+        survivor: Survivor,
+        checks: PeerChecks,
+        stall: CommitStall,
+        now_ms: int,
     ):
-        self._local, self._peers, self._pair, self._divergence, self._stall = local, peers, pair, divergence, stall
+        self._raft = raft
+        self._local = raft.local
+        self._peers = peers
+        self._pair = pair
+        self._survivor = survivor
+        self._checks = checks
+        self._stall = stall
         self.hysteresis = Hysteresis()
-        self.demoted_ms = now_ms - YIELD_MS
+        self._demoted_ms = now_ms - YIELD_MS
         self._was_adopted = True  # `Environment.adopted` when a backup's score was last computed
+
+    @property
+    def desired(self) -> DesiredScore:
+        return self.hysteresis.current
+
+    def on_demote(self, now_ms: int) -> None:
+        self._demoted_ms = now_ms
 
     def update(self, inputs: ScoreInputs, now_ms: int, role_changed: bool) -> None:
         """Publish the score for `inputs`. A change of role or of adoption cannot flap, so it skips the hold time."""
@@ -226,42 +246,32 @@ class ScoreKeeper:
             at_once, self._was_adopted = True, inputs.environment.adopted
         self.hysteresis.update(score, now_ms, at_once)
 
-    def gather(
-        self,
-        role: Role,
-        lost_role: Condition | None,
-        primary: Primary | None,
-        backup: Backup | None,
-        caught_up_ms: int,
-        now_ms: int,
-    ) -> ScoreInputs:
-        """Return the current facts; `caught_up_ms` is when this node last held all that its primary had."""
-        local, pair = self._local, self._pair
+    def gather(self, lost_role: Condition | None, now_ms: int) -> ScoreInputs:
+        """Return the current facts. `ScoreInputs` describes them."""
+        local = self._local
+        raft = self._raft
+        primary = raft.primary
         leads = primary is not None and not primary.draining
         # An uncommitted membership may be known only here, and others may lead with the former one: see
         # `extra_quorum_stores`.
         needs_all = not local.members_pending and quorum.majority(local.voters) == len(local.voters)
         isolated = primary is not None and leads and primary.is_isolated(now_ms)
-        peers = {} if leads and not isolated else self._peers.recent(now_ms, local.environment.isolation_ms)
-        if self._peers.awaits_peer_process_id:
-            # No score yet: if the peer stopped now, Pacemaker would promote this node, and the promotion would fail.
-            peers = {store: peer for store, peer in peers.items() if store not in local.voters}
-        silent_member = silent.member if (silent := pair.silent_peer(now_ms)) else pair.missing_peer()
+        peers = {} if leads and not isolated else self._countable_peers(now_ms)  # a healthy primary's score needs none
         return ScoreInputs(
-            role=role,
+            role=raft.role,
             lost_role=lost_role,
             leads=leads,
             isolated=isolated,
             indispensable=needs_all or local.store in local.extra_quorum_stores,
             reaches_majority=local.is_quorum({local.store, *peers}),
-            silent_peer=silent_member.node if silent_member else "",
-            fencing=pair.fencing,
-            could_continue_alone=pair.could_continue_alone(),
-            survive_requested=pair.forced_membership is not None,
-            leadership_blocker=pair.leadership_blocker(pair.absence_cutoff_ms(now_ms)),
-            was_just_demoted=self.hysteresis.current.score == SCORE_PRIMARY and now_ms - self.demoted_ms < HANDOVER_MS,
-            diverged=local.damage or self._divergence.reason,
-            in_sync=self._is_in_sync(backup, caught_up_ms, peers, now_ms),
+            silent_peer=self._silent_peer_node(now_ms),
+            fencing=self._checks.fencing,
+            could_continue_alone=self._checks.could_continue_alone(),
+            survive_requested=self._survivor.forced_membership is not None,
+            leadership_blocker=self._survivor.leadership_blocker(self._checks.absence_cutoff_ms(now_ms)),
+            was_just_demoted=self.hysteresis.current.score == SCORE_PRIMARY and now_ms - self._demoted_ms < HANDOVER_MS,
+            diverged=raft.log_fault or local.damage or raft.divergence.reason,
+            in_sync=self._is_in_sync(raft.backup, raft.caught_up_ms, peers, now_ms),
             store_conflict=self.store_conflict(now_ms),
             member=local.member,
             members=local.log.members,
@@ -269,13 +279,27 @@ class ScoreKeeper:
             refuses_bootstrap=local.bootstrap.refused,
             peers=peers,
             environment=local.environment,
-            unpaired_reason=pair.unpaired_reason,
+            unpaired_reason=self._pair.unpaired_reason,
             yield_reason=self.yield_reason(now_ms),
-            has_yielded=backup is None and self._has_yielded(now_ms),
-            witness_refusal=pair.witness_refusal(),
+            has_yielded=raft.backup is None and self._has_yielded(now_ms),
+            witness_refusal=self._survivor.witness_refusal(),
             not_voting=self._peers.nodes_not_voting(now_ms, local.environment.isolation_ms),
             copies=frozenset(store for store, peer in peers.items() if is_learners_copy(local, store, peer.reply)),
         )
+
+    def _countable_peers(self, now_ms: int) -> dict[str, Peer]:
+        """Return the peers that have replied recently, and that a promotion could count on."""
+        peers = self._peers.recent(now_ms, self._local.environment.isolation_ms)
+        if self._peers.awaits_peer_process_id:
+            # No score yet: if the peer stopped now, Pacemaker would promote this node, and the promotion would fail.
+            return {store: peer for store, peer in peers.items() if store not in self._local.voters}
+        return peers
+
+    def _silent_peer_node(self, now_ms: int) -> str:
+        if silent := self._pair.silent_peer(now_ms):
+            return silent.member.node
+        missing = self._survivor.missing_peer()
+        return missing.node if missing else ""
 
     def yield_reason(self, now_ms: int) -> Condition | None:
         """Return why this node, if it is primary, should offer its role: damaged memory, a full disk or a stall."""
@@ -303,7 +327,7 @@ class ScoreKeeper:
 
     def _has_yielded(self, now_ms: int) -> bool:
         """Return whether this node was just demoted for not writing. With any score, it could be promoted again."""
-        if self._local.environment.no_space and now_ms - self.demoted_ms < YIELD_MS:
+        if self._local.environment.no_space and now_ms - self._demoted_ms < YIELD_MS:
             return self.has_successor(now_ms)
         return self._stall.has_yielded(now_ms)
 

@@ -7,7 +7,7 @@ back. One of two members also drops a silent peer without proof of its terminati
 Invariant: silence decides only when a node tries. A majority, or the claim at the witness, still decides who may
 commit, so nothing in this module can lose a write.
 
-This module only reads the state of the role. `Replica` changes it.
+This module only reads the state of the role. It supplies facts to policy.py, and `Leadership` changes that state.
 """
 
 from __future__ import annotations
@@ -20,7 +20,9 @@ from food.core.raft.replica_state import ReplicaState
 from food.core.roles.backup import Backup
 from food.core.roles.primary import HEARTBEAT_MS, Primary
 from food.core.roles.transitions import Mandate, Phase, RoleMachine, RoleState
-from food.core.two_nodes.pair import FencingOutlook, Pair
+from food.core.two_nodes.fence_gate import FenceGate
+from food.core.two_nodes.peer_checks import FencingOutlook, PeerChecks
+from food.core.two_nodes.survivor import Survivor
 from food.shared.wire.roles import Role
 
 RECENT_REPLY_MS = 2 * POLL_INTERVAL_MS  # an older poll reply does not show what a peer hears now
@@ -43,8 +45,22 @@ LOSS_NOTICED_MS = 30_000  # by then, Pacemaker knows whether a silent node is lo
 class Takeover:
     """One node's view of the silence of its primary, and of a role that differs from the one that Pacemaker knows."""
 
-    def __init__(self, local: ReplicaState, peers: Peers, pair: Pair, role: RoleMachine, now_ms: int):
-        self._local, self._peers, self._pair, self._role = local, peers, pair, role
+    def __init__(
+        self,
+        local: ReplicaState,
+        peers: Peers,
+        survivor: Survivor,
+        checks: PeerChecks,
+        gate: FenceGate,
+        role: RoleMachine,
+        now_ms: int,
+    ):
+        self._local = local
+        self._peers = peers
+        self._survivor = survivor
+        self._checks = checks
+        self._gate = gate
+        self._role = role
         self._last_primary = local.member  # the last primary that this node has heard, or else itself
         self._ended_epoch: Epoch | None = None  # its primary or candidate was demoted, stopped or restarted
         self._now_ms = self._heard_ms = now_ms  # the second: when this node last heard a primary, or was one
@@ -59,6 +75,7 @@ class Takeover:
         self._was_superseded = False  # as a primary, and this node does not know yet by whom
         self._false_alarms, self._false_alarm_ms = 0, now_ms
         self._exited_stores: set[str] = set()  # the peers whose last message was a goodbye
+        self.is_peer_suspected = False  # the other of two members has been silent for so long that a takeover is due
         # Whether this interim primary leads only to readmit its peer, and serves no client (O5).
         self.is_suspended = False
 
@@ -78,7 +95,7 @@ class Takeover:
     # --- Observations ---
 
     def tick(self, primary: Primary | None, backup: Backup | None, now_ms: int) -> None:
-        """Record whom this node hears, and tell `Pair` whether the other of two members is silent for too long."""
+        """Record whom this node hears, and whether the other of two members is silent for too long."""
         if now_ms - self._now_ms >= STALL_MS:
             self._running_since_ms = now_ms
         self._now_ms = now_ms
@@ -94,7 +111,7 @@ class Takeover:
             self._promise, self._promised_ms = self._local.promise, now_ms
         if now_ms - self._false_alarm_ms >= CALM_MS:
             self._false_alarms = 0
-        self._pair.is_peer_suspected = self._is_peer_suspected(primary, now_ms)
+        self.is_peer_suspected = self._is_peer_suspected(primary, now_ms)
         self._update_suspension()
 
     def on_poll_reply(self, sender: Member) -> None:
@@ -117,15 +134,18 @@ class Takeover:
         if sender.store == self._local.promise.candidate:
             self._ended_epoch = self._local.promise
 
+    def on_promote(self) -> None:
+        self.is_suspended = False
+
     def on_resign(self, epoch: Epoch) -> None:
         """Record that this node has left the role in `epoch` because of Pacemaker, and not because of a fault."""
         self._ended_epoch = epoch
 
-    def must_arm(self, now_ms: int) -> bool:
+    def has_reason_to_arm(self, now_ms: int) -> bool:
         """Return whether this unarmed backup node may take over again (O2)."""
         return self.has_just_heard_primary or bool(self._failed_nodes(now_ms))
 
-    def must_disarm(self, now_ms: int) -> bool:
+    def is_pacemaker_at_work(self, now_ms: int) -> bool:
         """Return whether Pacemaker is at work, so that this node must leave the next election to it (O2)."""
         # After a fault, Pacemaker promotes no node until a fencing has ended.
         return self.has_epoch_ended and not self._failed_nodes(now_ms)
@@ -192,11 +212,11 @@ class Takeover:
             return False
         if len(self._local.voters) > 2 or self._cluster_blocker():
             return False
-        member = self._pair.witnessed_peer()
+        member = self._survivor.witnessed_peer()
         peer = self._peers.known.get(member.store) if member else None
         if peer is None:
             return False
-        if self._pair.has_peer_announced(TakeoverFlag.FENCING_DUE, now_ms):
+        if self._gate.has_peer_announced(TakeoverFlag.FENCING_DUE, now_ms):
             return False  # this node is about to be turned off, and its claim would lock the survivor out (O10)
         if primary is None:
             return now_ms - max(self._heard_ms, peer.polled_ms) >= self.required_silence_ms
@@ -241,7 +261,7 @@ class Takeover:
         flags = TakeoverFlag.INTERIM if self.is_interim else TakeoverFlag(0)
         if not self._limit_ms:
             return flags
-        flags |= TakeoverFlag.ENABLED | self._pair.fencing_flags(now_ms)
+        flags |= TakeoverFlag.ENABLED | self._gate.flags(now_ms)
         if score is not None and environment.promotability is Promotability.ALLOWED:
             flags |= TakeoverFlag.WILLING
         may_give_pre_vote = state.phase is Phase.FOLLOWING or state is RoleState.INTERIM_PRE_CANDIDATE
@@ -285,7 +305,7 @@ class Takeover:
             return None
         if not members.witness:
             return Code.TAKEOVER_NEEDS_WITNESS()
-        if self._pair.fencing == FencingOutlook.DISABLED:  # Pacemaker would promote both nodes
+        if self._checks.fencing == FencingOutlook.DISABLED:  # Pacemaker would promote both nodes
             return Code.BLOCKED_FENCING_DISABLED(with_remedy=False)
         return None
 
@@ -304,14 +324,19 @@ class Takeover:
 
     # --- The interim primary ---
 
-    def advance_turn(self, score: int | None, now_ms: int) -> bool:
-        """Track this armed backup node's wait for its turn, and return whether to start an election now (O2, O3)."""
+    def is_own_turn(self, score: int | None, now_ms: int) -> bool:
+        """Return whether this armed backup node could take over, and has waited for better candidates (O2, O3)."""
+        if score is None or not self._is_possible(now_ms):
+            return False
+        waited_ms = 0 if self._possible_since_ms is None else now_ms - self._possible_since_ms
+        return waited_ms >= self._turn_ms(score, now_ms)
+
+    def track_turn(self, score: int | None, now_ms: int) -> None:
+        """Record since when this armed backup node could take over."""
         if score is None or not self._is_possible(now_ms):
             self._possible_since_ms = None
-            return False
-        if self._possible_since_ms is None:
+        elif self._possible_since_ms is None:
             self._possible_since_ms = now_ms
-        return now_ms - self._possible_since_ms >= self._turn_ms(score, now_ms)
 
     def _is_possible(self, now_ms: int) -> bool:
         local = self._local
@@ -319,7 +344,7 @@ class Takeover:
             return False
         if local.environment.promotability is not Promotability.ALLOWED or self._cluster_blocker():
             return False
-        if self._pair.is_peer_suspected and self._pair.could_continue_alone():
+        if self.is_peer_suspected and self._checks.could_continue_alone():
             return True
         if any(peer.reply.role != Role.BACKUP for peer in self._recent_voters(now_ms).values()):
             return False
@@ -338,9 +363,8 @@ class Takeover:
         # A node that would refuse writes gives even a slow peer enough time.
         return better_peers * (self._limit_ms + STAGGER_MS if local.environment.no_space else STAGGER_MS)
 
-    def is_refuted(self, now_ms: int) -> bool:
-        """Return whether a takeover that has promised nothing yet must end, because its primary is back."""
-        return self._role.state is RoleState.INTERIM_PRE_CANDIDATE and self._silent_ms(now_ms) < self._limit_ms
+    def is_former_primary_back(self, now_ms: int) -> bool:
+        return self._silent_ms(now_ms) < self._limit_ms
 
     def accepts_pre_vote(self, sender: Member, reply: PollReply) -> bool:
         """Return whether a poll reply counts for this candidate.
@@ -353,15 +377,15 @@ class Takeover:
         if self._role.state.phase is Phase.PRE_VOTING:
             # Of two takeovers that began at the same moment, exactly one must go on, or both could keep failing.
             must_leave_it_to_sender = reply.role == Role.CANDIDATE and sender.node < self._local.member.node
-            return is_leaderless and not must_leave_it_to_sender and not self.must_disarm(self._now_ms)
+            return is_leaderless and not must_leave_it_to_sender and not self.is_pacemaker_at_work(self._now_ms)
         if self.has_lent_role and self._now_ms < self._take_back_at_ms:
             return is_leaderless
         return True
 
-    def must_give_way(self) -> bool:
-        """Return whether this interim primary must step down, because Pacemaker would not promote it (O5)."""
-        is_refused = self.is_suspended or self._local.environment.promotability is Promotability.REFUSED
-        return is_refused and not self.is_needed_for_rejoin
+    @property
+    def is_refused_by_pacemaker(self) -> bool:
+        """Whether Pacemaker's last answer was that it would not promote this interim primary (O5)."""
+        return self.is_suspended or self._local.environment.promotability is Promotability.REFUSED
 
     def _update_suspension(self) -> None:
         """Suspend an interim primary that Pacemaker would not promote, but that cannot step down yet (O5).
@@ -427,8 +451,8 @@ class Takeover:
         self._has_served = has_served
         self._lent_at_ms = self._take_back_at_ms = self._now_ms
 
-    def lent_ms(self, now_ms: int) -> int | None:
-        return now_ms - self._lent_at_ms if self.has_lent_role else None
+    def lent_ms(self, now_ms: int) -> int:
+        return now_ms - self._lent_at_ms
 
     def is_role_lost(self, now_ms: int) -> bool:
         """Return whether a lent role is lost: for too long, or to a node that Pacemaker has promoted."""
@@ -448,7 +472,7 @@ class Takeover:
         if not local.is_voter or now_ms < self._next_attempt_ms:
             return False
         if self._is_leaderless(now_ms):  # the takeover has failed, or the interim primary is gone too
-            is_alone = self._pair.is_peer_gone(now_ms) and self._pair.could_continue_alone()
+            is_alone = self._survivor.is_peer_gone(now_ms) and self._checks.could_continue_alone()
             return is_alone or local.is_quorum({local.store, *self._leaderless_voters(now_ms)})
         leader = self._peers.known.get(backup.primary.store) if backup else None
         if leader is None or not leader.reply.takeover & TakeoverFlag.INTERIM:

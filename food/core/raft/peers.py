@@ -88,7 +88,7 @@ class Peers:
     def awaits_peer_process_id(self) -> bool:
         """Whether this is a two-member cluster in which the peer has not sent its process ID yet.
 
-        The peer's first reply to a status poll may omit the ID (see `Replica._on_poll`). Evidence of termination refers
+        The peer's first reply to a status poll may omit the ID (`Replica._poll_reply`). Evidence of termination refers
         to one specific process, so this node cannot prove the peer's exit until it has the ID.
         """
         voters = self._local.voters
@@ -166,6 +166,9 @@ class Peers:
             self.latest_starts[sender.store] = start
             if latest_start:
                 self.log_versions.pop(sender.store, None)  # the node may have restarted with another version
+
+    def on_supported_version(self, store: str, log_version: int) -> None:
+        self.log_versions[store] = log_version
 
     def on_votes(self, store: str, votes: bool) -> None:
         """Record whether the peer with this store ID votes; one whose state has diverged does not."""

@@ -194,6 +194,15 @@ class ReplicaState:
         memberships = self.committed_members, *self.log.members_after(self.commit)
         return tuple(listed.members for listed in memberships if listed)
 
+    def replace_environment(self, environment: Environment) -> None:
+        self.environment = environment
+
+    def exempt_from_quorum(self, membership_number: int, store: str) -> bool:
+        """Let a pending change of this two-member list commit without `store`; return whether that is new."""
+        is_new = self.quorum_exemption != (membership_number, store)
+        self.quorum_exemption = (membership_number, store)
+        return is_new
+
     @property
     def extra_quorum_stores(self) -> tuple[str, ...]:
         """The store IDs that a quorum must include while a change from a two-member cluster is uncommitted.

@@ -1,6 +1,6 @@
 """The backup role (Raft's follower): match the primary's log, fetch missing entries and acknowledge them.
 
-replica.py has already checked the epoch of every message that arrives here. Invariant: commit <= matched. An Ack
+raft_node.py has already checked the epoch of every message that arrives here. Invariant: commit <= matched. An Ack
 reports the matched index, never the length of the local log (protocol.md, L2).
 """
 
@@ -88,7 +88,8 @@ class Backup:
         self._ack_due = True
         # Commit up to `matched` only: later entries may be replaced.
         if (commit := min(commit, self.matched)) > self._local.commit:
-            self._local.iteration.has_primary_committed |= commit > self._local.commit_target
+            if commit > self._local.commit_target:
+                self._local.iteration.on_primary_committed()
             self._local.advance(commit)
         assert self._local.commit <= self.matched <= self._local.log.last.index
 

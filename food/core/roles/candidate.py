@@ -1,4 +1,4 @@
-"""The candidate role: win an epoch after Pacemaker promotes this node.
+"""The candidate role: win an epoch.
 
 1. Poll every node, like Raft's Pre-Vote (`on_poll_reply`). Once a majority has replied, choose an epoch.
 2. Request votes with Seal (`on_saved`, `on_sealed`). A majority must promise to refuse older epochs. After a
@@ -10,6 +10,8 @@ The outcome is in `won` or `failure`. A candidate creates no entries; primary.py
 """
 
 from __future__ import annotations
+
+from typing import Protocol
 
 from food.conditions import advice
 from food.core.catch_up.fetcher import Fetcher
@@ -30,23 +32,40 @@ from food.core.raft.messages import (
     Sealed,
 )
 from food.core.raft.replica_state import ReplicaState
-from food.core.two_nodes.pair import FencingOutlook, Pair
+from food.core.two_nodes.survivor import Survivor
 
 RESEND_MS = 100
 DONOR_TIMEOUT_MS = 700  # try another donor after this long without progress
-NO_PROOF = {
-    FencingOutlook.DISABLED: "; fencing is disabled",
-    FencingOutlook.FAILED: "; its fencing failed",
-    FencingOutlook.UNPROVEN: "; its fencing report is doubtful",
-}
+
+
+class ProofSource(Protocol):
+    """Whatever looks for proof that a silent node is gone. It affects only how long a candidate waits."""
+
+    def expedite(self, now_ms: int) -> None:
+        """Look for proof at once."""
+
+    def is_proof_expected(self, since_ms: int) -> bool:
+        """Return whether a candidate that began at `since_ms` may yet get a proof that replaces the missing votes."""
+
+    def describe_missing_proof(self) -> str:
+        """Return why no proof arrives, or "" if nothing is known to prevent it."""
 
 
 class Candidate:
     """One promotion attempt, which retries with higher epochs until it wins, fails or reaches its deadline."""
 
-    def __init__(self, local: ReplicaState, pair: Pair, poll_round: int, now_ms: int, deadline_ms: int):
+    def __init__(
+        self,
+        local: ReplicaState,
+        survivor: Survivor,
+        proofs: ProofSource,
+        poll_round: int,
+        now_ms: int,
+        deadline_ms: int,
+    ):
         self._local = local
-        self._pair = pair
+        self._survivor = survivor
+        self._proofs = proofs
         self.started_ms = now_ms
         self._poll_round = poll_round  # replies to earlier polls do not count
         self.deadline_ms = deadline_ms
@@ -73,11 +92,11 @@ class Candidate:
 
     def begin(self, now_ms: int) -> None:
         members = self._local.log.members
-        if members and not self._local.is_voter and not self._pair.forced_membership:
+        if members and not self._local.is_voter and not self._survivor.forced_membership:
             self.failure = _describe_non_voter(members)  # fail early: its Seals would only disrupt the others
             return
         self._debug(f"polling the other nodes, log ends at {_describe_position(self._local.log.last)}")
-        self._pair.expedite_peer_check(now_ms)
+        self._proofs.expedite(now_ms)
         self._poll(now_ms)
         self._request_votes_if_ready(now_ms)  # a cluster of one has nobody to wait for
 
@@ -105,13 +124,13 @@ class Candidate:
         That takes a quorum, or every bootstrap node in a new cluster. In a two-member cluster, no reply is needed once
         the peer's termination is proven. Nor is one needed after an operator's `foodctl member survive`.
         """
-        if self._pair.forced_membership:
+        if self._survivor.forced_membership:
             return True
         if self._local.log.members is None:
             return {self._members[store].node for store in stores} >= set(self._local.bootstrap.nodes)
         if self._local.is_quorum(stores):
-            return not self._pair.leadership_blocker(self.started_ms)
-        return self._pair.membership_without_peer(now_ms) is not None
+            return not self._survivor.leadership_blocker(self.started_ms)
+        return self._survivor.membership_without_peer(now_ms) is not None
 
     # --- 2. Seal: each member durably promises to refuse older epochs, and reports its last log position. ---
 
@@ -176,17 +195,17 @@ class Candidate:
             store for store, sealed in self._votes.items() if store == local.store or sealed.last <= local.log.last
         }
         members = local.log.members
-        if self._pair.forced_membership:
-            self.first_membership, self.won = self._pair.forced_membership, True
+        if self._survivor.forced_membership:
+            self.first_membership, self.won = self._survivor.forced_membership, True
         elif members is None:
             self._try_bootstrap()
         elif not local.is_quorum(counted_stores):
-            self.first_membership = self._pair.membership_without_peer(now_ms)
+            self.first_membership = self._survivor.membership_without_peer(now_ms)
             self.won = self.first_membership is not None
         elif not local.is_voter:
             self.failure = _describe_non_voter(members)
         else:
-            self.won = not self._pair.leadership_blocker(self.started_ms)
+            self.won = not self._survivor.leadership_blocker(self.started_ms)
         if not self.won and not self.failure:
             self._fetch_newer_log(counted_stores, now_ms)
 
@@ -269,10 +288,13 @@ class Candidate:
 
     # --- Time ---
 
+    def set_deadline(self, deadline_ms: int) -> None:
+        self.deadline_ms = deadline_ms
+
     def tick(self, now_ms: int) -> None:
         """Fail at the deadline or after `isolation_ms` without a majority; otherwise resend unanswered requests."""
-        awaits_pacemaker = self._pair.could_continue_alone() or self._pair.awaits_peer_check(self.started_ms)
-        if awaits_pacemaker or (self.epoch and self._has_enough_replies({*self._votes}, now_ms)):
+        has_enough_votes = self.epoch is not None and self._has_enough_replies({*self._votes}, now_ms)
+        if has_enough_votes or self._proofs.is_proof_expected(self.started_ms):
             self._majority_ms = now_ms  # no reply is missing, so this time does not count as isolation
         if self.epoch is None:
             self._request_votes_if_ready(now_ms)  # proof of the peer's termination may have arrived
@@ -280,7 +302,7 @@ class Candidate:
             remedy = advice.DONOR_SILENT if self._fetcher else ""
             self.failure = f"promotion timed out: {self.describe_wait()}{remedy}"
         elif now_ms - self._majority_ms >= self._isolation_ms:
-            # Pacemaker restarts daemons that died only after this promote has ended: do not wait for them.
+            # Daemons that have died are restarted only after this promotion has ended, so do not wait for them.
             self.failure = f"isolated: {self._describe_missing_replies()}"
         elif now_ms - self._sent_ms >= RESEND_MS:
             if (wait := self.describe_wait()) != self._logged_wait:
@@ -300,7 +322,7 @@ class Candidate:
 
     def _describe_missing_replies(self) -> str:
         local = self._local
-        if blocker := self._pair.leadership_blocker(self.started_ms):
+        if blocker := self._survivor.leadership_blocker(self.started_ms):
             return blocker.text
         answered_stores = {local.store, *(self._votes if self.epoch else self._replies)}
         answered_nodes = {self._members[store].node for store in answered_stores if store in self._members}
@@ -309,9 +331,11 @@ class Candidate:
         )
         silent = ", ".join(sorted(expected_nodes - answered_nodes))
         step = "vote" if self.epoch else "pre-vote"
-        refusal = self._pair.witness_refusal()
-        no_proof = f"; {refusal}" if refusal else NO_PROOF.get(self._pair.fencing, "")
-        return f"no answer from {silent} ({step}){no_proof}" if silent else f"waiting for a majority ({step})"
+        if not silent:
+            return f"waiting for a majority ({step})"
+        if no_proof := self._proofs.describe_missing_proof():
+            return f"no answer from {silent} ({step}); {no_proof}"
+        return f"no answer from {silent} ({step})"
 
     def _debug(self, text: str) -> None:
         self._local.outbox.log("debug", f"promotion: {text}")

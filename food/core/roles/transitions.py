@@ -1,6 +1,6 @@
 """The role of a replica as one state, and the table of its legal transitions.
 
-A state says how far the node is on the way to leading, and by what right. Only `Replica` applies events.
+A state says how far the node is on the way to leading, and by what right. Only `Leadership` applies events.
 """
 
 from __future__ import annotations

@@ -1,84 +1,116 @@
-"""The membership changes that the primary of two nodes makes by itself. two_nodes/pair.py has the rules."""
+"""The membership changes that the primary of two nodes makes by itself. two_nodes/ has the rules."""
 
 from __future__ import annotations
 
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.raft.messages import Member, MemberList
-from food.core.raft.peers import Peers
+from food.core.raft.peers import Peer, Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.roles.primary import HEARTBEAT_MS, Primary
 from food.core.state.commands import WITNESS_VERSION
-from food.core.two_nodes.pair import Pair
+from food.core.two_nodes.fence_gate import FenceGate
+from food.core.two_nodes.pair import Pair, process_of
+from food.core.two_nodes.proof import ProcessId
+from food.core.two_nodes.survivor import Survivor
+from food.core.two_nodes.witness import Witness
 from food.shared.wire.witness import UNKNOWN_WITNESS
 
 # Neither member can continue alone until a renewed membership is committed, so the peer must have answered just before.
 RENEWAL_SILENCE_MS_MAX = 2 * HEARTBEAT_MS
+REJOIN_WAIT_MS = 10_000  # a returning process rejoins after this long even if no peer check shows it
 
 
-def update_membership(primary: Primary, local: ReplicaState, peers: Peers, pair: Pair, now_ms: int) -> None:
-    """Drop a peer that has terminated, add back one that has returned, undo a rejoin, or update the witness."""
-    if alone := pair.membership_without_peer(now_ms):
-        pair.on_continue_alone(alone)
-        primary.force_membership(alone)
-    elif returning := _rejoining_member(primary, local, peers, pair, now_ms):
-        members = local.log.members
-        assert members is not None
-        rejoined = members.with_members(sorted((*members.members, returning)), returning.node)
-        refused = primary.change_members(rejoined)
-        assert refused is None, refused
-        primary.last_rejoin = local.log.members_index, now_ms
-        local.outbox.log_change("notice", f"member list version {rejoined.number}: {returning.node} is a member again")
-    elif alone := _membership_before_rejoin(primary, local, now_ms):
-        text = f"{', '.join(alone.away)} failed to rejoin in time, continuing ALONE"
-        local.outbox.log_change("warning", f"member list version {alone.number}: {text}")
-        primary.force_membership(alone)
-    elif (witness := _next_witness(primary, local, pair, now_ms)) is not None and pair.request_renewal(now_ms):
-        _renew_membership(primary, local, peers, witness)
+class MembershipUpdater:
+    def __init__(
+        self, local: ReplicaState, peers: Peers, pair: Pair, witness: Witness, survivor: Survivor, gate: FenceGate
+    ):
+        self._local = local
+        self._peers = peers
+        self._pair = pair
+        self._witness = witness
+        self._survivor = survivor
+        self._gate = gate
+        # By store: the process that is waiting to rejoin, and since when.
+        self._awaiting_rejoin: dict[str, tuple[ProcessId, int]] = {}
 
+    def tick(self, primary: Primary, now_ms: int) -> None:
+        """Drop a peer that has terminated, add back one that has returned, undo a rejoin, or update the witness."""
+        outbox = self._local.outbox
+        if alone := self._survivor.membership_without_peer(now_ms):
+            self._survivor.on_continue_alone(alone)
+            primary.force_membership(alone)
+        elif returning := self._rejoining_member(primary, now_ms):
+            rejoined = primary.readmit(returning, now_ms)
+            outbox.log_change("notice", f"member list version {rejoined.number}: {returning.node} is a member again")
+        elif alone := _membership_before_rejoin(primary, self._local, now_ms):
+            text = f"{', '.join(alone.away)} failed to rejoin in time, continuing ALONE"
+            outbox.log_change("warning", f"member list version {alone.number}: {text}")
+            primary.force_membership(alone)
+        else:
+            witness = self._next_witness(primary, now_ms)
+            if witness is not None and self._gate.request_renewal(now_ms):
+                self._renew_membership(primary, witness)
 
-def _next_witness(primary: Primary, local: ReplicaState, pair: Pair, now_ms: int) -> str | None:
-    """Return the witness of the next membership if the pair needs a new one, else None (protocol.md, T19).
+    def _rejoining_member(self, primary: Primary, now_ms: int) -> Member | None:
+        """Return a node that was dropped from a two-node cluster and may now become a voter again, or None.
 
-    It does if both members' parameters name another witness, or if only one of them could go on alone from this one.
-    """
-    members, peer = local.log.members, pair.paired_peer()
-    if members is None or local.members_pending or not primary.serving:
+        The node must have caught up, and must have acknowledged the log entry that removed it from the membership.
+        """
+        log = self._local.log
+        members = log.members
+        if not members or not members.away or self._local.members_pending or not primary.serving:
+            return None
+        for peer in self._peers.recent(now_ms, RESPONSIVE_MS).values():
+            member = peer.member
+            is_away = member.node in members.away and member.store not in members.stores
+            if is_away and primary.has_caught_up(member, log.members_index) and self._may_rejoin(peer, now_ms):
+                return member
         return None
-    offered = pair.witness.offered_id
-    is_change = offered not in (UNKNOWN_WITNESS, members.witness)
-    if len(members.members) == 1 and not members.away:  # the peer was removed, so nobody else has to agree
-        return offered if is_change else None
-    if peer is None or now_ms - primary.last_ack_ms(peer.member.store) > RENEWAL_SILENCE_MS_MAX:
+
+    def _may_rejoin(self, peer: Peer, now_ms: int) -> bool:
+        """Return whether a dropped member that has caught up may vote again. The first call starts its wait."""
+        if self._pair.is_evicted(peer.member.node):
+            return False  # this very process counts as terminated, so it must restart first (T10)
+        if self._gate.is_fencing_peer(now_ms):
+            return False  # as a member, it would fence this node too (O9)
+        process = process_of(peer)
+        waiting_process, since_ms = self._awaiting_rejoin.get(process.store, (None, now_ms))
+        if waiting_process != process:  # a new process waits anew
+            since_ms = now_ms
+            self._awaiting_rejoin[process.store] = (process, since_ms)
+        if not self._pair.was_seen_running(peer) and now_ms - since_ms < REJOIN_WAIT_MS:
+            return False  # if it died before a peer check has shown it, its end could not be proven (T7)
+        return self._gate.request_rejoin(now_ms)
+
+    def _next_witness(self, primary: Primary, now_ms: int) -> str | None:
+        """Return the witness of the next membership ("" for none), or None if the present membership can stay (T19).
+
+        The pair needs a new membership if both members' parameters name another witness, or if only one of them could
+        go on alone from this one.
+        """
+        members = self._local.log.members
+        if members is None or self._local.members_pending or not primary.serving:
+            return None
+        own_choice = self._witness.offered_id
+        wants_change = own_choice not in (UNKNOWN_WITNESS, members.witness)
+        if len(members.members) == 1 and not members.away:  # the peer was removed, so nobody else has to agree
+            return own_choice if wants_change else None
+        peer = self._pair.paired_peer()
+        if peer is None or now_ms - primary.last_ack_ms(peer.member.store) > RENEWAL_SILENCE_MS_MAX:
+            return None  # without the peer, the new membership would never be committed
+        if wants_change and own_choice == peer.reply.witness:
+            return own_choice
+        if self._witness.is_decided(members):  # a claim or a renunciation applies only to the present number
+            return members.witness
         return None
-    if is_change and offered == peer.reply.witness:
-        return offered
-    return members.witness if pair.witness.is_decided(members) else None
 
-
-def _renew_membership(primary: Primary, local: ReplicaState, peers: Peers, witness: str) -> None:
-    if witness and primary.log_version < WITNESS_VERSION:
-        primary.negotiate_log_version(peers.log_versions, WITNESS_VERSION)
-        return
-    members = primary.renew_membership(witness)
-    change = f"uses the witness {witness}" if witness else "no longer uses a witness"
-    local.outbox.log_change("notice", f"member list version {members.number}: the pair {change}")
-
-
-def _rejoining_member(primary: Primary, local: ReplicaState, peers: Peers, pair: Pair, now_ms: int) -> Member | None:
-    """Return a node that was dropped from a two-node cluster and may now become a voter again, or None.
-
-    The node must have caught up, and must have acknowledged the log entry that removed it from the membership.
-    Pacemaker must also show its daemon as running, unless the wait for that has timed out.
-    """
-    members = local.log.members
-    if not members or not members.away or local.members_pending or not primary.serving:
-        return None
-    for peer in peers.recent(now_ms, RESPONSIVE_MS).values():
-        member = peer.member
-        is_away = member.node in members.away and member.store not in members.stores
-        if is_away and primary.has_caught_up(member, local.log.members_index) and pair.may_rejoin(member, now_ms):
-            return member
-    return None
+    def _renew_membership(self, primary: Primary, witness: str) -> None:
+        if witness and primary.log_version < WITNESS_VERSION:
+            primary.negotiate_log_version(self._peers.log_versions, WITNESS_VERSION)
+            return
+        members = primary.renew_membership(witness)
+        change = f"uses the witness {witness}" if witness else "no longer uses a witness"
+        self._local.outbox.log_change("notice", f"member list version {members.number}: the pair {change}")
 
 
 def _membership_before_rejoin(primary: Primary, local: ReplicaState, now_ms: int) -> MemberList | None:

@@ -11,10 +11,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
 from food.core.state import lease_owners
 from food.core.state.commands import LEASE_OWNERS_VERSION
 from food.core.state.leases import Lease, Owner
+from food.core.two_nodes.pair import Pair, PairObserver
 
 KEY_BYTES_SHOWN_MAX = 120
 
@@ -24,6 +26,26 @@ class FencedBoot(NamedTuple):
 
     node: str
     boot: bytes
+
+
+class FencedBootTracker(PairObserver):
+    """The boot whose leases may end early: that of the last evicted process, if its node was fenced (K7)."""
+
+    def __init__(self, pair: Pair):
+        self.fenced: FencedBoot | None = None
+        pair.add_observer(self)
+
+    def on_peer_fenced(self, peer: Peer) -> None:
+        if peer.reply.boot:
+            self.fenced = FencedBoot(peer.member.node, peer.reply.boot)
+
+    def on_false_proof(self) -> None:
+        self.fenced = None
+
+    def on_boot_seen(self, boot: bytes) -> None:
+        """Discard the proof that `boot` was fenced, because a message from it has arrived (K9)."""
+        if self.fenced and self.fenced.boot == boot:
+            self.fenced = None
 
 
 class FencedLeases:

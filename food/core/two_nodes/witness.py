@@ -4,7 +4,7 @@ Invariant: for each membership of two, at most one store ever commits without it
 membership at the witness, or its peer has renounced it. Neither depends on fencing or on a clock.
 
 The witness is one register with compare-and-set, and knows none of these rules. This module schedules the calls to it,
-and the daemon carries them out. pair.py decides when a member wants to go on alone.
+and the daemon carries them out. survivor.py decides when a member wants to go on alone.
 """
 
 from __future__ import annotations

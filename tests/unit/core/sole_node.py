@@ -16,7 +16,7 @@ class Node:
         self.local = blank_state(log_version=LOG_VERSION)
         self.now, self.answers = 0, {}
         self.replica = Replica(self.local, 0)
-        self.replica.promote(0, 5_000)
+        self.replica.leadership.promote(0, 5_000)
         self.wait(200)
         assert self.replica.role == "primary" and self.state.log_version == ON_DEMAND_VERSION - 1
 

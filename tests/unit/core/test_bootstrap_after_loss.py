@@ -42,7 +42,7 @@ def test_nothing_is_bootstrapped_even_if_pacemaker_promotes(size: int, had: list
             assert why(sim, name) == Code.EMPTY_PEER_HAD_STORE(node=had[0])
     sim.promote("n1", ms=1_000)
     sim.run(500)
-    assert str(sim.replica("n1").failure).startswith(f"{had[0]} once had data")
+    assert str(sim.replica("n1").leadership.failure).startswith(f"{had[0]} once had data")
     assert not any(node.running.local.log.members for node in sim.nodes)
 
 

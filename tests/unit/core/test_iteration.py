@@ -75,7 +75,7 @@ def alone() -> tuple[Replica, Recorder]:
     disk = Disk(ME)
     replica = Replica(ReplicaState(disk.recover(), "incarnation", Environment(("n1",), 1_000)), 0)
     shell = Recorder(disk)
-    replica.promote(0, 5_000)
+    replica.leadership.promote(0, 5_000)
     finish_iteration(replica, shell, 0)
     return replica, shell
 
@@ -99,7 +99,7 @@ def test_a_change_of_state_is_reported_whatever_its_severity_and_a_log_line_is_n
 
 def test_a_change_of_role_is_reported_as_a_change_of_state() -> None:
     replica, shell = alone()
-    replica.demote(10, 0)
+    replica.leadership.demote(10, 0)
     replica.tick(10)
     assert finish_iteration(replica, shell, 10)
 

@@ -53,7 +53,7 @@ def test_promoting_twice_only_extends_the_deadline() -> None:
     sim.promote("n1")
     assert sim.role("n1") == "primary"
     assert sim.replica("n1").local.promise.number == 1
-    sim.replica("n2").promote(sim.now, sim.now + 300)
+    sim.replica("n2").leadership.promote(sim.now, sim.now + 300)
     sim.begin_promotion("n2")
     sim.drop()
     sim.run(600, "n2")
@@ -63,22 +63,22 @@ def test_promoting_twice_only_extends_the_deadline() -> None:
 def test_a_failed_promote_drops_the_score_and_keeps_the_reason_until_demote() -> None:
     sim = bootstrapped(3)
     sim.run(1_000)
-    sim.replica("n3").promote(sim.now, sim.now + 300)
+    sim.replica("n3").leadership.promote(sim.now, sim.now + 300)
     sim.run(500, "n3")
-    assert sim.replica("n3").deposed
+    assert sim.replica("n3").leadership.deposed
     assert sim.replica("n3").desired_score.score is None
-    assert "n1, n2" in (sim.replica("n3").failure or "")
+    assert "n1, n2" in (sim.replica("n3").leadership.failure or "")
     sim.demote("n3")
     sim.run(1_500)
-    assert not sim.replica("n3").deposed
-    assert sim.replica("n3").failure is None
+    assert not sim.replica("n3").leadership.deposed
+    assert sim.replica("n3").leadership.failure is None
     assert sim.replica("n3").desired_score.score == 100
 
 
 def test_demote_waits_for_writes_in_flight() -> None:
     sim = bootstrapped(3)
     sim.propose("n1", b"a")
-    sim.replica("n1").demote(sim.now, 500)
+    sim.replica("n1").leadership.demote(sim.now, 500)
     sim.propose("n1", b"late")
     assert sim.write_status(b"late") == "not_primary"
     sim.tick("n1")
@@ -92,7 +92,7 @@ def test_demote_waits_for_writes_in_flight() -> None:
 def test_demote_reports_uncommitted_writes_as_unknown() -> None:
     sim = bootstrapped(3)
     sim.propose("n1", b"a")
-    sim.replica("n1").demote(sim.now, 200)
+    sim.replica("n1").leadership.demote(sim.now, 200)
     sim.drop()
     sim.run(300, "n1")
     assert sim.write_status(b"a") == "unknown"
@@ -133,7 +133,7 @@ def test_demote_of_an_isolated_primary_does_not_wait() -> None:
     sim.propose("n1", b"a")
     sim.drop()
     sim.run(1_500, "n1")
-    sim.replica("n1").demote(sim.now, 60_000)
+    sim.replica("n1").leadership.demote(sim.now, 60_000)
     sim.tick("n1")
     assert sim.role("n1") == "backup"
 
@@ -141,7 +141,7 @@ def test_demote_of_an_isolated_primary_does_not_wait() -> None:
 def test_demote_ends_a_leadership_for_good() -> None:
     sim = bootstrapped(3)
     sim.propose("n1", b"a")
-    sim.replica("n1").demote(sim.now, 500)
+    sim.replica("n1").leadership.demote(sim.now, 500)
     sim.begin_promotion("n1")
     assert sim.write_status(b"a") == "unknown"
     sim.flow()
@@ -152,10 +152,10 @@ def test_demote_ends_a_leadership_for_good() -> None:
 
 def test_demote_of_a_candidate() -> None:
     sim = bootstrapped(3)
-    sim.replica("n3").promote(sim.now, sim.now + 5_000)
+    sim.replica("n3").leadership.promote(sim.now, sim.now + 5_000)
     sim.demote("n3")
     assert sim.role("n3") == "backup"
-    assert sim.replica("n3").failure is None
+    assert sim.replica("n3").leadership.failure is None
     sim.run(500)
     assert sim.role("n1") == "primary"
 
@@ -183,7 +183,7 @@ def test_a_primary_steps_down_before_it_answers_a_newer_seal() -> None:
     sim.deliver_next("n2", "n1", Seal)
     assert sim.role("n1") == "backup"
     assert sim.write_status(b"a") == "unknown"
-    assert "n2 in epoch 2" in (sim.replica("n1").failure or "")
+    assert "n2 in epoch 2" in (sim.replica("n1").leadership.failure or "")
     assert sim.intercept("n1", "n2", Sealed).message
     sim.tick("n1")
     assert sim.replica("n1").desired_score.score is None
@@ -265,7 +265,7 @@ def test_an_old_primary_that_hears_of_a_led_epoch_gives_up() -> None:
     sim.deliver_next("n1", "n3", Heartbeat)
     assert sim.deliver_next("n3", "n1", Refused).led
     assert sim.role("n1") == "backup"
-    assert sim.replica("n1").deposed
+    assert sim.replica("n1").leadership.deposed
     sim.run(300)
     assert sim.replica("n1").desired_score.score is None
     assert sim.role("n3") == "primary"
@@ -311,11 +311,11 @@ def test_a_store_of_another_cluster_among_ours_is_not_promoted_and_has_no_score(
     own.environment = own.environment._replace(nodes=("n1", "n2"))
     sim.demote("n1")
     own.peers.on_foreign_message("n2", "other", sim.now)
-    own.promote(sim.now, sim.now + 5_000)
+    own.leadership.promote(sim.now, sim.now + 5_000)
     sim.tick("n1")
-    assert own.failure == Code.FOREIGN_STORE(nodes="n2").text
-    assert sim.role("n1") == "backup" and own.deposed
-    own.demote(sim.now, 0)
+    assert own.leadership.failure == Code.FOREIGN_STORE(nodes="n2").text
+    assert sim.role("n1") == "backup" and own.leadership.deposed
+    own.leadership.demote(sim.now, 0)
     sim.tick("n1")
     assert own.desired_score == DesiredScore(None, Code.FOREIGN_STORE(nodes="n2"))
 
@@ -462,12 +462,12 @@ def test_a_node_votes_again_if_all_other_members_were_replaced() -> None:
     own.environment = own.environment._replace(nodes=("n3", "n4", "n5"))
     own.peers.known.clear()
     sender = Member("n4", "n4.1")
-    assert not own._is_own_store_verified(sender)
+    assert not own.raft._is_own_store_verified(sender)
     heard = {**sim.replica("n1").peers.known}
     for number, (_, old) in enumerate(sorted(heard.items()), 4):
         member = old.member._replace(node=f"n{number}", store=f"n{number}.1")
         own.peers.known[member.store] = old._replace(member=member)
-    assert own._is_own_store_verified(sender)
+    assert own.raft._is_own_store_verified(sender)
 
 
 def test_a_store_that_was_rolled_back_votes_for_nobody_who_may_remember_more() -> None:
@@ -483,8 +483,8 @@ def test_a_store_that_was_rolled_back_votes_for_nobody_who_may_remember_more() -
     sim.tick("n2")
     sim.deliver_next("n2", "n1", Poll)
     sim.deliver_next("n1", "n2", PollReply)
-    assert sim.replica("n2")._is_own_store_verified(Member("n1", "n1.1"))
-    assert not sim.replica("n2")._is_own_store_verified(Member("n3", "n3.1"))
+    assert sim.replica("n2").raft._is_own_store_verified(Member("n1", "n1.1"))
+    assert not sim.replica("n2").raft._is_own_store_verified(Member("n3", "n3.1"))
     sim.run(500)
     assert node.disk.member.store == "n2.2", "n3's answer has exposed the old one"
 
@@ -499,12 +499,12 @@ def test_copy_of_a_running_nodes_store_is_excluded_and_quarantined() -> None:
     node.disk = sim.node("n2").disk.copy()
     node.disk.member = Member("n4", "n2.1")
     node.start()
-    sim.replica("n4").promote(sim.now, sim.now + 5_000)
+    sim.replica("n4").leadership.promote(sim.now, sim.now + 5_000)
     sim.run(500, "n1", "n3", "n4")
     why = Code.MISPLACED_STORE(node="n2").text
-    assert sim.replica("n4").failure == why
+    assert sim.replica("n4").leadership.failure == why
     assert sim.score_reason("n4") == Code.PROMOTION_LOST(epoch=1, cause=why)
-    assert not sim.replica("n4")._is_own_store_verified(Member("n1", "n1.1"))
+    assert not sim.replica("n4").raft._is_own_store_verified(Member("n1", "n1.1"))
     assert sim.replica("n1").peers.known["n2.1"].member.node == "n2"
     assert sim.replica("n1").peers.latest_starts["n2.1"] == 1
     sim.run(START_MS)

@@ -35,7 +35,7 @@ from food.core.raft.ready import Save
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
 from food.core.state.machine import Result
-from food.core.two_nodes.pair import PeerCheck, ProcessId
+from food.core.two_nodes.proof import PeerCheck, ProcessId
 from food.daemon.agent_requests import DRAIN_MS_MAX, HANDOVER_SHARE, PENDING_MAX, PROMOTE_SHARE, AgentRequests
 from food.daemon.food_state import NodeHealth
 from food.daemon.guardian_client import ATTRIBUTE_QUIET_MS, FAIL_AGAIN_MS, RESTART_MS, ROLE_MOVE_MS, GuardianClient
@@ -277,7 +277,7 @@ def test_a_demote_ends_a_promote_in_progress(three: Node) -> None:
     demote = three.request("demote")
     three.turn(3)
     assert [answer["rc"] for answer in promote + demote] == [1, 0]
-    assert not three.replica.promoted
+    assert not three.replica.leadership.promoted
 
 
 def test_pending_actions_are_bounded(three: Node) -> None:
@@ -526,14 +526,14 @@ def test_the_golden_replies_are_what_the_daemon_says(node: Node) -> None:
     node.turn(5)
     assert reply_frame(node, "monitor") == golden["primary"]
     node.depose()
-    node.replica.failure = "another node is primary"
+    node.replica.leadership.failure = "another node is primary"
     assert reply_frame(node, "monitor") == golden["deposed"]
 
 
 def test_the_golden_reply_of_a_degraded_backup() -> None:
     node = found_three()
     node.step(OTHER, Heartbeat(Epoch(9, OTHER.store), Position(Epoch(9, OTHER.store), 50), 1, 0))
-    node.replica.demote(node.now_ms, 0)
+    node.replica.leadership.demote(node.now_ms, 0)
     node.turn()
     node.requests.use_degraded = True
     reply = node.request("monitor")[0]
@@ -545,9 +545,9 @@ def test_the_golden_reply_of_a_degraded_backup() -> None:
 
 
 def test_guardian_checks_the_peer_that_the_core_names(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    pair, seen = node.replica.pair, list[PeerCheck | None]()
-    monkeypatch.setattr(pair, "start_due_peer_check", lambda now_ms: None if node.orders("look") else "n2")
-    monkeypatch.setattr(pair, "on_peer_check", lambda look, now_ms: seen.append(look))
+    checks, seen = node.replica.peer_checks, list[PeerCheck | None]()
+    monkeypatch.setattr(checks, "start_due_check", lambda now_ms: None if node.orders("look") else "n2")
+    monkeypatch.setattr(checks, "on_result", lambda look, now_ms: seen.append(look))
     node.turn(3)
     assert node.orders("look") == ["n2"]
     found = {"node": "n2", "stopped": False, "off": False, "absent": False, "fenced": [7], "operation": [1, 2]}
@@ -588,7 +588,7 @@ def guardian_adopts(node: Node, name: str | None = "food") -> None:
 
 
 def test_only_an_adopted_daemon_requests_peer_checks(outside: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outside.replica.pair, "start_due_peer_check", lambda now_ms: "n2")
+    monkeypatch.setattr(outside.replica.peer_checks, "start_due_check", lambda now_ms: "n2")
     outside.turn(3)
     assert outside.orders("look") == []
     guardian_adopts(outside)
@@ -700,6 +700,8 @@ def test_demote_waits_for_the_handover_up_to_a_timeout(
 @pytest.mark.parametrize("fields", [{}, {"by_hand": True}, {"outdated": True}])
 def test_only_a_demote_that_a_promote_can_follow_offers_the_role(primary: Node, monkeypatch, fields) -> None:
     offers_ms = []
-    monkeypatch.setattr(primary.replica, "demote", lambda now_ms, drain_ms, offer_ms: offers_ms.append(offer_ms))
+    monkeypatch.setattr(
+        primary.replica.leadership, "demote", lambda now_ms, drain_ms, offer_ms: offers_ms.append(offer_ms)
+    )
     primary.request("demote", **fields)
     assert offers_ms == [0 if fields else 10_000 * HANDOVER_SHARE]

@@ -257,7 +257,7 @@ def test_an_answer_to_a_question_from_before_a_demote_permits_no_takeover() -> N
     watched = with_takeover()
     watched.run(1_000, PROMOTES)
     late_answer = PROMOTES | {"question": watched.surveys.question}
-    watched.sim.replica("n1").demote(watched.sim.now, 0)
+    watched.sim.replica("n1").leadership.demote(watched.sim.now, 0)
     watched.run(750, None)
     watched.surveys.on_result(late_answer, watched.node.now)
     assert promotability(watched) is Promotability.UNKNOWN
@@ -268,7 +268,7 @@ def test_an_answer_to_a_question_from_before_a_demote_permits_no_takeover() -> N
 def test_an_answer_from_before_an_offer_permits_no_takeover() -> None:
     watched = with_takeover()
     watched.run(1_000, PROMOTES)
-    watched.sim.replica("n1").demote(watched.sim.now, 0, 10_000)
+    watched.sim.replica("n1").leadership.demote(watched.sim.now, 0, 10_000)
     assert watched.run(250, REFUSES) == 1
     watched.sim.node("n1").crash()  # so its peers never see the demote end
     watched.run(1_000, None)
@@ -317,7 +317,7 @@ def test_an_interim_primary_keeps_asking_and_only_two_refusals_in_a_row_stop_it(
 def test_an_offer_is_accepted_only_if_the_plan_promotes_this_node_without_a_restart(status, leader) -> None:
     watched = with_takeover()
     watched.run(1_500, REFUSES)
-    watched.sim.replica("n1").demote(watched.sim.now, 0, 10_000)
+    watched.sim.replica("n1").leadership.demote(watched.sim.now, 0, 10_000)
     watched.run(250, status)
     assert watched.surveys.question["scenario"] == {"scores": {"n1": BARRED, "n2": 100}}
     watched.run(500, status)

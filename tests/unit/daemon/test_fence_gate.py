@@ -58,4 +58,4 @@ def test_an_empty_store_is_held():
 def test_a_leftover_gate_holds_up_neither_a_fencing_nor_a_rejoin(make, enabled):
     sim = enable(make(), *enabled.split())
     assert passes(sim, "n1", "n2") and passes(sim, "n2", "n1")
-    assert not any(sim.replica(name).pair.is_fencing_peer(sim.now) for name in sim.names)
+    assert not any(sim.replica(name).gate.is_fencing_peer(sim.now) for name in sim.names)

@@ -119,7 +119,7 @@ def test_every_failover_blocker_is_shown_in_the_words_of_the_check(cluster, no_d
 def fill_store(cluster, percent):
     cluster.sim.propose("n1", b"x" * 1_000)
     cluster.run(STEP_MS)
-    quota = cluster.primary.health.replica.quota
+    quota = cluster.primary.health.replica.raft.quota
     quota.limit = QuotaLimit(growth.size(cluster.primary.health.replica.local.state) * 100 // percent)
     quota._update_limit = NOTHING
 

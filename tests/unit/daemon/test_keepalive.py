@@ -16,7 +16,7 @@ HEARTBEAT, ACK = Heartbeat(EPOCH, Position(EPOCH, 5), 5, 1), Ack(EPOCH, 5, 1)
 
 def replica(primary: Epoch | None = None, backup: Epoch | None = None, votes: bool = True) -> Any:
     primary_role, backup_role = (epoch and SimpleNamespace(epoch=epoch) for epoch in (primary, backup))
-    return SimpleNamespace(primary=primary_role, backup=backup_role, votes=votes)
+    return SimpleNamespace(primary=primary_role, backup=backup_role, raft=SimpleNamespace(votes=votes))
 
 
 @pytest.mark.parametrize(

@@ -65,10 +65,11 @@ def test_only_member_asks_pacemaker_about_its_silent_peer(renamed: tuple[str, ..
     own, peer = sim.names
     sim.start(own)
     sim.run(500, own)
-    pair = sim.node(own).running.pair
-    assert pair.leadership_blocker(sim.now) == Code.PEER_MAY_BE_NEWER(node=peer)
-    pair.expedite_peer_check(sim.now)
-    assert pair.start_due_peer_check(sim.now) == peer
+    replica = sim.node(own).running
+    checks = replica.peer_checks
+    assert replica.survivor.leadership_blocker(sim.now) == Code.PEER_MAY_BE_NEWER(node=peer)
+    checks.expedite(sim.now)
+    assert checks.start_due_check(sim.now) == peer
 
 
 @pytest.mark.parametrize("renamed", [("n1",), ("n2",), ("n1", "n2")])

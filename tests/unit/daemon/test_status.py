@@ -72,7 +72,7 @@ def answer(replica: Replica, sender: Member, now_ms: int, **more: Any) -> None:
 
 
 def lead(replica: Replica, now_ms: int) -> Epoch:
-    replica.promote(now_ms, now_ms + 5000)
+    replica.leadership.promote(now_ms, now_ms + 5000)
     answer(replica, N2, now_ms)
     epoch = replica.local.promise
     replica.ready(now_ms)
@@ -235,7 +235,7 @@ def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -
     assert row["differs"] == {"entry": 3, "here": "0000000000000000", "there": "0000000000000abc"}
     assert row["state"] == Code.PEER_DIVERGED(**row["differs"]).text
     assert found["self"]["votes"] is True
-    replica.demote(400, 0)
+    replica.leadership.demote(400, 0)
     replica.tick(400)
     newer = Epoch(epoch.number + 1, N2.store)
     replica.step(N2, Heartbeat(newer, Position(epoch, 3), 3, 1), 2_000)
@@ -264,8 +264,8 @@ def one_of_two(members: MemberList) -> Replica:
 
 def lead_alone(monkeypatch: pytest.MonkeyPatch) -> Replica:
     replica = one_of_two(ALONE)
-    monkeypatch.setattr(replica.pair, "leadership_blocker", lambda since_ms: "")
-    replica.promote(0, 5_000)
+    monkeypatch.setattr(replica.survivor, "leadership_blocker", lambda since_ms: "")
+    replica.leadership.promote(0, 5_000)
     for now_ms in range(0, 2_000, 100):
         replica.tick(now_ms)
         replica.ready(now_ms)

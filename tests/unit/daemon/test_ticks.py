@@ -91,7 +91,7 @@ def test_no_idle_mode_without_a_primary_or_with_a_short_watchdog():
     assert sleep_ms(ticked(sim, "n1", LIMIT_MS_MIN - 1)) == TICK_MS
     sim.demote("n1")
     assert sleep_ms(ticked(sim, "n1")) == TICK_MS
-    sim.node("n2").running.promote(sim.now, sim.now + 5_000)
+    sim.node("n2").running.leadership.promote(sim.now, sim.now + 5_000)
     assert sleep_ms(ticked(sim, "n2")) == TICK_MS
 
 

@@ -67,7 +67,7 @@ class Cluster(list):
         eventually("the condition holds", turn)
 
     def promote(self, daemon):
-        daemon.replica.promote(self.now_ms, self.now_ms + 1000 * HOUR_S)
+        daemon.replica.leadership.promote(self.now_ms, self.now_ms + 1000 * HOUR_S)
         # Time must pass, so that a heartbeat makes up for a broadcast that came before the peers had subscribed.
         self.run_until(lambda: daemon.replica.role == "primary", step_ms=1)
 

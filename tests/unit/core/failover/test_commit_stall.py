@@ -42,7 +42,7 @@ def test_silent_members_are_named_as_such():
 
 def test_primary_keeps_its_role_while_backups_make_progress(monkeypatch):
     sim, n1 = stuck(3)
-    monkeypatch.setattr(n1.donor, "snapshot_progress", lambda store: sim.now)
+    monkeypatch.setattr(n1.raft.donor, "snapshot_progress", lambda store: sim.now)
     without_entries(sim, 2_000)
     assert (n1.commit_stall.why, n1.desired_score.score) == (Code.COMMITS_AWAIT_CATCH_UP(nodes="n2, n3"), 1000)
 

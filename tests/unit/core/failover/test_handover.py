@@ -45,7 +45,7 @@ def primaries(sim):
 
 
 def demote(sim, offer_ms=OFFERS_MS):
-    sim.replica("n1").demote(sim.now, DRAIN_MS, offer_ms)
+    sim.replica("n1").leadership.demote(sim.now, DRAIN_MS, offer_ms)
     sim.run(50)
     return sim
 
@@ -62,7 +62,7 @@ def handed_over(nodes):
     sim = demote(cluster(nodes))
     answer(sim, "n2")
     sim.flow()
-    assert sim.replica("n2").role_state is RoleState.PLANNED_PRIMARY
+    assert sim.replica("n2").leadership.state is RoleState.PLANNED_PRIMARY
     return sim
 
 
@@ -80,7 +80,7 @@ def warnings(sim, name):
 def test_the_primary_serves_until_its_successor_does_and_the_promote_only_confirms(nodes):
     sim = demote(cluster(nodes))
     n1, n2 = sim.replica("n1"), sim.replica("n2")
-    assert writes(sim, "n1") and (n1.pacemaker_role, n1.desired_score.score) == ("primary", SCORE_PRIMARY)
+    assert writes(sim, "n1") and (n1.leadership.pacemaker_role, n1.desired_score.score) == ("primary", SCORE_PRIMARY)
     assert (n1.handover.offering_node, n2.handover.offering_node) == ("", "n1")
     answer(sim, "n2")
     sim.deliver_next("n2", "n1", ElectionNotice)
@@ -91,14 +91,22 @@ def test_the_primary_serves_until_its_successor_does_and_the_promote_only_confir
     sim.flow()
     assert (sim.write_status(b"at the old one"), sim.read_result(old_read).status) == ("not_primary",) * 2
     assert (sim.write_status(b"at the new one"), sim.read_result(new_read).status) == (0, 0)
-    assert (n1.pacemaker_role, n1.failure, n1.desired_score.score) == ("backup", None, SCORE_PRIMARY)
+    assert (n1.leadership.pacemaker_role, n1.leadership.failure, n1.desired_score.score) == (
+        "backup",
+        None,
+        SCORE_PRIMARY,
+    )
     sim.run(4_000)
     epoch, promotion = n2.local.promise, n2.local.promotion_history[-1]
-    assert (n2.pacemaker_role, n2.desired_score.score, warnings(sim, "n2")) == ("backup", SCORE_IN_SYNC, set())
+    assert (n2.leadership.pacemaker_role, n2.desired_score.score, warnings(sim, "n2")) == (
+        "backup",
+        SCORE_IN_SYNC,
+        set(),
+    )
     assert (promotion.former, promotion.why) == ("n1", "demoted")
     sim.promote("n2")
     sim.tick()
-    assert (n2.pacemaker_role, n2.desired_score.score, n2.local.promise) == ("primary", SCORE_PRIMARY, epoch)
+    assert (n2.leadership.pacemaker_role, n2.desired_score.score, n2.local.promise) == ("primary", SCORE_PRIMARY, epoch)
     assert n2.primary_tracker.confirmed_at_ms is None
 
 
@@ -113,8 +121,8 @@ def test_no_offer_is_made(why):
         n1.peers.known[store] = peer._replace(reply=peer.reply._replace(takeover=int(TakeoverFlag.ENABLED)))
     elif why == "silent peer":
         sim.now += 2_000
-    n1.demote(sim.now, DRAIN_MS, 0 if why == "no time" else OFFERS_MS)
-    assert n1.role_state is RoleState.DRAINING
+    n1.leadership.demote(sim.now, DRAIN_MS, 0 if why == "no time" else OFFERS_MS)
+    assert n1.leadership.state is RoleState.DRAINING
 
 
 @pytest.mark.parametrize("outlook", [{"is_promotable": False}, None])
@@ -155,7 +163,7 @@ def test_the_best_score_gets_the_first_offer_and_a_silent_peer_is_passed_over():
     sim = cluster(3)
     sim.node("n2").low_space_until_ms = sim.now + 60_000
     sim.run(500)
-    sim.replica("n1").demote(sim.now, DRAIN_MS, OFFERS_MS)
+    sim.replica("n1").leadership.demote(sim.now, DRAIN_MS, OFFERS_MS)
     sim.tick("n1")
     sim.intercept("n1", "n3", Offer)
     sim.run(OFFER_MS)
@@ -213,7 +221,7 @@ MOMENTS = ["before the demote", "during the offer", "after the vote", "after its
 @pytest.mark.parametrize("nodes", [2, 3])
 def test_the_source_takes_over_if_the_target_of_a_move_dies(nodes, moment):
     sim = lose_target(nodes, moment)
-    assert sim.replica("n1").role_state is RoleState.INTERIM_PRIMARY and writes(sim, "n1")
+    assert sim.replica("n1").leadership.state is RoleState.INTERIM_PRIMARY and writes(sim, "n1")
 
 
 @pytest.mark.parametrize("moment", MOMENTS)
@@ -224,10 +232,10 @@ def test_a_source_that_pacemaker_would_not_promote_does_not_lock_the_dead_target
 
 def test_a_source_leaves_the_election_to_pacemaker_again_once_the_silent_node_is_back():
     sim = lose_target(2, "during the offer", Promotability.UNKNOWN)
-    assert sim.replica("n1").role_state is RoleState.ARMED_BACKUP
+    assert sim.replica("n1").leadership.state is RoleState.ARMED_BACKUP
     sim.start("n2")
     sim.run(500)
-    assert sim.replica("n1").role_state is RoleState.BACKUP
+    assert sim.replica("n1").leadership.state is RoleState.BACKUP
 
 
 def test_a_successor_takes_over_if_the_primary_is_lost_after_the_offer():
@@ -271,7 +279,7 @@ def test_a_refusal_that_overtakes_the_seal_does_not_make_the_primary_outbid_the_
     sim.run_iteration(old)
     assert sim.replica(old).candidate is None
     sim.run(200)
-    assert primaries(sim) == [new] and not sim.replica(old).failure
+    assert primaries(sim) == [new] and not sim.replica(old).leadership.failure
 
 
 def test_a_late_successor_does_not_outbid_the_node_that_pacemaker_promotes():
@@ -327,13 +335,13 @@ def test_a_promote_of_a_node_that_the_planned_primary_has_dropped_waits_for_the_
     sim.node("n1").start()
     sim.run(500 if knows else 0)
     sim.promote("n1", ms=20_000)
-    assert writes(sim, "n2") and sim.replica("n1").pacemaker_role == "primary"
+    assert writes(sim, "n2") and sim.replica("n1").leadership.pacemaker_role == "primary"
     sim.show_running("n2", "n1")
     for _ in range(30):
         sim.run(500)
         if primaries(sim) == ["n1"]:
             break
-    assert writes(sim, "n1") and not sim.replica("n1").failure
+    assert writes(sim, "n1") and not sim.replica("n1").leadership.failure
 
 
 def test_a_promote_that_is_overdue_is_a_warning():
@@ -367,12 +375,12 @@ def test_an_interim_primary_that_is_stopped_during_its_offers_does_not_begin_the
     sim = handed_over(2)
     sim.run(1_500)
     n2 = sim.replica("n2")
-    n2.offer_role_before_exit(sim.now, OFFERS_MS)
-    state = n2.role_state
+    n2.leadership.offer_role_before_exit(sim.now, OFFERS_MS)
+    state = n2.leadership.state
     assert state.is_leaving
-    n2.offer_role_before_exit(sim.now, OFFERS_MS)
+    n2.leadership.offer_role_before_exit(sim.now, OFFERS_MS)
     sim.run(50)
-    assert n2.role_state is state and writes(sim, "n2")
+    assert n2.leadership.state is state and writes(sim, "n2")
     answer(sim, "n1")
     sim.flow()
     assert writes(sim, "n1")

@@ -9,6 +9,7 @@ from simulator.witness import witnessed_pair
 
 from food.conditions.catalog import Code
 from food.core.environment import Promotability, SizeBounds
+from food.core.failover.leadership import REELECTION_TIMEOUT_MS
 from food.core.failover.promotion_score import (
     SCORE_ELIGIBLE,
     SCORE_IN_SYNC,
@@ -27,7 +28,6 @@ from food.core.failover.takeover import (
     Takeover,
 )
 from food.core.raft.messages import COMMAND, Append, FetchReply, PollReply, Seal, Sealed
-from food.core.replica import REELECTION_TIMEOUT_MS
 from food.core.roles.primary import HEARTBEAT_MS
 from food.core.roles.transitions import RoleState
 from food.core.two_nodes.witness import CALL_INTERVAL_MS
@@ -102,7 +102,7 @@ def test_an_interim_primary_serves_until_the_promote_confirms_it(make):
     sim.run(DONE_MS - TAKEOVER_MS + 200)
     n2 = sim.replica("n2")
     assert primaries(sim) == ["n2"] and writes(sim, *backups(sim))
-    assert n2.pacemaker_role == "backup" and n2.desired_score.score == SCORE_IN_SYNC
+    assert n2.leadership.pacemaker_role == "backup" and n2.desired_score.score == SCORE_IN_SYNC
     assert Code.INTERIM_PRIMARY in codes(sim, "n2")
     sim.run(TAKEOVER_QUIET_MS)
     assert n2.desired_score.score == SCORE_INTERIM
@@ -111,7 +111,7 @@ def test_an_interim_primary_serves_until_the_promote_confirms_it(make):
     sim.promote("n2")
     sim.tick()
     assert n2.primary_tracker.confirmed_at_ms == promoted_ms
-    assert (n2.pacemaker_role, n2.desired_score.score, n2.local.promise) == ("primary", SCORE_PRIMARY, epoch)
+    assert (n2.leadership.pacemaker_role, n2.desired_score.score, n2.local.promise) == ("primary", SCORE_PRIMARY, epoch)
     assert Code.INTERIM_PRIMARY not in codes(sim, "n2")
 
 
@@ -174,11 +174,11 @@ def test_an_interim_primary_replaces_its_epoch_after_a_failed_candidacy_and_stay
     sim.start("n1")
     sim.run(500)
     n1 = sim.replica("n1")
-    n1.backup = None
+    n1.raft.backup = None
     n1.local.promise_epoch(n1.local.promise._replace(number=5, candidate=n1.local.store))
     sim.run(500)
     n2 = sim.replica("n2")
-    assert (n2.role, n2.pacemaker_role, n2.local.promise.number) == ("primary", "backup", 6)
+    assert (n2.role, n2.leadership.pacemaker_role, n2.local.promise.number) == ("primary", "backup", 6)
 
 
 def test_a_backup_that_is_cut_off_from_the_primary_alone_does_not_take_over():
@@ -217,7 +217,7 @@ def test_two_members_without_a_witness_or_without_fencing_wait_for_proof():
     assert unfenced.replica("n1").takeover.blocker(unfenced.now) is None
     for name, peer in (("n1", "n2"), ("n2", "n1")):
         check = unfenced.peer_check(peer)._replace(fencing_disabled=True)
-        unfenced.replica(name).pair.on_peer_check(check, unfenced.now)
+        unfenced.replica(name).peer_checks.on_result(check, unfenced.now)
     for sim, code in ((plain, Code.TAKEOVER_NEEDS_WITNESS), (unfenced, Code.BLOCKED_FENCING_DISABLED)):
         assert sim.replica("n1").takeover.blocker(sim.now).code is code
         run_apart(sim, 3 * DONE_MS)
@@ -232,16 +232,20 @@ def test_a_promoted_node_that_was_briefly_away_takes_its_role_back(make):
     for _ in range(20):
         sim.run(50)
         has_lent = has_lent or Code.ROLE_LENT in codes(sim, "n1")
-        assert n1.pacemaker_role == "primary" and not n1.deposed and n1.desired_score.score == SCORE_PRIMARY
+        assert (
+            n1.leadership.pacemaker_role == "primary"
+            and not n1.leadership.deposed
+            and n1.desired_score.score == SCORE_PRIMARY
+        )
         assert sim.replica("n2").desired_score.score == SCORE_IN_SYNC
-    assert has_lent and primaries(sim) == ["n1"] and writes(sim, *sim.names) and not n1.failure
+    assert has_lent and primaries(sim) == ["n1"] and writes(sim, *sim.names) and not n1.leadership.failure
 
 
 def test_the_parameter_can_be_removed_during_a_takeover():
     sim = after_a_takeover(three)
     sim.node("n1").change_environment(takeover_ms=0)
     sim.run(TAKEOVER_MS)
-    assert primaries(sim) == ["n1"] and not sim.replica("n1").deposed
+    assert primaries(sim) == ["n1"] and not sim.replica("n1").leadership.deposed
 
 
 def test_an_interim_primary_that_is_stopped_first_lets_the_promoted_node_rejoin():
@@ -273,16 +277,18 @@ def test_a_lent_role_is_offered_to_pacemaker_and_then_counts_as_lost():
     n1 = sim.replica("n1")
     assert n1.takeover.has_lent_role
     run_apart(sim, TAKEOVER_QUIET_MS + 100, ("n2", "n3"))
-    assert n1.desired_score.if_replaceable and not n1.deposed
+    assert n1.desired_score.if_replaceable and not n1.leadership.deposed
     run_apart(sim, LENT_MS_MAX, ("n2", "n3"))
-    assert n1.deposed
+    assert n1.leadership.deposed
 
 
 def test_the_node_that_pacemaker_promotes_wins():
     sim = after_a_takeover(three)
     sim.promote("n3", "n2", "n3")
     sim.run(DONE_MS)
-    assert primaries(sim) == ["n3"] and sim.replica("n1").deposed and not sim.replica("n2").takeover.is_interim
+    assert (
+        primaries(sim) == ["n3"] and sim.replica("n1").leadership.deposed and not sim.replica("n2").takeover.is_interim
+    )
 
 
 def test_a_promotion_that_a_takeover_supersedes_still_succeeds():
@@ -293,7 +299,7 @@ def test_a_promotion_that_a_takeover_supersedes_still_succeeds():
     sim.begin_promotion("n3")
     for _ in range(20):
         sim.run(50)
-        assert not sim.replica("n3").deposed
+        assert not sim.replica("n3").leadership.deposed
     assert primaries(sim) == ["n3"]
 
 
@@ -318,7 +324,7 @@ def test_an_interim_primary_gives_way_if_pacemaker_would_not_promote_it(make, pr
         sim.node(name).change_environment(promotability=promotability)
     for _ in range(3 * DONE_MS // 50):
         sim.run(50, *backups(sim))
-        assert sim.replica("n2").pacemaker_role == "backup"
+        assert sim.replica("n2").leadership.pacemaker_role == "backup"
     assert [sim.role(name) for name in backups(sim)].count("primary") == (not gives_way)
     sim.run(2 * DONE_MS)  # the promoted node returns
     assert primaries(sim) == ["n1"]
@@ -347,7 +353,7 @@ def test_a_refused_interim_primary_that_is_alone_serves_no_client_until_it_is_al
 def test_a_promote_ends_the_suspension_at_once():
     sim = after_a_takeover(two)
     set_promotability(sim, "n2", Promotability.REFUSED)
-    sim.replica("n2").promote(sim.now, sim.now + 1_000)
+    sim.replica("n2").leadership.promote(sim.now, sim.now + 1_000)
     assert sim.replica("n2").serves_clients and writes(sim, "n2")
 
 
@@ -390,7 +396,7 @@ def test_the_scheduler_is_to_assume_the_loss_of_the_primary_and_of_nodes_that_ha
     sim.run(2 * TAKEOVER_MS)
     assert takeover.nodes_assumed_lost(sim.now) == {"n1", "n4"}
     assert takeover.nodes_assumed_lost(sim.now + TAKEOVER_MS + LOSS_NOTICED_MS) == set()
-    sim.replica("n1").demote(sim.now, 0)
+    sim.replica("n1").leadership.demote(sim.now, 0)
     sim.run(500)
     assert takeover.nodes_assumed_lost(sim.now) <= {"n4"}
 
@@ -413,19 +419,19 @@ def test_a_takeover_ends_no_lease_before_the_fencing():
     sim.run(500)
     sim.node("n1").crash()
     sim.run(DONE_MS)
-    pair = sim.replica("n2").pair
-    assert sim.role("n2") == "primary" and pair.fenced_boot is None
-    assert pair.start_due_peer_check(sim.now + 10_000) == "n1"
+    n2 = sim.replica("n2")
+    assert sim.role("n2") == "primary" and n2.fenced_boots.fenced is None
+    assert n2.peer_checks.start_due_check(sim.now + 10_000) == "n1"
     sim.show_terminated("n2", "n1")
     sim.run(100)
-    assert pair.fenced_boot == ("n1", b"n1" * 8)
+    assert n2.fenced_boots.fenced == ("n1", b"n1" * 8)
 
 
 def test_only_the_node_that_may_continue_may_fence_at_once_and_it_then_keeps_the_membership():
     sim = two()
 
     def may_fence():
-        return [sim.replica(a).pair.permit_fencing(b, 5_000, sim.now) for a, b in (("n1", "n2"), ("n2", "n1"))]
+        return [sim.replica(a).gate.permit_fencing(b, 5_000, sim.now) for a, b in (("n1", "n2"), ("n2", "n1"))]
 
     assert may_fence() == [False, False]
     sim.cut_from_witness = {"n1"}
@@ -433,7 +439,7 @@ def test_only_the_node_that_may_continue_may_fence_at_once_and_it_then_keeps_the
     assert may_fence() == [False, True]
     sim.cut_from_witness = set()
     sim.run(4_500)
-    assert sim.invariants.members.away and not sim.replica("n1").pair.permit_fencing("n2", 5_000, sim.now)
+    assert sim.invariants.members.away and not sim.replica("n1").gate.permit_fencing("n2", 5_000, sim.now)
     sim.run(CALL_INTERVAL_MS)
     assert not sim.invariants.members.away
 
@@ -447,7 +453,7 @@ def test_a_promoted_node_that_keeps_stalling_backs_off_and_its_peers_do_not(make
         sim.run(1_500)
     n1, n2 = sim.replica("n1"), sim.replica("n2")
     assert primaries(sim) == ["n2"] and n2.local.promise.number == 2 * FALSE_ALARMS_MAX
-    assert n1.desired_score.if_replaceable and not n1.deposed and n2.desired_score.score == SCORE_INTERIM
+    assert n1.desired_score.if_replaceable and not n1.leadership.deposed and n2.desired_score.score == SCORE_INTERIM
     sim.run(TAKE_BACK_DELAY_MS - 3_000)  # Pacemaker does not move the role
     assert primaries(sim) == ["n1"]
     sim.run(DONE_MS, *backups(sim))
@@ -593,7 +599,7 @@ def test_a_primary_without_disk_space_leaves_the_claim_to_its_peer():
 def test_a_primary_whose_role_nobody_takes_does_not_keep_stepping_down():
     sim = after_a_takeover(three)
     sim.node("n1").crash()
-    sim.replica("n3").takeover.advance_turn = lambda *_: False
+    sim.replica("n3").takeover.is_own_turn = lambda *_: False
     set_disk_full(sim, "n2")
     sim.run(YIELD_INTERVAL_MS_MAX)
     assert primaries(sim) == ["n2"] and sim.replica("n2").local.promise.number == 5  # after 0, 2 and 10 s
@@ -613,7 +619,7 @@ def test_the_wait_between_two_yields_is_short_again_after_a_calm_time():
 def test_a_primary_without_disk_space_yields_again_soon_if_its_peer_missed_the_first_turn():
     sim = after_a_takeover(three)
     sim.node("n1").crash()
-    with patch.object(sim.replica("n3").takeover, "advance_turn", lambda *_: False):
+    with patch.object(sim.replica("n3").takeover, "is_own_turn", lambda *_: False):
         set_disk_full(sim, "n2")
         step_until(sim, lambda: primaries(sim) == ["n2"] and sim.replica("n2").local.promise.number == 3)
     sim.run(YIELD_INTERVAL_MS_MIN + DONE_MS)
@@ -651,7 +657,7 @@ def test_a_node_that_does_not_hear_the_primary_learns_of_its_demote_from_a_peer(
         sim.flow_except("n1", "n3")
         sim.tick()
     n3 = sim.replica("n3")
-    assert n3.takeover.has_epoch_ended and n3.role_state is RoleState.BACKUP
+    assert n3.takeover.has_epoch_ended and n3.leadership.state is RoleState.BACKUP
 
 
 def test_a_promoted_node_that_must_not_lead_loses_its_lent_role():
@@ -659,7 +665,7 @@ def test_a_promoted_node_that_must_not_lead_loses_its_lent_role():
     step_until(sim, lambda: sim.replica("n1").takeover.has_lent_role)
     sim.replica("n1").score.store_conflict = lambda _: Code.FOREIGN_STORE(nodes="n3")
     sim.run(DONE_MS)
-    assert sim.replica("n1").deposed
+    assert sim.replica("n1").leadership.deposed
 
 
 def test_a_goodbye_cancels_the_takeover_even_if_it_arrives_with_the_last_heartbeat():
@@ -695,7 +701,7 @@ def test_a_peer_that_returns_with_a_new_disk_is_not_taken_for_silent():
     sim.start("n2")
     for _ in range(DONE_MS // 50):
         sim.run(50)
-        assert not sim.replica("n1").pair.is_peer_suspected
+        assert not sim.replica("n1").takeover.is_peer_suspected
     assert primaries(sim) == ["n1"]
 
 
@@ -720,7 +726,7 @@ def test_no_monitor_fails_while_the_promoted_node_outbids_a_takeover(fails_again
 def test_no_monitor_fails_while_a_primary_without_the_parameter_replaces_its_epoch():
     sim = bootstrapped(3)
     n3 = sim.replica("n3")
-    n3.backup = None
+    n3.raft.backup = None
     n3.local.promise_epoch(n3.local.promise._replace(number=2, candidate=n3.local.store))
     agent = AgentRequests(sim.replica("n1"), Mock(), Mock(), Mock())
     for _ in range(100):

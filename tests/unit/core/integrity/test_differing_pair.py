@@ -71,7 +71,7 @@ def test_a_diverged_member_sends_no_snapshot():
     n2 = sim.replica("n2")
     n2.local.discard_applied_log()
     sim.run(100)
-    n2.donor.on_fetch(sim.replica("n1").local.member, Fetch(n2.local.promise, 0), sim.now)
+    n2.raft.donor.on_fetch(sim.replica("n1").local.member, Fetch(n2.local.promise, 0), sim.now)
     sim.run_iteration("n2")
     assert not sim.is_in_flight("n2", "n1", Chunk)
 

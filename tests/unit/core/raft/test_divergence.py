@@ -134,8 +134,8 @@ def test_a_backup_that_differs_from_the_primary_stops_voting() -> None:
 
 def test_diverged_member_refuses_seals_promotion_and_stale_reads() -> None:
     sim = diverged_pair()
-    sim.replica("n2").promote(sim.now, sim.now + 5_000)
-    assert sim.replica("n2").failure == sim.replica("n2").divergence.reason.text
+    sim.replica("n2").leadership.promote(sim.now, sim.now + 5_000)
+    assert sim.replica("n2").leadership.failure == sim.replica("n2").divergence.reason.text
     sim.run_iteration("n2")
     sim.replica("n2").read_stale("stale", "get", [b"k"])
     sim.run_iteration("n2")
@@ -166,13 +166,13 @@ def test_a_candidate_whose_state_diverged_gives_up() -> None:
     sim = written(2)
     sim.diverge("n2")
     sim.run(TIEBREAK_TIMEOUT_MS - POLL_INTERVAL_MS)
-    sim.replica("n2").promote(sim.now, sim.now + 5_000)
+    sim.replica("n2").leadership.promote(sim.now, sim.now + 5_000)
     assert sim.replica("n2").backup and sim.replica("n2").candidate
     own = sim.replica("n1").divergence.digest()
     sim.replica("n2").step(N1, own, sim.now)
     sim.replica("n2").step(N1, own, sim.now + TIEBREAK_TIMEOUT_MS)
     assert sim.replica("n2").role == "backup"
-    assert sim.replica("n2").failure == sim.replica("n2").divergence.reason.text
+    assert sim.replica("n2").leadership.failure == sim.replica("n2").divergence.reason.text
 
 
 def test_diverged_member_is_repaired_by_an_empty_store_and_member_replace() -> None:

@@ -168,7 +168,7 @@ def test_only_a_primary_changes_members() -> None:
     asked = sim.command("n2", "remove", "n3.1")
     assert sim.status(asked) == "not_primary"
     sim.propose("n1", b"in flight")
-    sim.replica("n1").demote(sim.now, 5_000)
+    sim.replica("n1").leadership.demote(sim.now, 5_000)
     assert sim.status(sim.command("n1", "remove", "n3.1")) == "not_primary"
 
 
@@ -305,7 +305,7 @@ def test_a_learner_counts_for_nothing() -> None:
     sim.promote("n2", "n2", "n3", ms=1_000)
     sim.run(1_500, "n2", "n3")
     assert sim.role("n2") != "primary"
-    assert "from n1" in str(sim.replica("n2").failure)
+    assert "from n1" in str(sim.replica("n2").leadership.failure)
 
 
 # --- Bootstrap with a subset of the nodes ---
@@ -353,7 +353,7 @@ def test_a_bootstrap_node_that_was_not_given_the_names_prevents_bootstrap() -> N
     assert sim.score_reason("n1") == Code.BOOTSTRAP_NODES_DIFFER(node="n2", nodes="n1, n2, n3")
     sim.promote("n1", "n1", "n2", ms=1_000)
     sim.run(500, "n1", "n2")
-    assert "n2 has another node list" in sim.replica("n1").failure
+    assert "n2 has another node list" in sim.replica("n1").leadership.failure
 
 
 def test_another_empty_node_prevents_bootstrap_until_it_is_named_too() -> None:

@@ -14,7 +14,7 @@ WALL_MS = 1_700_000_000_000
 
 def promote(sim: ScriptedSimulation, name: str) -> None:
     sim.replica(name).primary_tracker.wall_clock_offset_ms = WALL_MS - sim.now
-    sim.replica(name).promote(sim.now, sim.now + 5_000)
+    sim.replica(name).leadership.promote(sim.now, sim.now + 5_000)
     sim.run(600)
     assert sim.role(name) == "primary"
 
@@ -28,7 +28,7 @@ def last(sim: ScriptedSimulation) -> Promotion:
 
 def test_role_move_is_recorded() -> None:
     sim = bootstrapped(3)
-    sim.replica("n1").demote(sim.now, 100)
+    sim.replica("n1").leadership.demote(sim.now, 100)
     sim.run(150)
     promote(sim, "n2")
     found = last(sim)
@@ -42,7 +42,7 @@ def test_role_move_is_recorded() -> None:
     [
         (lambda sim: sim.node("n1").crash(), 100, "n3", "no answer"),
         (lambda sim: (sim.node("n1").crash(), sim.node("n1").start()), 600, "n2", "started again"),
-        (lambda sim: sim.replica("n1").demote(sim.now, 100), 150, "n1", "promoted again"),
+        (lambda sim: sim.replica("n1").leadership.demote(sim.now, 100), 150, "n1", "promoted again"),
     ],
 )
 def test_the_end_of_the_former_primary_is_recorded(end, after_ms: int, successor: str, why: str) -> None:
@@ -74,7 +74,7 @@ def test_one_of_two_members_continues_alone() -> None:
 
 def test_any_node_serves_the_history() -> None:
     sim = bootstrapped(3)
-    sim.replica("n1").demote(sim.now, 100)
+    sim.replica("n1").leadership.demote(sim.now, 100)
     sim.run(150)
     promote(sim, "n2")
     sim.replica("n3").read_stale("the question", "history", [])

@@ -50,11 +50,11 @@ def test_only_a_learners_copy_is_ignored(case, moment):
     sim.demote("n1")
     if moment == "before the promotion":
         n1.survive("command", sim.now)
-        assert n1.pair.forced_membership
+        assert n1.survivor.forced_membership
     n1.step(sender, reply, sim.now)
     if moment == "before the command":
         n1.survive("command", sim.now)
-    assert (n1.pair.forced_membership is None) == blocks
+    assert (n1.survivor.forced_membership is None) == blocks
 
 
 def test_a_member_whose_removal_waits_is_no_learner():

@@ -8,7 +8,7 @@ from food.core.memory_budget import LARGE, MIB
 
 def limit(sim, name="n1"):
     sim.run(500)
-    return sim.replica(name).quota.limit
+    return sim.replica(name).raft.quota.limit
 
 
 def put(sim, key, size, name="n1"):
@@ -86,7 +86,7 @@ def test_member_in_low_memory_mode_lowers_the_quota_while_it_is_up():
 def test_all_nodes_report_full_until_the_refused_write_would_fit():
     def full():
         sim.run(300)
-        return {node.running.quota.full for node in sim.nodes}
+        return {node.running.raft.quota.full for node in sim.nodes}
 
     sim = bootstrapped(3)
     for name in sim.names:
@@ -108,11 +108,11 @@ def test_hovering_at_the_quota_is_logged_once():
     sim.set_budget("n1", configured_quota=100_000)
     for size in (99_679, 99_000, 99_679, 99_000):
         assert put(sim, b"a", size).status == 0
-    assert len([line for line in sim.log if "quota" in line]) == 1 and sim.replica("n1").quota.reached
+    assert len([line for line in sim.log if "quota" in line]) == 1 and sim.replica("n1").raft.quota.reached
 
 
 def test_write_delayed_by_snapshot_backpressure_gets_busy(monkeypatch):
     sim = bootstrapped(1)
-    monkeypatch.setattr(sim.replica("n1").donor, "must_delay_large_writes", lambda: True)
+    monkeypatch.setattr(sim.replica("n1").raft.donor, "must_delay_large_writes", lambda: True)
     assert put(sim, b"k", 2_000).status == "busy" and not sim.replica("n1").local.state.rows
     assert put(sim, b"k", 10).status == 0, "small writes are never delayed"

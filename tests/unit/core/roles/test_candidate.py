@@ -34,9 +34,8 @@ from food.core.raft.messages import (
     Seal,
     Sealed,
 )
-from food.core.raft.peers import Peers
+from food.core.replica import Replica
 from food.core.roles.candidate import DONOR_TIMEOUT_MS, RESEND_MS, Candidate
-from food.core.two_nodes.pair import Pair
 
 # A candidate's failures have no codes, so one phrase of each message tells them apart.
 TIMED_OUT, ISOLATED = "timed out", "isolated"
@@ -60,7 +59,7 @@ def says(text: str | None, *phrases: str) -> bool:
 
 
 def failure(sim: ScriptedSimulation, name: str) -> str:
-    return sim.replica(name).failure or ""
+    return sim.replica(name).leadership.failure or ""
 
 
 def promise(sim: ScriptedSimulation, name: str) -> int:
@@ -553,7 +552,8 @@ class Driven:
         self.local.append([founding, *entries])
         self.local.advance(1)
         self.local.promise_epoch(E4)
-        self.candidate = Candidate(self.local, Pair(self.local, Peers(self.local)), 1, START_MS, DEADLINE_MS)
+        replica = Replica(self.local, START_MS)
+        self.candidate = Candidate(self.local, replica.survivor, replica.peer_checks, 1, START_MS, DEADLINE_MS)
         self.candidate.begin(START_MS)
         self.sent()
 

@@ -129,7 +129,7 @@ def test_only_the_first_renewal_enters_the_log():
 
 def test_a_demoted_primary_does_not_confirm_a_renewal_that_it_cannot_record():
     sim = pair_with_lease()
-    sim.replica("n1").demote(sim.now, 1_000)
+    sim.replica("n1").leadership.demote(sim.now, 1_000)
     request = submit(sim, REMOTE, "renew", 7)
     sim.run_iteration("n1")
     sim.flow()  # before the next tick, at which it steps down

@@ -61,8 +61,8 @@ def test_a_gate_holds_nothing_if_the_guardian_would_never_report_the_end_of_its_
 def test_a_quorum_devices_heuristic_holds_nothing():
     race = FenceRace()
     race.split("n1")
-    pair = race.sim.replica("n1").pair
-    assert pair.permit_fencing("n2", 0, race.sim.now) and not pair.is_fencing_peer(race.sim.now)
+    gate = race.sim.replica("n1").gate
+    assert gate.permit_fencing("n2", 0, race.sim.now) and not gate.is_fencing_peer(race.sim.now)
 
 
 def pending(*checksums, failed=""):
@@ -103,13 +103,14 @@ def test_the_age_of_an_entry_survives_a_restart(checksum, left_minutes):
     race = FenceRace()
     now_ms = race.sim.now
     for minute in (0, 10):
-        race.sim.replica("n1").pair.on_peer_check(pending(1), now_ms + minute * MINUTE_MS)
+        race.sim.replica("n1").peer_checks.on_result(pending(1), now_ms + minute * MINUTE_MS)
     race.sim.run_iteration("n1")
     race.restart_daemon("n1")
-    pair = race.sim.replica("n1").pair
-    pair.on_peer_check(pending(checksum), now_ms)
+    n1 = race.sim.replica("n1")
+    gate = n1.gate
+    n1.peer_checks.on_result(pending(checksum), now_ms)
     end_ms = now_ms + left_minutes * MINUTE_MS
-    assert pair.is_fencing_peer(end_ms - 1) and not pair.is_fencing_peer(end_ms)
+    assert gate.is_fencing_peer(end_ms - 1) and not gate.is_fencing_peer(end_ms)
 
 
 @pytest.mark.parametrize("check_ms", [5_000, None], ids=["slow check", "no result"])

@@ -16,14 +16,14 @@ from food.core.raft import replica_state
 from food.core.raft.messages import Ack, Goodbye, Member, PollReply
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
-from food.core.two_nodes.pair import (
+from food.core.roles.two_members import REJOIN_WAIT_MS
+from food.core.two_nodes.peer_checks import (
     ABSENT_MS,
     LONG_SILENT_MS,
     PEER_CHECK_HEALTHY_MS,
     PEER_CHECK_IDLE_MS,
     PEER_CHECK_MS,
     PEER_CHECK_TIMEOUT_MS,
-    REJOIN_WAIT_MS,
 )
 from food.core.two_nodes.proof import PeerCheck, ProcessId
 
@@ -77,10 +77,12 @@ def test_a_promotion_fails_with_its_reason_while_fencing_is_disabled() -> None:
     sim.promote("n2", "n2", ms=10_000)
     assert sim.role("n2") == "candidate"
     look = PeerCheck("n1", ProcessId("n1.1", 1), False, False, False, False, fencing_disabled=True)
-    sim.replica("n2").pair.on_peer_check(look, sim.node("n2").now)
+    sim.replica("n2").peer_checks.on_result(look, sim.node("n2").now)
     sim.run(4_000, "n2")
     assert sim.role("n2") == "backup"
-    assert all(part in sim.replica("n2").failure for part in ("isolated", "n1 (pre-vote)", "fencing is disabled"))
+    assert all(
+        part in sim.replica("n2").leadership.failure for part in ("isolated", "n1 (pre-vote)", "fencing is disabled")
+    )
     assert members(sim, "n2") == (["n1", "n2"], ())
 
 
@@ -206,7 +208,7 @@ def test_termination_of_a_former_process_does_not_count_for_the_next() -> None:
     sim.run(300)
     sim.show_terminated("n2", "n1")  # late: it is about the process before
     sim.run(1_000, "n2")
-    assert sim.replica("n2").pair.membership_without_peer(sim.node("n2").now) is None
+    assert sim.replica("n2").survivor.membership_without_peer(sim.node("n2").now) is None
 
 
 def test_poll_from_a_newer_process_ends_the_pairing() -> None:
@@ -233,23 +235,24 @@ def test_termination_counts_only_if_the_process_was_seen_running() -> None:
     sim.show_terminated("n1", "n2")
     sim.run(1_000, "n1")
     assert members(sim, "n1") == (["n1", "n2"], ())
-    assert not sim.replica("n1").pair.could_continue_alone()
+    assert not sim.replica("n1").peer_checks.could_continue_alone()
 
 
 def test_an_older_fencing_proves_nothing() -> None:
     """A rebooted node may learn of old fencings only after it has seen the current state."""
     sim = bootstrapped(2)
     sim.run(500)
-    pair, now = sim.replica("n1").pair, sim.node("n1").now
+    checks, now = sim.replica("n1").peer_checks, sim.node("n1").now
     process = ProcessId("n2.1", 1)
-    pair.on_peer_check(PeerCheck("n2", process, False, False, False, False, (5,), operation=(1, 1)), now)
+    checks.on_result(PeerCheck("n2", process, False, False, False, False, (5,), operation=(1, 1)), now)
     sim.run(1_000, "n1")
-    pair.on_peer_check(PeerCheck("n2", None, False, False, True, True, (5,), lost=True), now)
+    checks.on_result(PeerCheck("n2", None, False, False, True, True, (5,), lost=True), now)
     # Pacemaker was stopped there, and food lives.
-    pair.on_peer_check(PeerCheck("n2", None, False, False, False, False, (5, 6), lost=True), now)
+    checks.on_result(PeerCheck("n2", None, False, False, False, False, (5, 6), lost=True), now)
+    pair = sim.replica("n1").pair
     peer = pair.paired_peer()
     assert peer and pair.termination_cause(peer) == ""
-    pair.on_peer_check(PeerCheck("n2", None, False, False, True, True, (5, 6), lost=True), now)
+    checks.on_result(PeerCheck("n2", None, False, False, True, True, (5, 6), lost=True), now)
     assert pair.termination_cause(peer) == "fenced"
 
 
@@ -258,7 +261,7 @@ def test_guardians_termination_report_is_a_proof() -> None:
     sim.node("n2").crash()
     sim.run(1_000, "n1")
     process = ProcessId("n2.1", 1)
-    sim.replica("n1").pair.on_peer_check(PeerCheck("n2", process, True, False, False, False), sim.node("n1").now)
+    sim.replica("n1").peer_checks.on_result(PeerCheck("n2", process, True, False, False, False), sim.node("n1").now)
     sim.run(100, "n1")
     assert members(sim, "n1") == (["n1"], ("n2",))
 
@@ -284,9 +287,9 @@ def test_termination_of_a_clone_proves_nothing_about_the_original() -> None:
 def test_manually_started_daemon_does_not_count_as_seen_running() -> None:
     sim = bootstrapped(2)
     sim.run(500)
-    pair, now = sim.replica("n1").pair, sim.node("n1").now
-    pair.on_peer_check(PeerCheck("n2", ProcessId("n2.1", 1), False, True, False, False, operation=(1, 1)), now)
-    assert not pair.could_continue_alone()
+    checks, now = sim.replica("n1").peer_checks, sim.node("n1").now
+    checks.on_result(PeerCheck("n2", ProcessId("n2.1", 1), False, True, False, False, operation=(1, 1)), now)
+    assert not checks.could_continue_alone()
 
 
 def test_another_store_on_the_same_node_proves_termination() -> None:
@@ -497,7 +500,7 @@ def test_failed_promotion_names_the_peer_that_it_waited_for() -> None:
     sim.restart("n1")
     sim.promote("n1", "n1", ms=1_000)
     sim.run(2_000, "n1")
-    assert Code.PEER_MAY_BE_NEWER(node="n2").text in (sim.replica("n1").failure or "")
+    assert Code.PEER_MAY_BE_NEWER(node="n2").text in (sim.replica("n1").leadership.failure or "")
 
 
 def test_sole_voter_leads_once_the_peer_has_replied() -> None:
@@ -509,7 +512,7 @@ def test_sole_voter_leads_once_the_peer_has_replied() -> None:
     sim.start("n2")
     sim.start("n1")
     sim.run(500)
-    assert sim.replica("n1").pair.leadership_blocker(sim.now) is None
+    assert sim.replica("n1").survivor.leadership_blocker(sim.now) is None
 
 
 def test_sole_voter_cannot_lead_if_peer_has_newer_membership() -> None:
@@ -533,7 +536,7 @@ def replica_waits(sim: ScriptedSimulation) -> str:
     answer = poll_reply(incarnation=local.incarnation, promise=local.promise, last=local.log.last, membership_number=99)
     restored.peers.poll(0)
     restored.peers.on_poll_reply(Member("n2", "n2.1"), answer)
-    return restored.pair.leadership_blocker(0)
+    return restored.survivor.leadership_blocker(0)
 
 
 # --- Peer checks ---
@@ -541,25 +544,25 @@ def replica_waits(sim: ScriptedSimulation) -> str:
 
 def test_peer_checks_are_frequent_while_the_peer_is_silent_and_slow_down_later() -> None:
     sim = paired()
-    pair = sim.replica("n1").pair
+    checks = sim.replica("n1").peer_checks
     sim.cluster.runs_peer_checks = False
     sim.show_running("n1", "n2")
     sim.run(PEER_CHECK_HEALTHY_MS - 50)
-    assert pair.start_due_peer_check(sim.now) is None, "both are healthy"
+    assert checks.start_due_check(sim.now) is None, "both are healthy"
     sim.run(50)
-    assert pair.start_due_peer_check(sim.now) == "n2"
+    assert checks.start_due_check(sim.now) == "n2"
     sim.node("n2").crash()
     sim.run(1_000, "n1")
     now = sim.node("n1").now
-    pair.on_peer_check(None, now)
-    assert pair.start_due_peer_check(now + PEER_CHECK_MS - 1) is None
-    assert pair.start_due_peer_check(now + PEER_CHECK_MS) == "n2"
-    assert pair.start_due_peer_check(now + PEER_CHECK_MS + PEER_CHECK_TIMEOUT_MS - 1) is None, "the answer is awaited"
-    assert pair.start_due_peer_check(now + PEER_CHECK_MS + PEER_CHECK_TIMEOUT_MS) == "n2"
+    checks.on_result(None, now)
+    assert checks.start_due_check(now + PEER_CHECK_MS - 1) is None
+    assert checks.start_due_check(now + PEER_CHECK_MS) == "n2"
+    assert checks.start_due_check(now + PEER_CHECK_MS + PEER_CHECK_TIMEOUT_MS - 1) is None, "the answer is awaited"
+    assert checks.start_due_check(now + PEER_CHECK_MS + PEER_CHECK_TIMEOUT_MS) == "n2"
     later = now + PEER_CHECK_MS + LONG_SILENT_MS + 1
-    pair.on_peer_check(None, later)
-    assert pair.start_due_peer_check(later + PEER_CHECK_IDLE_MS - 1) is None
-    assert pair.start_due_peer_check(later + PEER_CHECK_IDLE_MS) == "n2"
+    checks.on_result(None, later)
+    assert checks.start_due_check(later + PEER_CHECK_IDLE_MS - 1) is None
+    assert checks.start_due_check(later + PEER_CHECK_IDLE_MS) == "n2"
 
 
 def test_sole_voter_checks_each_of_many_silent_nodes_in_time() -> None:
@@ -571,12 +574,12 @@ def test_sole_voter_checks_each_of_many_silent_nodes_in_time() -> None:
     sim.run(1_000, "n1")
     sim.promote("n1", "n1")
     sim.restart("n1")
-    pair, began = sim.replica("n1").pair, sim.now
+    checks, began = sim.replica("n1").peer_checks, sim.now
     for now in range(began, began + 2 * LONG_SILENT_MS, 50):
-        if node := pair.start_due_peer_check(now):
-            pair.on_peer_check(PeerCheck(node, None, False, False, False, True), now)
+        if node := checks.start_due_check(now):
+            checks.on_result(PeerCheck(node, None, False, False, False, True), now)
         if now >= began + 1_000:
-            assert pair.leadership_blocker(now - ABSENT_MS) is None
+            assert sim.replica("n1").survivor.leadership_blocker(now - ABSENT_MS) is None
 
 
 def test_returned_node_does_not_delay_the_peer_checks_for_a_promotion() -> None:
@@ -596,11 +599,11 @@ def test_returned_node_does_not_delay_the_peer_checks_for_a_promotion() -> None:
     sim.start("n2")
     sim.restart("n1")
     sim.run(500, "n1", "n2")
-    pair, began, seen = sim.replica("n1").pair, sim.node("n1").now + PEER_CHECK_TIMEOUT_MS, set[str]()
+    checks, began, seen = sim.replica("n1").peer_checks, sim.node("n1").now + PEER_CHECK_TIMEOUT_MS, set[str]()
     for now in range(began, began + 1_000, 10):
-        if node := pair.start_due_peer_check(now):
+        if node := checks.start_due_check(now):
             seen.add(node)
-            pair.on_peer_check(PeerCheck(node, None, False, False, False, True), now)
+            checks.on_result(PeerCheck(node, None, False, False, False, True), now)
     assert seen == {"n3", "n4", "n5"}
 
 
@@ -618,13 +621,13 @@ def test_member_being_removed_does_not_delay_peer_checks(after_ms: int) -> None:
     sim.restart("n1")
     sim.run(500, "n1", "n2")
     sim.show_running("n1", "n2")
-    pair, began, seen = sim.replica("n1").pair, sim.node("n1").now + after_ms, set[str]()
-    assert pair.paired_peer() and members(sim, "n1") == (["n1"], ())
-    pair.expedite_peer_check(began)
+    checks, began, seen = sim.replica("n1").peer_checks, sim.node("n1").now + after_ms, set[str]()
+    assert sim.replica("n1").pair.paired_peer() and members(sim, "n1") == (["n1"], ())
+    checks.expedite(began)
     for now in range(began, began + 300, 10):
-        if node := pair.start_due_peer_check(now):
+        if node := checks.start_due_check(now):
             seen.add(node)
-            pair.on_peer_check(None, now)
+            checks.on_result(None, now)
     assert seen >= {"n3", "n4"}
 
 
@@ -641,10 +644,10 @@ def test_a_primary_says_why_its_writes_wait(failed: str, disabled: bool, code: C
     sim.node("n2").crash()
     sim.run(1_500, "n1")
     look = PeerCheck("n2", ProcessId("n2.1", 1), False, False, False, False, (), failed, disabled)
-    sim.replica("n1").pair.on_peer_check(look, sim.now)
+    sim.replica("n1").peer_checks.on_result(look, sim.now)
     sim.run(100, "n1")
     assert sim.score_code("n1") is code
-    assert sim.replica("n1").pair.could_continue_alone() != disabled
+    assert sim.replica("n1").peer_checks.could_continue_alone() != disabled
 
 
 def test_an_acknowledgement_of_the_list_is_needed_to_return() -> None:
@@ -841,9 +844,9 @@ def test_store_of_the_replaced_cluster_does_not_block_leadership() -> None:
     sim.restart("n2")
     own = sim.replica("n2")
     found = own.local.log.members
-    assert found and own.pair.leadership_blocker(sim.now) == Code.PEER_MAY_BE_NEWER(node="n1")
+    assert found and own.survivor.leadership_blocker(sim.now) == Code.PEER_MAY_BE_NEWER(node="n1")
     own.peers.on_foreign_message("n1", found.replaces[0], sim.now)
-    assert own.pair.leadership_blocker(sim.now) is None
+    assert own.survivor.leadership_blocker(sim.now) is None
 
 
 # --- What ends with a leadership ---
@@ -881,3 +884,8 @@ def test_a_list_that_another_primary_committed_is_not_undone() -> None:
     sim.demote("n2")
     sim.promote("n1")
     assert (primary := sim.replica("n1").primary) and primary.last_rejoin == (0, 0)
+
+
+def test_without_a_witness_no_member_has_the_sole_right_to_fence() -> None:
+    sim = paired()
+    assert not sim.replica("n1").gate.permit_fencing("n2", 0, sim.now)

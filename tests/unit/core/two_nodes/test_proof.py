@@ -7,7 +7,8 @@ from unit.core.clusters import bootstrapped, paired
 from food.conditions.catalog import Code
 from food.core.raft.messages import Member, Poll, PollReply
 from food.core.two_nodes import proof
-from food.core.two_nodes.pair import LONG_SILENT_MS, PEER_CHECK_IDLE_MS, DeclaredDead
+from food.core.two_nodes.pair import DeclaredDead
+from food.core.two_nodes.peer_checks import LONG_SILENT_MS, PEER_CHECK_IDLE_MS
 from food.core.two_nodes.proof import PeerCheck, ProcessId, TerminationProofs
 from food.daemon.food_state import FALSE_PROOF_WARNING_MS, false_proof_warning
 
@@ -194,7 +195,7 @@ def test_resumed_primary_steps_down_when_the_peer_returns():
     assert sim.role("n2") == "primary"
     sim.start("n1")
     sim.run(2_000)
-    assert sim.replica("n2").deposed and sim.replica("n2").desired_score.score is None
+    assert sim.replica("n2").leadership.deposed and sim.replica("n2").desired_score.score is None
     sim.promote("n1")
     sim.propose("n1", b"later")
     sim.run(500)
@@ -212,7 +213,9 @@ def test_after_a_pause_only_a_later_reply_restores_the_pairing(name, other):
     sim.run(2_000, name)
     cause = pair(sim, name).unpaired_reason
     assert "4.0 s" in cause and why(sim, name).text == Code.PAIRING_LOST(cause=cause, node=other).text
-    assert pair(sim, name).failover_blocker() == Code.BLOCKED_NOT_PAIRED(node=name, peer=other, cause=f": {cause}")
+    assert sim.replica(name).peer_checks.failover_blocker() == Code.BLOCKED_NOT_PAIRED(
+        node=name, peer=other, cause=f": {cause}"
+    )
     sim.run(500)
     assert pair(sim, name).paired_peer() and not pair(sim, name).unpaired_reason
 
@@ -237,13 +240,13 @@ def test_peer_checks_stay_frequent_for_a_while_after_a_silence():
     sim = paired()
     sim.cluster.runs_peer_checks = False
     sim.run(1_000, "n1")
-    pair(sim, "n1").start_due_peer_check(sim.now)
+    sim.replica("n1").peer_checks.start_due_check(sim.now)
     for passed_ms, due in ((500, "n2"), (LONG_SILENT_MS, None)):
         sim.tick(ms=passed_ms)
         sim.run(500)
         sim.show_running("n1", "n2")
         sim.run(PEER_CHECK_IDLE_MS)
-        assert pair(sim, "n1").start_due_peer_check(sim.now) == due
+        assert sim.replica("n1").peer_checks.start_due_check(sim.now) == due
 
 
 @pytest.mark.parametrize(
@@ -258,7 +261,7 @@ def test_peer_checks_stay_frequent_for_a_while_after_a_silence():
 )
 def test_a_member_tells_the_peer_why_it_could_not_take_over(seen, blocker):
     sim = paired()
-    pair(sim, "n1").on_peer_check(None if seen is None else sim.peer_check("n2")._replace(**seen), sim.now)
+    sim.replica("n1").peer_checks.on_result(None if seen is None else sim.peer_check("n2")._replace(**seen), sim.now)
     sim.run(500)
     told = sim.replica("n2").peers.known["n1.1"].reply.failover_blocker
     assert told == (blocker.text if blocker else "")
@@ -267,7 +270,7 @@ def test_a_member_tells_the_peer_why_it_could_not_take_over(seen, blocker):
 def test_the_peer_is_told_the_command_that_enables_fencing():
     sim = paired()
     sim.node("n1").health.fencing_command = "THE COMMAND"
-    pair(sim, "n1").on_peer_check(sim.peer_check("n2")._replace(fencing_disabled=True), sim.now)
+    sim.replica("n1").peer_checks.on_result(sim.peer_check("n2")._replace(fencing_disabled=True), sim.now)
     sim.run(500)
     told = sim.replica("n2").peers.known["n1.1"].reply.failover_blocker
     assert told == Code.BLOCKED_FENCING_DISABLED(command="THE COMMAND").text
@@ -275,13 +278,13 @@ def test_the_peer_is_told_the_command_that_enables_fencing():
 
 def test_process_never_seen_running_blocks_failover():
     sim = bootstrapped(2)
-    pair(sim, "n1").on_peer_check(sim.peer_check("n2"), sim.now)
-    assert pair(sim, "n1").failover_blocker() == Code.BLOCKED_PEER_NOT_SHOWN(node="n1", peer="n2")
-    assert pair(sim, "n1").fencing == ""
+    sim.replica("n1").peer_checks.on_result(sim.peer_check("n2"), sim.now)
+    assert sim.replica("n1").peer_checks.failover_blocker() == Code.BLOCKED_PEER_NOT_SHOWN(node="n1", peer="n2")
+    assert sim.replica("n1").peer_checks.fencing == ""
 
 
 def test_a_node_without_pacemaker_has_to_be_fenced_by_hand():
     sim = paired()
-    pair(sim, "n1").on_peer_check(sim.peer_check("n2")._replace(left=True), sim.now)
+    sim.replica("n1").peer_checks.on_result(sim.peer_check("n2")._replace(left=True), sim.now)
     sim.run(2_000, "n1")
     assert why(sim, "n1").code is Code.PEER_SILENT_PACEMAKER_STOPPED and "pcs stonith fence n2" in why(sim, "n1").text

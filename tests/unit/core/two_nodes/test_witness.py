@@ -13,7 +13,7 @@ from food.core.failover.promotion_score import Blocked
 from food.core.raft.log import pack_members, unpack_members
 from food.core.raft.messages import Fetch, FetchReply, Heartbeat
 from food.core.state.commands import ON_DEMAND_VERSION, WITNESS_VERSION
-from food.core.two_nodes.pair import FencingOutlook
+from food.core.two_nodes.peer_checks import FencingOutlook
 from food.core.two_nodes.witness import CALL_INTERVAL_MS, CALL_TIMEOUT_MS, UNCHANGED_READS_MAX
 from food.daemon.failover import failover_blockers
 from food.daemon.score_reason import explain
@@ -57,7 +57,7 @@ def test_only_one_node_writes_when_each_is_told_that_the_other_was_fenced(first,
     assert try_to_write_alone(sim, first, second)
     assert not try_to_write_alone(sim, second, first)
     sim.run(2_000, second)
-    if sim.replica(second).deposed:
+    if sim.replica(second).leadership.deposed:
         sim.demote(second)
     assert Code.WITNESS_REFUSES in codes(sim, second)
 
@@ -74,7 +74,7 @@ def test_either_node_serves_alone_after_a_power_cut(first, second):
     cut_power(sim, first)
     sim.run(1_000, first)
     assert sim.replica(first).desired_score.score is None
-    assert sim.replica(first).pair.start_due_peer_check(sim.now + 10_000) == second
+    assert sim.replica(first).peer_checks.start_due_check(sim.now + 10_000) == second
     sim.show_terminated(first, second)
     sim.run(1_500, first)
     assert sim.replica(first).desired_score.score and not sim.record().claimant
@@ -460,7 +460,7 @@ def test_a_record_that_is_ahead_of_both_members_is_reported_until_the_witness_is
     sim.run(NOTICE_MS)
     assert blockers(sim) == {Code.WITNESS_RECORD_AHEAD}
     assert all(Code.WITNESS_RECORD_AHEAD in codes(sim, name) for name in sim.names)
-    assert not any(sim.replica(name).pair.could_continue_alone() for name in sim.names)
+    assert not any(sim.replica(name).peer_checks.could_continue_alone() for name in sim.names)
     sim.set_parameter(sim.witnesses.add())
     sim.run(NOTICE_MS)
     assert blockers(sim) == {None} and Code.WITNESS_RECORD_AHEAD not in codes(sim, "n1")
@@ -475,7 +475,7 @@ def test_a_record_that_is_ahead_of_one_member_is_not_blamed():
     cut_power(sim, "n2")
     sim.start("n1")
     sim.run(1_000)
-    assert sim.replica("n2").pair.witness_refusal().code is Code.WITNESS_REFUSES
+    assert sim.replica("n2").survivor.witness_refusal().code is Code.WITNESS_REFUSES
     assert Code.WITNESS_RECORD_AHEAD not in codes(sim, "n1") | codes(sim, "n2")
 
 

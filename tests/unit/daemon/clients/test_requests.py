@@ -172,6 +172,7 @@ def test_new_primary_notifies_clients_that_are_waiting_for_one(node: Node, monke
     assert [(number, found["role"]) for number, _, found in node.answers] == [(n, "backup") for n in (1, 2, 3)]
     node.answers.clear()
     monkeypatch.setattr(Replica, "role", "primary")
+    monkeypatch.setattr(Replica, "serves_clients", True)
     node.requests.handle(node.clients, [b"route", pack([4, "i", 1])], 160)
     node.requests.notify_primary_waiters(160)
     node.requests.notify_primary_waiters(170)

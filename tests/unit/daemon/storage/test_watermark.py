@@ -81,7 +81,7 @@ def test_a_longer_log_of_an_older_epoch_does_not_make_up_for_lost_commits(tmp_pa
         pass
     with ScrubbedNode(tmp_path / "live") as node:
         node.write("put", b"key", b"in epoch 2")
-        node.replica.demote(node.now_ms, 0)
+        node.replica.leadership.demote(node.now_ms, 0)
         node.iterate()
         node.local.promise_epoch(Epoch(3, "a candidate"))
         node.iterate()

@@ -84,7 +84,7 @@ def test_a_candidate_that_lacks_the_lost_entries_does_not_get_the_vote():
     sim, before = three_without_n3()
     lose_saves(sim.node("n2"), before["n2"], before["n2"])
     restart(sim, "n1", "n2", "n3")
-    assert sim.replica("n2").votes
+    assert sim.replica("n2").raft.votes
     sim.node("n1").crash()
     assert not try_to_promote(sim, "n3")
 
@@ -185,7 +185,7 @@ def pair_whose_lost_writes_only_a_learner_has():
     sim.run(2_000)
     sim.node("n3").crash()
     sim.run(CALL_INTERVAL_MS + 500)
-    assert sim.replica("n1").votes and is_incomplete(sim.node("n1"))
+    assert sim.replica("n1").raft.votes and is_incomplete(sim.node("n1"))
     return sim
 
 
@@ -200,7 +200,7 @@ def test_a_renunciation_does_not_override_a_newer_record():
     sim.node("n1").crash()
     n2.witness.on_renunciation(n1.local.member, n1.local.log.members_number)
     sim.show_terminated("n2", "n1", "stopped")
-    assert not n2.pair.permit_fencing("n1", 5_000, sim.now) and not try_to_promote(sim, "n2")
+    assert not n2.gate.permit_fencing("n1", 5_000, sim.now) and not try_to_promote(sim, "n2")
 
 
 @pytest.mark.parametrize("message", ["goodbye", "poll reply"])
@@ -234,8 +234,8 @@ def test_a_store_that_has_forgotten_its_peers_rejoin_may_not_fence_it_at_once():
     lose_saves(sim.node("n1"), before["n1"])
     sim.cut_from_witness = {"n1"}
     restart(sim, "n1")
-    pair = sim.replica("n1").pair
-    assert pair.is_alone_without("n2") and not pair.permit_fencing("n2", 5_000, sim.now)
+    n1 = sim.replica("n1")
+    assert n1.pair.is_alone_without("n2") and not n1.gate.permit_fencing("n2", 5_000, sim.now)
 
 
 @pytest.mark.parametrize("size", [2, 3])
@@ -256,8 +256,8 @@ def test_a_reply_that_cancels_survive_also_ends_the_promotion():
     restart(sim, "n2")
     assert survive(sim, "n2") == 0 and sim.score_code("n2") is Code.SURVIVING
     replica = sim.replica("n2")
-    replica.promote(sim.now, sim.now + 5_000)
-    replica.pair.forced_membership = None
+    replica.leadership.promote(sim.now, sim.now + 5_000)
+    replica.survivor.forced_membership = None
     sim.start("n3")
     sim.run(500)
     assert sim.role("n2") == "backup" and is_incomplete(sim.node("n2"))
@@ -358,7 +358,7 @@ def test_an_unreachable_witness_only_delays_the_recovery():
     lose_saves(sim.node("n2"), checkpoints(sim)["n2"])
     sim.cut_from_witness = {"n2"}
     restart(sim, "n1", "n2")
-    assert not sim.replica("n2").votes
+    assert not sim.replica("n2").raft.votes
     sim.run(CALL_TIMEOUT_MS)
     assert try_to_promote(sim, "n1")
 
@@ -367,7 +367,7 @@ def test_a_store_that_has_lost_saves_is_no_copy_for_a_damaged_peer():
     sim, before = three_without_n3()
     lose_saves(sim.node("n2"), before["n2"])
     restart(sim, *sim.names)
-    assert sim.replica("n2").votes and not sim.replica("n1").peer_has_copy(sim.now)
+    assert sim.replica("n2").raft.votes and not sim.replica("n1").peer_has_copy(sim.now)
 
 
 def test_entries_that_only_the_store_had_are_no_obstacle_once_the_others_have_a_primary():
@@ -376,7 +376,7 @@ def test_entries_that_only_the_store_had_are_no_obstacle_once_the_others_have_a_
     sim.propose("n1", b"never acknowledged")
     lose_saves(sim.node("n1"), before["n1"])
     restart(sim, *sim.names)
-    assert sim.score_code("n1") is Code.LOST_SAVES_CATCHING_UP and not sim.replica("n1").votes
+    assert sim.score_code("n1") is Code.LOST_SAVES_CATCHING_UP and not sim.replica("n1").raft.votes
     assert try_to_promote(sim, "n2") and not is_incomplete(sim.node("n1"))
 
 
@@ -430,7 +430,7 @@ def test_a_member_whose_writes_the_primary_lacks_stops_and_keeps_its_store(later
             sim.tick()
             sim.flow_except("n2", "n1", Heartbeat)
         sim.run(3_000)
-        assert sim.score_code("n1") is Code.PRIMARY_LACKS_WRITES and not sim.replica("n1").votes
+        assert sim.score_code("n1") is Code.PRIMARY_LACKS_WRITES and not sim.replica("n1").raft.votes
         assert sim.node("n1").disk.member.store == "n1.1" and sim.values("n1") == kept
         assert not any(line for line in sim.log if "invalid acknowledgment" in line)
         assert not sim.replica("n2").peers.known["n1.1"].reply.matched
@@ -438,7 +438,7 @@ def test_a_member_whose_writes_the_primary_lacks_stops_and_keeps_its_store(later
     assert not try_to_promote(sim, "n1") and write(sim, "n2", b"still served")
     restart(sim, "n1")
     assert survive(sim, "n1") == 0 and try_to_promote(sim, "n1") and write(sim, "n1", b"chosen")
-    assert sim.replica("n1").votes
+    assert sim.replica("n1").raft.votes
 
 
 def test_a_candidate_does_not_adopt_a_log_that_lacks_its_committed_entries():

@@ -3,8 +3,8 @@
 import pytest
 from simulator.witness import witnessed_pair
 
-from food.core.failover.lost_revisions import CLOCK_BEGINS_MS
 from food.core.raft.replica_state import LOST_REVISIONS
+from food.core.roles.lost_revisions import CLOCK_BEGINS_MS
 from food.foodctl.backups.restore_plan import BackupOrigin, first_revision
 
 NOW_MS, MINUTE_MS = CLOCK_BEGINS_MS + 365 * 86_400_000, 60_000

@@ -20,13 +20,15 @@ from food.core.raft import quorum
 from food.core.raft.messages import Epoch, Member, Memberships, Position
 from food.core.raft.peers import Peers
 from food.core.raft.replica_state import ReplicaState
-from food.core.two_nodes.pair import Pair
+from food.core.two_nodes.witness import Witness
 from food.shared.wire.roles import Role
 
 
 class LostSaves:
-    def __init__(self, local: ReplicaState, peers: Peers, pair: Pair):
-        self._local, self._peers, self._pair = local, peers, pair
+    def __init__(self, local: ReplicaState, peers: Peers, witness: Witness):
+        self._local = local
+        self._peers = peers
+        self._witness = witness
         self._needed_log: Position | None = None  # from step 2 on: such a log has all that this store acknowledged
         if lost := local.metadata.lost_saves:
             assert local.log.members is not None, "an empty store gets a new ID instead"
@@ -79,7 +81,7 @@ class LostSaves:
             self.forget()
             # The store may have forgotten a renunciation, on which its peer relies. The primary then renews the list.
             if (members := local.committed_members) and members.witness and len(members.members) == 2:
-                self._pair.witness.renounce(members)
+                self._witness.renounce(members)
             local.outbox.log_change(
                 "notice", "lost saves recovered: this store has caught up, and is a full member again"
             )
@@ -95,7 +97,7 @@ class LostSaves:
         local = self._local
         if silent := self._silent_members():  # one of them may hold a vote or an entry that this store has forgotten
             return Code.LOST_SAVES_WAITING(nodes=", ".join(sorted(silent)))
-        if unanswered := self._pair.witness.awaited_first_reply():
+        if unanswered := self._witness.awaited_first_reply():
             return unanswered
         if self._do_peers_cover_loss():
             return None
@@ -155,7 +157,7 @@ class LostSaves:
             return False
         # One of two members may have written alone, and have lost the entry that says so. Its claim at the witness
         # shows that, and so does a watermark beyond all logs.
-        if self._pair.witness.may_have_gone_on_alone(self._newest_membership_number()):
+        if self._witness.may_have_gone_on_alone(self._newest_membership_number()):
             return False
         return lost.is_reached_by(self._best_log())
 
