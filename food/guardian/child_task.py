@@ -68,11 +68,16 @@ class ChildTask:
                 return
         self._forget()
 
-    def cancel(self) -> None:
-        """Kill the running task, if any, and discard its result."""
+    def kill(self) -> None:
+        """Kill the running task, if any. It counts as running until it has exited."""
         if self._pid:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self._pid, signal.SIGKILL)
+
+    def cancel(self) -> None:
+        """Kill the running task, if any, and discard its result."""
+        if self._pid:
+            self.kill()
             self._forget()
 
     def _forget(self) -> None:

@@ -362,7 +362,7 @@ class Guardian:
     def read_input(self, now: float) -> bool:
         """Process pending input: the daemon's packets, subprocess output, signals and child exits.
 
-        Return whether a child has exited, Corosync has reported activity, or the daemon has sent more than heartbeats.
+        Return whether a child has exited, a quiet period has ended, or the daemon has sent more than heartbeats.
         The packets come first, so that the watchdog has seen every heartbeat.
         """
         has_news = self.daemon_link.read(now)

@@ -6,8 +6,10 @@ import pytest
 from cluster.operations import RESOURCE
 from support.marks import only_long
 
+from food.guardian.activity_watch import PAUSE_S
 from food.guardian.controllers.cib_version import POLL_S
 from food.guardian.controllers.quiet_period import POSTPONE_S_MAX, SETTLE_S
+from food.guardian.reconciler import SLEEP_S_MAX
 
 pytestmark = pytest.mark.cluster
 
@@ -16,17 +18,20 @@ SCORE = f"master-{RESOURCE}"
 
 
 def wait_until_polls_are_postponed(cluster, node):
-    """Return the PID of the process that tracks Corosync's messages, once it has seen none for long enough."""
+    """Wait until Corosync has carried no message for long enough, and return the PID of the tracker."""
     first_seen_s = {}
 
     def has_lasted():
+        counters = cluster.lab.run(node, ["corosync-cmapctl", "runtime.services.cpg."]).stdout
         for pid in cluster.lab.pids_of(node, TRACKER):
-            if time.monotonic() - first_seen_s.setdefault(pid, time.monotonic()) > SETTLE_S + POLL_S:
+            quiet_s = time.monotonic() - first_seen_s.setdefault((pid, counters), time.monotonic())
+            if quiet_s > PAUSE_S + SLEEP_S_MAX + SETTLE_S + POLL_S:
                 return True
         return False
 
     cluster.wait(has_lasted, f"a quiet period on {node}")
-    return [*first_seen_s][-1]
+    pid, _ = [*first_seen_s][-1]
+    return pid
 
 
 @pytest.mark.parametrize(
@@ -48,7 +53,7 @@ def test_a_lost_score_is_restored_in_a_quiet_cluster(settled_pair, case):
         return f'value="{score}"' in pair.lab.run(backup, ["cibadmin", "--query", "--xpath", xpath], check=False).stdout
 
     pair.wait(is_restored, "the score, well before the postponed poll", timeout_s=0.6 * POSTPONE_S_MAX)
-    assert tracker not in pair.lab.pids_of(backup, TRACKER)
+    assert (tracker in pair.lab.pids_of(backup, TRACKER)) == (case != "tracker killed")
 
 
 @only_long

@@ -31,6 +31,10 @@ class QuietPeriod:
     def end(self, now: float) -> None:
         self._ended_at = min(self._ended_at, now)
 
+    @property
+    def has_ended(self) -> bool:
+        return self._ended_at != NEVER
+
     def had_settled_at(self, time: float) -> bool:
         return time >= self._began_at + SETTLE_S
 

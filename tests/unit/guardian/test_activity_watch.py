@@ -6,26 +6,32 @@ import select
 import pytest
 
 from food.guardian import activity_watch
-from food.guardian.activity_watch import RESTART_S, ActivityWatch
+from food.guardian.activity_watch import PAUSE_S, START_DELAY_S, SUSPEND_S, ActivityWatch
 from food.guardian.controllers.quiet_period import SETTLE_S, QuietPeriod
-
-UNTIL_END_OF_INPUT = "cat >/dev/null"
 
 
 class Watched:
     def __init__(self):
-        self.now, self.quiet, self.poller = RESTART_S, QuietPeriod(), select.poll()
-        self.watch = ActivityWatch(self.quiet, self.poller, 0.0)
+        self.now, self.quiet, self.poller = 0.0, QuietPeriod(), select.poll()
+        self.watch = ActivityWatch(self.quiet, self.poller, self.now)
+        self.wait(START_DELAY_S)
+
+    def wait(self, seconds):
+        self.now += seconds
         self.watch.begin_if_due(self.now)
-        self.pid = self.watch._task._pid
+        return self
 
     def read(self):
         assert self.poller.poll(60_000)
-        assert self.watch.read(self.now)
+        return self.watch.read(self.now)
 
     def reap(self):
-        os.waitpid(self.pid, 0)
-        assert self.watch.on_child_exit(self.pid, self.now)
+        pid, _ = os.waitpid(self.pid, 0)
+        assert self.watch.on_child_exit(pid, self.now)
+
+    @property
+    def pid(self):
+        return self.watch._task._pid
 
     @property
     def is_quiet(self):
@@ -35,44 +41,67 @@ class Watched:
 
 @pytest.fixture
 def start(monkeypatch):
+    started = []
+
     def start(*argv):
         monkeypatch.setattr(activity_watch, "TRACK_KEYS", [*argv])
-        return Watched()
+        started.append(Watched())
+        return started[-1]
 
-    return start
+    yield start
+    for watched in started:
+        if watched.pid:
+            watched.watch._task.kill()
+            watched.reap()
 
 
-@pytest.mark.parametrize("activity", [f"echo changed; {UNTIL_END_OF_INPUT}", "exit 1"])
-def test_the_quiet_lasts_from_the_first_line_until_the_next_or_the_exit(start, tmp_path, activity):
+def test_each_pause_in_the_output_is_a_quiet_period(start, tmp_path):
     os.mkfifo(signal := tmp_path / "signal")
-    watched = start("sh", "-c", f"echo tracking; read line <{signal}; {activity}")
-    assert not watched.is_quiet
-    watched.read()
-    assert watched.is_quiet
+    watched = start("sh", "-c", f"echo tracking; read line <{signal}; echo changed; exec cat")
+    pid = watched.pid
+    assert not watched.wait(10 * PAUSE_S).is_quiet, "the tool may not be tracking yet"
+    assert not watched.read()
+    assert watched.wait(PAUSE_S).is_quiet
     signal.write_text("\n")
+    assert watched.read()
+    assert not watched.wait(PAUSE_S / 2).is_quiet
+    assert watched.wait(PAUSE_S / 2).is_quiet
+    assert watched.pid == pid
+
+
+def test_the_tools_exit_ends_the_quiet_period(start):
+    watched = start("sh", "-c", "echo tracking; exec cat")
     watched.read()
-    assert not watched.is_quiet
-    watched.reap()
+    assert watched.wait(PAUSE_S).is_quiet
+    watched.watch._task.kill()
+    assert watched.read()
+    assert not watched.wait(10 * PAUSE_S).is_quiet
 
 
-@pytest.mark.parametrize(
-    "argv", [["no-such-program"], ["sh", "-c", "echo failed >&2"], ["sh", "-c", "printf 'tracking\\nchanged\\n'; cat"]]
-)
-def test_a_tool_that_fails_or_reports_a_change_at_once_begins_no_quiet_period(start, argv):
+@pytest.mark.parametrize("argv", [["no-such-program"], ["sh", "-c", "echo failed >&2"]])
+def test_a_tool_that_fails_is_started_again_only_after_a_pause_and_its_exit(start, argv):
     watched = start(*argv)
+    pid = watched.pid
     watched.read()
+    assert watched.wait(START_DELAY_S / 2).pid == pid
     assert not watched.is_quiet
     watched.reap()
+    assert not watched.wait(START_DELAY_S / 4).pid
+    assert watched.wait(START_DELAY_S / 4).pid
 
 
-def test_the_next_tool_starts_only_after_a_pause_and_after_the_last_has_exited(start):
-    watched = start("sh", "-c", "exit 1")
-    watched.read()
-    watched.watch.begin_if_due(watched.now + 10 * RESTART_S)
-    assert watched.watch._task._pid == watched.pid
+@pytest.mark.parametrize("fault", ["too much output", "a missed change"])
+def test_a_tool_that_is_of_no_use_is_killed_and_suspended(start, fault):
+    if fault == "too much output":
+        watched = start("yes", "changed")
+        while watched.watch._socket:
+            watched.read()
+    else:
+        watched = start("sh", "-c", "echo tracking; exec sleep 3600")
+        watched.read()
+        watched.wait(PAUSE_S).quiet.end(watched.now)
+        watched.wait(0)
     watched.reap()
-    watched.watch.begin_if_due(watched.now + RESTART_S - 0.1)
-    assert not watched.watch._task.is_running
-    watched.watch.begin_if_due(watched.now + RESTART_S)
-    watched.pid = watched.watch._task._pid
-    watched.reap()
+    assert not watched.wait(SUSPEND_S - 1).pid
+    assert not watched.is_quiet
+    assert watched.wait(1).pid
