@@ -54,6 +54,7 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> bool:
     Fetch requests promise nothing, so they go first too. Nothing else leaves this node before the state that it refers
     to is durable (protocol.md, L5).
     """
+    # A save can make another one necessary: for example, a durable vote wins an election, which appends an entry.
     readies = []
     while True:
         ready = replica.ready(now_ms)
@@ -66,12 +67,14 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> bool:
         if ready.save is None:
             break
         shell.save(ready.save)
-        if replica.local.needs_state_load:
+        if replica.local.needs_state_load:  # the save has installed a snapshot
             # A donor retains the log after its snapshot only while the reader keeps sending requests.
             fetches = [(node, message) for node, message in ready.send if isinstance(message, Fetch)]
             replica.local.load(partial(shell.load_state, fetches))
         replica.saved(now_ms)
         assert len(readies) <= SAVES_MAX, "a loop iteration needs too many saves"
+
+    # Everything is durable now, so the rest may leave.
     has_state_changed = False
     for ready in readies:
         for message in ready.publish_saved:

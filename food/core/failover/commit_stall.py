@@ -16,13 +16,16 @@ from food.core.roles.primary import Primary
 STALL_MS = 5_000  # without a commit, while an entry waits for one
 HEARD_AFTER_MS = 2_000  # a member last heard earlier in the stall may have died when it began
 # If this node is not at fault, the role would circulate forever, so the delay before each offer doubles.
-OFFER_BACKOFF_MS_MAX, BACKOFF_RESET_MS = 600_000, 3_600_000
+OFFER_BACKOFF_MS_MAX = 600_000
+BACKOFF_RESET_MS = 3_600_000
 YIELD_MS = 10_000  # show no score this long after the demote; with the longest log, this node would win again
 
 
 class CommitStall:
     def __init__(self, local: ReplicaState, peers: Peers, donor: Donor):
-        self._local, self._peers, self._donor = local, peers, donor
+        self._local = local
+        self._peers = peers
+        self._donor = donor
         self.why: Condition | None = None  # None while commits progress
         self.has_specific_cause = False  # `why` says more than that members are silent
         self.offers_primary_role = False  # set if another member has a majority without this primary
@@ -37,47 +40,60 @@ class CommitStall:
         local = self._local
         waiting_at = (primary.epoch, local.commit) if primary and local.commit < local.log.last.index else None
         if waiting_at != self._waiting_at:
-            self._waiting_at, self._waiting_since_ms = waiting_at, now_ms
-        self.why, self.has_specific_cause, self.offers_primary_role = None, False, False
+            self._waiting_at = waiting_at
+            self._waiting_since_ms = now_ms
+        self.why = None
+        self.has_specific_cause = False
+        self.offers_primary_role = False
         if primary and waiting_at:
             self._diagnose(primary, now_ms)
 
     def _diagnose(self, primary: Primary, now_ms: int) -> None:
-        """Record why commits have stalled, once an entry has waited for STALL_MS.
-
-        If members respond but entries do not reach them, also decide whether this primary should let Pacemaker promote
-        another member.
-        """
-        local, donor = self._local, self._donor
+        """Record why commits have stalled, once an entry has waited for STALL_MS."""
+        local = self._local
         other_stores = {*local.voters, *local.extra_quorum_stores} - {local.store}
         lagging = [store for store in sorted(other_stores) if primary.matched(store) <= local.commit]
-        progress = [(primary.matched(store), donor.snapshot_progress(store)) for store in lagging]
-        if progress != self._progress or now_ms == self._waiting_since_ms:  # or the wait has just begun
-            self._progress, self.progress_ms = progress, now_ms
+        self._track_progress(primary, lagging, now_ms)
         if now_ms - self._waiting_since_ms < STALL_MS or not lagging:
             return
+        # A member that was last heard early in the stall may have died when it began.
         heard_since_ms = max(self._waiting_since_ms + HEARD_AFTER_MS, now_ms - STALL_MS)
         responsive = [store for store in lagging if self._heard_ms(primary, store) >= heard_since_ms]
         names = ", ".join(map(self._node_name, responsive or lagging))
-        no_progress_ms = now_ms - self.progress_ms
         self.has_specific_cause = bool(responsive)
         if not responsive:
             self.why = Code.COMMITS_UNANSWERED(nodes=names)
-        elif no_progress_ms < STALL_MS:
+        elif now_ms - self.progress_ms < STALL_MS:
             self.why = Code.COMMITS_AWAIT_CATCH_UP(nodes=names)
-        else:
+        else:  # they respond, but get no entries, so the fault may be this node's
             self.why = Code.ENTRIES_NOT_DELIVERED(nodes=names)
-            if self._yielded_ms is not None and now_ms - self._yielded_ms >= BACKOFF_RESET_MS:
-                self._offer_after_ms, self._yielded_ms = STALL_MS, None
-            self.offers_primary_role = no_progress_ms >= self._offer_after_ms and self._is_replaceable(now_ms)
+            self._decide_on_offer(now_ms)
+
+    def _track_progress(self, primary: Primary, lagging: list[str], now_ms: int) -> None:
+        """Record when one of the lagging members last received entries or a part of a snapshot."""
+        progress = [(primary.matched(store), self._donor.snapshot_progress(store)) for store in lagging]
+        has_wait_just_begun = now_ms == self._waiting_since_ms
+        if progress != self._progress or has_wait_just_begun:
+            self._progress = progress
+            self.progress_ms = now_ms
+
+    def _decide_on_offer(self, now_ms: int) -> None:
+        """Decide whether this primary should let Pacemaker promote another member."""
+        if self._yielded_ms is not None and now_ms - self._yielded_ms >= BACKOFF_RESET_MS:
+            self._offer_after_ms = STALL_MS
+            self._yielded_ms = None
+        self.offers_primary_role = now_ms - self.progress_ms >= self._offer_after_ms and self._is_replaceable(now_ms)
 
     def _heard_ms(self, primary: Primary, store: str) -> int:
         peer = self._peers.known.get(store)
         return max(primary.last_ack_ms(store), peer.polled_ms if peer else 0, self._donor.last_fetch_ms(store) or 0)
 
     def _node_name(self, store: str) -> str:
-        peer, members = self._peers.known.get(store), self._local.log.members
-        return peer.member.node if peer else members.node_of(store) if members else store
+        peer = self._peers.known.get(store)
+        members = self._local.log.members
+        if peer:
+            return peer.member.node
+        return members.node_of(store) if members else store
 
     def _is_replaceable(self, now_ms: int) -> bool:
         """Return whether Pacemaker could promote another member that has a majority without this node."""
@@ -91,7 +107,8 @@ class CommitStall:
         time to time, so the same fault can appear as isolation.
         """
         if self._waiting_at and now_ms - self._waiting_since_ms >= min(STALL_MS, self._local.environment.isolation_ms):
-            self._yielded_ms, self._offer_after_ms = now_ms, min(2 * self._offer_after_ms, OFFER_BACKOFF_MS_MAX)
+            self._yielded_ms = now_ms
+            self._offer_after_ms = min(2 * self._offer_after_ms, OFFER_BACKOFF_MS_MAX)
 
     def has_yielded(self, now_ms: int) -> bool:
         """Return whether this node recently gave up the primary role because it could not commit, and can be replaced.

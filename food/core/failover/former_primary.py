@@ -51,7 +51,8 @@ class PrimaryTracker:
 
         `election_started_ms` is when this node became a candidate.
         """
-        former, at_ms = self._last, now_ms + self.wall_clock_offset_ms
+        former = self._last
+        at_ms = now_ms + self.wall_clock_offset_ms
         if former is None:
             return Promotion(epoch, self._own.node, "", "", at_ms, -1)
         fate = self._fate_of(former, election_started_ms, is_interim)

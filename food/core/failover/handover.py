@@ -50,7 +50,10 @@ class Handover:
     """One node's part in a handover: as the primary that offers its role, or as its successor."""
 
     def __init__(self, local: ReplicaState, peers: Peers, takeover: Takeover, role: RoleMachine):
-        self._local, self._peers, self._takeover, self._role = local, peers, takeover, role
+        self._local = local
+        self._peers = peers
+        self._takeover = takeover
+        self._role = role
         self._offers_until_ms = 0
         self._offered_ms: dict[str, int] = {}  # by store: when that peer got its offer
         self._declined_stores: set[str] = set()
@@ -83,7 +86,9 @@ class Handover:
         return [member for _, member in sorted(ranked)]
 
     def begin_offers(self, until_ms: int) -> None:
-        self._offers_until_ms, self._offered_ms, self._declined_stores = until_ms, {}, set()
+        self._offers_until_ms = until_ms
+        self._offered_ms = {}
+        self._declined_stores = set()
 
     def advance_offers(self, primary: Primary, now_ms: int) -> bool:
         """Offer the role to the next peer if none is considering it. Return whether a peer may still take it."""

@@ -115,35 +115,45 @@ def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
     """Return the promotion score that this node should have, or None to leave the current score unchanged."""
     if inputs.lost_role:  # Pacemaker has to move the role
         return DesiredScore(None, inputs.lost_role)
-    if inputs.lent_ms is not None and inputs.role != Role.PRIMARY:
+    if inputs.lent_ms is not None and inputs.role != Role.PRIMARY:  # an interim primary has this promoted node's role
         if inputs.lent_ms < TAKEOVER_QUIET_MS and not inputs.diverged:  # it will probably take the role back
             return DesiredScore(SCORE_PRIMARY, Code.ROLE_LENT())
         return DesiredScore(None, Code.ROLE_LENT(), if_replaceable=True)
-    if inputs.leads and inputs.yield_reason:
-        return DesiredScore(None, inputs.yield_reason, if_replaceable=True)
-    if inputs.leads and not inputs.isolated and inputs.is_planned:  # a higher score could change Pacemaker's plan
-        return DesiredScore(SCORE_IN_SYNC, Code.PRIMARY())
-    if inputs.leads and not inputs.isolated and inputs.interim_ms is not None:
-        is_quiet = inputs.interim_ms < TAKEOVER_QUIET_MS - HOLD_MS  # the higher score is published after the hold time
-        return DesiredScore(SCORE_IN_SYNC if is_quiet else SCORE_INTERIM, Code.PRIMARY())
-    if inputs.leads and not inputs.isolated:
-        return DesiredScore(SCORE_PRIMARY, Code.PRIMARY())
-    if inputs.leads and inputs.indispensable:  # giving the score up helps nobody: no other node could lead
-        return DesiredScore(SCORE_PRIMARY, Blocked(Obstacle.PRIMARY_ISOLATED, inputs))
-    if inputs.leads:  # the others may have a majority without it
-        return DesiredScore(None, Blocked(Obstacle.PRIMARY_ISOLATED, inputs), if_replaceable=True)
+    if inputs.leads:
+        return _primary_score(inputs)
     if inputs.role == Role.CANDIDATE:  # it keeps the score that it was promoted for
         return None
-    backup = backup_score(inputs)
-    if inputs.has_yielded and backup.score is not None:
+
+    as_backup = backup_score(inputs)
+    is_eligible = as_backup.score is not None
+    if inputs.has_yielded and is_eligible:  # with any score, it could get back the role that it has just given up
         return DesiredScore(None, Code.YIELDING())
-    if not inputs.environment.adopted:
+    if not inputs.environment.adopted:  # no Pacemaker resource manages this daemon
         return DesiredScore(None, Blocked(Obstacle.NOT_ADOPTED, inputs))
     if inputs.environment.agent_broken:  # a promote would fail, and Pacemaker would then stop this healthy daemon
-        return DesiredScore(None, backup.reason)
-    if inputs.was_just_demoted and backup.score is not None:  # keep the score during a handover: see HANDOVER_MS
+        return DesiredScore(None, as_backup.reason)
+    if inputs.was_just_demoted and is_eligible:  # a change would make Pacemaker plan the move again
         return None
-    return backup
+    return as_backup
+
+
+def _primary_score(inputs: ScoreInputs) -> DesiredScore:
+    """Return the promotion score of a node that leads. `if_replaceable` keeps its score until a peer has one."""
+    if inputs.yield_reason:  # it cannot write
+        return DesiredScore(None, inputs.yield_reason, if_replaceable=True)
+    if inputs.isolated:
+        blocked = Blocked(Obstacle.PRIMARY_ISOLATED, inputs)
+        if inputs.indispensable:  # giving the score up helps nobody: no other node could lead
+            return DesiredScore(SCORE_PRIMARY, blocked)
+        return DesiredScore(None, blocked, if_replaceable=True)  # the others may have a majority without it
+    if inputs.is_planned:  # Pacemaker is about to promote a node, and a higher score could change that plan
+        return DesiredScore(SCORE_IN_SYNC, Code.PRIMARY())
+    if inputs.interim_ms is None:  # Pacemaker has promoted it
+        return DesiredScore(SCORE_PRIMARY, Code.PRIMARY())
+    # After a takeover, the promoted node first gets time to return. A higher score is published only after HOLD_MS.
+    if inputs.interim_ms < TAKEOVER_QUIET_MS - HOLD_MS:
+        return DesiredScore(SCORE_IN_SYNC, Code.PRIMARY())
+    return DesiredScore(SCORE_INTERIM, Code.PRIMARY())
 
 
 def backup_score(inputs: ScoreInputs) -> DesiredScore:
@@ -155,9 +165,9 @@ def backup_score(inputs: ScoreInputs) -> DesiredScore:
     """
     if inputs.diverged:
         return DesiredScore(None, inputs.diverged)
-    if inputs.survive_requested:
+    if inputs.survive_requested:  # an operator has given up the other members
         return DesiredScore(SCORE_ELIGIBLE, Code.SURVIVING())
-    if inputs.members is None:
+    if inputs.members is None:  # the store is empty
         if _may_bootstrap(inputs):
             return DesiredScore(SCORE_ELIGIBLE, Code.BOOTSTRAP_READY())
         return DesiredScore(None, Blocked(Obstacle.CANNOT_BOOTSTRAP, inputs))
@@ -168,7 +178,7 @@ def backup_score(inputs: ScoreInputs) -> DesiredScore:
             return DesiredScore(None, Code.MEMBER_LIST_OUTDATED(node=peer.member.node))
     if inputs.store_conflict:
         return DesiredScore(None, inputs.store_conflict)
-    if inputs.leadership_blocker:
+    if inputs.leadership_blocker:  # it started as the only member, and another node may have newer data
         return DesiredScore(None, inputs.leadership_blocker)
     if not inputs.reaches_majority:
         # One of two members keeps its score if it could continue alone once the peer is fenced, or Pacemaker would have
@@ -242,8 +252,10 @@ class ScoreKeeper:
         if score is None:
             return
         at_once = bool(inputs.lost_role) or (role_changed and not inputs.isolated)
-        if not inputs.lost_role and not inputs.leads and inputs.environment.adopted != self._was_adopted:
-            at_once, self._was_adopted = True, inputs.environment.adopted
+        is_backup = not inputs.lost_role and not inputs.leads
+        if is_backup and inputs.environment.adopted != self._was_adopted:
+            at_once = True
+            self._was_adopted = inputs.environment.adopted
         self.hysteresis.update(score, now_ms, at_once)
 
     def gather(self, lost_role: Condition | None, now_ms: int) -> ScoreInputs:
@@ -365,26 +377,37 @@ class Hysteresis:
         self._raised_ms = 0
 
     def update(self, desired: DesiredScore, now_ms: int, at_once: bool) -> None:
-        """Publish the score `desired`: immediately if it is lower, and after a hold time if it is higher.
-
-        `at_once` skips the hold time, as after a role change. If the node loses its score soon after gaining it, the
-        hold time doubles, so that an unstable node does not keep changing its score.
-        """
+        """Publish the score `desired`: immediately if it is lower or `at_once` is set, and else after a hold time."""
         current = self.current
-        if desired.score == current.score and desired.if_replaceable == current.if_replaceable:
-            self.current, self._pending = desired, None
-        elif at_once or _rank(desired) < _rank(current):
-            if current.score is not None and desired.score is None and not at_once:
-                flapping = now_ms - self._raised_ms < HOLD_MS_MAX
-                self._hold_ms = min(max(self._hold_ms * 2, HOLD_MS), HOLD_MS_MAX) if flapping else HOLD_MS
-            self.current, self._pending = desired, None
-        elif self._pending is None:
-            self._pending, self._pending_since_ms = desired, now_ms
+        is_unchanged = desired.score == current.score and desired.if_replaceable == current.if_replaceable
+        if is_unchanged or at_once:
+            self._publish(desired)  # even with the same score, the reason may be new
+        elif _rank(desired) < _rank(current):
+            if desired.score is None:
+                self._adapt_hold_time(now_ms)
+            self._publish(desired)
+        else:
+            self._raise_after_hold_time(desired, now_ms)
+
+    def _publish(self, desired: DesiredScore) -> None:
+        self.current = desired
+        self._pending = None
+
+    def _adapt_hold_time(self, now_ms: int) -> None:
+        """Double the hold time if the score is lost soon after it rose, so that an unstable node stops flapping."""
+        is_flapping = now_ms - self._raised_ms < HOLD_MS_MAX
+        self._hold_ms = min(max(self._hold_ms * 2, HOLD_MS), HOLD_MS_MAX) if is_flapping else HOLD_MS
+
+    def _raise_after_hold_time(self, desired: DesiredScore, now_ms: int) -> None:
+        if self._pending is None:
+            self._pending = desired
+            self._pending_since_ms = now_ms
         elif _rank(desired) <= _rank(self._pending):
             self._pending = desired  # only the lowest has applied for the whole hold time
         hold_ms = self._hold_ms if self.current.score is None else HOLD_MS
-        if self._pending and now_ms - self._pending_since_ms >= hold_ms:
-            self.current, self._pending, self._raised_ms = self._pending, None, now_ms
+        if now_ms - self._pending_since_ms >= hold_ms:
+            self._publish(self._pending)
+            self._raised_ms = now_ms
 
 
 def _rank(desired: DesiredScore) -> int:

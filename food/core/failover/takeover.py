@@ -32,7 +32,9 @@ CAUGHT_UP_MS = 2 * HEARTBEAT_MS  # a node takes its role back only if it had the
 LENT_MS_MAX = 30_000  # then a node that could not take its role back counts as failed
 # If no peer takes the role, a primary that cannot write must at least serve reads. It tries again soon at first,
 # because a peer may have lost its score only for a moment.
-YIELD_INTERVAL_MS_MIN, YIELD_INTERVAL_MS_MAX, YIELD_INTERVAL_FACTOR = 2_000, 30_000, 4
+YIELD_INTERVAL_MS_MIN = 2_000
+YIELD_INTERVAL_MS_MAX = 30_000
+YIELD_INTERVAL_FACTOR = 4
 # Each election gives every lease its full TTL again (K2). So a node that this many takeovers have superseded backs off:
 # each further one doubles the time for which it leaves its lent role to the interim primary.
 FALSE_ALARMS_MAX = 3
@@ -63,17 +65,22 @@ class Takeover:
         self._role = role
         self._last_primary = local.member  # the last primary that this node has heard, or else itself
         self._ended_epoch: Epoch | None = None  # its primary or candidate was demoted, stopped or restarted
-        self._now_ms = self._heard_ms = now_ms  # the second: when this node last heard a primary, or was one
-        self._promise, self._promised_ms = local.promise, now_ms
+        self._now_ms = now_ms  # of the last tick
+        self._heard_ms = now_ms  # when this node last heard a primary, or was one
+        self._promise = local.promise  # as of the last tick
+        self._promised_ms = now_ms  # when that last changed
         self.has_just_heard_primary = False  # between the last two ticks
-        self._next_attempt_ms = self._next_yield_ms = now_ms
+        self._next_attempt_ms = now_ms  # the earliest time for another election
+        self._next_yield_ms = now_ms  # the earliest time at which an interim primary steps down for a peer
         self._yield_interval_ms = YIELD_INTERVAL_MS_MIN
         self._possible_since_ms: int | None = None  # since when only the turn of better peers delays an attempt
         self._running_since_ms = now_ms  # since this node last stalled
-        self._lent_at_ms = self._take_back_at_ms = now_ms  # these apply only while the role is lent
-        self._has_served = False  # before it lent the role
+        self._lent_at_ms = now_ms  # when this promoted node last lent its role to an interim primary
+        self._take_back_at_ms = now_ms  # the earliest time at which it takes that role back
+        self._has_served = False  # whether it served clients before it lent the role
         self._was_superseded = False  # as a primary, and this node does not know yet by whom
-        self._false_alarms, self._false_alarm_ms = 0, now_ms
+        self._false_alarms = 0  # takeovers that have superseded this node although it was running
+        self._false_alarm_ms = now_ms  # when the last one was
         self._exited_stores: set[str] = set()  # the peers whose last message was a goodbye
         self.is_peer_suspected = False  # the other of two members has been silent for so long that a takeover is due
         # Whether this interim primary leads only to readmit its peer, and serves no client (O5).
@@ -96,23 +103,29 @@ class Takeover:
 
     def tick(self, primary: Primary | None, backup: Backup | None, now_ms: int) -> None:
         """Record whom this node hears, and whether the other of two members is silent for too long."""
-        if now_ms - self._now_ms >= STALL_MS:
+        if now_ms - self._now_ms >= STALL_MS:  # this node has stalled, so the silence until now is its own fault
             self._running_since_ms = now_ms
         self._now_ms = now_ms
-        self.has_just_heard_primary = False
-        if primary:
-            self._last_primary, self._heard_ms = self._local.member, now_ms
-        elif backup and backup.received_ms > self._heard_ms:
-            self._last_primary, self._heard_ms = backup.primary, backup.received_ms
-            self.has_just_heard_primary = True
-            if backup.epoch != self._ended_epoch:  # otherwise this is its last heartbeat, which has arrived late
-                self._ended_epoch = None
+        self._track_primary(primary, backup, now_ms)
         if self._local.promise != self._promise:
-            self._promise, self._promised_ms = self._local.promise, now_ms
+            self._promise = self._local.promise
+            self._promised_ms = now_ms
         if now_ms - self._false_alarm_ms >= CALM_MS:
             self._false_alarms = 0
         self.is_peer_suspected = self._is_peer_suspected(primary, now_ms)
         self._update_suspension()
+
+    def _track_primary(self, primary: Primary | None, backup: Backup | None, now_ms: int) -> None:
+        self.has_just_heard_primary = False
+        if primary:
+            self._last_primary = self._local.member
+            self._heard_ms = now_ms
+        elif backup and backup.received_ms > self._heard_ms:
+            self._last_primary = backup.primary
+            self._heard_ms = backup.received_ms
+            self.has_just_heard_primary = True
+            if backup.epoch != self._ended_epoch:  # otherwise this is its last heartbeat, which has arrived late
+                self._ended_epoch = None
 
     def on_poll_reply(self, sender: Member) -> None:
         """Learn from a recorded poll reply who has superseded this node, or that Pacemaker has ended an epoch."""
@@ -207,23 +220,26 @@ class Takeover:
         return f"no node has led for {now_ms - self._heard_ms} ms"
 
     def _is_peer_suspected(self, primary: Primary | None, now_ms: int) -> bool:
+        """Return whether the other of two members has been silent for so long that this one should go on alone."""
         state = self._role.state
-        if not self._limit_ms or state is RoleState.BACKUP or state.is_leaving:
+        waits_for_pacemaker = state is RoleState.BACKUP or state.is_leaving
+        if not self._limit_ms or waits_for_pacemaker:
             return False
         if len(self._local.voters) > 2 or self._cluster_blocker():
             return False
         member = self._survivor.witnessed_peer()
         peer = self._peers.known.get(member.store) if member else None
         if peer is None:
-            return False
+            return False  # there is no witness, or the peer has never replied to this process
         if self._gate.has_peer_announced(TakeoverFlag.FENCING_DUE, now_ms):
             return False  # this node is about to be turned off, and its claim would lock the survivor out (O10)
         if primary is None:
             return now_ms - max(self._heard_ms, peer.polled_ms) >= self.required_silence_ms
         # A primary that has stalled has asked its peer nothing, and its claim would lock that healthy peer out.
         heard_ms = max(primary.last_ack_ms(peer.member.store), peer.polled_ms, self._running_since_ms)
-        # Without disk space, it gives the head start to its peer instead.
-        return now_ms - heard_ms >= self._limit_ms * (2 if self._has_more_space(peer.reply) else 1)
+        # A primary without disk space waits longer, so that a peer that could write is first at the witness.
+        limit_ms = 2 * self._limit_ms if self._has_more_space(peer.reply) else self._limit_ms
+        return now_ms - heard_ms >= limit_ms
 
     # --- The back-off of a node that keeps falling silent (O8) ---
 
@@ -238,11 +254,11 @@ class Takeover:
     def _count_false_alarm(self, successor: PollReply) -> None:
         """Count a false alarm if a takeover has superseded this node, which is running after all."""
         if self._was_superseded and successor.takeover & TakeoverFlag.INTERIM:
-            self._false_alarms, self._false_alarm_ms = self._false_alarms + 1, self._now_ms
+            self._false_alarms += 1
+            self._false_alarm_ms = self._now_ms
             if self.keeps_falling_silent:
-                self._postpone_take_back(
-                    TAKE_BACK_DELAY_MS << min(self._false_alarms - FALSE_ALARMS_MAX, DOUBLINGS_MAX)
-                )
+                doublings = min(self._false_alarms - FALSE_ALARMS_MAX, DOUBLINGS_MAX)
+                self._postpone_take_back(TAKE_BACK_DELAY_MS * 2**doublings)
                 text = f"this node has fallen silent {self._false_alarms} times as the primary"
                 self._local.outbox.log_change(
                     "warning", f"takeover: {text}, and leaves the role to other nodes for now"
@@ -256,23 +272,24 @@ class Takeover:
     # --- What the peers learn ---
 
     def flags(self, score: int | None, now_ms: int) -> TakeoverFlag:
-        """Return this node's part of a poll reply."""
-        state, environment = self._role.state, self._local.environment
+        """Return the flags with which a poll reply shows whether this node would start or support a takeover."""
+        state = self._role.state
+        environment = self._local.environment
         flags = TakeoverFlag.INTERIM if self.is_interim else TakeoverFlag(0)
-        if not self._limit_ms:
+        if not self._limit_ms:  # the parameter takeover_ms is not set
             return flags
         flags |= TakeoverFlag.ENABLED | self._gate.flags(now_ms)
         if score is not None and environment.promotability is Promotability.ALLOWED:
-            flags |= TakeoverFlag.WILLING
+            flags |= TakeoverFlag.WILLING  # Pacemaker would promote it
         may_give_pre_vote = state.phase is Phase.FOLLOWING or state is RoleState.INTERIM_PRE_CANDIDATE
         if may_give_pre_vote and self._is_leaderless(now_ms):
-            flags |= TakeoverFlag.LEADERLESS
+            flags |= TakeoverFlag.LEADERLESS  # it hears no primary, which counts as its pre-vote
         if state.mandate is not Mandate.NONE:
-            flags |= TakeoverFlag.ARMED
+            flags |= TakeoverFlag.ARMED  # if it has stopped leading, a fault was the cause, and not Pacemaker
         if environment.no_space:
             flags |= TakeoverFlag.NO_SPACE
         if self._ended_epoch == self._local.promise:
-            flags |= TakeoverFlag.EPOCH_ENDED
+            flags |= TakeoverFlag.EPOCH_ENDED  # Pacemaker has ended the last epoch, so no takeover is needed
         return flags
 
     def _is_leaderless(self, now_ms: int) -> bool:
@@ -296,7 +313,8 @@ class Takeover:
 
     def _cluster_blocker(self) -> Condition | None:
         """Return why the takeover has no effect among the current members, or None (O1)."""
-        local, known = self._local, self._peers.known
+        local = self._local
+        known = self._peers.known
         peers = (known[store] for store in local.voters if store in known)
         if without := [peer.member.node for peer in peers if not peer.reply.takeover & TakeoverFlag.ENABLED]:
             return Code.TAKEOVER_NOT_ENABLED(nodes=", ".join(without))
@@ -392,7 +410,8 @@ class Takeover:
 
         A missing answer changes nothing, or a failed tool would let this node serve again without its ticket.
         """
-        promotability, outbox = self._local.environment.promotability, self._local.outbox
+        promotability = self._local.environment.promotability
+        outbox = self._local.outbox
         if not self.is_interim:
             self.is_suspended = False
         elif self.is_suspended and promotability is Promotability.ALLOWED:
@@ -427,7 +446,8 @@ class Takeover:
         self._yield_interval_ms = min(self._yield_interval_ms * YIELD_INTERVAL_FACTOR, YIELD_INTERVAL_MS_MAX)
 
     def on_step_down(self) -> None:
-        self._next_attempt_ms, self._possible_since_ms = self._now_ms + STAGGER_MS, None
+        self._next_attempt_ms = self._now_ms + STAGGER_MS
+        self._possible_since_ms = None
 
     def let_peers_try_first(self) -> None:
         """Delay the next attempt of a node that could not commit. With the newest log, it would always be first."""

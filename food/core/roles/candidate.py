@@ -176,7 +176,9 @@ class Candidate:
             self._debug(f"epoch {self.epoch.number} refused, a peer promised epoch {refused.promise.number}: retrying")
             self._highest_epoch = max(self._highest_epoch, refused.promise.number)
             self.epoch = None
-            self._replies, self._fetcher, self._majority_ms = {}, None, now_ms
+            self._replies = {}
+            self._fetcher = None
+            self._majority_ms = now_ms
             if refused.promise.candidate < self._local.store:
                 self._poll(now_ms)
             else:
@@ -195,16 +197,17 @@ class Candidate:
             store for store, sealed in self._votes.items() if store == local.store or sealed.last <= local.log.last
         }
         members = local.log.members
-        if self._survivor.forced_membership:
-            self.first_membership, self.won = self._survivor.forced_membership, True
-        elif members is None:
+        if self._survivor.forced_membership:  # an operator has given up the other members, so no vote is needed
+            self.first_membership = self._survivor.forced_membership
+            self.won = True
+        elif members is None:  # a new cluster
             self._try_bootstrap()
-        elif not local.is_quorum(counted_stores):
+        elif not local.is_quorum(counted_stores):  # then only one of two members can win, if the other is gone
             self.first_membership = self._survivor.membership_without_peer(now_ms)
             self.won = self.first_membership is not None
-        elif not local.is_voter:
+        elif not local.is_voter:  # the log that it has fetched has removed it
             self.failure = _describe_non_voter(members)
-        else:
+        else:  # a quorum has voted, but a sole member must first rule out a newer membership elsewhere (T5)
             self.won = not self._survivor.leadership_blocker(self.started_ms)
         if not self.won and not self.failure:
             self._fetch_newer_log(counted_stores, now_ms)
@@ -218,7 +221,7 @@ class Candidate:
         local = self._local
         votes = {self._members[store]: vote for store, vote in self._votes.items()}
         if any(vote.last != START for vote in votes.values()):
-            return
+            return  # a cluster exists already, and a second one would replace its data
         if emptied_node := next((voter.node for voter, vote in sorted(votes.items()) if vote.nodes == HAD_STORE), None):
             self.failure = advice.VOTER_HAD_STORE.format(node=emptied_node)
             return
@@ -228,9 +231,10 @@ class Candidate:
             self.failure = advice.NODE_LISTS_DIFFER.format(node=differing_node, nodes=", ".join(nodes))
             return
         if sorted(member.node for member in votes) != list(nodes):
-            return
+            return  # with a node missing, two groups of nodes could each bootstrap a cluster
         assert not local.bootstrap.refused, "a node that had a store bootstraps only on request"
-        self.first_membership = MemberList(1, f"{local.store}-{local.incarnation}", tuple(sorted(votes)))
+        cluster_id = f"{local.store}-{local.incarnation}"
+        self.first_membership = MemberList(number=1, cluster=cluster_id, members=tuple(sorted(votes)))
         self.won = True
 
     def _fetch_newer_log(self, counted_stores: set[str], now_ms: int) -> None:
@@ -244,7 +248,7 @@ class Candidate:
             self._donor_timeout_ms *= 2
             self._timed_out_donors.add(self._fetcher.source.store)
             self._fetcher = None
-        if self._fetcher is None or self._fetcher.source.store not in newer_logs:
+        if self._fetcher is None or self._fetcher.source.store not in newer_logs:  # or it has nothing more to give
             donor = self._best_donor(newer_logs)
             assert self.epoch is not None
             self._fetcher = Fetcher(self._local, self.epoch, donor, now_ms)
@@ -275,7 +279,8 @@ class Candidate:
         self._fetcher.on_fetch_reply(now_ms)
         matched = self._local.merge(message.prev, message.entries, self._matched)
         if matched is not None and matched > self._matched:
-            self._matched, self.progress_ms = matched, now_ms
+            self._matched = matched
+            self.progress_ms = now_ms
         self._count_votes(now_ms)
 
     def on_chunk(self, sender: Member, chunk: Chunk, now_ms: int) -> None:
@@ -305,14 +310,17 @@ class Candidate:
             # Daemons that have died are restarted only after this promotion has ended, so do not wait for them.
             self.failure = f"isolated: {self._describe_missing_replies()}"
         elif now_ms - self._sent_ms >= RESEND_MS:
-            if (wait := self.describe_wait()) != self._logged_wait:
-                self._logged_wait = wait
-                self._debug(f"waiting: {wait}")
-            if self.epoch is None:
-                self._poll(now_ms)
-            else:
-                self._send_seals(now_ms)
-                self._count_votes(now_ms)
+            self._resend_requests(now_ms)
+
+    def _resend_requests(self, now_ms: int) -> None:
+        if (wait := self.describe_wait()) != self._logged_wait:
+            self._logged_wait = wait
+            self._debug(f"waiting: {wait}")
+        if self.epoch is None:
+            self._poll(now_ms)
+        else:
+            self._send_seals(now_ms)
+            self._count_votes(now_ms)  # which also repeats a fetch
 
     def describe_wait(self) -> str:
         """Describe what the promotion is waiting for: a voter's newer log, or replies from named members."""
@@ -321,14 +329,16 @@ class Candidate:
         return self._describe_missing_replies()
 
     def _describe_missing_replies(self) -> str:
+        """Describe which nodes have not answered the pre-vote or the vote, and why no proof replaces them."""
         local = self._local
         if blocker := self._survivor.leadership_blocker(self.started_ms):
             return blocker.text
         answered_stores = {local.store, *(self._votes if self.epoch else self._replies)}
         answered_nodes = {self._members[store].node for store in answered_stores if store in self._members}
-        expected_nodes = (
-            {member.node for member in local.log.members.members} if local.log.members else set(local.bootstrap.nodes)
-        )
+        if local.log.members:
+            expected_nodes = {member.node for member in local.log.members.members}
+        else:
+            expected_nodes = set(local.bootstrap.nodes)
         silent = ", ".join(sorted(expected_nodes - answered_nodes))
         step = "vote" if self.epoch else "pre-vote"
         if not silent:

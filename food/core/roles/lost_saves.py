@@ -68,24 +68,26 @@ class LostSaves:
         return max(last, self._needed_log)
 
     def tick(self) -> Epoch | None:
-        """Take the next step if that is possible; return an epoch that the caller must promise at once, if any."""
-        local = self._local
+        """Advance the recovery of a store that has lost saves; return an epoch that it must promise at once, if any."""
         if not self.is_incomplete:
             return None
         if self._needed_log is None:
             if self._obstacle():
-                return None
-            self._needed_log = self._best_log()
+                return None  # step 1: the peers' replies do not yet show what it has lost
+            self._needed_log = self._best_log()  # step 2: it may vote again
             return self._forgotten_promise()
-        if local.log.last >= self._needed_log and not local.members_pending:
-            self.forget()
-            # The store may have forgotten a renunciation, on which its peer relies. The primary then renews the list.
-            if (members := local.committed_members) and members.witness and len(members.members) == 2:
-                self._witness.renounce(members)
-            local.outbox.log_change(
-                "notice", "lost saves recovered: this store has caught up, and is a full member again"
-            )
+        if self._local.log.last >= self._needed_log and not self._local.members_pending:
+            self._become_full_member()  # step 3
         return None
+
+    def _become_full_member(self) -> None:
+        self.forget()
+        # The store may have forgotten a renunciation, on which its peer relies. The primary then renews the list.
+        members = self._local.committed_members
+        if members and members.witness and len(members.members) == 2:
+            self._witness.renounce(members)
+        text = "lost saves recovered: this store has caught up, and is a full member again"
+        self._local.outbox.log_change("notice", text)
 
     def forget(self) -> None:
         """Record that this store is complete: it has caught up, or an operator has accepted the loss."""
@@ -162,7 +164,8 @@ class LostSaves:
         return lost.is_reached_by(self._best_log())
 
     def _may_majority_be_incomplete(self) -> bool:
-        known, memberships = self._peers.known, self._newest_memberships()
+        known = self._peers.known
+        memberships = self._newest_memberships()
         incomplete = {self._local.store, *known} - self._complete_stores()
         if memberships is None:  # any other store that has lost saves could make a majority with this one
             return any(peer.reply.membership_number for store, peer in known.items() if store in incomplete)

@@ -51,7 +51,8 @@ class RoleState(Enum):
     LENT_PRIMARY = Mandate.LENT, Phase.LEADING  # until its barrier is committed
 
     def __init__(self, mandate: Mandate, phase: Phase):
-        self.mandate, self.phase = mandate, phase
+        self.mandate = mandate
+        self.phase = phase
         self.is_promoted = mandate in (Mandate.PROMOTED, Mandate.LENT)
         self.is_interim = mandate in (Mandate.INTERIM, Mandate.PLANNED)
         self.has_candidate = phase in (Phase.PRE_VOTING, Phase.CAMPAIGNING)

@@ -34,7 +34,8 @@ class PendingFencings:
         """Record the pending entries. `saved` is the result of `ages` from an earlier process, if any."""
         if self._completed is None:
             self._entries = sorted(Entry(now_ms - minutes * MINUTE_MS, checksum) for checksum, minutes in saved)
-        unmatched, kept = Counter(checksums), []
+        unmatched = Counter(checksums)
+        kept = []
         for entry in self._entries:  # of equal entries, the youngest is the one that has ended
             if unmatched[entry.checksum]:
                 unmatched[entry.checksum] -= 1

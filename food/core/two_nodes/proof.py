@@ -176,20 +176,28 @@ class TerminationProofs:
     def on_peer_check(self, check: PeerCheck, poll_round: int) -> None:
         """Record what a peer check shows: exits that the guardian reports, a running process, or a stop or fencing."""
         began_round = check.began.round if check.began else poll_round
-        if check.former:  # an earlier process, whose exit its guardian (the supervisor) has recorded
-            self.prove(check.node, check.former, Termination("stopped", began_round, poll_round, self_reported=True))
-        if check.process and check.ended:  # the guardian reports the exit
-            self.prove(check.node, check.process, Termination("stopped", began_round, poll_round, self_reported=True))
+        # The guardian is the daemon's parent process, so its report of an exit needs no other evidence.
+        reported_exit = Termination("stopped", began_round, poll_round, self_reported=True)
+        if check.former:
+            self.prove(check.node, check.former, reported_exit)
+        if check.process and check.ended:
+            self.prove(check.node, check.process, reported_exit)
         elif check.process and check.operation and not check.stopped:
-            # Pacemaker shows it running (T2). A process that appears after a stop was started by hand, and is ignored.
-            record = self._lookup_or_add(check.node, check.process)
-            if record.baseline is None:  # only once: a later check may already include the fencing that kills it
-                record.baseline, record.fencing_failed = Baseline.of(check), check.fencing_failed
+            # A process that appears after a stop was started by hand, so Pacemaker's later reports are not about it.
+            self._record_running(check.process, check)
+
+        # A stop or a fencing ends only the processes that were seen running before it (T2).
         for (node, process), record in list(self._records.items()):
             if node == check.node and record.baseline is not None:
                 if cause := _termination_cause(record.baseline, check):
                     self.prove(node, process, Termination(cause, began_round, poll_round, self_reported=False))
                 self._record_observation(record, Baseline.of(check), poll_round)
+
+    def _record_running(self, process: ProcessId, check: PeerCheck) -> None:
+        record = self._lookup_or_add(check.node, process)
+        if record.baseline is None:  # only once: a later check may already include the fencing that kills it
+            record.baseline = Baseline.of(check)
+            record.fencing_failed = check.fencing_failed
 
     def prove(self, node: str, process: ProcessId, termination: Termination) -> None:
         """Record the report `termination` that a peer's process has terminated.
@@ -214,7 +222,8 @@ class TerminationProofs:
             _merge_oldest_observation(record)
         if record.report is None or record.report.ended_round >= answered_round:
             return ""
-        refuted_cause, record.report = record.report.how, None
+        refuted_cause = record.report.how
+        record.report = None
         return refuted_cause
 
     def _record_observation(self, record: ProcessRecord, seen: Baseline, poll_round: int) -> None:

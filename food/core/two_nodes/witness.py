@@ -31,12 +31,14 @@ class Witness:
         self._local = local
         self._id = NO_WITNESS  # the witness that the next five attributes describe
         self._record: Record | None = None  # as last seen; None until then, and if it is missing or malformed
-        self._revision = 0
+        self._revision = 0  # of that record, for the next compare-and-set
         self._error: str | None = None  # why the last call failed; "" if it succeeded, None before the first
         self._call: WitnessCall | None = None  # the call in progress
         self._called_ms: int | None = None  # when the last call began
         self._call_count = 0
-        self._wants_claim = self._is_serving = self._is_takeover = False
+        self._wants_claim = False  # this member leads or campaigns, and its peer seems to be gone
+        self._is_serving = False  # it is the primary
+        self._is_takeover = False  # only the peer's silence suggests that it is gone
         self._has_contact = False  # the last call has succeeded, and did so while the present claim was wanted
         self._is_ahead_of_both = False  # the peer's last poll reply showed that it also lacks what the record shows
         self._is_primary_writing = False  # since the last call, a primary has reported that it uses the same witness
@@ -193,7 +195,8 @@ class Witness:
     @property
     def offered_id(self) -> str:
         """The ID of the witness that this node's parameter names, or UNKNOWN_WITNESS while that cannot be used."""
-        configured, members = self._local.environment.witness, self._local.committed_members
+        configured = self._local.environment.witness
+        members = self._local.committed_members
         if configured == NO_WITNESS:
             return NO_WITNESS
         return UNKNOWN_WITNESS if members is None or self._fault(members) else configured
@@ -231,7 +234,8 @@ class Witness:
 
     def problem(self) -> Condition | None:
         """Return what an operator must repair about the witness, or None."""
-        members, configured = self._consulting_members(), self._local.environment.witness
+        members = self._consulting_members()
+        configured = self._local.environment.witness
         if members is None or (not members.witness and configured in (NO_WITNESS, UNKNOWN_WITNESS)):
             return None
         fault = self._fault(members) if self._error is not None else None
@@ -261,14 +265,25 @@ class Witness:
         `wants_claim` says that it leads or is being promoted, and that its peer seems to have terminated.
         `is_takeover` says that only the peer's silence suggests that.
         """
-        self._wants_claim, self._is_serving, self._is_takeover = wants_claim, is_serving, is_takeover
+        self._wants_claim = wants_claim
+        self._is_serving = is_serving
+        self._is_takeover = is_takeover
         self._has_contact = self._has_contact and wants_claim
-        if (configured := self._local.environment.witness) != self._id:
-            self._id, self._record, self._error, self._call, self._called_ms = configured, None, None, None, None
-            self._history = RecordHistory()
+        if self._local.environment.witness != self._id:
+            self._switch_to(self._local.environment.witness)
         if self._call and self._called_ms is not None and now_ms - self._called_ms >= CALL_TIMEOUT_MS:
-            self._call, self._error = None, f"no reply within {CALL_TIMEOUT_MS // 1000} s"
+            self._call = None
+            self._error = f"no reply within {CALL_TIMEOUT_MS // 1000} s"
             self._history.on_failure()
+
+    def _switch_to(self, witness_id: str) -> None:
+        """Forget what was known about the former witness, because the parameter names another one."""
+        self._id = witness_id
+        self._record = None
+        self._error = None
+        self._call = None
+        self._called_ms = None
+        self._history = RecordHistory()
 
     def start_due_call(self, now_ms: int) -> WitnessCall | None:
         """Return the call to make now, or None. The caller carries it out, and passes the result to `on_reply`."""
@@ -277,7 +292,8 @@ class Witness:
         record = self._next_record(members)
         if self._called_ms is not None and now_ms - self._called_ms < self._interval_ms(members, record):
             return None
-        self._call_count, self._called_ms = self._call_count + 1, now_ms
+        self._call_count = self._call_count + 1
+        self._called_ms = now_ms
         self._call = WitnessCall(self._call_count, self._id, record and pack_record(record), self._revision)
         return self._call
 
@@ -298,7 +314,8 @@ class Witness:
 
     def _next_record(self, members: MemberList) -> Record | None:
         """Return what this member should write over the last record that it has seen, or None if it only reads."""
-        local, seen = self._local, self._record
+        local = self._local
+        seen = self._record
         if seen is None or self._id != members.witness or _is_foreign(seen, members):
             return None
         if self._claimant(members) or self._is_outdated(members):
@@ -317,17 +334,28 @@ class Witness:
         assert self._called_ms is not None
         self._history.on_reply(reply, self._called_ms)
         if reply.record is not None:
-            self._peer_lacks_witness_in = 0  # it may have returned for the peer too
-        self._call, self._error = None, reply.error
+            self._peer_lacks_witness_in = 0  # the witness is reachable, so it may be for the peer too by now
+        self._call = None
+        self._error = reply.error
         self._has_contact = self._wants_claim and not reply.error
-        if reply.error:
-            return
-        # A serving primary rewrites an unclaimed record at every call, which raises its revision.
-        is_unchanged = reply.revision == self._revision and self._record is not None and not self._record.claimant
-        self._unchanged_reads = self._unchanged_reads + 1 if is_unchanged and self._is_primary_writing else 0
+        if not reply.error:
+            self._count_unchanged_read(reply.revision)
+            self._update_record(parse_record(reply.record), reply.revision)
+
+    def _count_unchanged_read(self, revision: int) -> None:
+        """Count the reads in a row that show no write, although a primary keeps rewriting an unclaimed record."""
+        is_unchanged = revision == self._revision and self._record is not None and not self._record.claimant
+        if is_unchanged and self._is_primary_writing:
+            self._unchanged_reads += 1
+        else:
+            self._unchanged_reads = 0
         self._is_primary_writing = False
-        former, self._revision = self._record, reply.revision
-        self._record = record = parse_record(reply.record)
+
+    def _update_record(self, record: Record | None, revision: int) -> None:
+        """Remember the witness's record, save that it belongs to a survivor's new cluster, and log a new claim."""
+        former = self._record
+        self._record = record
+        self._revision = revision
         members = self._local.committed_members
         if members and members.replaces and self._own_record(members) and not self._has_closed(members):
             self._local.save_metadata(self._local.metadata._replace(closed_cluster=members.cluster))
