@@ -102,7 +102,8 @@ class Trio:
         self.primary = self.nodes["n1"]
         for _ in range(100):
             self.deliver()
-        self.primary.replica.leadership.promote(self.now_ms, self.now_ms + 10_000)
+        leadership = getattr(self.primary.replica, "leadership", self.primary.replica)  # 0.8.0 has no such part
+        leadership.promote(self.now_ms, self.now_ms + 10_000)
         while self.primary.replica.local.state.log_version < CLUSTER_SESSIONS_VERSION:
             self.deliver()
 
