@@ -91,9 +91,8 @@ class CommitStall:
     def _node_name(self, store: str) -> str:
         peer = self._peers.known.get(store)
         members = self._local.log.members
-        if peer:
-            return peer.member.node
-        return members.node_of(store) if members else store
+        listed_name = members.node_of(store) if members else store
+        return peer.member.node if peer else listed_name
 
     def _is_replaceable(self, now_ms: int) -> bool:
         """Return whether Pacemaker could promote another member that has a majority without this node."""
