@@ -129,7 +129,7 @@ def _recovery_problem(world: World, written_revision: int) -> str:
     for node in world.nodes.values():
         if node.local.state.revision < written_revision:
             return f"{node.name} does not catch up"
-        if any(watch.after < written_revision for watch in node.watchers.all):
+        if not node.watchers.have_reached(written_revision):
             return f"a watch on {node.name} does not catch up"
     return "a lease does not expire" if world.clients.holds_lock else ""
 

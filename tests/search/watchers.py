@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from food.core.raft.messages import Append, Digest, Heartbeat, Message, Poll, PollReply, SupportedVersion
+from food.core.requests import watches
 from food.core.requests.watches import WAIT_MS
 from food.core.state.machine import Result
 from search.clients import Clients
@@ -59,6 +60,14 @@ class Watchers:
             del self._idle[0]
         if len(self.all) < WATCHERS_MAX:
             self._idle.append(watch)
+
+    def have_reached(self, revision: int) -> bool:
+        """Return whether every watcher has reached `revision`, except those that the node is right to refuse."""
+        lagging = [watch for watch in self.all if watch.after < revision]
+        if sum(watch.subscribes for watch in self.all) > 1:  # a node serves only the newest, so they end each other
+            lagging = [watch for watch in lagging if not watch.subscribes]
+        # An overloaded node accepts fewer watches than it may have watchers, and may refuse the same one every time.
+        return len(lagging) <= max(0, len(self.all) - watches.WATCHES_MAX)
 
     def on_disconnect(self) -> None:
         self._idle, self._sent = self.all, {}
