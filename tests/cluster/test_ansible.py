@@ -281,9 +281,10 @@ def test_a_later_node_must_become_a_voting_member(tmp_path, bundle):
 
         run = ansible.play("install.yml", food_bundle=bundle)
         assert failed_task(run) == "Require every node to be a voting member"
-        for remedy in ("crm_resource --cleanup --resource food --node n3", "foodctl member add n3"):
+        cleanup = "crm_resource --wait && crm_resource --cleanup --resource food --node n3"
+        for remedy in (cleanup, "foodctl member add n3"):
             assert f"`{remedy}`" in run.output
-            cluster.operator(*remedy.split())
+            cluster.operator("sh", "-c", remedy)
             cluster.wait(lambda: cluster.runs("n3") and cluster.idle(), "food on n3")
         cluster.settle()
         assert ansible.play("install.yml", "--start-at-task=Wait until a failover would work").succeeded
