@@ -82,9 +82,8 @@ def renewal_is_confirmed_unrecorded():
 
 def owner_is_not_stored():
     def set_owner(original, state, *args):
-        changed = {*state._changed_records}
-        original(state, *args)
-        state._changed_records = changed
+        with replaced(State, "_record_lease_change", ignore):
+            original(state, *args)
 
     return replaced(State, "set_lease_owner", set_owner)
 
