@@ -63,12 +63,12 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> bool:
             shell.publish(message)
         for node, fetch in ready.fetch:
             shell.send(node, fetch)
-            replica.on_chunk_requested()
+            replica.on_chunk_requested()  # process the last snapshot chunk while its sender builds the next
         if ready.save is None:
             break
         shell.save(ready.save)
         if replica.local.needs_state_load:  # the save has installed a snapshot
-            # A donor retains the log after its snapshot only while the reader keeps sending requests.
+            # Loading it takes long, so the shell repeats our fetches, or its sender would discard the entries after it.
             fetches = [(node, message) for node, message in ready.send if isinstance(message, Fetch)]
             replica.local.load(partial(shell.load_state, fetches))
         replica.saved(now_ms)

@@ -59,10 +59,10 @@ class MemoryBudget(NamedTuple):
     @classmethod
     def of(cls, memory: int, quota_mib: int | None = None, history_mib: int | None = None) -> MemoryBudget:
         """Divide `memory` bytes among the daemon's uses; `quota_mib` and `history_mib` override the defaults."""
-        spare = memory // SPARE_DIVISOR
-        kept_log = min(KEPT_LOG_BYTES_MAX, memory // KEPT_LOG_DIVISOR)
+        spare = memory // SPARE_DIVISOR  # for messages, replies, pending entries and fragmentation
+        kept_log = min(KEPT_LOG_BYTES_MAX, memory // KEPT_LOG_DIVISOR)  # applied entries, for lagging backups
         state_and_history = memory - spare - PROCESS_BYTES - kept_log
-        history = min(HISTORY_BYTES_MAX, memory // HISTORY_DIVISOR)
+        history = min(HISTORY_BYTES_MAX, memory // HISTORY_DIVISOR)  # recent changes, for watches
         if history_mib is not None:
             # All nodes get the same setting. On a small one, it must leave room for the state.
             history_max = max(history, state_and_history // 2)
@@ -76,10 +76,10 @@ class MemoryBudget(NamedTuple):
             configured_quota=None if quota_mib is None else quota_mib * MIB,
             history=history,
             kept_log=kept_log,
-            reader_log=min(READER_LOG_BYTES_MAX, kept_log + memory // READER_LOG_DIVISOR),
-            log=min(LOG_BYTES_MAX, kept_log + spare),
+            reader_log=min(READER_LOG_BYTES_MAX, kept_log + memory // READER_LOG_DIVISOR),  # while a snapshot is sent
+            log=min(LOG_BYTES_MAX, kept_log + spare),  # with the uncommitted entries
             spare=spare,
-            views=memory // VIEWS_DIVISOR,
+            views=memory // VIEWS_DIVISOR,  # old rows that exports and a snapshot keep
             replies=min(REPLIES_BYTES_MAX, max(MIB, memory // REPLIES_DIVISOR)),
         )
 

@@ -3,6 +3,10 @@
 This is Raft without its election timer: the caller decides when to `campaign` and when to `resign`, and no choice of
 those moments can lose a write. An `Observer` learns of each change of role, and cannot prevent one.
 
+A save is one transaction that a node syncs to its disk. A Seal is Raft's RequestVote, and Sealed grants the vote. The
+barrier is the no-op entry with which a new primary begins its epoch (term). `Candidate._count_votes` counts the votes
+(roles/candidate.py), and `Primary.maybe_commit` commits entries (roles/primary.py).
+
 raft/messages.py maps food's terms to Raft's, and roles/ has the three roles. food adds three things to the paper:
 
 - A candidate fetches the best log among its voters, instead of being refused for a stale one.
@@ -170,13 +174,14 @@ class RaftNode:
             self._survivor.on_continue_alone(candidate.first_membership)
         primary.begin(candidate.first_membership, pack_promotion(promotion))
         primary.negotiate_log_version(self._peers.log_versions)
-        if forced := self._survivor.forced_membership:
+        if forced := self._survivor.forced_membership:  # an operator has given up the other members
             # The abandoned members may have shown clients newer revisions, which must not be used again.
             primary.raise_revision(survivors_revision(self.local.state.revision, forced, promotion.at_ms))
 
         self._survivor.on_lead()
         self.divergence.on_lead()
-        self.lost_saves.forget()  # with either record, only `foodctl member survive` gets here
+        # A node with lost saves or a commit conflict wins only after `foodctl member survive` has accepted the loss.
+        self.lost_saves.forget()
         self.commit_conflict.forget()
         text = f"election won: epoch {epoch.number} starts at log entry {primary.barrier}"
         self.local.outbox.log_change("notice", text)
@@ -235,15 +240,16 @@ class RaftNode:
                     self.donor.on_ack(sender.store, message.matched, now_ms)
             case Heartbeat() | Append():
                 self._on_append_or_heartbeat(sender, message, now_ms)
-            case Seal():
+            case Seal():  # a vote request
                 self._on_seal(sender, message.epoch, now_ms)
-            case Sealed():
+            case Sealed():  # a vote
                 if self.candidate:
                     self.candidate.on_sealed(sender, message, now_ms)
             case Refused():
                 self._on_refused(sender, message, now_ms)
             case Chunk(final=True) if self.local.staged_only:
-                self.deferred_chunk = (sender, message)  # installing it leaves no state until the save is done
+                # This snapshot is only on disk, so installing it leaves no state to read until the save is done.
+                self.deferred_chunk = (sender, message)
             case FetchReply() | Chunk():
                 self._on_fetched(sender, message, now_ms)
             case _:  # Fetch or FetchChunk

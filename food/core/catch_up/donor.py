@@ -71,7 +71,7 @@ class Donor:
         local = self._local
         log = local.log
         link = self._links[sender.store]  # the flow control for this node
-        bytes_max = self._reply_bytes_max(link, now_ms, gentle=False)
+        bytes_max = self._reply_bytes_max(link, now_ms, gentle=False)  # only snapshot chunks shrink to spare clients
         entries = log.after(fetch.after, min(RANGE_BYTES_MAX, bytes_max))
         # Only a few large entries fit in a normal batch, and clients could append them faster. So send a larger one.
         has_few_entries = 0 < len(entries) < LARGE_RANGE_ENTRIES

@@ -47,15 +47,16 @@ class JoinThrottle:
         }
 
     def _advance(self, store: str, matched: int, small_bytes: int) -> Progress:
-        """Return a node's new progress, with its limit raised by half of what it has received since the last tick.
+        """Return a lagging node's new progress, which limits how far the log may grow before large writes are delayed.
 
+        The limit rises by half of what the node has received since the last tick, so that its lag shrinks.
         `small_bytes` is what small writes, which are never delayed, have appended since then. The limit is renewed only
         if the node receives more than they append. Otherwise it would not catch up even without any large writes.
         """
         log, former = self._local.log, self._progress.get(store)
         if former is None:  # its limit starts out expired, because the node has not shown yet that it can catch up
             return Progress(matched, appended_bytes_max=log.appended_bytes + BURST_BYTES, expires_ms=self._now_ms)
-        deficit_bytes = min(former.deficit_bytes + small_bytes, BURST_BYTES)
+        deficit_bytes = min(former.deficit_bytes + small_bytes, BURST_BYTES)  # how far small writes have outrun it
         if matched == former.matched:  # it has received nothing
             return former._replace(deficit_bytes=deficit_bytes)
 

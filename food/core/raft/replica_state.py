@@ -394,7 +394,7 @@ class ReplicaState:
         """
         assert commit <= self.log.last.index, f"commit {commit} beyond the log's end {self.log.last.index}"
         self.commit_target = max(self.commit_target, commit)
-        self._may_flush_early = True
+        self._may_flush_early = True  # applying entries can make a flush due before its timer
         results: list[tuple[int, Result]] = []
         apply = self.state.apply
         work_before = self.state.work  # a running estimate of processor time
@@ -560,8 +560,9 @@ class ReplicaState:
     def _flush(self, now_ms: int) -> None:
         """Add the applied key changes to the next disk write if enough have accumulated or enough time has passed.
 
-        The change history is saved first, and the log is compacted afterwards. A damaged state is never flushed, so
-        that a restart gets the right one from the last flush and the log.
+        Until this flush, the changes are on disk only as log entries, which a restart replays. The change history is
+        saved first, and the log is compacted afterwards. A damaged state is never flushed, so that a restart gets the
+        right one from the last flush and the log.
         """
         unflushed_entries = self.state.applied - self._flushed_index
         appended_bytes = self.log.appended_bytes  # a running total
@@ -569,12 +570,12 @@ class ReplicaState:
         is_backlog_small = (
             unflushed_entries < FLUSH_ENTRIES
             and unflushed_bytes < FLUSH_BYTES
-            and unflushed_bytes < self.budget.replies  # the lower limit on a node with little memory
+            and unflushed_bytes < self.budget.replies  # borrowed as a limit that shrinks with the node's memory
             and self.state.changed_keys < unflushed_entries + FLUSH_KEYS  # one entry can change many keys
         )
-        has_unwanted_entries = self._unwanted_index > self.log.base.index  # `discard_applied_log` wants them gone
+        has_unwanted_entries = self._unwanted_index > self.log.base.index  # possibly damaged: `discard_applied_log`
         may_discard_unwanted = has_unwanted_entries and self.keep_log_after is None  # no peer is about to fetch them
-        is_history_partly_saved = self._flush_delays > 0
+        is_history_partly_saved = self._flush_delays > 0  # the last flush had to wait for the rest of it
         has_unfinished_work = is_history_partly_saved or may_discard_unwanted
         if has_unfinished_work:
             interval_ms = 1  # continue it in the next iteration, not in this one
@@ -583,7 +584,8 @@ class ReplicaState:
         else:
             interval_ms = 0
         is_due = now_ms - self._flushed_ms >= interval_ms
-        # While any of this holds, the next iteration must call this method again, without waiting for FLUSH_MS.
+        # Have the next iteration try again, without waiting for FLUSH_MS, while work may remain. A due flush can still
+        # be put off below, and the scrubber verifies only some of the overwritten `removed_rows` before each try.
         self._may_flush_early = is_due or has_unfinished_work or has_unwanted_entries or bool(self.state.removed_rows)
         if not is_due or not self.scrubber.verify_before_flush():
             return

@@ -187,11 +187,14 @@ class Candidate:
     # --- 3. Adopt the best log, then count again in the member list of that log. ---
 
     def _count_votes(self, now_ms: int) -> None:
-        """Count the votes, and set `won` or `failure`, or else fetch a voter's more up-to-date log."""
+        """Count the votes, and set `won` or `failure`, or else fetch a voter's more up-to-date log.
+
+        A win that changes the members also sets `first_membership`, which the new primary appends first.
+        """
         local = self._local
         if local.store not in self._votes:
             return  # our own promise is not durable yet
-        # A vote counts only once our log is at least as up to date as the voter's (P3). If the donor dies before its
+        # A vote counts only once our log is at least as up to date as the voter's (P3). If a voter dies before its
         # log has arrived, we need a majority without it.
         counted_stores = {
             store for store, sealed in self._votes.items() if store == local.store or sealed.last <= local.log.last
@@ -329,10 +332,13 @@ class Candidate:
         return self._describe_missing_replies()
 
     def _describe_missing_replies(self) -> str:
-        """Describe which nodes have not answered the pre-vote or the vote, and why no proof replaces them."""
+        """Describe which nodes have not answered the pre-vote or the vote, and why no proof replaces them.
+
+        One of two members needs no answer if it has proof that its peer has terminated, such as a fencing.
+        """
         local = self._local
         if blocker := self._survivor.leadership_blocker(self.started_ms):
-            return blocker.text
+            return blocker.text  # a sole member has yet to rule out a newer membership elsewhere
         answered_stores = {local.store, *(self._votes if self.epoch else self._replies)}
         answered_nodes = {self._members[store].node for store in answered_stores if store in self._members}
         if local.log.members:

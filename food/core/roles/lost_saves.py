@@ -95,11 +95,14 @@ class LostSaves:
             self._local.save_metadata(self._local.metadata._replace(lost_saves=None))
 
     def _obstacle(self) -> Condition | None:
-        """Return why the peers' replies do not yet cover everything that this store may have lost, or None."""
+        """Return why this store, which has lost disk writes, must not vote yet, or None if it may.
+
+        It may once the peers' replies show every vote and acknowledged entry that it could have forgotten.
+        """
         local = self._local
         if silent := self._silent_members():  # one of them may hold a vote or an entry that this store has forgotten
             return Code.LOST_SAVES_WAITING(nodes=", ".join(sorted(silent)))
-        if unanswered := self._witness.awaited_first_reply():
+        if unanswered := self._witness.awaited_first_reply():  # it may show that this store has written alone
             return unanswered
         if self._do_peers_cover_loss():
             return None
@@ -107,7 +110,7 @@ class LostSaves:
         # An acknowledged write may be missing from every log, so this store must not vote. The rest selects the remedy.
         if self._has_lost_membership() and (silent := self._silent_nodes()):
             return Code.LOST_SAVES_WAITING(nodes=", ".join(sorted(silent)))  # ask them before giving up any write
-        if local.is_quorum(self._complete_stores()):  # they elect a primary, whose epoch ends the doubt
+        if local.is_quorum(self._complete_stores()):  # peers that have lost nothing can elect a primary without us
             return Code.LOST_SAVES_CATCHING_UP()
         if any(peer.reply.membership_number for peer in self._peers.known.values()):  # some peer's store is not empty
             return Code.LOST_SAVES_ON_ALL_COPIES()

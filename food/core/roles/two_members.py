@@ -36,7 +36,7 @@ class MembershipUpdater:
     def tick(self, primary: Primary, now_ms: int) -> None:
         """Drop a peer that has terminated, add back one that has returned, undo a rejoin, or update the witness."""
         outbox = self._local.outbox
-        if alone := self._survivor.membership_without_peer(now_ms):
+        if alone := self._survivor.membership_without_peer(now_ms):  # a membership of only this node
             self._survivor.on_continue_alone(alone)
             primary.force_membership(alone)
         elif returning := self._rejoining_member(primary, now_ms):
@@ -48,7 +48,7 @@ class MembershipUpdater:
             primary.force_membership(alone)
         else:
             witness = self._next_witness(primary, now_ms)
-            if witness is not None and self._gate.request_renewal(now_ms):
+            if witness is not None and self._gate.request_renewal(now_ms):  # a fencing of the peer may delay it
                 self._renew_membership(primary, witness)
 
     def _rejoining_member(self, primary: Primary, now_ms: int) -> Member | None:
@@ -85,13 +85,14 @@ class MembershipUpdater:
     def _next_witness(self, primary: Primary, now_ms: int) -> str | None:
         """Return the witness of the next membership ("" for none), or None if the present membership can stay (T19).
 
-        The pair needs a new membership if both members' parameters name another witness, or if only one of them could
-        go on alone from this one.
+        The witness is a third host that lets only one of two members continue alone, once for each membership number.
+        So the pair needs a new membership if a member has claimed or renounced that right but both are still together.
+        It also needs one if both members' parameters name another witness.
         """
         members = self._local.log.members
         if members is None or self._local.members_pending or not primary.serving:
             return None
-        own_choice = self._witness.offered_id
+        own_choice = self._witness.offered_id  # from this node's parameter; unknown while that witness is unusable
         wants_change = own_choice not in (UNKNOWN_WITNESS, members.witness)
         if len(members.members) == 1 and not members.away:  # the peer was removed, so nobody else has to agree
             return own_choice if wants_change else None
@@ -100,7 +101,7 @@ class MembershipUpdater:
             return None  # without the peer, the new membership would never be committed
         if wants_change and own_choice == peer.reply.witness:
             return own_choice
-        if self._witness.is_decided(members):  # a claim or a renunciation applies only to the present number
+        if self._witness.is_decided(members):  # with a new number, either member may continue alone again
             return members.witness
         return None
 
