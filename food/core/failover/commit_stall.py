@@ -51,6 +51,7 @@ class CommitStall:
     def _diagnose(self, primary: Primary, now_ms: int) -> None:
         """Record why commits have stalled, once an entry has waited for STALL_MS."""
         local = self._local
+        # While a membership of two is being replaced, a commit also needs its members: the extra quorum stores.
         other_stores = {*local.voters, *local.extra_quorum_stores} - {local.store}
         lagging = [store for store in sorted(other_stores) if primary.matched(store) <= local.commit]
         self._track_progress(primary, lagging, now_ms)
@@ -67,7 +68,7 @@ class CommitStall:
             self.why = Code.COMMITS_AWAIT_CATCH_UP(nodes=names)
         else:  # they respond, but get no entries, so the fault may be this node's
             self.why = Code.ENTRIES_NOT_DELIVERED(nodes=names)
-            self._decide_on_offer(now_ms)
+            self._decide_on_offer(now_ms)  # of the primary role to another member
 
     def _track_progress(self, primary: Primary, lagging: list[str], now_ms: int) -> None:
         """Record when one of the lagging members last received entries or a part of a snapshot."""

@@ -193,13 +193,16 @@ class Leadership:
     # --- The policy's view ---
 
     def _view(self, now_ms: int) -> RoleView:
-        """Return the facts for a tick. To keep that cheap, gather only those that can matter in this state."""
+        """Return the facts from which policy.py decides on a change of role.
+
+        This runs in every tick, so it gathers only those that can matter in the current state.
+        """
         state = self.state
         raft = self._raft
         takeover = self._takeover
         if raft.primary and not state.is_interim:
             return self._view_of_primary(raft.primary, now_ms)
-        if state is RoleState.ARMED_BACKUP:
+        if state is RoleState.ARMED_BACKUP:  # it may start an election without Pacemaker
             score = self._score.desired.score
             return RoleView(
                 state,
@@ -207,13 +210,13 @@ class Leadership:
                 has_acceptable_offer=self._handover.can_accept_offer(raft.backup, score is not None, now_ms),
                 is_own_turn=takeover.is_own_turn(score, now_ms),
             )
-        if state is RoleState.LENT_BACKUP:
+        if state is RoleState.LENT_BACKUP:  # it is still promoted, but a peer has taken over
             return RoleView(
                 state,
                 is_role_lost=takeover.is_role_lost(now_ms),
                 may_take_role_back=takeover.may_take_role_back(raft.backup, raft.caught_up_ms, now_ms),
             )
-        if state.is_interim:
+        if state.is_interim:  # it leads or campaigns without being promoted
             return self._view_of_interim(now_ms)
         return RoleView(state, has_reason_to_arm=takeover.has_reason_to_arm(now_ms))
 
@@ -267,11 +270,14 @@ class Leadership:
     # --- Carrying out decisions ---
 
     def _carry_out(self, decision: Decision, view: RoleView, now_ms: int) -> None:
-        """Make the change of role that the policy has chosen in a tick."""
+        """Make the change of role that the policy has chosen in a tick, from the facts in `view`.
+
+        An *interim* primary leads without being promoted. The promoted node that it supersedes has *lent* its role.
+        """
         log_change = self._local.outbox.log_change
         deadline_ms = now_ms + REELECTION_TIMEOUT_MS
         match decision:
-            case Decision.ACCEPT_OFFER:
+            case Decision.ACCEPT_OFFER:  # the primary is leaving, and offers its role to this node
                 self._handover.accept_offer(now_ms)
                 self._campaign(decision.event, now_ms, deadline_ms)
             case Decision.TAKE_OVER:
@@ -280,8 +286,9 @@ class Leadership:
                 self._campaign(decision.event, now_ms, deadline_ms)
             case Decision.TAKE_ROLE_BACK:
                 log_change("notice", "takeover: this node is still promoted, and takes its role back")
+                # A promote action may still be waiting, and its later deadline must not be shortened.
                 self._campaign(decision.event, now_ms, max(self._election_deadline_ms, deadline_ms))
-            case Decision.STAND_BACK:
+            case Decision.STAND_BACK:  # leave the next election to Pacemaker
                 self._give_up_role(decision.event, now_ms, drain_ms=0)
             case Decision.GIVE_WAY:
                 log_change("notice", "takeover ended: Pacemaker would not promote this node")
@@ -291,12 +298,12 @@ class Leadership:
             case Decision.TIME_OUT:
                 self._step_down("promotion timed out: no majority acknowledged the epoch's first entry")
                 self._takeover.let_peers_try_first()
-            case Decision.YIELD:
+            case Decision.YIELD:  # this interim primary cannot write, and a peer could
                 assert view.yield_reason is not None
                 self._takeover.on_yield()
                 self._commit_stall.on_demote(now_ms)
                 self._step_down(f"{view.yield_reason.text}; another node takes over")
-            case Decision.KEEP_RETURNED_ROLE:
+            case Decision.KEEP_RETURNED_ROLE:  # it has won its lent role back
                 self.failure = None
                 self._role.apply(decision.event)
             case _:

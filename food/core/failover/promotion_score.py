@@ -112,14 +112,19 @@ class ScoreInputs(NamedTuple):
 
 
 def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
-    """Return the promotion score that this node should have, or None to leave the current score unchanged."""
-    if inputs.lost_role:  # Pacemaker has to move the role
+    """Return the promotion score that this node should have, or None to leave the current score unchanged.
+
+    In contrast, `DesiredScore(None, ...)` withdraws the score, so that Pacemaker does not promote this node. With
+    `if_replaceable`, that happens only once another node has a score.
+    """
+    if inputs.lost_role:  # it is still promoted, but has stopped leading for good, so Pacemaker has to move the role
         return DesiredScore(None, inputs.lost_role)
-    if inputs.lent_ms is not None and inputs.role != Role.PRIMARY:  # an interim primary has this promoted node's role
+    # This node is still promoted, but has lent its role: `lent_ms` ago, a peer took over without Pacemaker.
+    if inputs.lent_ms is not None and inputs.role != Role.PRIMARY:
         if inputs.lent_ms < TAKEOVER_QUIET_MS and not inputs.diverged:  # it will probably take the role back
             return DesiredScore(SCORE_PRIMARY, Code.ROLE_LENT())
         return DesiredScore(None, Code.ROLE_LENT(), if_replaceable=True)
-    if inputs.leads:
+    if inputs.leads:  # it has won an election, and is not being demoted
         return _primary_score(inputs)
     if inputs.role == Role.CANDIDATE:  # it keeps the score that it was promoted for
         return None
@@ -138,7 +143,11 @@ def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
 
 
 def _primary_score(inputs: ScoreInputs) -> DesiredScore:
-    """Return the promotion score of a node that leads. `if_replaceable` keeps its score until a peer has one."""
+    """Return the promotion score of a node that leads. `if_replaceable` keeps its score until a peer has one.
+
+    `interim_ms` is for how long it has led without being promoted. Such a node at first keeps a backup's score,
+    SCORE_IN_SYNC. After a takeover, it then outbids the promoted node with SCORE_INTERIM.
+    """
     if inputs.yield_reason:  # it cannot write
         return DesiredScore(None, inputs.yield_reason, if_replaceable=True)
     if inputs.isolated:
@@ -146,11 +155,13 @@ def _primary_score(inputs: ScoreInputs) -> DesiredScore:
         if inputs.indispensable:  # giving the score up helps nobody: no other node could lead
             return DesiredScore(SCORE_PRIMARY, blocked)
         return DesiredScore(None, blocked, if_replaceable=True)  # the others may have a majority without it
-    if inputs.is_planned:  # Pacemaker is about to promote a node, and a higher score could change that plan
+    if inputs.is_planned:
+        # The former primary has handed the role over. Pacemaker is about to promote a node, and a higher score could
+        # change that plan.
         return DesiredScore(SCORE_IN_SYNC, Code.PRIMARY())
     if inputs.interim_ms is None:  # Pacemaker has promoted it
         return DesiredScore(SCORE_PRIMARY, Code.PRIMARY())
-    # After a takeover, the promoted node first gets time to return. A higher score is published only after HOLD_MS.
+    # The promoted node first gets TAKEOVER_QUIET_MS to return. `Hysteresis` adds the last HOLD_MS of that wait.
     if inputs.interim_ms < TAKEOVER_QUIET_MS - HOLD_MS:
         return DesiredScore(SCORE_IN_SYNC, Code.PRIMARY())
     return DesiredScore(SCORE_INTERIM, Code.PRIMARY())
@@ -259,14 +270,16 @@ class ScoreKeeper:
         self.hysteresis.update(score, now_ms, at_once)
 
     def gather(self, lost_role: Condition | None, now_ms: int) -> ScoreInputs:
-        """Return the current facts. `ScoreInputs` describes them."""
+        """Return the facts that the promotion score depends on. `ScoreInputs` describes each.
+
+        `lost_role` is why this node does not lead although Pacemaker considers it promoted, or None.
+        """
         local = self._local
         raft = self._raft
         primary = raft.primary
         leads = primary is not None and not primary.draining
-        # An uncommitted membership may be known only here, and others may lead with the former one: see
-        # `extra_quorum_stores`.
-        needs_all = not local.members_pending and quorum.majority(local.voters) == len(local.voters)
+        # An uncommitted membership does not count: it may be known only here, and others may lead with the former one.
+        quorum_needs_every_voter = not local.members_pending and quorum.majority(local.voters) == len(local.voters)
         isolated = primary is not None and leads and primary.is_isolated(now_ms)
         peers = {} if leads and not isolated else self._countable_peers(now_ms)  # a healthy primary's score needs none
         return ScoreInputs(
@@ -274,7 +287,8 @@ class ScoreKeeper:
             lost_role=lost_role,
             leads=leads,
             isolated=isolated,
-            indispensable=needs_all or local.store in local.extra_quorum_stores,
+            # While a membership of two is being replaced, a quorum also needs its members: the extra quorum stores.
+            indispensable=quorum_needs_every_voter or local.store in local.extra_quorum_stores,
             reaches_majority=local.is_quorum({local.store, *peers}),
             silent_peer=self._silent_peer_node(now_ms),
             fencing=self._checks.fencing,

@@ -57,6 +57,10 @@ class Takeover:
         role: RoleMachine,
         now_ms: int,
     ):
+        """Start as if a primary had just been heard, so that its silence counts from `now_ms`.
+
+        In a *takeover*, a node campaigns without waiting for Pacemaker, and leads as the *interim* primary.
+        """
         self._local = local
         self._peers = peers
         self._survivor = survivor
@@ -67,7 +71,7 @@ class Takeover:
         self._ended_epoch: Epoch | None = None  # its primary or candidate was demoted, stopped or restarted
         self._now_ms = now_ms  # of the last tick
         self._heard_ms = now_ms  # when this node last heard a primary, or was one
-        self._promise = local.promise  # as of the last tick
+        self._promise = local.promise  # the epoch that this node has last voted for, as of the last tick
         self._promised_ms = now_ms  # when that last changed
         self.has_just_heard_primary = False  # between the last two ticks
         self._next_attempt_ms = now_ms  # the earliest time for another election
@@ -220,13 +224,18 @@ class Takeover:
         return f"no node has led for {now_ms - self._heard_ms} ms"
 
     def _is_peer_suspected(self, primary: Primary | None, now_ms: int) -> bool:
-        """Return whether the other of two members has been silent for so long that this one should go on alone."""
+        """Return whether the other of two members has been silent for so long that this one should go on alone.
+
+        It then *claims* that right at the witness, which grants it to only one of the two, and for good. `primary` is
+        None unless this node leads.
+        """
         state = self._role.state
+        # A backup that is not armed for a takeover, or a primary that is stepping down, must not race with a promote.
         waits_for_pacemaker = state is RoleState.BACKUP or state.is_leaving
-        if not self._limit_ms or waits_for_pacemaker:
+        if not self._limit_ms or waits_for_pacemaker:  # the limit is the parameter takeover_ms, or 0 if it is not set
             return False
         if len(self._local.voters) > 2 or self._cluster_blocker():
-            return False
+            return False  # a majority decides instead, or the cluster is not set up for takeovers
         member = self._survivor.witnessed_peer()
         peer = self._peers.known.get(member.store) if member else None
         if peer is None:
@@ -284,11 +293,11 @@ class Takeover:
         may_give_pre_vote = state.phase is Phase.FOLLOWING or state is RoleState.INTERIM_PRE_CANDIDATE
         if may_give_pre_vote and self._is_leaderless(now_ms):
             flags |= TakeoverFlag.LEADERLESS  # it hears no primary, which counts as its pre-vote
-        if state.mandate is not Mandate.NONE:
-            flags |= TakeoverFlag.ARMED  # if it has stopped leading, a fault was the cause, and not Pacemaker
+        if state.mandate is not Mandate.NONE:  # it has a right to lead or to take over, which a demote would have ended
+            flags |= TakeoverFlag.ARMED  # so if it has stopped leading, the peers know that a fault was the cause
         if environment.no_space:
             flags |= TakeoverFlag.NO_SPACE
-        if self._ended_epoch == self._local.promise:
+        if self._ended_epoch == self._local.promise:  # the promise is the last epoch that this node has voted for
             flags |= TakeoverFlag.EPOCH_ENDED  # Pacemaker has ended the last epoch, so no takeover is needed
         return flags
 

@@ -1,13 +1,16 @@
 """The two-node proof: when one of two members knows that its peer cannot write any more (protocol.md, T1 to T13).
 
 With two members, every acknowledged write is on both disks. Either may therefore continue alone, but never both, and
-never one that missed writes. So a member continues alone only after the peer's process has terminated. Each of these
-rules prevents lost writes:
+never one that missed writes. So a member continues alone only with proof that the peer's process has terminated. Unless
+the peer or its guardian reported the exit, the peer must also be silent, because the report may be false (T13).
+
+The exception is a membership with a witness. There, a member always needs the witness's permission, and may then
+continue without pairing or proof (survivor.py). Without a witness, each of these rules prevents lost writes:
 
 - **Paired**: the peer's latest process has told this process that it committed the same two-member list. From then
   on the peer knows of this process, and cannot continue alone until this process has terminated.
 - **Terminated**: a report showed the peer's process running, and a later one shows it stopped or fenced (proof.py). Or
-  its supervisor recorded the exit, or it sent a Goodbye. Or another store replies from that node, which runs only one
+  its guardian recorded the exit, or it sent a Goodbye. Or another store replies from that node, which runs only one
   daemon at a time.
 - **Alone**: a member that is paired with a terminated process appends a membership of only itself, which lists the
   peer as `away` (survivor.py). A returning node is unpaired until it has rejoined.

@@ -79,10 +79,13 @@ class PeerChecks:
 
     @property
     def fencing(self) -> FencingOutlook:
-        """Whether fencing can still prove the peer's termination, and if not, why."""
+        """Whether fencing can still prove the peer's termination, and if not, why.
+
+        The answer is POSSIBLE unless Pacemaker's last report about the peer's node shows an obstacle.
+        """
         peer = self._pair.replying_peer()
         if peer is None or self._pair.termination_cause(peer):
-            return FencingOutlook.POSSIBLE
+            return FencingOutlook.POSSIBLE  # there is no process to prove anything about, or the proof exists
         check = self._results.get(peer.member.node)
         if check is None:
             return FencingOutlook.POSSIBLE
@@ -92,8 +95,9 @@ class PeerChecks:
             return FencingOutlook.FAILED
         if not self._pair.was_seen_running(peer):
             return FencingOutlook.POSSIBLE  # the node may be shown as off or gone from before that process started
-        if check.off:
+        if check.off:  # Pacemaker shows the node as fenced, yet that was not enough for a proof
             return FencingOutlook.UNPROVEN
+        # `left`: Pacemaker was shut down there, so nobody will fence the node.
         return FencingOutlook.LEFT if check.left else FencingOutlook.POSSIBLE
 
     def could_continue_alone(self) -> bool:
@@ -123,20 +127,20 @@ class PeerChecks:
             return None
         own_node = self._local.member.node
         peer = self._pair.paired_peer()
-        if peer is None:
+        if peer is None:  # its latest process has not confirmed the membership, so it may have written alone (T1)
             reason = self._pair.unpaired_reason
             return Code.BLOCKED_NOT_PAIRED(node=own_node, peer=member.node, cause=f": {reason}" if reason else "")
-        peer_node = peer.member.node  # the list has its former name, if it was renamed
+        peer_node = peer.member.node  # not `member.node`, which is the former name of a renamed node
         check = self._results.get(peer_node)
         if check is None:
             return Code.BLOCKED_PEER_CHECK_FAILS(node=own_node, peer=peer_node)
         if check.fencing_disabled:
             return Code.BLOCKED_FENCING_DISABLED(with_remedy=False)
-        if not self._pair.was_seen_running(peer):
+        if not self._pair.was_seen_running(peer):  # a fencing proves the end only of a process that Pacemaker has shown
             return Code.BLOCKED_PEER_NOT_SHOWN(node=own_node, peer=peer_node)
         if check.left:  # Pacemaker was shut down there, so nobody would fence the node
             return Code.BLOCKED_PACEMAKER_STOPPED(peer=peer_node)
-        if check.maintenance:
+        if check.maintenance:  # Pacemaker would neither fence nor promote
             return Code.BLOCKED_MAINTENANCE()
         return self._survivor.witness_refusal()
 

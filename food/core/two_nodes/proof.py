@@ -1,5 +1,23 @@
 """Collect and invalidate evidence that a peer's process has terminated (protocol.md, T2 and T8).
 
+The evidence comes from the cluster manager, Pacemaker, and from its membership layer, Corosync:
+
+- The *CIB* is Pacemaker's replicated database. Its status section has each node's state and its last *operation* on
+  food: a start, promote, demote, stop or *probe*. A probe is a one-time test of whether food runs there.
+- A *call ID* numbers the operations on one node, and starts again when Pacemaker restarts there.
+- *Node attributes* are values that a node publishes in the CIB. `food-store` names its daemon's process, and
+  `food-ended` names one that has exited.
+- The *fencing history*, which is not in the CIB, lists the attempts to power off a node.
+- Corosync tracks which nodes are reachable, which is unrelated to Raft's membership. It counts each node's *joins*.
+
+The proof relies on these guarantees:
+
+1. A stop succeeds, or a probe finds nothing, only if no daemon that Pacemaker started runs on that node.
+2. A later operation on a node has a higher (time, call ID).
+3. A node that is reported as fenced, and that Corosync has lost, was powered off. If it was only suspended, it notices
+   the pause when it resumes (T9). Only a witness helps against a false report that neither node can detect.
+4. Corosync's view is current: unlike the CIB, it cannot be replaced by an older copy.
+
 Pacemaker's report alone is no proof. Fence agents can report a suspended machine as off, and an operator can push an
 outdated CIB status section. Only new evidence counts: newer than when Pacemaker first showed the process running,
 and newer than the process's last poll reply.
@@ -44,11 +62,28 @@ class Moment(NamedTuple):
 class PeerCheck(NamedTuple):
     """What Pacemaker and Corosync report about another node, used to tell whether its daemon has terminated.
 
-    The fencing history is read before the other facts.
+    The fencing history is read before the other facts. Otherwise, a check could show a running process together with
+    the fencing that ended it, and that fencing would count as old.
+
+    The proof rests on `node`, `began` and these fields. The others serve T5, the fence gate and predictions.
+
+    - The process runs: `process` and `operation`, without `ended` or `stopped`.
+    - Its guardian saw it exit: `ended` or `former`.
+    - It was stopped: no `process`, but `stopped` and a new `operation`.
+    - It was fenced: no `process`, but `off`, a new entry in `fenced`, and either `lost` or a change of `joins`.
+
+    Five fields seem to overlap, but answer different questions:
+
+    - `stopped`: does Pacemaker's last operation say that food is down? The node itself may be up.
+    - `off`: does the CIB show the node as fenced?
+    - `absent`: does food seem not to run, for either reason or because it never started there? This is no proof about a
+      process. A member that starts alone (T5) or is not paired (T20) uses it.
+    - `lost`: is the node unreachable for Corosync? It may still run behind a cut link.
+    - `left`: has Pacemaker ended there as expected, so that waiting for a fencing is futile? food may still run.
     """
 
     node: str
-    process: ProcessId | None  # the process that the node's attributes name
+    process: ProcessId | None  # the process that the node attribute `food-store` names
     ended: bool  # its guardian, the parent process, reports that it has exited
     stopped: bool  # Pacemaker has stopped food there, or a later probe found it not running
     off: bool  # Pacemaker does not run there, and the node's operations were erased, as after a fencing
@@ -60,7 +95,7 @@ class PeerCheck(NamedTuple):
     lost: bool = False  # the node is not in Corosync's membership
     joins: int | None = None  # how often it has joined that membership; None if that is unknown
     left: bool = False  # Pacemaker was shut down cleanly there, or the node was fenced: no fencing will follow
-    maintenance: bool = False  # the cluster is in maintenance mode
+    maintenance: bool = False  # the cluster is in maintenance mode, where Pacemaker fences and promotes no node
     former: ProcessId | None = None  # a process whose exit its guardian has recorded; another may run there by now
     began: Moment | None = None  # when the check was requested; None if it took no time
     fencing_pending: bool | None = None  # a fencing of the node has not ended; None if the guardian is too old to say
@@ -174,19 +209,25 @@ class TerminationProofs:
         return record.baseline is not None and check.fencing_failed not in ("", record.fencing_failed)
 
     def on_peer_check(self, check: PeerCheck, poll_round: int) -> None:
-        """Record what a peer check shows: exits that the guardian reports, a running process, or a stop or fencing."""
+        """Record what `check`, a reading of Pacemaker's view of a node, shows about the daemon processes there.
+
+        `poll_round` numbers the last poll sent by now. A report is stamped with the rounds at the check's start and
+        end, so that a reply to a later poll can refute it (T12).
+        """
         began_round = check.began.round if check.began else poll_round
         # The guardian is the daemon's parent process, so its report of an exit needs no other evidence.
         reported_exit = Termination("stopped", began_round, poll_round, self_reported=True)
-        if check.former:
+        if check.former:  # an earlier process on that node, whose exit is still on record
             self.prove(check.node, check.former, reported_exit)
         if check.process and check.ended:
             self.prove(check.node, check.process, reported_exit)
         elif check.process and check.operation and not check.stopped:
-            # A process that appears after a stop was started by hand, so Pacemaker's later reports are not about it.
+            # It runs under Pacemaker's control. If Pacemaker had no operation on food there, or a stop as the last one,
+            # the process could have been started by hand, and Pacemaker's later reports would not be about it.
             self._record_running(check.process, check)
 
         # A stop or a fencing ends only the processes that were seen running before it (T2).
+        # Those have a baseline: the events that were known while they ran, and so cannot have ended them.
         for (node, process), record in list(self._records.items()):
             if node == check.node and record.baseline is not None:
                 if cause := _termination_cause(record.baseline, check):
@@ -249,6 +290,8 @@ def _termination_cause(baseline: Baseline, check: PeerCheck) -> str:
     only other events count.
     """
     if check.process:
+        # A stop and a fencing both delete the attribute that names the process. While it is there, a daemon may run
+        # whatever else the check shows, for example one that was started by hand after a stop.
         return ""
     if check.stopped and baseline.has_later_operation(check):
         return "stopped"

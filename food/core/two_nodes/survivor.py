@@ -42,9 +42,11 @@ class Survivor:
             self._await_late_proof(self.dropped_peer, now_ms)
 
     def _was_member_before(self, members: MemberList) -> bool:
-        """Return whether the log shows that this store was also a member of the membership before `members`.
+        """Return whether this store was already in the membership before `members`, and so did not just rejoin.
 
-        The peer then cannot have undone `members`, because only a sole member undoes a rejoin.
+        A sole member that adds its peer again undoes that if no acknowledgment arrives, and writes on alone without
+        telling the witness (T7). If the added store then claimed the undone membership, those writes would be lost.
+        A store that was a member before is not the added one, so its peer cannot have undone `members` (T21).
         """
         log = self._local.log
         former = log.members_at(log.index_of(members) - 1)
@@ -57,6 +59,8 @@ class Survivor:
         return self._gone_peer(now_ms) is not None
 
     def _gone_peer(self, now_ms: int) -> Member | None:
+        # Only the first is proof. The other two are None without a witness, which is why `Witness.permits` may then
+        # always agree.
         return self._pair.terminated_peer(now_ms) or self.missing_peer() or self.suspected_peer()
 
     def witnessed_peer(self) -> Member | None:
@@ -212,7 +216,10 @@ class Survivor:
     def prepare_forced_membership(self, members: MemberList) -> tuple[str, ...]:
         """Make the next promotion drop all other members and change the cluster ID; return the dropped nodes.
 
-        A dropped node never rejoins with its data. Until that promotion, a reply from a node with data cancels this.
+        This is `foodctl member survive`, by which an operator declares the others in `members` lost. The new cluster ID
+        ensures that a dropped node never rejoins with its data.
+
+        Until that promotion, a reply from a node with data cancels this.
         """
         local = self._local
         committed = local.committed_members or members  # it still names a member whose removal is in progress
@@ -221,12 +228,12 @@ class Survivor:
         number = members.number + 1
         self.forced_membership = MemberList(
             number=number,
-            # With the number, because this process may have named the former cluster too.
+            # The number keeps the ID unique if this process has also created the former one.
             cluster=f"{local.store}-{local.incarnation}-{number}",
             members=(local.member,),
             away=abandoned_nodes,
-            replaces=(members.cluster, *members.replaces),
-            witness=members.witness,  # its record must be closed to the abandoned members (T17)
+            replaces=(members.cluster, *members.replaces),  # all former cluster IDs
+            witness=members.witness,  # kept, to overwrite its record so that no abandoned member can claim (T17)
         )
         nodes = ", ".join(abandoned_nodes) or "the other nodes"
         local.outbox.log_change("warning", advice.SURVIVE_ACCEPTED.format(nodes=nodes))

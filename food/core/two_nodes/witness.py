@@ -28,6 +28,11 @@ class Witness:
     """This member's knowledge of its cluster's record at the witness, and of renunciations."""
 
     def __init__(self, local: ReplicaState):
+        """Start without any knowledge of the record, which is the cluster's register at the witness.
+
+        To *claim* a membership is to record there the sole right to continue alone from it. To *renounce* it is to
+        promise the peer never to do so. A node *lacks* the witness if it cannot use the one that the membership names.
+        """
         self._local = local
         self._id = NO_WITNESS  # the witness that the next five attributes describe
         self._record: Record | None = None  # as last seen; None until then, and if it is missing or malformed
@@ -46,15 +51,19 @@ class Witness:
         self._history = RecordHistory()
         # The membership in which the peer last reported that it lacks the witness; 0 once this member has reached it.
         self._peer_lacks_witness_in = 0
-        self._peer_saw_no_witness = False  # this member lacked it when the peer last replied
+        self._peer_saw_no_witness = False  # this member lacked it at the peer's last reply, so the peer saw that
         self._renunciations: dict[str, int] = {}  # by store: the last membership that a peer has renounced
-        self._complete_processes: dict[str, str] = {}  # by store: the last incarnation known to lack no saves
+        # By store: the last process known to have lost nothing that it had saved to disk. Only such a process can
+        # renounce, because another may have forgotten that it wrote alone (M11).
+        self._complete_processes: dict[str, str] = {}
 
     # --- Permission ---
 
     def permits(self, members: MemberList) -> bool:
         """Return whether this member may commit without its peer after `members`, a committed membership (T14)."""
         if not members.witness:
+            # Safe, because survivor.py also requires that the peer is gone. Without a witness, only the proof of its
+            # termination shows that (T1, T2).
             return True
         if self.renounced_number == members.number or self.may_lack_writes(members):
             return False
