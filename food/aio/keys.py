@@ -492,25 +492,33 @@ class Keys:
             next_key, limit = page.next, limit - len(page.items)
 
     async def _items(self, start: bytes, end: bytes, limit: int, keys_only: bool, stale: bool) -> AsyncIterator[Item]:
+        """Yield up to `limit` keys in [start, end), page by page, at the first page's revision while that is retained.
+
+        With `stale`, each page has the current revision of whichever node replies. Raise Compacted instead of mixing
+        pages from before and after a restore, which replaces the keys.
+        """
         next_key: bytes | None = start
-        revision = 0
-        oldest = 0  # of the first stale page's keys without a lease. A restore makes all such keys newer than before
+        revision = 0  # of the previous page. In a request, 0 means the current revision
+        # A restore gives all keys without a lease new, higher revisions. So a node that has reached the revision of one
+        # such key has also seen the restore before it. This is the lowest on the first stale page that has any.
+        required_revision = 0
         while next_key is not None and limit > 0:
-            body = next_key, end, min(limit, PAGE_KEYS), keys_only
+            page_args = next_key, end, min(limit, PAGE_KEYS), keys_only
             try:
-                reply = await self._list("rows", (*body, 0 if stale else revision), stale)
+                reply = await self._list("rows", (*page_args, 0 if stale else revision), stale)
             except Compacted as error:
                 if error.everywhere:  # the earlier pages are from before a restore
                     raise
-                reply = await self._list("rows", (*body, 0), stale)
+                # The revision has only aged out of the history. As `items` documents, go on at the current one.
+                reply = await self._list("rows", (*page_args, 0), stale)
             page = parse_page(reply, next_key)
-            if page.revision < oldest:
+            if page.revision < required_revision:  # this node may lack a restore that the earlier pages have
                 text = f"the listing has moved to a node at revision {page.revision}, which may have missed a restore"
                 raise Compacted(f"{text}: read the keys again", 0)
-            if stale and 0 < revision < page.revision:
+            if stale and 0 < revision < page.revision:  # the reverse: a restore may have followed the previous page
                 await self._require_not_replaced(revision)
-            if stale and not oldest:  # a row is [key, value, revision, created, version, lease]
-                oldest = min((row[2] for row in reply[0] if not any(row[5:6])), default=0)
+            if stale and not required_revision:  # a row is [key, value, revision, created, version, lease]
+                required_revision = min((row[2] for row in reply[0] if not any(row[5:6])), default=0)
             for item in page.items:
                 yield item
             next_key, revision, limit = page.next, page.revision, limit - len(page.items)

@@ -189,7 +189,10 @@ def _listed_members(replica: Replica) -> list[Member]:
 
 
 def _member_status(health: NodeHealth, member: Member, now_ms: int) -> MemberStatus:
-    """Return the status row of one node, with what an operator must do if it is renamed, away or not a voter."""
+    """Return the status row of one node, with what an operator must do if it is renamed, away or not a voter.
+
+    A node is away if a two-node cluster has dropped it from the membership in order to continue alone.
+    """
     replica, local, node = health.replica, health.replica.local, member.node
     members, peer = local.log.members, replica.peers.known.get(member.store)
     if member.store == local.store:
@@ -202,15 +205,15 @@ def _member_status(health: NodeHealth, member: Member, now_ms: int) -> MemberSta
     away = not voting and node in away_nodes(replica)
     renamed, advice = renamed_members(replica), ""
     former_name = next((old for old, new in renamed.items() if new == node), None)
-    can_change = _can_change_members(health, now_ms)
+    can_change = _can_change_members(health, now_ms)  # suggest a `foodctl member` command only if it could succeed
     if former_name and not voting:  # the store has a second row, under the name by which it votes
         rename = renamed_condition(replica, former_name, node, now_ms, with_remedy=can_change)
         state, advice = rename.preceded_by(state), rename.text
-    elif voting and node in departed_members(replica):
+    elif voting and node in departed_members(replica):  # it has left Corosync's node list, but still counts as a voter
         state = Code.MEMBER_DEPARTED(node=node, with_remedy=can_change).preceded_by(state)
-    elif away and node not in local.nodes:
+    elif away and node not in local.nodes:  # it has left Corosync's node list, so it cannot rejoin
         state = Code.PEER_DEPARTED(node=node, with_remedy=can_change)
-    elif away:
+    elif away:  # it rejoins by itself once it has caught up
         state = Code.PEER_AWAY(state=state)
     elif peer and members and not voting:
         state = Code.PEER_LEARNER(state=state, command=join_command(members, node), with_remedy=can_change)

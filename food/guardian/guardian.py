@@ -210,7 +210,8 @@ class Guardian:
     def run_until_stopped(self, begin: Callable[[], None]) -> int:
         """Call `begin`, run the main loop until it stops, clean up, and return the exit status.
 
-        An unexpected exception is logged and raised as StartRefused. The crash reporter then does the cleanup.
+        An unexpected exception is logged and raised as StartRefused, even long after the start, because `main` turns
+        that into a message and an exit status. The crash reporter, a separate process, then does the cleanup.
         """
         self.signals = SignalPipe(self.poller)
         try:
@@ -235,6 +236,8 @@ class Guardian:
             self.cli_runner.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
         for name in ("moving", *SOCKETS):  # "moving" marks a failover in progress
             self.files.remove(name)
+        # Files in the run directory tell a later stop or guardian to delete this node's promotion score and attributes
+        # from Pacemaker. Remove them only if nothing is left there, either from this guardian or from a killed one.
         if self.reconciler.is_cleared(time.monotonic()) and not self.adoption.cleanup_incomplete:
             self.files.forget_attributes_and_adoption()
         self.crash_reporter.stop()

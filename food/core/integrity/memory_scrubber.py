@@ -154,7 +154,7 @@ class MemoryScrubber:
             if is_intact(key, row):
                 continue
             # If the bit flipped in the key, no pass would notice, but the flush would delete another key on disk.
-            if _has_changed_in_place(key):
+            if _has_changed_in_place(key):  # it no longer matches the hash that Python has cached for it
                 self.report(key)
             self._is_hash_in_doubt = True  # no flush until a pass has confirmed the state hash
             self.restart()  # the running pass may have subtracted the same wrong hash
@@ -204,7 +204,7 @@ class MemoryScrubber:
         if actual != state.hash:
             self._add_finding("one bit of the checksum over all keys was wrong, and has been corrected")
             state.hash = actual
-            self._local.state_hashes.clear()  # they may have the same wrong bit
+            self._local.state_hashes.clear()  # those kept to compare with other members may have the same wrong bit
         self.passes += 1
         self._are_rows_urgent = self._is_hash_in_doubt = False
         return True
@@ -229,7 +229,9 @@ class MemoryScrubber:
                     f" so the watch history up to revision {change.revision} has been dropped"
                 )
                 state.recent.discard_through(change.revision)
-                self.suspect_index = state.applied  # a command may have read that row while it was current
+                # A command may have read that row while it was current. The state is suspect until its hash matches
+                # another member's at this index or a later one.
+                self.suspect_index = state.applied
                 return
             if change.revision == revision:
                 verified_count += 1
@@ -243,7 +245,7 @@ class MemoryScrubber:
         # This round is complete. The next one goes from the oldest change to the current revision.
         self._history_position = (0, 0)
         self._history_end = state.revision
-        self._is_history_urgent = False
+        self._is_history_urgent = False  # back to the normal pace, if `verify_soon` had raised it
 
 
 def _has_changed_in_place(key: bytes) -> bool:

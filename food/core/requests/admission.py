@@ -108,13 +108,14 @@ class Admission:
         # The reserve begins at the quota, or higher if the store was already above it, as after the quota was lowered.
         self._reserve_start_bytes = max(quota_bytes, min(self._reserve_start_bytes, self._size_bound))
 
-        # The growth is net of what the write itself frees by deleting or shortening `freed_keys`.
+        # The growth is net of what the write itself frees by deleting or shortening `freed_keys`, but at least 0.
         growth_bytes, freed_keys = growth.of_command(state, op, args)
         reserve_bytes = self._reserve_for(op, args, growth_bytes)
         size_max = self._reserve_start_bytes + reserve_bytes if reserve_bytes else quota_bytes
         # If a write in flight counts on freeing one of these keys, the same space would be counted twice.
         put_keys = [put.key for put in growth.puts(op, args)]
         conflicts_with_pending = not self._keys_freed_by_pending.isdisjoint(freed_keys + put_keys)
+        # A write that adds nothing passes even if the store is above its quota.
         fits = growth_bytes == 0 or self._size_bound + growth_bytes <= size_max
         if fits and not conflicts_with_pending:
             self._size_bound += growth_bytes

@@ -81,6 +81,7 @@ class BulkWrites:
         """Queue a client's command if it must wait, and return whether it does.
 
         A bulk command, which touches many keys, waits while the log holds too much unapplied work or others wait.
+        `caller` is the client's identity, and `boot` identifies the boot of its machine, if that is a cluster node.
         """
         if not self.deferred and not self.is_log_full():
             return False
@@ -95,7 +96,7 @@ class BulkWrites:
         proposal = Proposal(request, command, caller, boot)
         positions = self._positions_by_session.setdefault(session, deque())  # of its commands in `deferred`
         # Clients resend a write that waits. If all copies entered the log, a long queue would make itself longer.
-        if session and positions:
+        if session and positions:  # without a session (0), two equal commands are two writes
             _, latest = self.deferred[positions[-1]]
             is_resent = (latest.command, latest.caller, latest.boot) == (command, caller, boot)
             if is_resent:  # the new copy takes the old one's place in the queue

@@ -97,7 +97,7 @@ class Quota:
         budget = local.budget
         own_node = local.member.node
         # Every member must be able to hold the store, so the one with the least memory decides, even while it is down.
-        smallest = QuotaLimit(budget.default_quota, own_node)
+        smallest = QuotaLimit(budget.default_quota, own_node)  # the quota that this node's memory allows
         low_memory_quotas = {own_node: local.environment.low_memory_quota}  # None unless a node is short of memory now
         for node in self._member_nodes():
             quota = self._quota_of(node)  # 0 if it is unknown
@@ -108,6 +108,7 @@ class Quota:
                 low_memory_quotas[node] = report.reply.low_memory_quota
         self._smallest_member = smallest
         self.limit = smallest if budget.configured_quota is None else QuotaLimit(budget.configured_quota)
+        # A configured quota may exceed what the smallest member can hold, so the lower of the two sizes the reserve.
         self.reserve = min(RESERVE_BYTES_MAX, min(smallest.bytes, self.limit.bytes) // QUOTA_RESERVE_DIVISOR)
         # A shortage of memory lowers even a configured quota, for as long as the node reports it.
         for node, low_quota in low_memory_quotas.items():

@@ -33,7 +33,7 @@ def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Seq
     Return None if the command is allowed. The no-op is a list of an operation and its arguments. The refusal goes
     through the log so that its result is recorded, and a retry of the write gets the same result.
     """
-    if op == "txn":
+    if op == "txn":  # it can attach a key to a marker, which anybody may do while authentication is off
         has_auth = state.access.table.enabled
         touches_marker = has_auth and any(put.lease in RESTORE_LEASES for put in growth.puts(op, args))
     else:
@@ -47,8 +47,10 @@ def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Seq
         return ROOT_ONLY_NO_OP  # fails with "permission denied"
     if op != "revoke" or not has_temporary_root(state):
         return None
-    # Without the markers, nobody would know that the shared key must lose the role root again. But before the first
-    # key is loaded, a restore may replace RESTORE_LEASE with its own, because RESTORE_GRANT_LEASE keeps that record.
+
+    # This revokes a marker while the shared key still has the lent role. Refuse that, or nobody would know that the
+    # role must be taken back. The exception: before the first key is loaded, a restore may replace RESTORE_LEASE with
+    # its own, because RESTORE_GRANT_LEASE keeps the record.
     lease_id = args[0]
     is_replacing_marker = lease_id != RESTORE_GRANT_LEASE and not state.rows
     return None if is_replacing_marker else REFUSED_NO_OP

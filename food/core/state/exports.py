@@ -169,7 +169,11 @@ class Exports:
         return args
 
     def _begin(self, state: State, initial_args: list[Any], exports_max: int) -> Result:
-        """Begin an export. If `exports_max` exist, it replaces a finished one, or else the result is "busy"."""
+        """Begin an export. If `exports_max` exist, it replaces a finished one, or else the result is "busy".
+
+        An export is a view of the keys at one revision, which a client reads in chunks. `initial_args` selects them:
+        [] for a backup, WHOLE for all keys with all their fields and the leases, or else a key range.
+        """
         if len(self.running) >= exports_max:
             finished_name = next((name for name, export in self.running.items() if export.finished), None)
             if finished_name is None:
@@ -177,7 +181,7 @@ class Exports:
                 return Result("busy", {"text": text})
             del self.running[finished_name]
         self._begun += 1
-        name = f"{self._incarnation} {self._begun}"
+        name = f"{self._incarnation} {self._begun}"  # unique, so that no other process continues this export
         export = self.running[name] = Export(state, initial_args, self._now_ms)
         _, key_count = export.view.size
         if not initial_args:  # a backup, which omits leased keys

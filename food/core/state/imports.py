@@ -307,7 +307,7 @@ def _begin(state: State, announced: Import) -> int:
         raise refused(Reason.HAS_USERS, "the cluster has users or roles of its own: restore with --no-users")
     if not is_resuming:
         state.reset_change_history(state.revision)  # earlier changes would be inconsistent with the imported rows
-        state.discard_stored_rows_at_next_flush()
+        state.discard_stored_rows_at_next_flush()  # an import reuses revisions, so no older row may remain on disk
     state.set_import_progress(announced)
     return len(state.rows)
 

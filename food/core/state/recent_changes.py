@@ -198,8 +198,9 @@ class RecentChanges:
     def take_unsaved(self, revision: int, bytes_max: int) -> UnsavedHistory:
         """Return about `bytes_max` of unsaved changes, and mark them as saved. `revision` is the state's revision."""
         saved_before = self._saved_revision  # None if the history on disk is invalid, and must start over
-        follows = saved_before is not None
-        since = max(self.since, self._skipped_revision)  # the disk need not keep the changes up to this revision
+        continues_saved = saved_before is not None
+        # The disk need not keep changes that memory has dropped, nor those before a backlog that was never saved.
+        since = max(self.since, self._skipped_revision)
         changes: list[PlainChange] = []
         size = 0
         while self._unsaved and size < bytes_max:  # the full blocks, oldest first
@@ -207,16 +208,16 @@ class RecentChanges:
             changes += block.changes[block.saved :]  # its first changes may have been saved while it was being filled
             size += block.bytes
         if self._unsaved:  # more parts follow, so the history on disk is not complete up to `revision` yet
-            if not follows:
+            if not continues_saved:
                 self._saved_revision = since  # the next part continues this one
-            return UnsavedHistory(since, follows, changes, jumps=[], revision=None)
+            return UnsavedHistory(since, continues_saved, changes, jumps=[], revision=None)
 
         # This is the last part. Add the block that is still being filled, and the new gaps in the revision numbers.
         changes += self._open_block.changes[self._open_block.saved :]
         self._open_block.saved = len(self._open_block.changes)
         self._saved_revision = revision
         new_jumps = [jump for jump in self.jumps if jump.end > (saved_before or 0)]
-        return UnsavedHistory(since, follows, changes, new_jumps, revision)
+        return UnsavedHistory(since, continues_saved, changes, new_jumps, revision)
 
     def mark_unsaved(self) -> None:
         """Have the whole history saved again, in place of the one on disk."""

@@ -73,7 +73,8 @@ def status(state: State) -> ReplacementStatus:
 def check(state: State, op: str, args: Sequence[Any]) -> None:
     """Validate a step of `foodctl restore --replace` before it enters the log; raise InvalidCommand if it is refused.
 
-    A replacement that would be refused must not raise the log version, because that prevents a downgrade.
+    The first replacement raises the log version, which selects the commands that the log may hold. One that would be
+    refused must not do so, because that prevents a downgrade.
     """
     if op == BEGIN:
         _seen_attempt, _resumes, name, keys, size, revision = args
@@ -93,7 +94,7 @@ def check(state: State, op: str, args: Sequence[Any]) -> None:
         raise _superseded_error()
     if state.imported.phase != INACTIVE:
         raise refused(Reason.IMPORTING, imports.IMPORT_IN_PROGRESS.value["text"])
-    seen_attempt, resumes, *_ = args
+    seen_attempt, resumes, *_ = args  # the newest attempt that the client knows, and whether it saw that one running
     _require_may_begin(state, seen_attempt, resumes)
     raise NeedsVersion("cannot replace the keys yet", REPLACE_VERSION)
 
@@ -112,6 +113,9 @@ def _check_saved(name: str, location: bytes) -> None:
 
 def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
     """Apply a step of `foodctl restore --replace`. After InvalidCommand, nothing has changed.
+
+    BEGIN starts an attempt and blocks writes. SAVED confirms that the client has a copy of the old keys, CLEAR deletes
+    a batch of them, ROWS loads a batch of new ones, and END makes those visible. GIVE_UP cancels before SAVED.
 
     The result is a number of keys for SAVED (to delete), CLEAR (remaining) and ROWS (skipped). For BEGIN, see `_begin`.
     The other steps return the revision.
@@ -193,7 +197,10 @@ def _clear(state: State, record: Replacement) -> int:
 
 
 def _load_batch(state: State, record: Replacement, offset: int, pairs: Sequence[Sequence[bytes]]) -> int:
-    """Load the file's keys from number `offset` on, and return how many were skipped because a lease holds them."""
+    """Load the file's keys from number `offset` on, and return how many were skipped because a lease holds them.
+
+    `record` has the totals and the final revision that the client announced, and the progress so far.
+    """
     loaded_keys = offset + len(pairs)
     loaded_size = record.loaded_size + sum(len(key) + len(value) for key, value in pairs)
     if offset != record.loaded_keys:
@@ -205,7 +212,7 @@ def _load_batch(state: State, record: Replacement, offset: int, pairs: Sequence[
     revision = record.revision - 1
     skipped = 0
     for key, value in pairs:
-        if key in state.rows:
+        if key in state.rows:  # only keys with a lease were left when the old ones were deleted
             skipped += 1
         else:
             state.load_row(key, Row.of(key, value, revision, created=revision, version=1))

@@ -395,12 +395,12 @@ def check_chosen(state: State, chosen: Chosen) -> None:
             gets.append(op[1:])
         else:  # ["refuse", text], with which a client makes the whole transaction fail
             refusals.append(op[1])
-    if refusals:
+    if refusals:  # only now, so a missing key or lease is reported first
         raise InvalidCommand("refused", refusals[0])
     if changed_keys > CHANGED_KEYS_MAX:
         text = f"the transaction would change {changed_keys} keys, the limit is {CHANGED_KEYS_MAX}: do it in parts"
         raise InvalidCommand("too_large", text, Reason.CHANGED_KEYS)
-    _check_reads(state, gets, put_bytes)
+    _check_reads(state, gets, put_bytes)  # a get may also read what this transaction puts
 
 
 def _check_reads(state: State, gets: Sequence[Any], put_bytes: int) -> None:

@@ -80,15 +80,21 @@ class JournalWriter:
     """The journal of a drill that is about to begin. Creating it replaces the previous one, and may raise OSError."""
 
     def __init__(self, setting: Setting, lock: int) -> None:
+        """Write the journal, and start a shell that appends "ended" to it if this process ends while the power is on.
+
+        `lock` is the descriptor of the drill's lock file.
+        """
+        # A reboot deletes the lock file, so `has_rebooted` can tell by this start time whether there was one.
         os.pwrite(lock, b"%d\n" % setting.started, 0)
         os.makedirs(os.path.dirname(JOURNAL_FILE), exist_ok=True)
         text = _progress_line(None, None) + json.dumps(setting._asdict()).encode() + b"\n"
         replace_file(JOURNAL_FILE, text, 0o600, f"{JOURNAL_FILE}.new")
         self._descriptor = os.open(JOURNAL_FILE, os.O_WRONLY)
         self._mutex = threading.Lock()
-        self._frozen_at: float | None = None
+        self._frozen_at: float | None = None  # the monotonic time from which the heartbeats count
         self._verdict: Verdict | None = None
-        # Pass the path in the environment, so that `pkill -f drill` does not match the witness.
+        # The shell, which is unrelated to a two-node cluster's witness, waits for this process's end to close its pipe.
+        # Pass the path in the environment, so that `pkill -f drill` does not match the shell.
         self._witness = subprocess.Popen(
             ["/bin/sh", "-c", WITNESS],
             stdin=subprocess.PIPE,

@@ -117,36 +117,48 @@ def _two_node(facts: Facts) -> Iterator[Finding]:
 def _race(facts: Facts) -> Iterator[Finding]:
     """Yield findings about the fencing delays of a two-node cluster.
 
-    Both nodes keep quorum in a partition, so one must wait before it fences the other.
+    Both nodes keep quorum in a partition, so one must wait before it fences the other. Two delays can decide that race:
+    the fence devices' own, and priority-fencing-delay, which protects the node with the higher resource priority.
     """
-    first = [fence_delays.first_level(facts, node) for node in facts.nodes]
-    if not all(first) or not facts.foods:
+    first_levels = [fence_delays.first_level(facts, node) for node in facts.nodes]  # the devices that are tried first
+    if not all(first_levels) or not facts.foods:  # a node cannot be fenced, or there is no food resource
         return
-    lead_s = fence_delays.greatest_lead_s(fence_delays.first_level_ranges(facts))
+    # The greatest head start that the devices' own delays can give a node.
+    devices_lead_s = fence_delays.greatest_lead_s(fence_delays.first_level_ranges(facts))
     priority_s, weights = fence_delays.priority_delay_s(facts.cib), fence_delays.priority_weights(facts.cib)
+    # Find out whether priority-fencing-delay makes one node wait. The forecast, a simulation with Pacemaker's
+    # scheduler, tells how long the fencing of each node would be delayed.
     if facts.forecast and not any(facts.forecast.outages.values()):
         waits = len({*facts.forecast.fencing_delays_s.values()}) > 1
-    else:  # food does not run as it should, so its priority says nothing yet
+    else:  # there is no forecast, or food does not run as it should: judge by the configuration
         waits = bool(priority_s and weights)
     waits = waits and all(fence_devices.serves_priority_delay(facts, node) for node in facts.nodes)
-    recipe = _recommended_delay_commands(facts, first, priority_s)
+    delay_commands = _recommended_delay_commands(facts, first_levels, priority_s)
+    # Prefer a food resource that has a priority.
     food = max(food_resources(facts.cib), key=lambda one: bool(score(one.option("priority"))))
-    causes = fence_delays.tie_causes(facts, food) if priority_s and weights else ["no priority delays a fencing"]
-    if not lead_s and not waits:
+    # What can keep the priorities from deciding a race, which leaves it to the devices' delays.
+    tie_causes = fence_delays.tie_causes(facts, food) if priority_s and weights else ["no priority delays a fencing"]
+    if not devices_lead_s and not waits:
         text = "neither node waits before it fences the other, so a broken link can turn both off"
         yield Finding(
-            DANGER, "no-fencing-delay", text, "Add a fencing delay, so that one node wins a fence race", recipe
+            DANGER, "no-fencing-delay", text, "Add a fencing delay, so that one node wins a fence race", delay_commands
         )
-    elif lead_s <= TIE_DELAY_S and causes and food.promotable:
-        text = f"{causes[0]}, so a fence race can be decided by only {lead_s:g} s, and turn both nodes off"
+    elif devices_lead_s <= TIE_DELAY_S and tie_causes and food.promotable:
+        # The priorities can tie, and the devices' head start is then too short for a slow device.
+        text = f"{tie_causes[0]}, so a fence race can be decided by only {devices_lead_s:g} s, and turn both nodes off"
         remedy = "Let one node wait longer than your fence device takes, with `foodctl setup --fence-s SECONDS`"
         yield Finding(
-            WARNING, "no-fencing-delay", text, f"{remedy}{' or, for a fast device' if recipe else ''}", recipe
+            WARNING,
+            "no-fencing-delay",
+            text,
+            f"{remedy}{' or, for a fast device' if delay_commands else ''}",
+            delay_commands,
         )
-    elif priority_s and weights and priority_s < fence_race.outweighing_delay_s(lead_s):
+    elif priority_s and weights and priority_s < fence_race.outweighing_delay_s(devices_lead_s):
+        # Pacemaker's manual asks for a priority-fencing-delay of twice the devices' head start.
         text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
         remedy = "Reduce the fence device's own delay, so that priority-fencing-delay decides a fence race"
-        yield Finding(WARNING, "competing-delays", text, remedy, recipe)
+        yield Finding(WARNING, "competing-delays", text, remedy, delay_commands)
 
 
 def _long_delay(facts: Facts) -> Iterator[Finding]:
