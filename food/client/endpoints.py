@@ -68,11 +68,13 @@ def local_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:
     found = sorted(glob.glob(f"{glob.escape(run_dir)}/{name}/client.sock"))
     if len(found) == 1 and not node_id:  # the caller may mean a stopped clone, and must not write to this one instead
         require_only_clone(found[0].split("/")[-2], run_dir)
-    found = found or sorted(filter(is_listening, glob.glob(f"{glob.escape(dev_run_dir())}/{name}/client.sock")))
+    if not found:
+        found = sorted(filter(is_listening, glob.glob(f"{glob.escape(dev_run_dir())}/{name}/client.sock")))
     if len(found) < 2:  # several are refused below in any case
         # Check for an SELinux denial. A denied directory hides its socket, so if none was found, try the likely paths.
         directories = glob.glob(f"{glob.escape(run_dir)}/{name}") or [f"{run_dir}/{node_id or DEFAULT_RESOURCE}"]
-        for path in found or [f"{directory}/client.sock" for directory in sorted(directories)]:
+        likely_paths = found or [f"{directory}/client.sock" for directory in sorted(directories)]
+        for path in likely_paths:
             if denial := selinux_denial(path):
                 raise Unavailable(denial)
     if not found and node_id and (others := sorted(glob.glob(f"{glob.escape(run_dir)}/*/client.sock"))):

@@ -514,10 +514,14 @@ class Keys:
                 raise Compacted(f"{text}: read the keys again", 0)
             if stale and 0 < revision < page.revision:  # the reverse: a restore may have followed the previous page
                 self._require_not_replaced(revision)
-            if stale and not required_revision:  # a row is [key, value, revision, created, version, lease]
-                required_revision = min((row[2] for row in reply[0] if not any(row[5:6])), default=0)
+            if stale and not required_revision:
+                # A row is [key, value, revision, created, version, lease]. The slice allows for one without the last.
+                unleased_revisions = (row[2] for row in reply[0] if not any(row[5:6]))
+                required_revision = min(unleased_revisions, default=0)
             yield from page.items
-            next_key, revision, limit = page.next, page.revision, limit - len(page.items)
+            next_key = page.next
+            revision = page.revision
+            limit -= len(page.items)
 
     def _require_not_replaced(self, revision: int) -> None:
         """Raise Compacted if a node reports that a restore has replaced the keys since `revision`."""

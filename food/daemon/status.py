@@ -193,8 +193,11 @@ def _member_status(health: NodeHealth, member: Member, now_ms: int) -> MemberSta
 
     A node is away if a two-node cluster has dropped it from the membership in order to continue alone.
     """
-    replica, local, node = health.replica, health.replica.local, member.node
-    members, peer = local.log.members, replica.peers.known.get(member.store)
+    replica = health.replica
+    local = replica.local
+    node = member.node
+    members = local.log.members
+    peer = replica.peers.known.get(member.store)
     if member.store == local.store:
         row, state = _own_status(health, now_ms)
     elif peer:
@@ -203,12 +206,14 @@ def _member_status(health: NodeHealth, member: Member, now_ms: int) -> MemberSta
         row, state = MemberStatus(), Code.PEER_NEVER_ANSWERED()
     voting = members is not None and member in members.members  # by node and store: the node may have been renamed
     away = not voting and node in away_nodes(replica)
-    renamed, advice = renamed_members(replica), ""
+    renamed = renamed_members(replica)  # {name in the membership: current name}
+    advice = ""  # only for a renamed node: how to bring its new name into the membership
     former_name = next((old for old, new in renamed.items() if new == node), None)
     can_change = _can_change_members(health, now_ms)  # suggest a `foodctl member` command only if it could succeed
     if former_name and not voting:  # the store has a second row, under the name by which it votes
         rename = renamed_condition(replica, former_name, node, now_ms, with_remedy=can_change)
-        state, advice = rename.preceded_by(state), rename.text
+        state = rename.preceded_by(state)
+        advice = rename.text
     elif voting and node in departed_members(replica):  # it has left Corosync's node list, but still counts as a voter
         state = Code.MEMBER_DEPARTED(node=node, with_remedy=can_change).preceded_by(state)
     elif away and node not in local.nodes:  # it has left Corosync's node list, so it cannot rejoin

@@ -125,20 +125,25 @@ def _race(facts: Facts) -> Iterator[Finding]:
         return
     # The greatest head start that the devices' own delays can give a node.
     devices_lead_s = fence_delays.greatest_lead_s(fence_delays.first_level_ranges(facts))
-    priority_s, weights = fence_delays.priority_delay_s(facts.cib), fence_delays.priority_weights(facts.cib)
+    priority_s = fence_delays.priority_delay_s(facts.cib)
+    resource_priorities = fence_delays.priority_weights(facts.cib)
+    has_priority_delay = bool(priority_s and resource_priorities)
+
     # Find out whether priority-fencing-delay makes one node wait. The forecast, a simulation with Pacemaker's
     # scheduler, tells how long the fencing of each node would be delayed.
     if facts.forecast and not any(facts.forecast.outages.values()):
-        waits = len({*facts.forecast.fencing_delays_s.values()}) > 1
+        delays_differ = len({*facts.forecast.fencing_delays_s.values()}) > 1
     else:  # there is no forecast, or food does not run as it should: judge by the configuration
-        waits = bool(priority_s and weights)
-    waits = waits and all(fence_devices.serves_priority_delay(facts, node) for node in facts.nodes)
+        delays_differ = has_priority_delay
+    # Pacemaker drops that delay for a node that has no usable fencing level 1.
+    one_waits = delays_differ and all(fence_devices.serves_priority_delay(facts, node) for node in facts.nodes)
+
     delay_commands = _recommended_delay_commands(facts, first_levels, priority_s)
     # Prefer a food resource that has a priority.
     food = max(food_resources(facts.cib), key=lambda one: bool(score(one.option("priority"))))
     # What can keep the priorities from deciding a race, which leaves it to the devices' delays.
-    tie_causes = fence_delays.tie_causes(facts, food) if priority_s and weights else ["no priority delays a fencing"]
-    if not devices_lead_s and not waits:
+    tie_causes = fence_delays.tie_causes(facts, food) if has_priority_delay else ["no priority delays a fencing"]
+    if not devices_lead_s and not one_waits:
         text = "neither node waits before it fences the other, so a broken link can turn both off"
         yield Finding(
             DANGER, "no-fencing-delay", text, "Add a fencing delay, so that one node wins a fence race", delay_commands
@@ -154,7 +159,7 @@ def _race(facts: Facts) -> Iterator[Finding]:
             f"{remedy}{' or, for a fast device' if delay_commands else ''}",
             delay_commands,
         )
-    elif priority_s and weights and priority_s < fence_race.outweighing_delay_s(devices_lead_s):
+    elif has_priority_delay and priority_s < fence_race.outweighing_delay_s(devices_lead_s):
         # Pacemaker's manual asks for a priority-fencing-delay of twice the devices' head start.
         text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
         remedy = "Reduce the fence device's own delay, so that priority-fencing-delay decides a fence race"
