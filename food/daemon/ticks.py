@@ -32,7 +32,7 @@ class TickScheduler:
 
     def __init__(self, replica: Replica, now_ms: int):
         self.watchdog_ms = LIMIT_MS_MIN
-        self.idle = False  # as of the last tick
+        self.idle = False  # as of the last tick, unless `wake` was called since
         self._replica = replica
         self._started_ms = self._now_ms = self._checked_ms = self._tick_ms = now_ms
         self._awake_until_ms = now_ms + IDLE_AFTER_MS
@@ -64,6 +64,7 @@ class TickScheduler:
 
     def wake(self, duration_ms: int = IDLE_AFTER_MS) -> None:
         """Leave idle mode for at least `duration_ms`, because something may need frequent ticks to progress."""
+        self.idle = False
         self._awake_until_ms = max(self._awake_until_ms, self._now_ms + duration_ms)
         self._tick_ms = min(self._tick_ms, self._now_ms + TICK_MS)
 

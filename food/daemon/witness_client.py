@@ -43,6 +43,10 @@ class WitnessClient:
         by_node = {node: addresses.split(",") for node, addresses in links.items()}
         self._health.witness_host = find_witness_host(self._addresses, by_node, self._replica.local.member.node)
 
+    @property
+    def is_calling(self) -> bool:
+        return self._link is not None and self._link.deadline_ms is not None
+
     def receive(self, ready: Set[object], now_ms: int) -> bool:
         """Pass the core the reply to its call, or the reason why that has failed. Return whether there was one."""
         if (link := self._link) is None:

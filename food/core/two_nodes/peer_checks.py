@@ -160,6 +160,11 @@ class PeerChecks:
         self._deadline_ms = now_ms
         self._urgent_since_ms = None
 
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a failover or a promotion waits for the next peer check."""
+        return self._urgent_since_ms is not None
+
     def is_proof_expected(self, since_ms: int) -> bool:
         """Return whether a peer check may yet let a candidate that began at `since_ms` win without another node."""
         return self.could_continue_alone() or self._has_unchecked_node(since_ms)

@@ -73,10 +73,15 @@ def used_by_process_tree(root: int) -> int:
         if (pid := pids.pop()) == os.getpid():
             continue
         with contextlib.suppress(OSError):
-            _, resident, shared, *_ = map(int, Path(f"/proc/{pid}/statm").read_bytes().split())
+            _, resident, shared, *_ = map(int, _read_words(f"/proc/{pid}/statm"))
             total += (resident - shared) * mmap.PAGESIZE
-            pids += map(int, Path(f"/proc/{pid}/task/{pid}/children").read_bytes().split())
+            pids += map(int, _read_words(f"/proc/{pid}/task/{pid}/children"))
     return total
+
+
+def _read_words(path: str) -> list[bytes]:
+    with open(path, "rb", buffering=0) as file:  # an idle daemon does this every second, and Path would double its cost
+        return file.read().split()
 
 
 def limits() -> Limits:

@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+from itertools import pairwise
 from unittest.mock import patch
 
 import pytest
@@ -9,11 +10,13 @@ from support.commands import put
 from support.waiting import HOUR_S, eventually
 
 from food.core.raft.messages import Ack, Heartbeat
+from food.core.two_nodes.peer_checks import PeerChecks
 from food.daemon import clock
-from food.daemon.daemon import UPKEEP_MS, Daemon
+from food.daemon.daemon import IDLE_SYNC_MS, UPKEEP_MS, Daemon
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.keepalive import REPEAT_MS
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
+from food.daemon.ticks import IDLE_TICK_MS, ROUTINE
 
 PORT = 19_930
 NODES = {f"n{number}": f"127.0.2.{10 + number}" for number in (1, 2, 3)}
@@ -44,9 +47,10 @@ class CheckedDaemon(Daemon):
             self.upkept_ms = self._clock.now_ms
             return
         self.skipped_count += 1
-        assert self._clock.now_ms - self.upkept_ms < UPKEEP_MS
+        is_idle = self._ticks.idle
+        assert self._clock.now_ms - self.upkept_ms < (IDLE_TICK_MS if is_idle else UPKEEP_MS)
         assert not (was_busy or tick.called or save.called)
-        assert {type(call.args[1]) for call in step.call_args_list} <= {Heartbeat, Ack}
+        assert {type(call.args[1]) for call in step.call_args_list} <= (ROUTINE if is_idle else {Heartbeat, Ack})
 
 
 class Cluster(list):
@@ -117,6 +121,22 @@ def test_only_iterations_that_change_nothing_skip_the_upkeep(cluster):
     with patch.object(first._scrubber, "step", step_of_a_repair):
         cluster.run_until(lambda: first._scrubber.is_busy, step_ms=3)
         cluster.run_until(lambda: not first._scrubber.is_busy)
+
+
+@pytest.mark.parametrize("is_check_awaited", [False, True])
+def test_an_idle_daemon_informs_the_guardian_less_often_unless_a_failover_waits(cluster, is_check_awaited):
+    daemon = cluster[0]
+    cluster.promote(daemon)
+    cluster.run_until(lambda: all(each._ticks.idle for each in cluster), step_ms=10)
+    synced_ms = []
+    with (
+        patch.object(PeerChecks, "is_awaited", is_check_awaited),
+        patch.object(daemon._guardian, "sync_with_pacemaker", lambda now_ms, **_: synced_ms.append(now_ms)),
+    ):
+        cluster.run_until(lambda: len(synced_ms) > 5, step_ms=10)
+    longest_ms = max(later - earlier for earlier, later in pairwise(synced_ms))
+    assert longest_ms < (0 if is_check_awaited else IDLE_SYNC_MS) + IDLE_TICK_MS + 20
+    assert (longest_ms >= IDLE_SYNC_MS) != is_check_awaited
 
 
 def test_a_primary_repeats_no_heartbeat_while_it_rescues_its_data(cluster, monkeypatch):
