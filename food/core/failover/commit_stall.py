@@ -49,15 +49,19 @@ class CommitStall:
             self._diagnose(primary, now_ms)
 
     def _diagnose(self, primary: Primary, now_ms: int) -> None:
-        """Record why commits have stalled, once an entry has waited for STALL_MS."""
+        """Record why commits have stalled, once an entry has waited for STALL_MS.
+
+        A member is *lagging* if it has acknowledged nothing beyond the commit index.
+        """
         local = self._local
-        # While a membership of two is being replaced, a commit also needs its members: the extra quorum stores.
+        # A change from a membership of two also needs both former members, which are the `extra_quorum_stores`.
         other_stores = {*local.voters, *local.extra_quorum_stores} - {local.store}
         lagging = [store for store in sorted(other_stores) if primary.matched(store) <= local.commit]
         self._track_progress(primary, lagging, now_ms)
         if now_ms - self._waiting_since_ms < STALL_MS or not lagging:
             return
-        # A member that was last heard early in the stall may have died when it began.
+        # A member counts as responsive only if it was heard recently, and well after the stall began. Otherwise, its
+        # death may be what began the stall.
         heard_since_ms = max(self._waiting_since_ms + HEARD_AFTER_MS, now_ms - STALL_MS)
         responsive = [store for store in lagging if self._heard_ms(primary, store) >= heard_since_ms]
         names = ", ".join(map(self._node_name, responsive or lagging))
@@ -68,7 +72,8 @@ class CommitStall:
             self.why = Code.COMMITS_AWAIT_CATCH_UP(nodes=names)
         else:  # they respond, but get no entries, so the fault may be this node's
             self.why = Code.ENTRIES_NOT_DELIVERED(nodes=names)
-            self._decide_on_offer(now_ms)  # of the primary role to another member
+            # Another member might do better, so consider giving up the primary role.
+            self._decide_on_offer(now_ms)
 
     def _track_progress(self, primary: Primary, lagging: list[str], now_ms: int) -> None:
         """Record when one of the lagging members last received entries or a part of a snapshot."""

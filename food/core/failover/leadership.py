@@ -62,8 +62,10 @@ class Leadership:
         self._hold = hold
         self._primary_tracker = primary_tracker
         self.failure: str | None = None  # why the last promote failed, or why the leadership was lost
-        self._election_deadline_ms = 0  # by then, the barrier must be committed
-        self._drain_ms = 0  # how long the writes in flight get, once the offers have ended
+        self._election_deadline_ms = 0  # by then, the new epoch's first entry must be committed
+        # A primary that steps down may first offer its role to its peers. If none takes it, it *drains*: it refuses new
+        # writes, and gives those in flight this long to commit.
+        self._drain_ms = 0
         self._drain_until_ms = 0
         raft.set_observer(self)
 

@@ -143,10 +143,12 @@ def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
 
 
 def _primary_score(inputs: ScoreInputs) -> DesiredScore:
-    """Return the promotion score of a node that leads. `if_replaceable` keeps its score until a peer has one.
+    """Return the promotion score of a node that leads. Pacemaker promotes the node with the highest score.
 
-    `interim_ms` is for how long it has led without being promoted. Such a node at first keeps a backup's score,
-    SCORE_IN_SYNC. After a takeover, it then outbids the promoted node with SCORE_INTERIM.
+    The scores rise from SCORE_IN_SYNC, a backup's, to SCORE_PRIMARY and SCORE_INTERIM. A score of None withdraws the
+    score. With `if_replaceable`, that happens only once another node has a score.
+
+    An *interim* primary has won an election without being promoted, `inputs.interim_ms` ago.
     """
     if inputs.yield_reason:  # it cannot write
         return DesiredScore(None, inputs.yield_reason, if_replaceable=True)
@@ -156,12 +158,13 @@ def _primary_score(inputs: ScoreInputs) -> DesiredScore:
             return DesiredScore(SCORE_PRIMARY, blocked)
         return DesiredScore(None, blocked, if_replaceable=True)  # the others may have a majority without it
     if inputs.is_planned:
-        # The former primary has handed the role over. Pacemaker is about to promote a node, and a higher score could
-        # change that plan.
+        # The former primary has handed the role over during its demote. Pacemaker has already planned whom to promote
+        # next, and a changed score would make it plan again, so keep the score that this node had as a backup.
         return DesiredScore(SCORE_IN_SYNC, Code.PRIMARY())
     if inputs.interim_ms is None:  # Pacemaker has promoted it
         return DesiredScore(SCORE_PRIMARY, Code.PRIMARY())
-    # The promoted node first gets TAKEOVER_QUIET_MS to return. `Hysteresis` adds the last HOLD_MS of that wait.
+    # This node has taken over from the promoted node, which gets TAKEOVER_QUIET_MS to return before it is outscored.
+    # A higher score is published only after a delay of HOLD_MS, so ask for it that much earlier.
     if inputs.interim_ms < TAKEOVER_QUIET_MS - HOLD_MS:
         return DesiredScore(SCORE_IN_SYNC, Code.PRIMARY())
     return DesiredScore(SCORE_INTERIM, Code.PRIMARY())
@@ -278,16 +281,18 @@ class ScoreKeeper:
         raft = self._raft
         primary = raft.primary
         leads = primary is not None and not primary.draining
-        # An uncommitted membership does not count: it may be known only here, and others may lead with the former one.
+        # If every quorum needs this node, no other can lead without it. That is uncertain while the membership is
+        # uncommitted, because the others may not have it, and may elect a primary under the former one.
         quorum_needs_every_voter = not local.members_pending and quorum.majority(local.voters) == len(local.voters)
         isolated = primary is not None and leads and primary.is_isolated(now_ms)
-        peers = {} if leads and not isolated else self._countable_peers(now_ms)  # a healthy primary's score needs none
+        # Collect the peers that have replied recently, except for a healthy primary, whose score does not use them.
+        peers = {} if leads and not isolated else self._countable_peers(now_ms)
         return ScoreInputs(
             role=raft.role,
             lost_role=lost_role,
             leads=leads,
             isolated=isolated,
-            # While a membership of two is being replaced, a quorum also needs its members: the extra quorum stores.
+            # A change from a membership of two also needs both former members, which are the `extra_quorum_stores`.
             indispensable=quorum_needs_every_voter or local.store in local.extra_quorum_stores,
             reaches_majority=local.is_quorum({local.store, *peers}),
             silent_peer=self._silent_peer_node(now_ms),
@@ -310,6 +315,7 @@ class ScoreKeeper:
             has_yielded=raft.backup is None and self._has_yielded(now_ms),
             witness_refusal=self._survivor.witness_refusal(),
             not_voting=self._peers.nodes_not_voting(now_ms, local.environment.isolation_ms),
+            # These are the non-voting peers that hold nothing but a part of this node's log.
             copies=frozenset(store for store, peer in peers.items() if is_learners_copy(local, store, peer.reply)),
         )
 

@@ -59,7 +59,9 @@ class Takeover:
     ):
         """Start as if a primary had just been heard, so that its silence counts from `now_ms`.
 
-        In a *takeover*, a node campaigns without waiting for Pacemaker, and leads as the *interim* primary.
+        In a *takeover*, a node campaigns without waiting for Pacemaker, and leads as the *interim* primary. The node
+        that Pacemaker has promoted is then *superseded* by the higher epoch. It has *lent* its role, and takes it back
+        later. An interim primary *yields* if it steps down because it cannot write and a peer could.
         """
         self._local = local
         self._peers = peers
@@ -68,7 +70,8 @@ class Takeover:
         self._gate = gate
         self._role = role
         self._last_primary = local.member  # the last primary that this node has heard, or else itself
-        self._ended_epoch: Epoch | None = None  # its primary or candidate was demoted, stopped or restarted
+        # The last epoch whose primary or candidate is known to have been demoted, stopped or restarted.
+        self._ended_epoch: Epoch | None = None
         self._now_ms = now_ms  # of the last tick
         self._heard_ms = now_ms  # when this node last heard a primary, or was one
         self._promise = local.promise  # the epoch that this node has last voted for, as of the last tick
@@ -77,17 +80,19 @@ class Takeover:
         self._next_attempt_ms = now_ms  # the earliest time for another election
         self._next_yield_ms = now_ms  # the earliest time at which an interim primary steps down for a peer
         self._yield_interval_ms = YIELD_INTERVAL_MS_MIN
-        self._possible_since_ms: int | None = None  # since when only the turn of better peers delays an attempt
-        self._running_since_ms = now_ms  # since this node last stalled
+        # Since when this node could campaign. It still waits for its turn, so that better peers can try first.
+        self._possible_since_ms: int | None = None
+        self._running_since_ms = now_ms  # when this node's event loop last resumed after a stall
         self._lent_at_ms = now_ms  # when this promoted node last lent its role to an interim primary
         self._take_back_at_ms = now_ms  # the earliest time at which it takes that role back
         self._has_served = False  # whether it served clients before it lent the role
-        self._was_superseded = False  # as a primary, and this node does not know yet by whom
+        self._was_superseded = False  # it was the primary, and does not know yet which node has superseded it
         self._false_alarms = 0  # takeovers that have superseded this node although it was running
         self._false_alarm_ms = now_ms  # when the last one was
         self._exited_stores: set[str] = set()  # the peers whose last message was a goodbye
         self.is_peer_suspected = False  # the other of two members has been silent for so long that a takeover is due
-        # Whether this interim primary leads only to readmit its peer, and serves no client (O5).
+        # An interim primary that Pacemaker would not promote must step down. If it is the only member, it first lets
+        # its peer rejoin, or no node could lead. Meanwhile it is *suspended*, and serves no client (O5).
         self.is_suspended = False
 
     @property
@@ -230,7 +235,8 @@ class Takeover:
         None unless this node leads.
         """
         state = self._role.state
-        # A backup that is not armed for a takeover, or a primary that is stepping down, must not race with a promote.
+        # In the state BACKUP, and while a primary steps down, Pacemaker chooses the next primary. A claim would race
+        # with its promote.
         waits_for_pacemaker = state is RoleState.BACKUP or state.is_leaving
         if not self._limit_ms or waits_for_pacemaker:  # the limit is the parameter takeover_ms, or 0 if it is not set
             return False
@@ -244,7 +250,8 @@ class Takeover:
             return False  # this node is about to be turned off, and its claim would lock the survivor out (O10)
         if primary is None:
             return now_ms - max(self._heard_ms, peer.polled_ms) >= self.required_silence_ms
-        # A primary that has stalled has asked its peer nothing, and its claim would lock that healthy peer out.
+        # Count the silence only since this node's own last stall, during which it sent the peer nothing to answer.
+        # Otherwise, its claim would lock a healthy peer out.
         heard_ms = max(primary.last_ack_ms(peer.member.store), peer.polled_ms, self._running_since_ms)
         # A primary without disk space waits longer, so that a peer that could write is first at the witness.
         limit_ms = 2 * self._limit_ms if self._has_more_space(peer.reply) else self._limit_ms
@@ -281,7 +288,11 @@ class Takeover:
     # --- What the peers learn ---
 
     def flags(self, score: int | None, now_ms: int) -> TakeoverFlag:
-        """Return the flags with which a poll reply shows whether this node would start or support a takeover."""
+        """Return the flags with which a poll reply shows whether this node would start or support a takeover.
+
+        In a *takeover*, a node campaigns without waiting for Pacemaker, and leads as the *interim* primary. `score` is
+        this node's promotion score, or None if it has none.
+        """
         state = self._role.state
         environment = self._local.environment
         flags = TakeoverFlag.INTERIM if self.is_interim else TakeoverFlag(0)
@@ -293,8 +304,10 @@ class Takeover:
         may_give_pre_vote = state.phase is Phase.FOLLOWING or state is RoleState.INTERIM_PRE_CANDIDATE
         if may_give_pre_vote and self._is_leaderless(now_ms):
             flags |= TakeoverFlag.LEADERLESS  # it hears no primary, which counts as its pre-vote
-        if state.mandate is not Mandate.NONE:  # it has a right to lead or to take over, which a demote would have ended
-            flags |= TakeoverFlag.ARMED  # so if it has stopped leading, the peers know that a fault was the cause
+        # A *mandate* is the right to lead or to take over, and a demote ends it. So if this node still has one but has
+        # stopped leading, its peers know that a fault was the cause.
+        if state.mandate is not Mandate.NONE:
+            flags |= TakeoverFlag.ARMED
         if environment.no_space:
             flags |= TakeoverFlag.NO_SPACE
         if self._ended_epoch == self._local.promise:  # the promise is the last epoch that this node has voted for

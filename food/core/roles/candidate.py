@@ -197,7 +197,7 @@ class Candidate:
         # A vote counts only once our log is at least as up to date as the voter's (P3). If a voter dies before its
         # log has arrived, we need a majority without it.
         counted_stores = {
-            store for store, sealed in self._votes.items() if store == local.store or sealed.last <= local.log.last
+            store for store, vote in self._votes.items() if store == local.store or vote.last <= local.log.last
         }
         members = local.log.members
         if self._survivor.forced_membership:  # an operator has given up the other members, so no vote is needed
@@ -210,7 +210,9 @@ class Candidate:
             self.won = self.first_membership is not None
         elif not local.is_voter:  # the log that it has fetched has removed it
             self.failure = _describe_non_voter(members)
-        else:  # a quorum has voted, but a sole member must first rule out a newer membership elsewhere (T5)
+        else:
+            # A quorum has voted. But a process that started as the only member may run on an old copy of its disk, so
+            # it must first rule out that another node has a newer membership (T5).
             self.won = not self._survivor.leadership_blocker(self.started_ms)
         if not self.won and not self.failure:
             self._fetch_newer_log(counted_stores, now_ms)
@@ -241,8 +243,11 @@ class Candidate:
         self.won = True
 
     def _fetch_newer_log(self, counted_stores: set[str], now_ms: int) -> None:
-        """Fetch entries from a voter whose log is more up to date than ours, if there is one."""
-        newer_logs = {store: sealed.last for store, sealed in self._votes.items() if store not in counted_stores}
+        """Fetch entries from a voter whose log is more up to date than ours, if there is one.
+
+        That voter is the *donor*. `counted_stores` are the voters whose logs are not ahead of ours.
+        """
+        newer_logs = {store: vote.last for store, vote in self._votes.items() if store not in counted_stores}
         if not newer_logs:
             return
         if self._fetcher and now_ms - self._fetcher.progress_ms >= self._donor_timeout_ms:
@@ -251,11 +256,13 @@ class Candidate:
             self._donor_timeout_ms *= 2
             self._timed_out_donors.add(self._fetcher.source.store)
             self._fetcher = None
-        if self._fetcher is None or self._fetcher.source.store not in newer_logs:  # or it has nothing more to give
+        # Choose a donor if there is none, or if our log has caught up with the present one.
+        if self._fetcher is None or self._fetcher.source.store not in newer_logs:
             donor = self._best_donor(newer_logs)
             assert self.epoch is not None
             self._fetcher = Fetcher(self._local, self.epoch, donor, now_ms)
-            self._matched = self._local.commit  # the best log has all committed entries; the rest may differ
+            # Our committed entries are in the donor's log too. Later ones may differ, so the fetch starts after those.
+            self._matched = self._local.commit
             self._local.outbox.log_change(
                 "notice",
                 f"promotion: {donor.node} has a newer log, so this node first copies its entries after {self._matched}",

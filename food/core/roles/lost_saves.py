@@ -100,19 +100,24 @@ class LostSaves:
         It may once the peers' replies show every vote and acknowledged entry that it could have forgotten.
         """
         local = self._local
-        if silent := self._silent_members():  # one of them may hold a vote or an entry that this store has forgotten
+        # A member that has not replied may hold a vote or an entry that this store has forgotten.
+        if silent := self._silent_members():
             return Code.LOST_SAVES_WAITING(nodes=", ".join(sorted(silent)))
-        if unanswered := self._witness.awaited_first_reply():  # it may show that this store has written alone
+        # The witness's record may show that this store has continued alone, with writes that no peer has.
+        if unanswered := self._witness.awaited_first_reply():
             return unanswered
         if self._do_peers_cover_loss():
             return None
 
         # An acknowledged write may be missing from every log, so this store must not vote. The rest selects the remedy.
+        # If this store has even lost the newest membership, wait for all of Corosync's nodes, and not only for the
+        # members, before advising an operator to give up any write.
         if self._has_lost_membership() and (silent := self._silent_nodes()):
-            return Code.LOST_SAVES_WAITING(nodes=", ".join(sorted(silent)))  # ask them before giving up any write
+            return Code.LOST_SAVES_WAITING(nodes=", ".join(sorted(silent)))
         if local.is_quorum(self._complete_stores()):  # peers that have lost nothing can elect a primary without us
             return Code.LOST_SAVES_CATCHING_UP()
-        if any(peer.reply.membership_number for peer in self._peers.known.values()):  # some peer's store is not empty
+        # Too few intact stores are left for a quorum. The remedy depends on whether any peer has data at all.
+        if any(peer.reply.membership_number for peer in self._peers.known.values()):
             return Code.LOST_SAVES_ON_ALL_COPIES()
         return Code.LOST_SAVES_ON_ONLY_COPY(node=local.member.node)
 

@@ -34,7 +34,12 @@ class MembershipUpdater:
         self._awaiting_rejoin: dict[str, tuple[ProcessId, int]] = {}
 
     def tick(self, primary: Primary, now_ms: int) -> None:
-        """Drop a peer that has terminated, add back one that has returned, undo a rejoin, or update the witness."""
+        """Make at most one membership change: drop the peer, let it rejoin, undo that rejoin, or renew the membership.
+
+        The peer is dropped once it has provably terminated. With a witness, a third host that lets only one member
+        continue alone, a peer that only seems to be down can be dropped too. A renewal keeps the same members under a
+        new membership number, and may change the witness.
+        """
         outbox = self._local.outbox
         if alone := self._survivor.membership_without_peer(now_ms):  # a membership of only this node
             self._survivor.on_continue_alone(alone)
@@ -43,12 +48,14 @@ class MembershipUpdater:
             rejoined = primary.readmit(returning, now_ms)
             outbox.log_change("notice", f"member list version {rejoined.number}: {returning.node} is a member again")
         elif alone := _membership_before_rejoin(primary, self._local, now_ms):
+            # The rejoin was never committed, so undoing it needs neither a proof nor the witness (T7).
             text = f"{', '.join(alone.away)} failed to rejoin in time, continuing ALONE"
             outbox.log_change("warning", f"member list version {alone.number}: {text}")
             primary.force_membership(alone)
         else:
             witness = self._next_witness(primary, now_ms)
-            if witness is not None and self._gate.request_renewal(now_ms):  # a fencing of the peer may delay it
+            # A renewal may have to wait while the peer is being fenced, or each node could turn the other off (O9).
+            if witness is not None and self._gate.request_renewal(now_ms):
                 self._renew_membership(primary, witness)
 
     def _rejoining_member(self, primary: Primary, now_ms: int) -> Member | None:
@@ -92,7 +99,8 @@ class MembershipUpdater:
         members = self._local.log.members
         if members is None or self._local.members_pending or not primary.serving:
             return None
-        own_choice = self._witness.offered_id  # from this node's parameter; unknown while that witness is unusable
+        # This is the witness that this node's parameter names, or UNKNOWN_WITNESS while that one cannot be used.
+        own_choice = self._witness.offered_id
         wants_change = own_choice not in (UNKNOWN_WITNESS, members.witness)
         if len(members.members) == 1 and not members.away:  # the peer was removed, so nobody else has to agree
             return own_choice if wants_change else None
@@ -101,7 +109,8 @@ class MembershipUpdater:
             return None  # without the peer, the new membership would never be committed
         if wants_change and own_choice == peer.reply.witness:
             return own_choice
-        if self._witness.is_decided(members):  # with a new number, either member may continue alone again
+        # One member has claimed or renounced the right to continue alone. A new number gives both that chance again.
+        if self._witness.is_decided(members):
             return members.witness
         return None
 

@@ -4,8 +4,14 @@ With two members, every acknowledged write is on both disks. Either may therefor
 never one that missed writes. So a member continues alone only with proof that the peer's process has terminated. Unless
 the peer or its guardian reported the exit, the peer must also be silent, because the report may be false (T13).
 
-The exception is a membership with a witness. There, a member always needs the witness's permission, and may then
-continue without pairing or proof (survivor.py). Without a witness, each of these rules prevents lost writes:
+There are two exceptions:
+
+- If the membership names a witness, a member needs the witness's permission, or its peer's promise never to continue
+  alone (T14). It may then continue without pairing or proof (survivor.py).
+- A primary that was alone may undo its peer's rejoin while that entry is uncommitted (T7, roles/two_members.py). That
+  needs neither proof nor witness, because the peer cannot have become paired on that membership, nor claim it (T21).
+
+Apart from those, each of these rules prevents lost writes:
 
 - **Paired**: the peer's latest process has told this process that it committed the same two-member list. From then
   on the peer knows of this process, and cannot continue alone until this process has terminated.
@@ -242,7 +248,11 @@ class Pair:
             raise DeclaredDead(advice.DECLARED_DEAD.format(node=sender.node))
 
     def on_pause(self, paused_s: float) -> None:
-        """Forbid continuing alone until the peer replies again, because this process was paused for a long time.
+        """Forbid continuing alone until the peer replies again, because this node was paused and may count as fenced.
+
+        The guardian reports each pause above the *pause threshold*, which is 2.59 s with Corosync's defaults. It is
+        computed from Corosync's timeouts, so that every pause that can get a node fenced is longer (protocol.md, "The
+        pause threshold").
 
         During the pause, the peer may have concluded that this node was fenced, and continued alone. If this node did
         the same, both would accept writes (T9).

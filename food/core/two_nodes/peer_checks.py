@@ -94,7 +94,8 @@ class PeerChecks:
         if self._pair.has_fencing_failed(peer, check):
             return FencingOutlook.FAILED
         if not self._pair.was_seen_running(peer):
-            return FencingOutlook.POSSIBLE  # the node may be shown as off or gone from before that process started
+            # Pacemaker has not shown this process yet, so `off` and `left` may date from before it started.
+            return FencingOutlook.POSSIBLE
         if check.off:  # Pacemaker shows the node as fenced, yet that was not enough for a proof
             return FencingOutlook.UNPROVEN
         # `left`: Pacemaker was shut down there, so nobody will fence the node.
@@ -120,14 +121,17 @@ class PeerChecks:
     def failover_blocker(self) -> Condition | None:
         """Return why this member of a two-member cluster could not continue if its peer's node were lost now.
 
-        Return None if it could, or if it is not one of exactly two members.
+        Return None if it could, or if it is not one of exactly two members. To continue, it must be *paired*: the
+        peer's latest process has reported that it committed the same membership. It must also be able to prove that
+        process's end from a *check*, which is a reading of what Pacemaker reports about the peer's node.
         """
         member = self._pair.other_member()
         if member is None:
             return None
         own_node = self._local.member.node
         peer = self._pair.paired_peer()
-        if peer is None:  # its latest process has not confirmed the membership, so it may have written alone (T1)
+        # Without that report, the peer may have continued alone earlier, and have writes that this node lacks (T1).
+        if peer is None:
             reason = self._pair.unpaired_reason
             return Code.BLOCKED_NOT_PAIRED(node=own_node, peer=member.node, cause=f": {reason}" if reason else "")
         peer_node = peer.member.node  # not `member.node`, which is the former name of a renamed node
@@ -136,7 +140,8 @@ class PeerChecks:
             return Code.BLOCKED_PEER_CHECK_FAILS(node=own_node, peer=peer_node)
         if check.fencing_disabled:
             return Code.BLOCKED_FENCING_DISABLED(with_remedy=False)
-        if not self._pair.was_seen_running(peer):  # a fencing proves the end only of a process that Pacemaker has shown
+        # Until a check has shown the process running, a fencing could be an old one, from before it started (T2).
+        if not self._pair.was_seen_running(peer):
             return Code.BLOCKED_PEER_NOT_SHOWN(node=own_node, peer=peer_node)
         if check.left:  # Pacemaker was shut down there, so nobody would fence the node
             return Code.BLOCKED_PACEMAKER_STOPPED(peer=peer_node)

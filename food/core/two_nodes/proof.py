@@ -3,11 +3,13 @@
 The evidence comes from the cluster manager, Pacemaker, and from its membership layer, Corosync:
 
 - The *CIB* is Pacemaker's replicated database. Its status section has each node's state and its last *operation* on
-  food: a start, promote, demote, stop or *probe*. A probe is a one-time test of whether food runs there.
+  food: a start, stop, *promote*, *demote* or *probe*. A promote tells the daemon to campaign and become the primary
+  (Raft's leader), and a demote tells it to step down. A probe is a one-time test of whether food runs there.
 - A *call ID* numbers the operations on one node, and starts again when Pacemaker restarts there.
 - *Node attributes* are values that a node publishes in the CIB. `food-store` names its daemon's process, and
   `food-ended` names one that has exited.
-- The *fencing history*, which is not in the CIB, lists the attempts to power off a node.
+- The *fencer* is a Pacemaker daemon that runs on each node. It *fences* (powers off) a node by running a *fence agent*.
+  Its *fencing history*, which is not in the CIB, lists those attempts.
 - Corosync tracks which nodes are reachable, which is unrelated to Raft's membership. It counts each node's *joins*.
 
 The proof relies on these guarantees:
@@ -17,6 +19,8 @@ The proof relies on these guarantees:
 3. A node that is reported as fenced, and that Corosync has lost, was powered off. If it was only suspended, it notices
    the pause when it resumes (T9). Only a witness helps against a false report that neither node can detect.
 4. Corosync's view is current: unlike the CIB, it cannot be replaced by an older copy.
+5. A stop and a fencing both delete the node's attribute `food-store`. Neither counts as proof while a check still shows
+   that attribute, because a daemon may then run there.
 
 Pacemaker's report alone is no proof. Fence agents can report a suspended machine as off, and an operator can push an
 outdated CIB status section. Only new evidence counts: newer than when Pacemaker first showed the process running,
@@ -24,6 +28,9 @@ and newer than the process's last poll reply.
 
 A peer check takes time, and its observations may date from any moment of it. It is therefore stamped with the poll
 rounds at both its start and its end (protocol.md, T12).
+
+A *takeover*, in which a member continues without a silent peer before any fencing, does not use this proof. It relies
+on a witness instead (survivor.py).
 
 Invariants:
 - No proof rests on a peer check that began before a poll to which the process replied.
@@ -211,19 +218,21 @@ class TerminationProofs:
     def on_peer_check(self, check: PeerCheck, poll_round: int) -> None:
         """Record what `check`, a reading of Pacemaker's view of a node, shows about the daemon processes there.
 
-        `poll_round` numbers the last poll sent by now. A report is stamped with the rounds at the check's start and
-        end, so that a reply to a later poll can refute it (T12).
+        A *poll* is a status request to the peer's daemon, and `poll_round` is the number of the last one sent. Each
+        report of a termination stores the numbers at the check's start and end, so that a reply to a later poll can
+        refute it (T12). `check.process` is the daemon that the node currently names, if any.
         """
         began_round = check.began.round if check.began else poll_round
         # The guardian is the daemon's parent process, so its report of an exit needs no other evidence.
         reported_exit = Termination("stopped", began_round, poll_round, self_reported=True)
-        if check.former:  # an earlier process on that node, whose exit is still on record
+        # The guardian's record of an exit can remain after another process has started on that node.
+        if check.former:
             self.prove(check.node, check.former, reported_exit)
         if check.process and check.ended:
             self.prove(check.node, check.process, reported_exit)
         elif check.process and check.operation and not check.stopped:
-            # It runs under Pacemaker's control. If Pacemaker had no operation on food there, or a stop as the last one,
-            # the process could have been started by hand, and Pacemaker's later reports would not be about it.
+            # Record it as running only if Pacemaker's last operation on food there exists and is not a stop. Otherwise,
+            # it could have been started by hand, and Pacemaker's later reports would not be about it.
             self._record_running(check.process, check)
 
         # A stop or a fencing ends only the processes that were seen running before it (T2).
@@ -232,6 +241,7 @@ class TerminationProofs:
             if node == check.node and record.baseline is not None:
                 if cause := _termination_cause(record.baseline, check):
                     self.prove(node, process, Termination(cause, began_round, poll_round, self_reported=False))
+                # If the process replies to a later poll, it has survived these events, and they join its baseline.
                 self._record_observation(record, Baseline.of(check), poll_round)
 
     def _record_running(self, process: ProcessId, check: PeerCheck) -> None:

@@ -2,7 +2,7 @@
 
 Without a witness, that takes the proof of the peer's termination (pair.py). With one, it takes the witness's permission
 (witness.py), and that permission alone keeps the writes safe. So it is then enough that the peer seems to be gone: it
-is *missing* (protocol.md, T20), or *suspected* because of its silence (O3).
+is *missing* (protocol.md, T20), or *suspected* because of its silence (O3). `__init__.py` lists these words.
 
 An operator can override all of this with `foodctl member survive`, in a cluster of any size.
 """

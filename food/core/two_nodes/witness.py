@@ -31,7 +31,7 @@ class Witness:
         """Start without any knowledge of the record, which is the cluster's register at the witness.
 
         To *claim* a membership is to record there the sole right to continue alone from it. To *renounce* it is to
-        promise the peer never to do so. A node *lacks* the witness if it cannot use the one that the membership names.
+        promise the peer never to do so.
         """
         self._local = local
         self._id = NO_WITNESS  # the witness that the next five attributes describe
@@ -45,13 +45,17 @@ class Witness:
         self._is_serving = False  # it is the primary
         self._is_takeover = False  # only the peer's silence suggests that it is gone
         self._has_contact = False  # the last call has succeeded, and did so while the present claim was wanted
-        self._is_ahead_of_both = False  # the peer's last poll reply showed that it also lacks what the record shows
-        self._is_primary_writing = False  # since the last call, a primary has reported that it uses the same witness
-        self._unchanged_reads = 0  # in a row, although the primary was writing
+        # At the peer's last poll reply, the record showed a membership or a commit index that neither member has.
+        self._is_ahead_of_both = False
+        # Since the last call, the peer has replied as a primary that uses this witness, so the record should change.
+        self._is_primary_writing = False
+        self._unchanged_reads = 0  # how many reads in a row have found it unchanged nevertheless
         self._history = RecordHistory()
-        # The membership in which the peer last reported that it lacks the witness; 0 once this member has reached it.
+        # The peer's membership number, if its last reply said that it cannot use the witness. Otherwise 0, and also
+        # once the witness has answered this member, because it may then be reachable for the peer too.
         self._peer_lacks_witness_in = 0
-        self._peer_saw_no_witness = False  # this member lacked it at the peer's last reply, so the peer saw that
+        # At the peer's last reply, this member could not use the witness, so the peer may know that.
+        self._peer_saw_no_witness = False
         self._renunciations: dict[str, int] = {}  # by store: the last membership that a peer has renounced
         # By store: the last process known to have lost nothing that it had saved to disk. Only such a process can
         # renounce, because another may have forgotten that it wrote alone (M11).
