@@ -170,6 +170,7 @@ class RaftNode:
         self.candidate = None
         self.primary = primary = Primary(self.local, epoch, now_ms, self.quota)
 
+        # The election has itself decided on a membership: a new cluster's first, or one without the lost members.
         if candidate.first_membership:
             self._survivor.on_continue_alone(candidate.first_membership)
         primary.begin(candidate.first_membership, pack_promotion(promotion))
@@ -180,7 +181,8 @@ class RaftNode:
 
         self._survivor.on_lead()
         self.divergence.on_lead()
-        # A node with lost saves or a commit conflict wins only after `foodctl member survive` has accepted the loss.
+        # A node that has lost disk writes, or whose committed entries a primary lacked, wins only after an operator has
+        # accepted the loss with `foodctl member survive`. So the records of those faults are obsolete now.
         self.lost_saves.forget()
         self.commit_conflict.forget()
         text = f"election won: epoch {epoch.number} starts at log entry {primary.barrier}"
@@ -274,7 +276,12 @@ class RaftNode:
             return True
         if quorum.has_majority(local.voters, {local.store, *replied}):
             return True
-        # Every other member may have been replaced while this node was down, so accept a majority of the nodes.
+        # Every other member may have been replaced while this node was down. It would then follow no primary, and
+        # so never learn the new membership. Therefore, also accept a majority of the nodes in Corosync's list.
+        # That is safe for an intact store, because elections and commits still need a majority of the voters (M1). But
+        # it weakens the detection of a stale copy: the replies may come from learners or new nodes that never saw the
+        # start that the copy lacks. If `sender` did not see it either, the copy can vote until a peer that did see it
+        # replies, and acknowledged writes can be lost.
         replied_nodes = {peer.member.node for peer in replied.values()}
         return quorum.has_majority(local.nodes, {local.member.node, *replied_nodes})
 

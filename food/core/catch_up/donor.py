@@ -41,15 +41,17 @@ class Donor:
         self._opened_ms = self._chunk_requested_ms = 0
         self._receiver_timeout_ms = RECEIVER_TIMEOUT_MS
         self._next_receiver = NO_NEXT_RECEIVER  # the next store in line for a snapshot, and the time of its request
-        self._log_holds: dict[str, tuple[int, int]] = {}  # by snapshot receiver: keep the log after (index, as of when)
+        # For each store that gets a snapshot: the index after which we keep the log for it, and when it last asked.
+        self._log_holds: dict[str, tuple[int, int]] = {}
         self._deferred: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
         self.send_throttle = CatchUpThrottle(local)  # limits catch-up traffic, to protect clients' latency
         self._links: dict[str, ReaderLink] = {}  # flow control for each fetching node, by store
         self._backpressure = False  # large client writes may be refused, so that the receiver can catch up
         self._installing_index: int | None = None  # the snapshot's index, from its last chunk until it is installed
-        self._appended_bytes_max: int | None = None  # after the install: backpressure applies above this log total
+        # Once the receiver has installed the snapshot, large writes wait while `Log.appended_bytes` exceeds this.
+        self._appended_bytes_max: int | None = None
         self._sent_bytes = 0  # size of the last FetchReply to the receiver
-        self._latest_request: object = None  # the receiver's
+        self._latest_request: object = None  # what the receiver asked for last, to tell progress from a retry
         self._progress_ms = 0  # when it first made that request
         self._now_ms = 0  # of the last tick
 
@@ -71,7 +73,8 @@ class Donor:
         local = self._local
         log = local.log
         link = self._links[sender.store]  # the flow control for this node
-        bytes_max = self._reply_bytes_max(link, now_ms, gentle=False)  # only snapshot chunks shrink to spare clients
+        # `gentle` asks for a smaller reply that delays clients less, which is done only for snapshot chunks.
+        bytes_max = self._reply_bytes_max(link, now_ms, gentle=False)
         entries = log.after(fetch.after, min(RANGE_BYTES_MAX, bytes_max))
         # Only a few large entries fit in a normal batch, and clients could append them faster. So send a larger one.
         has_few_entries = 0 < len(entries) < LARGE_RANGE_ENTRIES
@@ -82,7 +85,8 @@ class Donor:
         cost_bytes = data_bytes + len(entries) * ITEM_BYTES  # each entry also costs processing time
         self.send_throttle.spend(cost_bytes)
         link.on_sent(fetch, data_bytes, self._peers.round, now_ms)
-        if sender.store == self._receiver:  # after a snapshot, clients may write only in proportion to this
+        # While a node fetches the entries after its snapshot, clients may write only half as much as it receives.
+        if sender.store == self._receiver:
             self._sent_bytes = cost_bytes
         local.outbox.log(
             "debug", f"catch-up: sending entries after log index {fetch.after} to {sender.node}: {cost_bytes} bytes"
@@ -133,8 +137,8 @@ class Donor:
         """Send the snapshot chunk that a FetchChunk names; for a Fetch or an unavailable chunk, start a new snapshot.
 
         Send nothing if the state is damaged or has diverged, another node is receiving a snapshot, or the rate limit
-        defers the request. Sending also keeps the log after the snapshot from being compacted, and enables backpressure
-        on large writes.
+        defers the request. Sending also keeps the log after the snapshot from being compacted, and lets the primary
+        delay large client writes (backpressure), so that the receiver can catch up.
         """
         scrubber = self._local.scrubber
         if scrubber.damage or self._local.recorded_divergence.log_index:
@@ -173,7 +177,8 @@ class Donor:
         assert chunk is not None, "chunk 0 is always available"
 
         self._backpressure = True
-        self._appended_bytes_max = None  # that limit on writes applies only once the snapshot is installed
+        # The limit on the log's growth applies only after the receiver has installed the snapshot.
+        self._appended_bytes_max = None
         self._installing_index = chunk.at.index if chunk.final else None
         self._record_progress((chunk.at, chunk.number), now_ms)
         self.send_throttle.spend(snapshot.chunk_cost_bytes)

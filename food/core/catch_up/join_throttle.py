@@ -49,9 +49,12 @@ class JoinThrottle:
     def _advance(self, store: str, matched: int, small_bytes: int) -> Progress:
         """Return a lagging node's new progress, which limits how far the log may grow before large writes are delayed.
 
-        The limit rises by half of what the node has received since the last tick, so that its lag shrinks.
-        `small_bytes` is what small writes, which are never delayed, have appended since then. The limit is renewed only
-        if the node receives more than they append. Otherwise it would not catch up even without any large writes.
+        `matched` is the last log index that the node has. The limit rises by half of the bytes that the node has
+        received since the last tick, so that its lag shrinks.
+
+        Small writes are never delayed, and have appended `small_bytes` since the last tick. If the node cannot keep up
+        even with those, delaying large writes is useless. So the limit expires unless the node receives more than the
+        small writes append.
         """
         log, former = self._local.log, self._progress.get(store)
         if former is None:  # its limit starts out expired, because the node has not shown yet that it can catch up
@@ -61,7 +64,8 @@ class JoinThrottle:
             return former._replace(deficit_bytes=deficit_bytes)
 
         received_bytes = sum(len(entry.data) for entry in log.between(max(former.matched, log.base.index), matched))
-        # Small writes can take the log far past the limit. Large writes must make up for at most BURST_BYTES of that.
+        # Small writes can take the log far past the limit. Move the limit up to within BURST_BYTES of the log's end, or
+        # large writes would have to wait until the node has made up for all of that.
         base_bytes = max(former.appended_bytes_max, log.appended_bytes - BURST_BYTES)
         appended_bytes_max = base_bytes + received_bytes // 2
 

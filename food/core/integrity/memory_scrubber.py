@@ -138,12 +138,13 @@ class MemoryScrubber:
     def verify_removed(self) -> None:
         """Verify the checksums of a bounded number of the rows that commands have overwritten or deleted.
 
-        Removing a row subtracts its hash from the state hash. If only the row's value was damaged, the state is right
-        again. If its hash was, the state hash is wrong now. A new pass over all rows tells the two apart.
+        Each row stores its own checksum, and the state hash is the XOR of all checksums. Removing a row takes its
+        stored checksum out of the state hash. If only the row's value was damaged, the damage is gone with the row. If
+        its checksum was, the state hash is wrong now. A new pass over all rows tells the two cases apart.
         """
         state = self._local.state
         # First report the damage that the commands themselves have noticed.
-        if state.damaged_record:
+        if state.damaged_record:  # a lease, the users or the record of an import
             self._report_damaged_record()
         if state.damaged_keys:
             self.report(*state.damaged_keys)
@@ -153,11 +154,12 @@ class MemoryScrubber:
             work += 1 + (len(row) >> 10)  # one unit for the row, and one per KiB
             if is_intact(key, row):
                 continue
-            # If the bit flipped in the key, no pass would notice, but the flush would delete another key on disk.
-            if _has_changed_in_place(key):  # it no longer matches the hash that Python has cached for it
+            # A flipped bit in the key turns it into another key, which the next write to disk would delete in place of
+            # the right one. No pass would notice, because the row is gone from memory.
+            if _has_changed_in_place(key):
                 self.report(key)
             self._is_hash_in_doubt = True  # no flush until a pass has confirmed the state hash
-            self.restart()  # the running pass may have subtracted the same wrong hash
+            self.restart()  # the running pass may have used the same wrong checksum
             self.verify_soon()
 
     def verify_before_flush(self) -> bool:

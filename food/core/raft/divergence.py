@@ -148,7 +148,11 @@ class Divergence:
         return quorum.has_majority(self._local.voters, agreeing)
 
     def _record_difference(self, peer: PeerDigest) -> None:
-        """Track whether a peer's state differs from ours, and verify our memory if it does."""
+        """Track whether a peer's state differs from ours, and verify our memory if it does.
+
+        Our state is suspect if a command may have read a row with a flipped bit, and so computed a wrong result that no
+        checksum reveals. `suspect_index` is the last log index at which that may have happened, or 0.
+        """
         node = peer.sender.node
         scrubber = self._local.scrubber  # it looks for flipped bits in this node's memory
         # Forget the differences from peers that have not sent their hashes recently.
@@ -162,7 +166,7 @@ class Divergence:
         difference = Difference(index, here=own_hashes[index], there=peer.hashes[index])
         if is_same_hash(difference.here, difference.there):
             self.differing.pop(node, None)
-            # Commands up to `suspect_index` may have read a damaged row. Equal states show that it had no effect.
+            # If the states are equal at or after `suspect_index`, the damaged row has had no effect.
             if index >= scrubber.suspect_index:
                 scrubber.suspect_index = 0
             return
@@ -174,7 +178,8 @@ class Divergence:
             scrubber.verify_soon()  # either state may be the wrong one
             scrubber.tick()  # take the first step now, which verifies all of a small store
             if peer.sender.store not in self._local.voters:
-                # This learner may have fetched a damaged entry from our log. Make it fetch a snapshot next time.
+                # The peer is a learner, and may have fetched a damaged entry from our log. Discard the applied entries,
+                # so that it gets a snapshot next time.
                 self._local.discard_applied_log()
             return
 

@@ -70,7 +70,7 @@ class LocalMetadata(NamedTuple):
 
     @classmethod
     def from_rows(cls, store: str, rows: MetadataRows) -> LocalMetadata:
-        """Decode the metadata of the store with the ID `store` from its saved rows: (number, text) by key."""
+        """Decode the metadata of the store with the ID `store` from its saved rows, each a (number, text) pair."""
         unknown = dict(rows)  # each row is removed once it is decoded; the rest must be saved again unchanged
 
         def take(name: str) -> tuple[int, str]:
@@ -78,11 +78,12 @@ class LocalMetadata(NamedTuple):
 
         own_starts, peer_starts, peer_quotas = {}, {}, {}
         for key, (number, text) in rows.items():
-            if key == f"{store} {number}":  # a start of this store's daemon: (start count, incarnation)
+            # This row records a start of our own daemon: its number, and the ID of that run (the incarnation).
+            if key == f"{store} {number}":
                 own_starts[number] = text
             elif key.endswith(" quota"):  # "NODE quota": (bytes, "")
                 peer_quotas[key.removesuffix(" quota")] = number
-            elif " " not in key:  # a peer's store ID: its last known start
+            elif " " not in key:  # the key is a peer's store ID, and the row is the last start seen of that peer
                 peer_starts[key] = Start(number, text)
             else:
                 continue
@@ -108,7 +109,10 @@ class LocalMetadata(NamedTuple):
         )
 
     def to_rows(self, store: str) -> MetadataRows:
-        """Encode this metadata as rows for the store with the ID `store`: (number, text) by key, without empty rows."""
+        """Encode this metadata for the disk, as a (number, text) row for each key. Empty rows are left out.
+
+        `store` is the ID of this node's database. Each start of its daemon has a number and an ID, the incarnation.
+        """
         fencings_text = " ".join(f"{fencing}:{age}" for fencing, age in self.pending_fencings)
         rows: MetadataRows = {
             **self.unknown_rows,

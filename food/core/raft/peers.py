@@ -95,11 +95,15 @@ class Peers:
         return len(voters) == 2 and not self.identified.intersection(voters)
 
     def on_poll_reply(self, sender: Member, reply: PollReply) -> str | None:
-        """Record a poll reply; return an error text if it shows that our store was rolled back or copied."""
+        """Record a poll reply; return an error text if it shows that our store was rolled back or copied.
+
+        A store is a node's database, and a new disk has a new store ID. An incarnation is the ID of one run of a
+        daemon. Polls are numbered, and a reply repeats that number as its `round`.
+        """
         if reply.incarnation != self._local.incarnation:
             return None  # it answers a poll by an earlier process of this node
-        # A store counts as replaced, and its process as ended, once its node has shown another store. A reply to a
-        # later poll disproves that, and this node must no longer rely on it to write alone (protocol.md, T8).
+        # When a node replies with a new store, we conclude that the daemon of its old store has ended, which may let us
+        # write alone. If the old store answers a later poll, that conclusion was wrong (protocol.md, T8).
         replaced_round = self._replaced_round.get(sender.store)
         if replaced_round is not None and reply.round > replaced_round:
             del self.replaced[sender.store]

@@ -516,12 +516,13 @@ class ReplicaState:
     def take_ready(self, now_ms: int) -> Ready:
         """Return and clear the queued messages, replies and log lines, with the disk write if one is needed.
 
-        That write also flushes the applied state and compacts the log when a flush is due. `Ready` says which messages
-        may leave before it.
+        Most disk writes only append log entries. From time to time, one includes a flush, which saves the keys that the
+        applied entries have changed, and compacts the log. `Ready` says which messages may leave before the write.
         """
         self.iteration.on_ready(self.state.work)
         if self.exports.running:
-            self.exports.on_iteration(self.state.work)  # they size their chunks by the other clients' load
+            # An export, such as a backup, adapts the size of its chunks to the load from other clients.
+            self.exports.on_iteration(self.state.work)
 
         flush_may_be_due = self._may_flush_early or now_ms - self._flushed_ms >= FLUSH_MS
         if flush_may_be_due and not self.needs_state_load:  # never flush a state that a snapshot has superseded
@@ -530,7 +531,8 @@ class ReplicaState:
 
         if self._staged:  # a partly received snapshot is on disk
             staged_at, _ = self._staged
-            if staged_at.index <= self.commit:  # entries have overtaken it
+            # The snapshot is useless once this node has committed as far through the log.
+            if staged_at.index <= self.commit:
                 self.stage(StagedChunk(START, 0, [], []))  # an empty chunk 0 discards it
                 self._staged = None
 
@@ -543,7 +545,8 @@ class ReplicaState:
             save.commit_epoch = self.log.position(self.commit).epoch.number
             ready.save = save
         elif self.iteration.is_used:
-            self.end_iteration()  # with a disk write, the iteration ends only after that write
+            # Renew the budgets for reading and applying. If there is a disk write, that happens after the write.
+            self.end_iteration()
         return ready
 
     def end_iteration(self) -> None:
@@ -560,9 +563,9 @@ class ReplicaState:
     def _flush(self, now_ms: int) -> None:
         """Add the applied key changes to the next disk write if enough have accumulated or enough time has passed.
 
-        Until this flush, the changes are on disk only as log entries, which a restart replays. The change history is
-        saved first, and the log is compacted afterwards. A damaged state is never flushed, so that a restart gets the
-        right one from the last flush and the log.
+        Until this flush, the changes are on disk only as log entries, which a restart replays. The history of changes,
+        which watches read, is saved first, and the log is compacted afterwards. A damaged state is never flushed, so
+        that a restart gets the right one from the last flush and the log.
         """
         unflushed_entries = self.state.applied - self._flushed_index
         appended_bytes = self.log.appended_bytes  # a running total
@@ -570,10 +573,12 @@ class ReplicaState:
         is_backlog_small = (
             unflushed_entries < FLUSH_ENTRIES
             and unflushed_bytes < FLUSH_BYTES
-            and unflushed_bytes < self.budget.replies  # borrowed as a limit that shrinks with the node's memory
+            # The budget for replies is used here only because it is smaller on a node with little memory.
+            and unflushed_bytes < self.budget.replies
             and self.state.changed_keys < unflushed_entries + FLUSH_KEYS  # one entry can change many keys
         )
-        has_unwanted_entries = self._unwanted_index > self.log.base.index  # possibly damaged: `discard_applied_log`
+        # Entries are unwanted if they may be damaged (`discard_applied_log`).
+        has_unwanted_entries = self._unwanted_index > self.log.base.index
         may_discard_unwanted = has_unwanted_entries and self.keep_log_after is None  # no peer is about to fetch them
         is_history_partly_saved = self._flush_delays > 0  # the last flush had to wait for the rest of it
         has_unfinished_work = is_history_partly_saved or may_discard_unwanted
@@ -584,8 +589,9 @@ class ReplicaState:
         else:
             interval_ms = 0
         is_due = now_ms - self._flushed_ms >= interval_ms
-        # Have the next iteration try again, without waiting for FLUSH_MS, while work may remain. A due flush can still
-        # be put off below, and the scrubber verifies only some of the overwritten `removed_rows` before each try.
+        # While work may remain, have the next iteration call this method again without waiting for FLUSH_MS. That
+        # includes a due flush, which can still be put off below. It also includes overwritten rows (`removed_rows`)
+        # that are not verified yet, because each iteration verifies only some of them.
         self._may_flush_early = is_due or has_unfinished_work or has_unwanted_entries or bool(self.state.removed_rows)
         if not is_due or not self.scrubber.verify_before_flush():
             return
