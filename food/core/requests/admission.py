@@ -97,22 +97,27 @@ class Admission:
         return Result("no_space", {"text": limit.describe_oversized_import(total_bytes)})
 
     def _check_near_quota(self, command: bytes, op: str, args: list[Any]) -> Result | None:
-        """Return a refusal if a write's exact growth does not fit the quota; otherwise count it and return None.
+        """Return a refusal if a write's exact growth does not fit the quota, or None to accept the write.
 
-        Small writes may use the reserve, extra space above the quota. The refusal is "busy" if the answer depends on
-        writes in flight. A retry of an earlier write always passes.
+        A write is in flight while it is in the log but not yet applied. `_size_bound` is the largest size that the
+        store can have once those writes are applied, and an accepted write adds its growth to it. The reserve is extra
+        space above the quota that only small writes may use.
         """
         state = self._local.state
         quota_bytes = self._quota.limit.bytes
-        self._recompute_size_bound()  # the most that the store can hold once all writes in flight are applied
-        # The reserve begins at the quota, or higher if the store was already above it, as after the quota was lowered.
+        self._recompute_size_bound()
+        # The reserve normally starts at the quota. If the quota was lowered below the store's size, it starts at that
+        # size, so that small writes still work. The start then follows the size down, but never up, or small writes
+        # could grow the store without limit.
         self._reserve_start_bytes = max(quota_bytes, min(self._reserve_start_bytes, self._size_bound))
 
-        # The growth is net of what the write itself frees by deleting or shortening `freed_keys`, but at least 0.
+        # A transaction can pay for its puts by deleting or shortening other keys, `freed_keys`. The space that this
+        # frees is already subtracted from `growth_bytes`, which is never negative.
         growth_bytes, freed_keys = growth.of_command(state, op, args)
         reserve_bytes = self._reserve_for(op, args, growth_bytes)
         size_max = self._reserve_start_bytes + reserve_bytes if reserve_bytes else quota_bytes
-        # If a write in flight counts on freeing one of these keys, the same space would be counted twice.
+        # A write in flight may have paid with a key that this write frees or puts. Then this write must be retried
+        # later, or the space of that key would be counted twice.
         put_keys = [put.key for put in growth.puts(op, args)]
         conflicts_with_pending = not self._keys_freed_by_pending.isdisjoint(freed_keys + put_keys)
         # A write that adds nothing passes even if the store is above its quota.
@@ -120,7 +125,8 @@ class Admission:
         if fits and not conflicts_with_pending:
             self._size_bound += growth_bytes
             if freed_keys:
-                entry_index = self._local.log.last.index + 1  # that this write is about to get
+                # Block these keys for other writes until this one, which will be the next log entry, is applied.
+                entry_index = self._local.log.last.index + 1
                 self._keys_freed_by_pending.update(freed_keys)
                 self._pending_frees.append((entry_index, {*freed_keys}))
             return None
@@ -128,6 +134,7 @@ class Admission:
         if self._is_retry(command):
             return None  # a refusal would be wrong, because the first attempt may have been executed
         fits_applied_state = growth.size(state) + growth_bytes <= size_max
+        # If only writes in flight are in the way, a later attempt may succeed, so answer "busy" and not "no_space".
         if conflicts_with_pending or fits_applied_state:
             return BUSY_NEAR_QUOTA
         return self._quota.refuse(growth_bytes)
@@ -152,20 +159,21 @@ class Admission:
         return reserve
 
     def _recompute_size_bound(self) -> None:
-        """Recompute the upper bound on the store's size from the applied state and the writes in flight.
+        """Recompute `_size_bound`, the largest size that the store can have once all writes in flight are applied.
 
-        Between recounts, the bound grows with each write and ignores deletions. A recount scans all entries in flight.
-        To limit that cost, it is skipped until half of those from the last recount are applied; each entry is then
-        scanned about twice.
+        A write is in flight while it is in the log but not yet applied. Each accepted write raises `_size_bound`, and
+        only this recount lowers it. A recount scans all writes in flight, so it is skipped if the last one is recent.
         """
         local = self._local
         state = local.state
-        # `_pending_frees` has (log index, keys) for each write that counted on deleting keys. Forget the applied ones.
+        # A write that pays for its puts by freeing other keys blocks those keys for other writes. Unblock them once it
+        # is applied. `_pending_frees` has the log index and the keys of each such write.
         while self._pending_frees and self._pending_frees[0][0] <= local.commit:
             _, applied_frees = self._pending_frees.popleft()
             self._keys_freed_by_pending -= applied_frees
         if local.commit < self._next_recount_index:
             return
+        # Recount again when half of these entries are applied, so that each entry is scanned only about twice.
         entries_in_flight = local.log.last.index - local.commit
         self._next_recount_index = local.commit + 1 + entries_in_flight // 2
         # Empty the cache with which `_is_retry` recognizes writes in flight, or it would grow without bound.
@@ -174,12 +182,12 @@ class Admission:
 
         # Assume the worst: every lease is granted, and each key keeps the longest value that any write gives it.
         self._size_bound = growth.size(state)
-        longest_values: dict[bytes, int] = {}  # their lengths, by key
+        longest_lengths: dict[bytes, int] = {}  # of the values, by key
         for _index, (_session, _seq, _done, op, args) in self._commands_after(local.commit):
             self._size_bound += growth.LEASE_BYTES * growth.new_leases(state, op, args)
             for key, value, _lease in growth.puts(op, args):
-                longest_values[key] = max(longest_values.get(key, 0), len(value))
-        self._size_bound += sum(max(0, growth.of_put(state, key, length)) for key, length in longest_values.items())
+                longest_lengths[key] = max(longest_lengths.get(key, 0), len(value))
+        self._size_bound += sum(max(0, growth.of_put(state, key, length)) for key, length in longest_lengths.items())
 
     def _is_retry(self, command: bytes) -> bool:
         """Return whether the command retries a write that may have been executed or is still in the log.

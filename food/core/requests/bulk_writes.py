@@ -80,8 +80,9 @@ class BulkWrites:
     def try_defer(self, request: object, command: bytes, caller: bytes, boot: bytes) -> bool:
         """Queue a client's command if it must wait, and return whether it does.
 
-        A bulk command, which touches many keys, waits while the log holds too much unapplied work or others wait.
-        `caller` is the client's identity, and `boot` identifies the boot of its machine, if that is a cluster node.
+        A bulk command is one that touches many keys. It waits while the log holds too much unapplied work, or while
+        other commands are queued, so that a burst of bulk commands does not delay small writes. `caller` is the
+        client's identity. `boot` identifies the current boot of the client's machine, if that is a cluster node.
         """
         if not self.deferred and not self.is_log_full():
             return False
@@ -94,17 +95,19 @@ class BulkWrites:
         if not is_bulk and session not in self._positions_by_session:
             return False
         proposal = Proposal(request, command, caller, boot)
-        positions = self._positions_by_session.setdefault(session, deque())  # of its commands in `deferred`
-        # Clients resend a write that waits. If all copies entered the log, a long queue would make itself longer.
-        if session and positions:  # without a session (0), two equal commands are two writes
-            _, latest = self.deferred[positions[-1]]
+        # `deferred` is the queue. It maps rising position numbers to (session, proposal).
+        session_positions = self._positions_by_session.setdefault(session, deque())
+        # A client resends a write that waits for long. Keep only the newest copy, because the extra copies would
+        # lengthen the wait and so cause still more copies.
+        if session and session_positions:  # without a session (0), two equal commands are two writes
+            _, latest = self.deferred[session_positions[-1]]
             is_resent = (latest.command, latest.caller, latest.boot) == (command, caller, boot)
             if is_resent:  # the new copy takes the old one's place in the queue
                 self._local.outbox.reply(latest.request, SUPERSEDED)
-                self.deferred[positions[-1]] = (session, proposal)
+                self.deferred[session_positions[-1]] = (session, proposal)
                 return True
         last_position = next(reversed(self.deferred), 0)
-        positions.append(last_position + 1)
+        session_positions.append(last_position + 1)
         self.deferred[last_position + 1] = (session, proposal)
         self.deferred_bytes += len(command)
         return True

@@ -97,18 +97,22 @@ class Quota:
         budget = local.budget
         own_node = local.member.node
         # Every member must be able to hold the store, so the one with the least memory decides, even while it is down.
-        smallest = QuotaLimit(budget.default_quota, own_node)  # the quota that this node's memory allows
-        low_memory_quotas = {own_node: local.environment.low_memory_quota}  # None unless a node is short of memory now
+        # Start with the quota that this node's memory allows.
+        smallest = QuotaLimit(budget.default_quota, own_node)
+        # A node that is short of memory right now asks for a lower, temporary quota. Otherwise, this is None.
+        low_memory_quotas = {own_node: local.environment.low_memory_quota}
         for node in self._member_nodes():
             quota = self._quota_of(node)  # 0 if it is unknown
             if 0 < quota < smallest.bytes:
                 smallest = QuotaLimit(quota, node)
+            # A peer asks for that temporary quota in its replies to polls. Only a recent reply counts.
             report = self._reported.get(node)
             if report and now_ms - report.at_ms <= RESPONSIVE_MS:
                 low_memory_quotas[node] = report.reply.low_memory_quota
         self._smallest_member = smallest
         self.limit = smallest if budget.configured_quota is None else QuotaLimit(budget.configured_quota)
-        # A configured quota may exceed what the smallest member can hold, so the lower of the two sizes the reserve.
+        # The reserve is a fraction of the quota. If the configured quota is more than the smallest member can hold,
+        # take the fraction of what that member can hold.
         self.reserve = min(RESERVE_BYTES_MAX, min(smallest.bytes, self.limit.bytes) // QUOTA_RESERVE_DIVISOR)
         # A shortage of memory lowers even a configured quota, for as long as the node reports it.
         for node, low_quota in low_memory_quotas.items():

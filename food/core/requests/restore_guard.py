@@ -25,15 +25,17 @@ REFUSED_NO_OP = ["txn", [], [["refuse", GRANT_OUTSTANDING]], []]
 
 
 def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Sequence[Any] | None:
-    """Return a failing no-op to append in place of a command that tampers with a restore's marker leases.
+    """Return a command to append in place of one that tampers with a restore's markers, or None if it is allowed.
 
-    Two leases with reserved IDs, RESTORE_LEASES, mark an unfinished restore. RESTORE_GRANT_LEASE also records that the
-    restore has lent the role root to the clients' shared key, and has yet to take it back.
+    A marker is a lease with a reserved ID. RESTORE_LEASE exists while the restore of a backup is unfinished. A client
+    that restores with the shared key (the credential that all clients may have) can need the role root for that time.
+    RESTORE_GRANT_LEASE exists while the shared key has this temporary role.
 
-    Return None if the command is allowed. The no-op is a list of an operation and its arguments. The refusal goes
-    through the log so that its result is recorded, and a retry of the write gets the same result.
+    The substitute is [operation, arguments…] of a command that fails and changes nothing. It goes through the log,
+    unlike a direct refusal, so that a retry of the write gets the same result.
     """
-    if op == "txn":  # it can attach a key to a marker, which anybody may do while authentication is off
+    if op == "txn":
+        # A transaction can attach a key to a marker. That is restricted only while authentication is on.
         has_auth = state.access.table.enabled
         touches_marker = has_auth and any(put.lease in RESTORE_LEASES for put in growth.puts(op, args))
     else:
@@ -41,16 +43,17 @@ def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Seq
     if not touches_marker:
         return None
     rights = state.access.rights(caller)
-    # A restore that uses the shared key gives up the role root before it revokes its markers.
+    # Only root may touch a marker. The shared key may also revoke one, because a restore gives up its temporary role
+    # before it revokes its markers.
     is_revoke_by_shared_key = op == "revoke" and rights.sender == callers.SHARED
     if not (rights.unrestricted or is_revoke_by_shared_key):
         return ROOT_ONLY_NO_OP  # fails with "permission denied"
     if op != "revoke" or not has_temporary_root(state):
         return None
 
-    # This revokes a marker while the shared key still has the lent role. Refuse that, or nobody would know that the
-    # role must be taken back. The exception: before the first key is loaded, a restore may replace RESTORE_LEASE with
-    # its own, because RESTORE_GRANT_LEASE keeps the record.
+    # The shared key still has the temporary role, so the markers must stay as a reminder to take it back. However, a
+    # new restore may replace the RESTORE_LEASE of an earlier one that has loaded no key. That is safe because
+    # RESTORE_GRANT_LEASE remains.
     lease_id = args[0]
     is_replacing_marker = lease_id != RESTORE_GRANT_LEASE and not state.rows
     return None if is_replacing_marker else REFUSED_NO_OP

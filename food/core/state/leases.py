@@ -136,12 +136,15 @@ class LeaseClock:
     ) -> list[int]:
         """Return the IDs of newly expired leases. The caller must append their revokes to the log.
 
-        `granting` has the IDs of grants that are in the log but not yet applied. Those leases must wait: a client's
-        own revoke may precede the grant, and ours would then revoke the new lease. A lease for which `ends_early`
-        returns true counts as expired.
+        `granting` has the lease IDs whose grant is in the log but not yet applied. They are skipped, because the client
+        may have revoked the expired lease itself and be granting a new one with the same ID. Our revoke would come
+        after both, and end the new lease.
+
+        A lease for which `ends_early` returns true counts as expired.
         """
         if self._next_check_ms is not None and now_ms < self._next_check_ms:
             return []
+        # Each check scans all leases, so check less often if there are many.
         self._next_check_ms = now_ms + max(EXPIRY_CHECK_MS, len(self._leases) // LEASES_PER_MS)
         # Start a countdown for each new lease, and drop those of the leases that are gone.
         self._countdowns = {
@@ -154,7 +157,8 @@ class LeaseClock:
             is_due = countdown.expires_ms <= now_ms or (ends_early and ends_early(lease_id, lease))
             if not is_due or countdown.revoked or lease_id in granting:
                 continue
-            if expired_keys < EXPIRED_KEYS_MAX:  # deleting more at once would stall every node; the rest waits
+            # Deleting too many keys at once would stall every node, so further leases wait for the next check.
+            if expired_keys < EXPIRED_KEYS_MAX:
                 countdown.revoked = True
                 expired.append(lease_id)
                 expired_keys += LEASE_COST_KEYS + len(lease.keys)

@@ -153,9 +153,12 @@ class RecentChanges:
     # --- The state at an older revision ---
 
     def indexes(self, revision: int, start: bytes, end: bytes | None) -> list[KeyIndex] | None:
-        """Return key indexes of the changes to a range after `revision`, oldest first. They may cover other keys too.
+        """Return indexes of the changes to the keys in [start, end) after `revision`, oldest first.
 
-        Return None if too much remains to be indexed. `tick` continues that work, so the caller should retry.
+        The history is stored in blocks of consecutive changes, and each block gives one index. An index lists the
+        changed keys in order, each with its former row. It may include keys outside the range.
+
+        Return None if too many blocks have no index yet. `tick` builds those, so the caller should retry later.
         """
         if not self._build_indexes(revision):
             if self._index_wanted_after is None or revision < self._index_wanted_after:
@@ -165,7 +168,9 @@ class RecentChanges:
         for block in self._blocks_after(revision):
             if block.index and block.first > revision:  # all its changes are wanted, so its own index fits
                 indexes.append(block.index)
-            else:  # it begins too early, or is still being filled: index only what this reader needs
+            else:
+                # This block begins at or before `revision`, or is still being filled. Build a temporary index of only
+                # the wanted changes.
                 first_later = bisect_right(block.changes, revision, key=REVISION)
                 later = block.changes[first_later:]
                 in_range = [change for change in later if start <= change[KEY] and (end is None or change[KEY] < end)]
@@ -196,10 +201,17 @@ class RecentChanges:
     # --- Persistence ---
 
     def take_unsaved(self, revision: int, bytes_max: int) -> UnsavedHistory:
-        """Return about `bytes_max` of unsaved changes, and mark them as saved. `revision` is the state's revision."""
-        saved_before = self._saved_revision  # None if the history on disk is invalid, and must start over
+        """Return the next part of the change history to write to disk, and mark it as saved.
+
+        The history is held in blocks of consecutive changes. `_unsaved` has the full blocks that are not on disk yet,
+        and `_open_block` is the one being filled. Each call returns one part of about `bytes_max`, so it may take
+        several to reach `revision`, the store's current revision.
+        """
+        # The history on disk is complete up to this revision. None means that it is invalid, and must start over.
+        saved_before = self._saved_revision
         continues_saved = saved_before is not None
-        # The disk need not keep changes that memory has dropped, nor those before a backlog that was never saved.
+        # The disk may discard the changes up to `since`. Either memory has dropped them too, or `skip_unsaved` has left
+        # a gap that makes them useless.
         since = max(self.since, self._skipped_revision)
         changes: list[PlainChange] = []
         size = 0
@@ -234,10 +246,9 @@ class RecentChanges:
     def restore(self, parts: Iterable[SavedHistory], rows: Mapping[bytes, Row], compacted: int) -> None:
         """Rebuild the in-memory change history at startup from the `parts` read from disk, newest first.
 
-        The parts must have no gap, and end at the state whose rows are `rows`. Changes before the revision
-        `compacted`, or beyond the memory limit, are left out. The disk stores only each change's previous row, so its
-        new row is taken from that key's next change, or else from `rows`. Raise ValueError, and change nothing, if
-        those rows' revisions do not match the changes.
+        Each part is a run of consecutive changes. Together they must lead, without a gap, to the store's current
+        `rows`. Changes before the revision `compacted` are left out, and so are the oldest ones if memory is short.
+        Raise ValueError, and change nothing, if the changes contradict `rows`.
         """
         assert not self.size and not self.jumps, "this history has begun already"
         blocks: list[Block] = []  # newest first
@@ -245,7 +256,8 @@ class RecentChanges:
         since = None  # `blocks` has every change after this revision
         size = 0
         has_enough = False
-        # `_rebuild_blocks` undoes each change in this copy. Copying is faster than two lookups for each change.
+        # The disk stores only the row before each change. `_rebuild_blocks` finds the row after it by undoing the
+        # changes one by one in this copy. Copying is faster than two lookups for each change.
         earlier_rows: dict[bytes, Row | None] = dict(rows)
         for part in parts:
             since = part.since
@@ -263,8 +275,10 @@ class RecentChanges:
         if since is None:  # there was no part
             return
 
-        state_revision = self.since  # an empty history begins at the state's revision
+        # This history was created empty, so `self.since` is still the store's current revision.
+        state_revision = self.since
         self._saved_revision = state_revision
+        # The history serves the changes after `self.since`, and those of the revision `compacted` are still wanted.
         self.since = max(since, compacted - 1)
         self._full_blocks = blocks[::-1]
         self._full_bytes = sum(block.bytes for block in blocks)

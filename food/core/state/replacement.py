@@ -114,15 +114,16 @@ def _check_saved(name: str, location: bytes) -> None:
 def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
     """Apply a step of `foodctl restore --replace`. After InvalidCommand, nothing has changed.
 
-    BEGIN starts an attempt and blocks writes. SAVED confirms that the client has a copy of the old keys, CLEAR deletes
-    a batch of them, ROWS loads a batch of new ones, and END makes those visible. GIVE_UP cancels before SAVED.
+    That command replaces the store's keys with those of a file. Each run of it is an attempt, with these steps in
+    order. BEGIN blocks writes. SAVED confirms that the client has a copy of the old keys. CLEAR deletes a batch of
+    them, and ROWS loads a batch of new ones. END makes those visible. GIVE_UP cancels an attempt before SAVED.
 
-    The result is a number of keys for SAVED (to delete), CLEAR (remaining) and ROWS (skipped). For BEGIN, see `_begin`.
-    The other steps return the revision.
+    BEGIN returns the attempt's number, which every later step passes as its first argument. SAVED and CLEAR return how
+    many keys remain to be deleted, ROWS how many it skipped, and the other steps the store's revision.
     """
     if op == BEGIN:
         return _begin(state, index, *args)
-    record = state.imported.replacement
+    record = state.imported.replacement  # the progress of the newest attempt
     attempt, *args = args
     # Only the newest attempt may proceed, and only in the order of the phases. Otherwise, two files could mix.
     is_newest_attempt = record.attempt != 0 and attempt == record.attempt
@@ -208,7 +209,8 @@ def _load_batch(state: State, record: Replacement, offset: int, pairs: Sequence[
         raise refused(Reason.INCOMPLETE, text)
     if loaded_keys > record.keys or loaded_size > record.size:
         raise InvalidCommand("bad_request", "the replacement has more keys or bytes than announced")
-    # A client may watch from the final revision, and gets no event for these keys. So they must be older.
+    # These keys cause no watch events. Give them a revision below the store's final one, or a client that watches from
+    # the final revision would expect events for them.
     revision = record.revision - 1
     skipped = 0
     for key, value in pairs:
