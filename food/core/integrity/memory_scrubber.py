@@ -118,7 +118,7 @@ class MemoryScrubber:
         state = self._local.state
         rows = state.rows
         next_key = state.scrubbed_below  # where the last call stopped
-        row_hashes = state.scrubbed_hash  # the XOR of the hashes of all rows before that key
+        xor_of_hashes = state.scrubbed_hash  # the XOR of the hashes of all rows before that key
         for key in state.keys.irange(next_key):
             row = rows.get(key)
             # A flipped bit in a key makes its lookup fail, or puts it out of order. One in a row breaks its checksum.
@@ -126,14 +126,14 @@ class MemoryScrubber:
                 self.report(key)
                 return False
             next_key = key + b"\0"
-            row_hashes ^= HASH_OF_ROW(row)[0]
+            xor_of_hashes ^= HASH_OF_ROW(row)[0]
             bytes_max -= ROW_BYTES + len(key) + len(row)
             if bytes_max <= 0:
                 state.scrubbed_below = next_key
-                state.scrubbed_hash = row_hashes
+                state.scrubbed_hash = xor_of_hashes
                 return False
         self.restart()  # the next call begins a new pass
-        return self._finish_pass(row_hashes)
+        return self._finish_pass(xor_of_hashes)
 
     def verify_removed(self) -> None:
         """Verify the checksums of a bounded number of the rows that commands have overwritten or deleted.
@@ -156,7 +156,7 @@ class MemoryScrubber:
                 continue
             # A flipped bit in the key turns it into another key, which the next write to disk would delete in place of
             # the right one. No pass would notice, because the row is gone from memory.
-            if _has_changed_in_place(key):
+            if _has_flipped_bit(key):
                 self.report(key)
             self._is_hash_in_doubt = True  # no flush until a pass has confirmed the state hash
             self.restart()  # the running pass may have used the same wrong checksum
@@ -198,14 +198,14 @@ class MemoryScrubber:
             return False
         lease_hashes = (lease.hash(lease_id) for lease_id, lease in state.leases.items())
         hash_without_leases = row_hashes ^ users.hash_of(state.access.packed) ^ state.imported.hash
-        actual = reduce(xor, lease_hashes, hash_without_leases)
+        recomputed_hash = reduce(xor, lease_hashes, hash_without_leases)
         # Damaged data changes about half of the bits. `is_same_hash` tolerates one, which flipped in the hash itself.
-        if not is_same_hash(actual, state.hash):
+        if not is_same_hash(recomputed_hash, state.hash):
             self.report(cause="the checksum over all keys, leases and users does not match")
             return False
-        if actual != state.hash:
+        if recomputed_hash != state.hash:
             self._add_finding("one bit of the checksum over all keys was wrong, and has been corrected")
-            state.hash = actual
+            state.hash = recomputed_hash
             self._local.state_hashes.clear()  # those kept to compare with other members may have the same wrong bit
         self.passes += 1
         self._are_rows_urgent = self._is_hash_in_doubt = False
@@ -250,6 +250,6 @@ class MemoryScrubber:
         self._is_history_urgent = False  # back to the normal pace, if `verify_soon` had raised it
 
 
-def _has_changed_in_place(key: bytes) -> bool:
+def _has_flipped_bit(key: bytes) -> bool:
     """Return whether a key differs from what it was when a dictionary first hashed it. Python caches that hash."""
     return hash(key) != hash(bytes(bytearray(key)))

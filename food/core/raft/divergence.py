@@ -116,7 +116,7 @@ class Divergence:
         peer_indexes = {index for peer in self._digests.values() for index in peer.hashes}
         for index in sorted(own_hashes.keys() & peer_indexes, reverse=True):
             own_hash = own_hashes[index]
-            peer_hashes = self._peer_hashes_at(index, own_hash)
+            peer_hashes = self._peer_hashes_at(index, own_hash)  # one that is a single bit off counts as `own_hash`
             all_hashes = {**peer_hashes, self._local.member: own_hash}
             if self._majority_has(own_hash, all_hashes):
                 self._clear_divergence(index)

@@ -71,15 +71,14 @@ class LocalMetadata(NamedTuple):
     @classmethod
     def from_rows(cls, store: str, rows: MetadataRows) -> LocalMetadata:
         """Decode the metadata of the store with the ID `store` from its saved rows, each a (number, text) pair."""
-        unknown = dict(rows)  # each row is removed once it is decoded; the rest must be saved again unchanged
+        undecoded = dict(rows)  # what remains in the end is from a newer release, and must be saved again unchanged
 
         def take(name: str) -> tuple[int, str]:
-            return unknown.pop(f"{store} {name}", EMPTY_ROW)
+            return undecoded.pop(f"{store} {name}", EMPTY_ROW)
 
         own_starts, peer_starts, peer_quotas = {}, {}, {}
         for key, (number, text) in rows.items():
-            # This row records a start of our own daemon: its number, and the ID of that run (the incarnation).
-            if key == f"{store} {number}":
+            if key == f"{store} {number}":  # a start of our own daemon: (its number, the ID of that run)
                 own_starts[number] = text
             elif key.endswith(" quota"):  # "NODE quota": (bytes, "")
                 peer_quotas[key.removesuffix(" quota")] = number
@@ -87,7 +86,7 @@ class LocalMetadata(NamedTuple):
                 peer_starts[key] = Start(number, text)
             else:
                 continue
-            del unknown[key]
+            del undecoded[key]
         lost_index, lost_epoch = take("lost saves")
         _, closed_cluster = take("closed")
         last_lost_start, _ = take("lost start")
@@ -105,7 +104,7 @@ class LocalMetadata(NamedTuple):
             last_lost_start=last_lost_start,
             commit_conflict=DivergenceRecord(*take("conflict")),
             pending_fencings=_parse_pairs(fencings_text),
-            unknown_rows=unknown,
+            unknown_rows=undecoded,
         )
 
     def to_rows(self, store: str) -> MetadataRows:

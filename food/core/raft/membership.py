@@ -48,6 +48,7 @@ def next_membership(
 
     The Result is a refusal, or a success if the change was already made. `responsive` holds the responsive peers.
     `far_behind` maps the store ID of each responsive peer that has not caught up to its lag in entries.
+    `change.number` is the version of the membership that the operator saw, and the change applies only to that one.
     """
     current = local.log.members
     assert current is not None, "a primary's log has a membership"
@@ -58,7 +59,7 @@ def next_membership(
     is_removing_away_node = change.op == "remove" and change.member.node in current.away
     if is_removing_away_node and change.number == current.number:
         proposed = current.with_members(current.members, change.member.node)  # same voters, but it is no longer `away`
-        return _check_pair_responsive(current, responsive_stores) or proposed
+        return _refuse_if_one_of_two_is_silent(current, responsive_stores) or proposed
     is_already_done = (change.member in current.members) == (change.op == "add")
     if is_already_done:
         return Result(0, current)  # the first reply was lost, or another operator did it
@@ -73,7 +74,7 @@ def next_membership(
         return members
     proposed = current.with_members(members, change.member.node)
     # A membership takes effect when it is appended. If it could not be committed, nobody could ever undo it.
-    if refusal := _check_pair_responsive(current, responsive_stores):
+    if refusal := _refuse_if_one_of_two_is_silent(current, responsive_stores):
         return refusal
     if refusal := _check_committable(change, proposed, responsive_stores, far_behind):
         return refusal
@@ -102,7 +103,7 @@ def _without_removed(removed: Member, current: MemberList, local: ReplicaState) 
     return tuple(member for member in current.members if member != removed)
 
 
-def _check_pair_responsive(current: MemberList, present: Collection[str]) -> Result | None:
+def _refuse_if_one_of_two_is_silent(current: MemberList, present: Collection[str]) -> Result | None:
     """Refuse a membership change if the cluster has exactly two members and one is unresponsive; else return None.
 
     `present` holds the responsive store IDs. Such a change commits only once both members have it (protocol.md, T6).

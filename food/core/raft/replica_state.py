@@ -115,9 +115,9 @@ class ReplicaState:
         self.staged_only = False  # the incoming snapshot's rows are only on disk: see `install`
         self.needs_state_load = False  # such a snapshot was installed, but `state` is still the old one
         self.commit_target = 0  # Raft's commitIndex while `advance` is out of budget; otherwise at most `commit`
-        self._flushed_ms = self._flushed_bytes = 0  # a flush writes the applied state to disk
+        self._flushed_ms = self._appended_bytes_at_flush = 0  # a flush writes the applied state to disk
         self._flushed_index = self.state.applied
-        self._unwanted_index = 0  # the log is to be compacted up to here: see `discard_applied_log`
+        self._untrusted_up_to_index = 0  # the log is to be compacted up to here: see `discard_applied_log`
         self._flush_delays = 0  # for how many iterations the flush has waited for the watch history to be saved
         # Invariant: while this is False, no removed row waits to be verified, and no flush is due before FLUSH_MS have
         # passed. So whatever changes the log or the state sets it, and so does a tick, for a new budget.
@@ -558,7 +558,7 @@ class ReplicaState:
 
     def discard_applied_log(self) -> None:
         """Flush the state and compact all applied entries soon, because a copy of some of them may be damaged."""
-        self._unwanted_index, self._may_flush_early = self.state.applied, True
+        self._untrusted_up_to_index, self._may_flush_early = self.state.applied, True
 
     def _flush(self, now_ms: int) -> None:
         """Add the applied key changes to the next disk write if enough have accumulated or enough time has passed.
@@ -569,7 +569,7 @@ class ReplicaState:
         """
         unflushed_entries = self.state.applied - self._flushed_index
         appended_bytes = self.log.appended_bytes  # a running total
-        unflushed_bytes = appended_bytes - self._flushed_bytes
+        unflushed_bytes = appended_bytes - self._appended_bytes_at_flush
         is_backlog_small = (
             unflushed_entries < FLUSH_ENTRIES
             and unflushed_bytes < FLUSH_BYTES
@@ -577,11 +577,11 @@ class ReplicaState:
             and unflushed_bytes < self.budget.replies
             and self.state.changed_keys < unflushed_entries + FLUSH_KEYS  # one entry can change many keys
         )
-        # Entries are unwanted if they may be damaged (`discard_applied_log`).
-        has_unwanted_entries = self._unwanted_index > self.log.base.index
-        may_discard_unwanted = has_unwanted_entries and self.keep_log_after is None  # no peer is about to fetch them
+        may_have_damaged_entries = self._untrusted_up_to_index > self.log.base.index
+        # Such entries are discarded at once, unless a peer is about to fetch them (`keep_log_after`).
+        must_discard_entries = may_have_damaged_entries and self.keep_log_after is None
         is_history_partly_saved = self._flush_delays > 0  # the last flush had to wait for the rest of it
-        has_unfinished_work = is_history_partly_saved or may_discard_unwanted
+        has_unfinished_work = is_history_partly_saved or must_discard_entries
         if has_unfinished_work:
             interval_ms = 1  # continue it in the next iteration, not in this one
         elif is_backlog_small:
@@ -592,12 +592,14 @@ class ReplicaState:
         # While work may remain, have the next iteration call this method again without waiting for FLUSH_MS. That
         # includes a due flush, which can still be put off below. It also includes overwritten rows (`removed_rows`)
         # that are not verified yet, because each iteration verifies only some of them.
-        self._may_flush_early = is_due or has_unfinished_work or has_unwanted_entries or bool(self.state.removed_rows)
+        self._may_flush_early = (
+            is_due or has_unfinished_work or may_have_damaged_entries or bool(self.state.removed_rows)
+        )
         if not is_due or not self.scrubber.verify_before_flush():
             return
 
         self._flushed_ms = now_ms
-        self._flushed_bytes = appended_bytes
+        self._appended_bytes_at_flush = appended_bytes
         if unflushed_entries and not self._try_save_all_history(HISTORY_SAVE_BYTES + unflushed_bytes):
             return  # after a restart, a history that ends before the keys' revision would be unusable
         if unflushed_entries or self.environment.sweep_due:  # storage removes outdated rows during a flush
@@ -623,16 +625,16 @@ class ReplicaState:
     def _compact(self, entries_max: int) -> None:
         """Discard old entries that no peer is likely to fetch, at most `entries_max` to keep the iteration short."""
         log = self.log
-        kept_bytes, kept_for_reader_bytes = self.log_limits_bytes
+        kept_bytes, kept_during_snapshot_bytes = self.log_limits_bytes
         kept_entries = min(KEEP_ENTRIES, self.environment.bounds.kept_entries)
         # Discard enough to meet the limits on the log's length and size, and the entries that may be damaged.
         index_for_length = self._flushed_index - kept_entries
         index_for_size = log.compaction_index(kept_bytes, entries_max)
-        last_discarded = max(index_for_length, index_for_size, self._unwanted_index)
+        last_discarded = max(index_for_length, index_for_size, self._untrusted_up_to_index)
         if self.keep_log_after is not None:
             # A peer that is receiving a snapshot needs the entries after it. Keep them, up to a higher size limit.
-            index_for_reader = max(self.keep_log_after, log.compaction_index(kept_for_reader_bytes, entries_max))
-            last_discarded = min(last_discarded, index_for_reader)
+            index_for_snapshot = max(self.keep_log_after, log.compaction_index(kept_during_snapshot_bytes, entries_max))
+            last_discarded = min(last_discarded, index_for_snapshot)
         # Never discard an entry whose effect is not flushed to disk, because a restart replays it.
         last_discarded = min(last_discarded, self._flushed_index, log.base.index + entries_max)
         if last_discarded > log.base.index:

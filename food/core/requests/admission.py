@@ -46,10 +46,9 @@ class Admission:
         self._size_bound = UNKNOWN
         self._reserve_start_bytes = UNKNOWN  # the size where the reserve begins: a store may be far above its quota
         self._next_recount_index = 0  # a commit index
-        # Keys whose deletion a pending transaction has offset against its growth, and that transaction's index. No
-        # other write may count on the same space.
-        self._keys_freed_by_pending: set[bytes] = set()
-        self._pending_frees: deque[tuple[int, set[bytes]]] = deque()
+        # Keys whose space a transaction in flight uses for its own puts. No other write may count on the same space.
+        self._blocked_keys: set[bytes] = set()
+        self._blocked_keys_by_write: deque[tuple[int, set[bytes]]] = deque()  # the same keys, by log index
         self._index_by_digest: dict[bytes, int] = {}  # of the writes in flight; see `_write_digest`
         self._digested_up_to_index = 0
 
@@ -119,23 +118,23 @@ class Admission:
         # A write in flight may have paid with a key that this write frees or puts. Then this write must be retried
         # later, or the space of that key would be counted twice.
         put_keys = [put.key for put in growth.puts(op, args)]
-        conflicts_with_pending = not self._keys_freed_by_pending.isdisjoint(freed_keys + put_keys)
+        touches_blocked_key = not self._blocked_keys.isdisjoint(freed_keys + put_keys)
         # A write that adds nothing passes even if the store is above its quota.
-        fits = growth_bytes == 0 or self._size_bound + growth_bytes <= size_max
-        if fits and not conflicts_with_pending:
+        fits_with_writes_in_flight = growth_bytes == 0 or self._size_bound + growth_bytes <= size_max
+        if fits_with_writes_in_flight and not touches_blocked_key:
             self._size_bound += growth_bytes
             if freed_keys:
                 # Block these keys for other writes until this one, which will be the next log entry, is applied.
                 entry_index = self._local.log.last.index + 1
-                self._keys_freed_by_pending.update(freed_keys)
-                self._pending_frees.append((entry_index, {*freed_keys}))
+                self._blocked_keys.update(freed_keys)
+                self._blocked_keys_by_write.append((entry_index, {*freed_keys}))
             return None
 
         if self._is_retry(command):
             return None  # a refusal would be wrong, because the first attempt may have been executed
-        fits_applied_state = growth.size(state) + growth_bytes <= size_max
+        fits_without_writes_in_flight = growth.size(state) + growth_bytes <= size_max
         # If only writes in flight are in the way, a later attempt may succeed, so answer "busy" and not "no_space".
-        if conflicts_with_pending or fits_applied_state:
+        if touches_blocked_key or fits_without_writes_in_flight:
             return BUSY_NEAR_QUOTA
         return self._quota.refuse(growth_bytes)
 
@@ -162,15 +161,15 @@ class Admission:
         """Recompute `_size_bound`, the largest size that the store can have once all writes in flight are applied.
 
         A write is in flight while it is in the log but not yet applied. Each accepted write raises `_size_bound`, and
-        only this recount lowers it. A recount scans all writes in flight, so it is skipped if the last one is recent.
+        only this recount lowers it. A recount scans all writes in flight, so it is skipped soon after another recount.
         """
         local = self._local
         state = local.state
         # A write that pays for its puts by freeing other keys blocks those keys for other writes. Unblock them once it
-        # is applied. `_pending_frees` has the log index and the keys of each such write.
-        while self._pending_frees and self._pending_frees[0][0] <= local.commit:
-            _, applied_frees = self._pending_frees.popleft()
-            self._keys_freed_by_pending -= applied_frees
+        # is applied. `_blocked_keys_by_write` has the log index and the keys of each such write.
+        while self._blocked_keys_by_write and self._blocked_keys_by_write[0][0] <= local.commit:
+            _, unblocked_keys = self._blocked_keys_by_write.popleft()
+            self._blocked_keys -= unblocked_keys
         if local.commit < self._next_recount_index:
             return
         # Recount again when half of these entries are applied, so that each entry is scanned only about twice.

@@ -83,6 +83,8 @@ class BulkWrites:
         A bulk command is one that touches many keys. It waits while the log holds too much unapplied work, or while
         other commands are queued, so that a burst of bulk commands does not delay small writes. `caller` is the
         client's identity. `boot` identifies the current boot of the client's machine, if that is a cluster node.
+
+        The queue is `deferred`, which maps rising position numbers to (session, proposal).
         """
         if not self.deferred and not self.is_log_full():
             return False
@@ -95,7 +97,6 @@ class BulkWrites:
         if not is_bulk and session not in self._positions_by_session:
             return False
         proposal = Proposal(request, command, caller, boot)
-        # `deferred` is the queue. It maps rising position numbers to (session, proposal).
         session_positions = self._positions_by_session.setdefault(session, deque())
         # A client resends a write that waits for long. Keep only the newest copy, because the extra copies would
         # lengthen the wait and so cause still more copies.

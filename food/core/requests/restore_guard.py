@@ -52,8 +52,8 @@ def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Seq
         return None
 
     # The shared key still has the temporary role, so the markers must stay as a reminder to take it back. However, a
-    # new restore may replace the RESTORE_LEASE of an earlier one that has loaded no key. That is safe because
-    # RESTORE_GRANT_LEASE remains.
+    # new restore may revoke the RESTORE_LEASE of an earlier one that has loaded no key, in order to grant its own. That
+    # is safe because RESTORE_GRANT_LEASE remains.
     lease_id = args[0]
     is_replacing_marker = lease_id != RESTORE_GRANT_LEASE and not state.rows
     return None if is_replacing_marker else REFUSED_NO_OP

@@ -315,7 +315,7 @@ def _begin(state: State, announced: Import) -> int:
 def _load_batch(state: State, name: str, leases: Iterable[list[int]], rows: Iterable[list[Any]]) -> int:
     """Load a batch of leases and rows, skipping existing ones, and return the store's key count."""
     _require_running_import(state, name)
-    announced = state.imported
+    announced = state.imported  # the totals and the final revision that the client gave when the import began
     new_leases = {lease_id: ttl_ms for lease_id, ttl_ms in leases if lease_id not in state.leases}
     new_rows = {row[ROW_KEY]: row for row in rows if row[ROW_KEY] not in state.rows}
     if (

@@ -208,11 +208,11 @@ class RecentChanges:
         several to reach `revision`, the store's current revision.
         """
         # The history on disk is complete up to this revision. None means that it is invalid, and must start over.
-        saved_before = self._saved_revision
-        continues_saved = saved_before is not None
-        # The disk may discard the changes up to `since`. Either memory has dropped them too, or `skip_unsaved` has left
-        # a gap that makes them useless.
-        since = max(self.since, self._skipped_revision)
+        saved_up_to = self._saved_revision
+        continues_saved = saved_up_to is not None
+        # The disk may discard the changes up to this revision. Either memory has dropped them too (`self.since`), or
+        # `skip_unsaved` has left a gap that makes them useless.
+        discard_up_to = max(self.since, self._skipped_revision)
         changes: list[PlainChange] = []
         size = 0
         while self._unsaved and size < bytes_max:  # the full blocks, oldest first
@@ -221,15 +221,15 @@ class RecentChanges:
             size += block.bytes
         if self._unsaved:  # more parts follow, so the history on disk is not complete up to `revision` yet
             if not continues_saved:
-                self._saved_revision = since  # the next part continues this one
-            return UnsavedHistory(since, continues_saved, changes, jumps=[], revision=None)
+                self._saved_revision = discard_up_to  # the next part continues this one
+            return UnsavedHistory(discard_up_to, continues_saved, changes, jumps=[], revision=None)
 
         # This is the last part. Add the block that is still being filled, and the new gaps in the revision numbers.
         changes += self._open_block.changes[self._open_block.saved :]
         self._open_block.saved = len(self._open_block.changes)
         self._saved_revision = revision
-        new_jumps = [jump for jump in self.jumps if jump.end > (saved_before or 0)]
-        return UnsavedHistory(since, continues_saved, changes, new_jumps, revision)
+        new_jumps = [jump for jump in self.jumps if jump.end > (saved_up_to or 0)]
+        return UnsavedHistory(discard_up_to, continues_saved, changes, new_jumps, revision)
 
     def mark_unsaved(self) -> None:
         """Have the whole history saved again, in place of the one on disk."""
@@ -253,33 +253,33 @@ class RecentChanges:
         assert not self.size and not self.jumps, "this history has begun already"
         blocks: list[Block] = []  # newest first
         jumps: list[RevisionJump] = []  # gaps in the revision numbers
-        since = None  # `blocks` has every change after this revision
+        complete_after = None  # `blocks` has every change after this revision
         size = 0
         has_enough = False
         # The disk stores only the row before each change. `_rebuild_blocks` finds the row after it by undoing the
         # changes one by one in this copy. Copying is faster than two lookups for each change.
         earlier_rows: dict[bytes, Row | None] = dict(rows)
         for part in parts:
-            since = part.since
+            complete_after = part.since
             jumps += part.jumps
             for block in self._rebuild_blocks(part, earlier_rows):
                 size += block.bytes
                 exceeds_limit = size + self._block_bytes > self.bytes_max  # leave room for a block of new changes
                 has_enough = exceeds_limit or block.last < compacted
                 if has_enough:
-                    since = max(since, block.last)  # this block and all older ones are left out
+                    complete_after = max(complete_after, block.last)  # this block and all older ones are left out
                     break
                 blocks.append(block)
             if has_enough:
                 break
-        if since is None:  # there was no part
+        if complete_after is None:  # there was no part
             return
 
         # This history was created empty, so `self.since` is still the store's current revision.
         state_revision = self.since
         self._saved_revision = state_revision
         # The history serves the changes after `self.since`, and those of the revision `compacted` are still wanted.
-        self.since = max(since, compacted - 1)
+        self.since = max(complete_after, compacted - 1)
         self._full_blocks = blocks[::-1]
         self._full_bytes = sum(block.bytes for block in blocks)
         for jump in sorted({*jumps}):

@@ -117,6 +117,7 @@ def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
     That command replaces the store's keys with those of a file. Each run of it is an attempt, with these steps in
     order. BEGIN blocks writes. SAVED confirms that the client has a copy of the old keys. CLEAR deletes a batch of
     them, and ROWS loads a batch of new ones. END makes those visible. GIVE_UP cancels an attempt before SAVED.
+    After either, REPORTED records that the operator has been told the outcome.
 
     BEGIN returns the attempt's number, which every later step passes as its first argument. SAVED and CLEAR return how
     many keys remain to be deleted, ROWS how many it skipped, and the other steps the store's revision.
@@ -138,7 +139,7 @@ def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
         return _load_batch(state, record, offset, msgpack.unpackb(packed_pairs))
     if op == END:
         return _end(state, record)
-    if op == REPORTED:  # the operator has been told the outcome
+    if op == REPORTED:
         _store_progress(state, INACTIVE, record._replace(unreported=False))
     else:
         assert op == GIVE_UP and not record.saved_name, "writes would resume on a store that has lost keys"
@@ -202,12 +203,12 @@ def _load_batch(state: State, record: Replacement, offset: int, pairs: Sequence[
 
     `record` has the totals and the final revision that the client announced, and the progress so far.
     """
-    loaded_keys = offset + len(pairs)
-    loaded_size = record.loaded_size + sum(len(key) + len(value) for key, value in pairs)
+    keys_after_batch = offset + len(pairs)
+    size_after_batch = record.loaded_size + sum(len(key) + len(value) for key, value in pairs)
     if offset != record.loaded_keys:
         text = f"the replacement has received {record.loaded_keys} keys, but this batch follows key {offset}"
         raise refused(Reason.INCOMPLETE, text)
-    if loaded_keys > record.keys or loaded_size > record.size:
+    if keys_after_batch > record.keys or size_after_batch > record.size:
         raise InvalidCommand("bad_request", "the replacement has more keys or bytes than announced")
     # These keys cause no watch events. Give them a revision below the store's final one, or a client that watches from
     # the final revision would expect events for them.
@@ -218,7 +219,7 @@ def _load_batch(state: State, record: Replacement, offset: int, pairs: Sequence[
             skipped += 1
         else:
             state.load_row(key, Row.of(key, value, revision, created=revision, version=1))
-    _store_progress(state, LOADING, record._replace(loaded_keys=loaded_keys, loaded_size=loaded_size))
+    _store_progress(state, LOADING, record._replace(loaded_keys=keys_after_batch, loaded_size=size_after_batch))
     return skipped
 
 
