@@ -63,7 +63,8 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> bool:
             shell.publish(message)
         for node, fetch in ready.fetch:
             shell.send(node, fetch)
-            replica.on_chunk_requested()  # process the last snapshot chunk while its sender builds the next
+            # The donor can now build the next snapshot chunk, so use that time to process the one already received.
+            replica.on_chunk_requested()
         if ready.save is None:
             break
         shell.save(ready.save)

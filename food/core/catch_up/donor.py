@@ -50,7 +50,7 @@ class Donor:
         self._installing_index: int | None = None  # the snapshot's index, from its last chunk until it is installed
         # Once the receiver has installed the snapshot, large writes wait while `Log.appended_bytes` exceeds this.
         self._appended_bytes_max: int | None = None
-        self._sent_bytes = 0  # size of the last FetchReply to the receiver
+        self._last_batch_bytes = 0  # size of the last FetchReply to the receiver
         self._latest_request: object = None  # what the receiver asked for last, to tell progress from a retry
         self._progress_ms = 0  # when it first made that request
         self._now_ms = 0  # of the last tick
@@ -85,9 +85,10 @@ class Donor:
         cost_bytes = data_bytes + len(entries) * ITEM_BYTES  # each entry also costs processing time
         self.send_throttle.spend(cost_bytes)
         link.on_sent(fetch, data_bytes, self._peers.round, now_ms)
-        # While a node fetches the entries after its snapshot, clients may write only half as much as it receives.
+        # If this node has received the latest snapshot, remember the batch's size. Its next fetch confirms the batch,
+        # and then lets delayed client writes proceed in proportion to that size.
         if sender.store == self._receiver:
-            self._sent_bytes = cost_bytes
+            self._last_batch_bytes = cost_bytes
         local.outbox.log(
             "debug", f"catch-up: sending entries after log index {fetch.after} to {sender.node}: {cost_bytes} bytes"
         )
@@ -208,8 +209,9 @@ class Donor:
         is_being_read = is_unfinished and now_ms - self._chunk_requested_ms < self._receiver_timeout_ms
         if is_being_read and store == self._receiver:
             return True
-        next_store, requested_ms = self._next_receiver  # it keeps its place in line only while it keeps asking
-        other_is_next = next_store != store and now_ms - requested_ms < RECEIVER_TIMEOUT_MS
+        # The node that is next in line keeps its place only while it keeps asking. That timeout never grows.
+        next_store, next_requested_ms = self._next_receiver
+        other_is_next = next_store != store and now_ms - next_requested_ms < RECEIVER_TIMEOUT_MS
         if other_is_next:
             return False
         if is_being_read:  # by another node
@@ -259,7 +261,7 @@ class Donor:
             self._end_installing()
         elif is_new_request and self._appended_bytes_max is not None:
             self._appended_bytes_max = (
-                max(self._appended_bytes_max, appended_bytes - BURST_BYTES) + self._sent_bytes // 2
+                max(self._appended_bytes_max, appended_bytes - BURST_BYTES) + self._last_batch_bytes // 2
             )
 
     def _end_installing(self) -> None:

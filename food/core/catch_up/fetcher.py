@@ -85,7 +85,7 @@ class Fetcher:
                 if chunk.final:
                     keys = pluralize(self._receiver.snapshot.keys, "key", grouped=False)
                     local.install(self._receiver.snapshot, self._receiver.finish())
-                    self.on_fetch_reply(now_ms)  # ends the request, and drops the receiver
+                    self.on_fetch_reply(now_ms)  # as after fetched entries: end the request, and clear `_receiver`
                     local.outbox.log_change(
                         "notice", f"catch-up: installed a snapshot at log index {chunk.at.index} with {keys}"
                     )

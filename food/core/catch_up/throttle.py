@@ -39,7 +39,7 @@ class CatchUpThrottle:
         self._last_iteration = (0, 0)  # the last iteration's time, and how many entries it left uncommitted
         self._last_evaluation = (0, local.commit)  # when, and the commit index then
         self._total_commit_wait_ms = 0  # since then, by all entries together
-        self._has_sent = False  # whether catch-up data was sent since then
+        self._has_sent_catch_up_data = False  # since then
         self._baseline_ms = 0.0  # the mean write latency without catch-up traffic
         self._work, self._client_active_ms = local.state.work, -CLIENTS_MS  # `State.work`, and when it last rose
 
@@ -61,7 +61,7 @@ class CatchUpThrottle:
             return
         writes = local.commit - evaluated_commit
         latency_ms = self._total_commit_wait_ms / max(1, writes)  # the mean since the last evaluation
-        if not self._has_sent:
+        if not self._has_sent_catch_up_data:
             if writes:
                 self._baseline_ms += (latency_ms - self._baseline_ms) / 8  # a moving average
                 self.rate_multiplier = min(SPEEDUP_FIRST, SPEEDUP_MAX)  # the next catch-up starts cautiously
@@ -73,7 +73,7 @@ class CatchUpThrottle:
             self.rate_multiplier = min(SPEEDUP_MAX, self.rate_multiplier * 1.5)
         self._last_evaluation = (now_ms, local.commit)
         self._total_commit_wait_ms = 0
-        self._has_sent = False
+        self._has_sent_catch_up_data = False
 
     def has_clients(self, now_ms: int) -> bool:
         return now_ms - self._client_active_ms < CLIENTS_MS
@@ -97,7 +97,7 @@ class CatchUpThrottle:
         Urgent data is sent even if the bucket is empty. The debt is capped, so that later requests do not wait long.
         """
         self._budget_bytes = max(self._budget_bytes - size, -BURST_BYTES)
-        self._has_sent = True
+        self._has_sent_catch_up_data = True
 
 
 class ReaderLink:

@@ -131,12 +131,12 @@ class Leadership:
         get `drain_ms` to commit, unless this primary has lost contact with a majority.
         """
         self.failure = None
-        self._give_up_role(Event.DEMOTE, now_ms, drain_ms, offer_ms)
+        self._begin_leaving(Event.DEMOTE, now_ms, drain_ms, offer_ms)
 
     def offer_role_before_exit(self, now_ms: int, offer_ms: int) -> None:
         """Let an interim primary offer its role for at most `offer_ms`, because Pacemaker stops it without a demote."""
         if self.state.is_interim and policy.on_request_to_leave(self._view_for_event(now_ms)):
-            self._give_up_role(Event.DISARM, now_ms, 0, offer_ms)
+            self._begin_leaving(Event.DISARM, now_ms, 0, offer_ms)
 
     # --- Time ---
 
@@ -275,6 +275,9 @@ class Leadership:
         """Make the change of role that the policy has chosen in a tick, from the facts in `view`.
 
         An *interim* primary leads without being promoted. The promoted node that it supersedes has *lent* its role.
+
+        `_step_down` ends an election or a leadership at once. With `_begin_leaving`, a primary may first offer its
+        role to a peer and let its writes in flight commit.
         """
         log_change = self._local.outbox.log_change
         deadline_ms = now_ms + REELECTION_TIMEOUT_MS
@@ -290,13 +293,13 @@ class Leadership:
                 log_change("notice", "takeover: this node is still promoted, and takes its role back")
                 # A promote action may still be waiting, and its later deadline must not be shortened.
                 self._campaign(decision.event, now_ms, max(self._election_deadline_ms, deadline_ms))
-            case Decision.STAND_BACK:  # leave the next election to Pacemaker
-                self._give_up_role(decision.event, now_ms, drain_ms=0)
+            case Decision.STAND_BACK:  # Pacemaker is moving the role, and an election would compete with its choice
+                self._begin_leaving(decision.event, now_ms, drain_ms=0)
             case Decision.GIVE_WAY:
                 log_change("notice", "takeover ended: Pacemaker would not promote this node")
-                self._give_up_role(decision.event, now_ms, GIVE_WAY_DRAIN_MS, GIVE_WAY_OFFER_MS)
-            case Decision.STEP_DOWN:
-                self._step_down(None)
+                self._begin_leaving(decision.event, now_ms, GIVE_WAY_DRAIN_MS, GIVE_WAY_OFFER_MS)
+            case Decision.STEP_DOWN:  # for example, a demote has finished, or the silent primary is back
+                self._step_down(None)  # this is no failure, so it has no reason to report
             case Decision.TIME_OUT:
                 self._step_down("promotion timed out: no majority acknowledged the epoch's first entry")
                 self._takeover.let_peers_try_first()
@@ -308,7 +311,7 @@ class Leadership:
             case Decision.KEEP_RETURNED_ROLE:  # it has won its lent role back
                 self.failure = None
                 self._role.apply(decision.event)
-            case _:
+            case _:  # it has not won its lent role back in time, or Pacemaker has promoted another node
                 assert decision is Decision.GIVE_UP_LENT_ROLE, decision
                 self._role.apply(decision.event)
 
@@ -348,7 +351,7 @@ class Leadership:
         if self._raft.candidate:
             self._raft.candidate.set_deadline(deadline_ms)
 
-    def _give_up_role(self, event: Event, now_ms: int, drain_ms: int, offer_ms: int = 0) -> None:
+    def _begin_leaving(self, event: Event, now_ms: int, drain_ms: int, offer_ms: int = 0) -> None:
         """Cancel an election, or begin to end the leadership, because Pacemaker does not want this node to lead."""
         offer = policy.on_request_to_leave(self._view_for_event(now_ms)) if offer_ms > 0 else None
         self._role.apply(event)

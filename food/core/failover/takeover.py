@@ -80,15 +80,15 @@ class Takeover:
         self._next_attempt_ms = now_ms  # the earliest time for another election
         self._next_yield_ms = now_ms  # the earliest time at which an interim primary steps down for a peer
         self._yield_interval_ms = YIELD_INTERVAL_MS_MIN
-        # Since when this node could campaign. It still waits for its turn, so that better peers can try first.
-        self._possible_since_ms: int | None = None
+        # A node that could campaign still waits for its turn, so that better peers can try first.
+        self._could_campaign_since_ms: int | None = None
         self._running_since_ms = now_ms  # when this node's event loop last resumed after a stall
         self._lent_at_ms = now_ms  # when this promoted node last lent its role to an interim primary
         self._take_back_at_ms = now_ms  # the earliest time at which it takes that role back
         self._has_served = False  # whether it served clients before it lent the role
         self._was_superseded = False  # it was the primary, and does not know yet which node has superseded it
         self._false_alarms = 0  # takeovers that have superseded this node although it was running
-        self._false_alarm_ms = now_ms  # when the last one was
+        self._last_false_alarm_ms = now_ms
         self._exited_stores: set[str] = set()  # the peers whose last message was a goodbye
         self.is_peer_suspected = False  # the other of two members has been silent for so long that a takeover is due
         # An interim primary that Pacemaker would not promote must step down. If it is the only member, it first lets
@@ -105,7 +105,7 @@ class Takeover:
         return self._role.state.mandate is Mandate.LENT
 
     @property
-    def _limit_ms(self) -> int:
+    def _takeover_ms(self) -> int:
         return self._local.environment.takeover_ms
 
     # --- Observations ---
@@ -119,7 +119,7 @@ class Takeover:
         if self._local.promise != self._promise:
             self._promise = self._local.promise
             self._promised_ms = now_ms
-        if now_ms - self._false_alarm_ms >= CALM_MS:
+        if now_ms - self._last_false_alarm_ms >= CALM_MS:
             self._false_alarms = 0
         self.is_peer_suspected = self._is_peer_suspected(primary, now_ms)
         self._update_suspension()
@@ -148,7 +148,7 @@ class Takeover:
             self._ended_epoch = reply.promise
         elif owns_epoch and reply.role != Role.BACKUP:
             self._count_false_alarm(reply)
-            if self._has_more_space(reply):
+            if self._only_peer_has_space(reply):
                 self._postpone_take_back(TAKE_BACK_DELAY_MS)
 
     def on_goodbye(self, sender: Member) -> None:
@@ -182,12 +182,12 @@ class Takeover:
 
     def _failed_nodes(self, now_ms: int) -> set[str]:
         """Return the peers that have fallen silent without a goodbye, so recently that Pacemaker may not know it."""
-        if not self._limit_ms or now_ms - self._running_since_ms < self._limit_ms:
+        if not self._takeover_ms or now_ms - self._running_since_ms < self._takeover_ms:
             return set()  # a node that has stalled has asked its peers nothing
         return {
             peer.member.node
             for store, peer in self._peers.known.items()
-            if store not in self._exited_stores and 0 <= now_ms - peer.polled_ms - self._limit_ms < LOSS_NOTICED_MS
+            if store not in self._exited_stores and 0 <= now_ms - peer.polled_ms - self._takeover_ms < LOSS_NOTICED_MS
         }
 
     def has_lost_quorum(self, now_ms: int) -> bool:
@@ -199,12 +199,12 @@ class Takeover:
     def nodes_assumed_lost(self, now_ms: int) -> set[str]:
         """Return the nodes whose loss the scheduler must assume when it decides whether this node may lead (O12)."""
         nodes = self._failed_nodes(now_ms)
-        was_heard_recently = now_ms - self._heard_ms < self._limit_ms + LOSS_NOTICED_MS
+        was_heard_recently = now_ms - self._heard_ms < self._takeover_ms + LOSS_NOTICED_MS
         if was_heard_recently and not self.has_epoch_ended:
             nodes.add(self._last_primary.node)
         return nodes - {self._local.member.node}
 
-    def _has_more_space(self, reply: PollReply) -> bool:
+    def _only_peer_has_space(self, reply: PollReply) -> bool:
         """Return whether the sender has disk space, and this node has none."""
         return self._local.environment.no_space is not None and not reply.takeover & TakeoverFlag.NO_SPACE
 
@@ -212,7 +212,7 @@ class Takeover:
     def required_silence_ms(self) -> int:
         """How long the primary must be silent before this backup node takes over."""
         # Of two members that lose each other, the primary gets a head start at the witness, so that no role moves.
-        return self._limit_ms * 3 // 2 if len(self._local.voters) == 2 else self._limit_ms
+        return self._takeover_ms * 3 // 2 if len(self._local.voters) == 2 else self._takeover_ms
 
     def _silent_ms(self, now_ms: int) -> int:
         """Return for how long this node has neither heard a primary nor voted. A candidate needs time, too."""
@@ -238,7 +238,7 @@ class Takeover:
         # In the state BACKUP, and while a primary steps down, Pacemaker chooses the next primary. A claim would race
         # with its promote.
         waits_for_pacemaker = state is RoleState.BACKUP or state.is_leaving
-        if not self._limit_ms or waits_for_pacemaker:  # the limit is the parameter takeover_ms, or 0 if it is not set
+        if not self._takeover_ms or waits_for_pacemaker:  # takeover_ms is 0 if takeovers are disabled
             return False
         if len(self._local.voters) > 2 or self._cluster_blocker():
             return False  # a majority decides instead, or the cluster is not set up for takeovers
@@ -248,13 +248,15 @@ class Takeover:
             return False  # there is no witness, or the peer has never replied to this process
         if self._gate.has_peer_announced(TakeoverFlag.FENCING_DUE, now_ms):
             return False  # this node is about to be turned off, and its claim would lock the survivor out (O10)
+        # The peer was alive at `peer.polled_ms`, when this node sent the last status request that it has answered.
         if primary is None:
+            # A backup waits longer than takeover_ms, so that a primary that is still alive is first at the witness.
             return now_ms - max(self._heard_ms, peer.polled_ms) >= self.required_silence_ms
-        # Count the silence only since this node's own last stall, during which it sent the peer nothing to answer.
+        # A primary counts the silence only since its own last stall, during which it sent the peer nothing to answer.
         # Otherwise, its claim would lock a healthy peer out.
         heard_ms = max(primary.last_ack_ms(peer.member.store), peer.polled_ms, self._running_since_ms)
         # A primary without disk space waits longer, so that a peer that could write is first at the witness.
-        limit_ms = 2 * self._limit_ms if self._has_more_space(peer.reply) else self._limit_ms
+        limit_ms = 2 * self._takeover_ms if self._only_peer_has_space(peer.reply) else self._takeover_ms
         return now_ms - heard_ms >= limit_ms
 
     # --- The back-off of a node that keeps falling silent (O8) ---
@@ -271,7 +273,7 @@ class Takeover:
         """Count a false alarm if a takeover has superseded this node, which is running after all."""
         if self._was_superseded and successor.takeover & TakeoverFlag.INTERIM:
             self._false_alarms += 1
-            self._false_alarm_ms = self._now_ms
+            self._last_false_alarm_ms = self._now_ms
             if self.keeps_falling_silent:
                 doublings = min(self._false_alarms - FALSE_ALARMS_MAX, DOUBLINGS_MAX)
                 self._postpone_take_back(TAKE_BACK_DELAY_MS * 2**doublings)
@@ -296,7 +298,7 @@ class Takeover:
         state = self._role.state
         environment = self._local.environment
         flags = TakeoverFlag.INTERIM if self.is_interim else TakeoverFlag(0)
-        if not self._limit_ms:  # the parameter takeover_ms is not set
+        if not self._takeover_ms:  # takeovers are disabled
             return flags
         flags |= TakeoverFlag.ENABLED | self._gate.flags(now_ms)
         if score is not None and environment.promotability is Promotability.ALLOWED:
@@ -315,13 +317,13 @@ class Takeover:
         return flags
 
     def _is_leaderless(self, now_ms: int) -> bool:
-        # Half of the limit, so that the peers know it by the time at which they would take over.
-        return now_ms - self._heard_ms >= max(self._limit_ms // 2, POLL_INTERVAL_MS)
+        # Half of takeover_ms, so that the peers know it by the time at which they would take over.
+        return now_ms - self._heard_ms >= max(self._takeover_ms // 2, POLL_INTERVAL_MS)
 
     def is_near(self, now_ms: int) -> bool:
         """Return whether the primary has been silent for half of the time after which this node would take over."""
         is_armed = self._role.state in (RoleState.ARMED_BACKUP, RoleState.INTERIM_PRE_CANDIDATE)
-        return bool(self._limit_ms) and is_armed and self._silent_ms(now_ms) >= self._limit_ms // 2
+        return bool(self._takeover_ms) and is_armed and self._silent_ms(now_ms) >= self._takeover_ms // 2
 
     def _recent_voters(self, now_ms: int) -> dict[str, Peer]:
         recent = self._peers.recent(now_ms, RECENT_REPLY_MS)
@@ -351,7 +353,7 @@ class Takeover:
 
     @property
     def is_in_effect(self) -> bool:
-        return bool(self._limit_ms) and not self._cluster_blocker()
+        return bool(self._takeover_ms) and not self._cluster_blocker()
 
     def blocker(self, now_ms: int) -> Condition | None:
         """Return why no backup node would take over from this primary, apart from what blocks any failover."""
@@ -368,19 +370,23 @@ class Takeover:
         """Return whether this armed backup node could take over, and has waited for better candidates (O2, O3)."""
         if score is None or not self._is_possible(now_ms):
             return False
-        waited_ms = 0 if self._possible_since_ms is None else now_ms - self._possible_since_ms
+        waited_ms = 0 if self._could_campaign_since_ms is None else now_ms - self._could_campaign_since_ms
         return waited_ms >= self._turn_ms(score, now_ms)
 
     def track_turn(self, score: int | None, now_ms: int) -> None:
         """Record since when this armed backup node could take over."""
         if score is None or not self._is_possible(now_ms):
-            self._possible_since_ms = None
-        elif self._possible_since_ms is None:
-            self._possible_since_ms = now_ms
+            self._could_campaign_since_ms = None
+        elif self._could_campaign_since_ms is None:
+            self._could_campaign_since_ms = now_ms
 
     def _is_possible(self, now_ms: int) -> bool:
         local = self._local
-        if not self._limit_ms or self._silent_ms(now_ms) < self.required_silence_ms or now_ms < self._next_attempt_ms:
+        if (
+            not self._takeover_ms
+            or self._silent_ms(now_ms) < self.required_silence_ms
+            or now_ms < self._next_attempt_ms
+        ):
             return False
         if local.environment.promotability is not Promotability.ALLOWED or self._cluster_blocker():
             return False
@@ -401,10 +407,10 @@ class Takeover:
             if is_better and reply.takeover & TakeoverFlag.WILLING:
                 better_peers += 1
         # A node that would refuse writes gives even a slow peer enough time.
-        return better_peers * (self._limit_ms + STAGGER_MS if local.environment.no_space else STAGGER_MS)
+        return better_peers * (self._takeover_ms + STAGGER_MS if local.environment.no_space else STAGGER_MS)
 
     def is_former_primary_back(self, now_ms: int) -> bool:
-        return self._silent_ms(now_ms) < self._limit_ms
+        return self._silent_ms(now_ms) < self._takeover_ms
 
     def accepts_pre_vote(self, sender: Member, reply: PollReply) -> bool:
         """Return whether a poll reply counts for this candidate.
@@ -469,7 +475,7 @@ class Takeover:
 
     def on_step_down(self) -> None:
         self._next_attempt_ms = self._now_ms + STAGGER_MS
-        self._possible_since_ms = None
+        self._could_campaign_since_ms = None
 
     def let_peers_try_first(self) -> None:
         """Delay the next attempt of a node that could not commit. With the newest log, it would always be first."""
@@ -480,7 +486,7 @@ class Takeover:
     @property
     def is_enabled_anywhere(self) -> bool:
         """Whether any node may take over. While an operator removes the parameter, a peer may still have it."""
-        return bool(self._limit_ms) or any(peer.reply.takeover for peer in self._peers.known.values())
+        return bool(self._takeover_ms) or any(peer.reply.takeover for peer in self._peers.known.values())
 
     def is_dropped_by_interim(self, now_ms: int) -> bool:
         """Return whether an interim primary serves alone, so that this node cannot lead before it has rejoined."""

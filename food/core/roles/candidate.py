@@ -72,7 +72,7 @@ class Candidate:
         self.progress_ms = now_ms  # when a part of a better log last arrived
         self._isolation_ms = local.environment.isolation_ms
         self._majority_ms = now_ms  # when a majority last replied, or no reply was expected
-        self._sent_ms = now_ms
+        self._requests_sent_ms = now_ms
         self._replies: dict[str, PollReply] = {}  # by store, as are the next two
         self._votes: dict[str, Sealed] = {}
         self._members: dict[str, Member] = {local.store: local.member}
@@ -81,7 +81,7 @@ class Candidate:
         self._matched = 0  # up to here our log equals the donor's
         self._timed_out_donors: set[str] = set()
         self._donor_timeout_ms = DONOR_TIMEOUT_MS  # the promote's deadline bounds it
-        self._logged_wait = ""
+        self._logged_wait = ""  # the last "waiting" text in the debug log
         self.epoch: Epoch | None = None  # None while polling
         # The membership that opens the epoch, if any: at bootstrap, or when this member continues alone.
         self.first_membership: MemberList | None = None
@@ -101,7 +101,7 @@ class Candidate:
         self._request_votes_if_ready(now_ms)  # a cluster of one has nobody to wait for
 
     def _poll(self, now_ms: int) -> None:
-        self._sent_ms = now_ms
+        self._requests_sent_ms = now_ms
         for node in self._local.peers():
             self._local.outbox.send(node, Poll(self._local.incarnation, self._poll_round))
 
@@ -147,7 +147,7 @@ class Candidate:
         self._send_seals(now_ms)
 
     def _send_seals(self, now_ms: int) -> None:
-        self._sent_ms = now_ms
+        self._requests_sent_ms = now_ms
         assert self.epoch is not None
         sealed_nodes = {self._members[store].node for store in self._votes}
         for node in self._local.peers():
@@ -182,7 +182,7 @@ class Candidate:
             if refused.promise.candidate < self._local.store:
                 self._poll(now_ms)
             else:
-                self._sent_ms = now_ms  # one of two rivals waits, or they could refuse each other forever
+                self._requests_sent_ms = now_ms  # one of two rivals waits, or they could refuse each other forever
 
     # --- 3. Adopt the best log, then count again in the member list of that log. ---
 
@@ -319,7 +319,7 @@ class Candidate:
         elif now_ms - self._majority_ms >= self._isolation_ms:
             # Daemons that have died are restarted only after this promotion has ended, so do not wait for them.
             self.failure = f"isolated: {self._describe_missing_replies()}"
-        elif now_ms - self._sent_ms >= RESEND_MS:
+        elif now_ms - self._requests_sent_ms >= RESEND_MS:
             self._resend_requests(now_ms)
 
     def _resend_requests(self, now_ms: int) -> None:

@@ -104,19 +104,19 @@ class LostSaves:
         if silent := self._silent_members():
             return Code.LOST_SAVES_WAITING(nodes=", ".join(sorted(silent)))
         # The witness's record may show that this store has continued alone, with writes that no peer has.
-        if unanswered := self._witness.awaited_first_reply():
-            return unanswered
+        if waiting_for_witness := self._witness.awaited_first_reply():
+            return waiting_for_witness
         if self._do_peers_cover_loss():
             return None
 
         # An acknowledged write may be missing from every log, so this store must not vote. The rest selects the remedy.
         # If this store has even lost the newest membership, wait for all of Corosync's nodes, and not only for the
         # members, before advising an operator to give up any write.
-        if self._has_lost_membership() and (silent := self._silent_nodes()):
+        if self._has_lost_membership() and (silent := self._silent_corosync_nodes()):
             return Code.LOST_SAVES_WAITING(nodes=", ".join(sorted(silent)))
         if local.is_quorum(self._complete_stores()):  # peers that have lost nothing can elect a primary without us
             return Code.LOST_SAVES_CATCHING_UP()
-        # Too few intact stores are left for a quorum. The remedy depends on whether any peer has data at all.
+        # Too few complete stores are left for a quorum. The remedy depends on whether any peer has data at all.
         if any(peer.reply.membership_number for peer in self._peers.known.values()):
             return Code.LOST_SAVES_ON_ALL_COPIES()
         return Code.LOST_SAVES_ON_ONLY_COPY(node=local.member.node)
@@ -146,11 +146,11 @@ class LostSaves:
         """
         memberships = self._newest_memberships()
         if memberships is None:
-            return self._silent_nodes()
+            return self._silent_corosync_nodes()
         replied = {self._local.store, *self._peers.known}
         return {member.node for voters in memberships for member in voters if member.store not in replied}
 
-    def _silent_nodes(self) -> set[str]:
+    def _silent_corosync_nodes(self) -> set[str]:
         """Return the nodes in Corosync's list that have not replied to this process."""
         replied = {peer.member.node for peer in self._peers.known.values()}
         return {*self._local.nodes} - {self._local.member.node, *replied}

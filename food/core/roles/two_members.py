@@ -47,11 +47,11 @@ class MembershipUpdater:
         elif returning := self._rejoining_member(primary, now_ms):
             rejoined = primary.readmit(returning, now_ms)
             outbox.log_change("notice", f"member list version {rejoined.number}: {returning.node} is a member again")
-        elif alone := _membership_before_rejoin(primary, self._local, now_ms):
+        elif restored := _membership_before_rejoin(primary, self._local, now_ms):
             # The rejoin was never committed, so undoing it needs neither a proof nor the witness (T7).
-            text = f"{', '.join(alone.away)} failed to rejoin in time, continuing ALONE"
-            outbox.log_change("warning", f"member list version {alone.number}: {text}")
-            primary.force_membership(alone)
+            text = f"{', '.join(restored.away)} failed to rejoin in time, continuing ALONE"
+            outbox.log_change("warning", f"member list version {restored.number}: {text}")
+            primary.force_membership(restored)
         else:
             witness = self._next_witness(primary, now_ms)
             # A renewal may have to wait while the peer is being fenced, or each node could turn the other off (O9).

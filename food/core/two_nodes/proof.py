@@ -225,7 +225,7 @@ class TerminationProofs:
         began_round = check.began.round if check.began else poll_round
         # The guardian is the daemon's parent process, so its report of an exit needs no other evidence.
         reported_exit = Termination("stopped", began_round, poll_round, self_reported=True)
-        # The guardian's record of an exit can remain after another process has started on that node.
+        # `check.former` is a process whose exit the guardian has recorded, even if another runs there by now.
         if check.former:
             self.prove(check.node, check.former, reported_exit)
         if check.process and check.ended:
@@ -233,7 +233,7 @@ class TerminationProofs:
         elif check.process and check.operation and not check.stopped:
             # Record it as running only if Pacemaker's last operation on food there exists and is not a stop. Otherwise,
             # it could have been started by hand, and Pacemaker's later reports would not be about it.
-            self._record_running(check.process, check)
+            self._mark_seen_running(check.process, check)
 
         # A stop or a fencing ends only the processes that were seen running before it (T2).
         # Those have a baseline: the events that were known while they ran, and so cannot have ended them.
@@ -244,7 +244,7 @@ class TerminationProofs:
                 # If the process replies to a later poll, it has survived these events, and they join its baseline.
                 self._record_observation(record, Baseline.of(check), poll_round)
 
-    def _record_running(self, process: ProcessId, check: PeerCheck) -> None:
+    def _mark_seen_running(self, process: ProcessId, check: PeerCheck) -> None:
         record = self._lookup_or_add(check.node, process)
         if record.baseline is None:  # only once: a later check may already include the fencing that kills it
             record.baseline = Baseline.of(check)
