@@ -323,7 +323,7 @@ class Http2:
             if stream := self._streams.open.get(stream_id):
                 self._streams.forget(stream)
             else:
-                self._streams.ignores(stream_id, True)
+                self._streams.ignores(stream_id, is_last=True)  # records that the client has ended the stream
         elif kind == SETTINGS and not flags & ACK:
             self._on_settings(parse_settings(payload))
 
