@@ -3,6 +3,7 @@
 They judge by the clients' writes, and by whom Pacemaker would promote (protocol.md, the takeover's invariants):
 
 - A node that Pacemaker would promote serves within seconds, even after a demote, and even if no fencing succeeds.
+  That takes an offer of the role, or a peer that falls silent. Without either, the node waits for its promote (O2).
 - Any other node stops serving within seconds, unless it is only banned and has yet to readmit its peer. It does not
   begin once the scheduler has told it so.
 """
@@ -93,6 +94,8 @@ class Service:
         self._wrong_claimants: set[str] = set()
         self._demoted_alone = ""  # the node whose peer did not rejoin in time for its demote
         self._late_starters: set[str] = set()  # started after a node was lost, so they wait for its fencing (O2)
+        self._stopped_cleanly: set[str] = set()  # their peers have got a goodbye, and expect silence
+        self._had_no_successor = False  # since the last promote, the configuration has once ruled out every node
         self.changes: list[str] = []  # that the operator has made
         self.has_fault = False
         self.settled_ms = 0  # for how long nothing has been left to happen
@@ -100,6 +103,8 @@ class Service:
     def round(self) -> Iterator[None]:
         """Let one round pass, and yield after each step. The caller may end it there."""
         world, manager = self._world, self.manager
+        if not any(manager.would_promote(name) for name in world.nodes):
+            self._had_no_successor = True
         for step in self._steps():
             node = world.nodes[step[1]]
             if step[0] == "demote" and _is_needed_for_rejoin(node):
@@ -108,8 +113,7 @@ class Service:
             perform(world, step)
             if must_not_begin and node.core.takeover.is_interim:
                 raise UnwantedPrimary(f"{node.name} tries to lead, although the scheduler has told it not to")
-            if step[0] == "start" and manager.lost:
-                self._late_starters.add(node.name)
+            self._record_pacemaker_action(step[0], node.name)
             self._record_claim()
             yield
         manager.now_ms += ROUND_MS
@@ -138,6 +142,17 @@ class Service:
         nodes, lost = self._world.nodes, self.manager.lost
         return [[nodes[lost]], [node for name, node in nodes.items() if name != lost]] if lost else [[*nodes.values()]]
 
+    def _record_pacemaker_action(self, kind: str, name: str) -> None:
+        lost = self.manager.lost
+        if kind == "promote":
+            self._had_no_successor = False
+        elif kind == "stop" and name != lost:
+            self._stopped_cleanly.add(name)
+        elif kind == "start":
+            self._stopped_cleanly.discard(name)
+            if lost:
+                self._late_starters.add(name)
+
     def _record_claim(self) -> None:
         """Remember a node that has claimed the membership of two although Pacemaker had already demoted it."""
         world = self._world
@@ -160,6 +175,8 @@ class Service:
         """Return the nodes that Pacemaker would promote, and that have a majority or the right to continue alone."""
         if self._demoted_alone and not self.manager.would_promote(self._demoted_alone):
             return []  # it may have writes that its peer lacks, and food does not undo a demote
+        if self._had_no_successor and self.manager.lost in self._stopped_cleanly:
+            return []  # food cannot notice the loss of a node on which it does not run, so it stays disarmed (O2)
         heirs = []
         for side in self._sides():
             running = [node for node in side if node.is_up]

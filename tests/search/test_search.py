@@ -154,6 +154,19 @@ def test_exactly_the_nodes_that_pacemaker_would_promote_are_expected_to_serve(de
         assert isinstance(replay(new_world(ALL_CONFIGURATIONS["takeover-two"]), actions), harm)
 
 
+def test_a_disarmed_node_waits_for_the_fencing_of_a_peer_that_was_stopped_cleanly():
+    world = new_world(ALL_CONFIGURATIONS["takeover-two"])
+    actions = [
+        *[("let_pacemaker_manage", "n1", 2_000, 0), ("configure", "n1", "revoke ticket")],
+        *[("configure", "n1", "standby"), ("expect_service", "n1"), ("strike", "n1", "cut link")],
+        *[("configure", "n1", "undo"), ("expect_service", "n1")],
+    ]
+    assert replay(world, actions) is None
+    assert not world.nodes["n2"].leads
+    assert replay(world, [("fence_lost_node", "n1"), ("expect_service", "n1")]) is None
+    assert any(node.leads for node in world.nodes.values())
+
+
 @only_long
 @pytest.mark.parametrize("defect", DEFECTS | TAKEOVER_DEFECTS)
 def test_the_search_finds_a_seeded_defect(defect):
