@@ -45,7 +45,9 @@ def learner_confirms_reads(original, self, sender, ack, now_ms):
 
 def countdowns_survive_epoch(original, self, local, *args):
     original(self, local, *args)
-    self.leases._countdowns = vars(local).setdefault("countdowns", {})
+    if former_clock := getattr(local, "lease_clock", None):
+        self.leases._countdowns = former_clock._countdowns
+    local.lease_clock = self.leases
 
 
 def step_down_confirms_renewals(original, self):
