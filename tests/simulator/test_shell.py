@@ -21,8 +21,9 @@ def test_random_runs_violate_no_rule(seed):
 
 
 @only_long
-def test_a_score_is_written_after_its_tool_hung_through_two_faults():
-    assert play(10_273_428).faults["break_cli"] >= 2
+def test_a_score_is_written_after_its_tool_hung_repeatedly():
+    sim = next(sim for sim in map(ShellSimulation, range(RUNS_MAX)) if not sim.slower_s)
+    sim.run_script(sim.long_hang_of_the_score_tool())
 
 
 def test_a_monitor_finds_a_dead_primary_whose_tools_fail():

@@ -122,6 +122,17 @@ class ShellSimulation:
         yield from self._kill(primary)
         yield from self._until("the death", lambda: self.pacemaker.failures)
 
+    def long_hang_of_the_score_tool(self):
+        """Let crm_master hang after a restart, until its timeout has grown beyond the usual time for a recovery."""
+        yield from self._until("the first start", self._is_healthy)
+        yield from self._restart(None)
+        self.faulted = True
+        self.cli_faults = {(name, "crm_master"): "hangs" for name in self.names}
+        yield from self._until("the first hangs", lambda: self._remaining_hang_s() > HEALS_WITHIN_S)
+        self.cli_faults = {}
+        assert not self._primary(), "a node was promoted without a score"
+        yield from self._until("the last hang", self._is_healthy)
+
     def wrong_mtu(self):
         yield from self._drop_large_packets(None)
 
