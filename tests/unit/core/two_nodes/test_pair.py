@@ -552,11 +552,13 @@ def test_peer_checks_are_frequent_while_the_peer_is_silent_and_slow_down_later()
     sim.run(50)
     assert checks.start_due_check(sim.now) == "n2"
     sim.node("n2").crash()
+    assert not checks.is_awaited
     sim.run(1_000, "n1")
     now = sim.node("n1").now
     checks.on_result(None, now)
     assert checks.start_due_check(now + PEER_CHECK_MS - 1) is None
     assert checks.start_due_check(now + PEER_CHECK_MS) == "n2"
+    assert checks.is_awaited
     assert checks.start_due_check(now + PEER_CHECK_MS + PEER_CHECK_TIMEOUT_MS - 1) is None, "the answer is awaited"
     assert checks.start_due_check(now + PEER_CHECK_MS + PEER_CHECK_TIMEOUT_MS) == "n2"
     later = now + PEER_CHECK_MS + LONG_SILENT_MS + 1
