@@ -215,8 +215,11 @@ def test_deleting_the_resource_as_install_md_describes_leaves_no_gate_and_keeps_
     assert cluster.on() == ["n1"]
     cluster.wait_no_fencing()
     cluster.boot("n2")
-    ((_, _, shown),) = blocks(SETUP, "Run foodctl setup")
-    assert type_in(cluster, "n1", shown.splitlines()[0].removeprefix(PROMPT))[0] == 0
+    # Setup cannot tell whose record the witness has, so it uses the file again only if that is named.
+    named_file = f"witness={witness.FILE}"
+    assert f"name it: {named_file}" in cluster.foodctl("setup", "--dry-run").out
+    assert type_in(cluster, "n1", f"foodctl setup {named_file}")[0] == 0
+    takeovers.wait_takeover_ready(cluster)
     assert cluster.foodctl("get", "kept", code=0).out.strip() == "value"
 
 

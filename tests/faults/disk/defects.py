@@ -92,7 +92,10 @@ DEFECTS: dict[str, tuple[str, Patches]] = {
     "the_watermark_is_written_before_the_save": ("power_losses", {(Store, "save"): _save_after_watermark}),
     "a_failed_save_is_ignored": ("one_fault_per_call", {(Store, "save"): _save_ignoring_errors}),
     "data_that_was_not_synced_is_trusted": ("one_fault_per_call", {(sqlite_wal, "rewrite"): _nothing}),
-    "a_failed_sync_of_the_directory_is_ignored": ("one_fault_per_call", {(store, "sync_path"): _nothing}),
+    "a_failed_sync_of_the_directory_is_ignored": (
+        "one_fault_per_call",
+        {(store, "sync_path"): _nothing, (quarantine, "sync_path"): _nothing},
+    ),
     "a_failed_read_is_called_corruption": ("one_fault_per_call", {(Database, "check_readable"): _nothing}),
     "checksums_are_not_compared": ("flipped_bits", {(store, "verify"): _nothing, (segments, "verify"): _nothing}),
     "the_write_ahead_log_is_not_checked": ("flipped_bits", {(sqlite_wal, "find_damage"): _nothing}),

@@ -252,7 +252,7 @@ def progress_overtakes_events(patch):
         (a_slow_reader_loses_a_batch, "a gap"),
         (a_lost_reply_is_not_noticed, "a gap"),
         (jumps_are_not_noticed, "another history"),
-        (progress_overtakes_events, "a gap|a wrong revision"),
+        (progress_overtakes_events, "EARLY_PROGRESS"),
     ],
 )
 def test_a_defect_is_found(defect, violation, monkeypatch):
