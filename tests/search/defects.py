@@ -192,7 +192,7 @@ def silence_counts_as_fencing(original, self, members):
 
 def step_down_disarms():
     table = TRANSITIONS[Event.STEP_DOWN]
-    return patch.dict(table, {old: RoleState.BACKUP for old, new in table.items() if new is RoleState.ARMED_BACKUP})
+    return simulated.stepping_down_disarms([old for old, new in table.items() if new is RoleState.ARMED_BACKUP])
 
 
 def leaving_primary_claims(original, self, now_ms):

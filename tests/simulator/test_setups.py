@@ -12,9 +12,9 @@ from support.setups import TAKEOVER_PAIR, TAKEOVER_THREE, WITNESSED_PAIR
 from food.core.failover.promotion_score import ScoreKeeper
 from food.core.failover.takeover import STAGGER_MS, Takeover
 from food.core.raft.messages import TakeoverFlag
-from food.core.roles.transitions import TRANSITIONS, Event, RoleState
+from food.core.roles.transitions import RoleState
 from food.core.two_nodes.gate_wait import GateWait
-from simulator.defects import replaced
+from simulator.defects import replaced, stepping_down_disarms
 from simulator.setup_runs import missing_events, run
 
 SEEDS_MAX = 200
@@ -43,8 +43,7 @@ def every_step_down_disarms():
     def flags(original, *arguments):
         return original(*arguments) & ~TakeoverFlag.ARMED
 
-    disarming = {RoleState.INTERIM_PRIMARY: RoleState.BACKUP}
-    with patch.dict(TRANSITIONS[Event.STEP_DOWN], disarming), replaced(Takeover, "flags", flags):
+    with stepping_down_disarms([RoleState.INTERIM_PRIMARY]), replaced(Takeover, "flags", flags):
         yield
 
 

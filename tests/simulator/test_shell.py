@@ -63,7 +63,7 @@ KNOWN_SEEDS = {
     "a promote does not wait for its peer check": [3],
     "commits are not watched": [2],
     "the role is not offered": [5],
-    "a tool delays the deletion of a dead daemon's score": [154],
+    "a tool delays the deletion of a dead daemon's score": [68],
 }
 
 
