@@ -139,6 +139,19 @@ def test_an_idle_daemon_informs_the_guardian_less_often_unless_a_failover_waits(
     assert (longest_ms >= IDLE_SYNC_MS) != is_check_awaited
 
 
+def test_an_idle_daemon_collects_its_conditions_at_the_first_tick_after_a_write(cluster):
+    daemon = cluster[0]
+    cluster.promote(daemon)
+    cluster.run_until(lambda: all(each._ticks.idle for each in cluster), step_ms=10)
+    with patch.object(daemon._guardian, "sync_with_pacemaker") as sync:
+        cluster.run_until(lambda: sync.called, step_ms=10)
+        daemon.replica.propose("write", put())
+        cluster.run_until(lambda: daemon.results)
+        written_ms = cluster.now_ms
+        cluster.run_until(lambda: sync.call_count > 1, step_ms=10)
+    assert cluster.now_ms - written_ms <= IDLE_TICK_MS + 10
+
+
 def test_a_primary_repeats_no_heartbeat_while_it_rescues_its_data(cluster, monkeypatch):
     # It will never serve again, so its heartbeats would only delay the takeover.
     daemon = cluster[0]
