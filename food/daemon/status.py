@@ -23,6 +23,7 @@ from food.daemon.failover import failover_blockers
 from food.daemon.food_state import (
     NodeHealth,
     away_nodes,
+    conditions_for_peers,
     departed_members,
     renamed_condition,
     renamed_members,
@@ -247,6 +248,8 @@ def _can_change_members(health: NodeHealth, now_ms: int) -> bool:
 def _own_status(health: NodeHealth, now_ms: int) -> tuple[MemberStatus, Condition]:
     """Return the status row of this node, and its state, which is the reason for its score."""
     replica, local, backup = health.replica, health.replica.local, health.replica.backup
+    # `health.problems` is only as new as the last tick, and could contradict the rest of the status.
+    problems = conditions_for_peers(health.conditions(now_ms))
     row = MemberStatus(
         answers=True,
         role=replica.role,
@@ -256,8 +259,8 @@ def _own_status(health: NodeHealth, now_ms: int) -> tuple[MemberStatus, Conditio
         lag=backup.lag_entries if backup else 0,
         score=replica.desired_score.score,
         since_s=(now_ms - replica.role_since_ms) // 1000,
-        troubles=tuple(Trouble(condition.kind, condition.text) for condition in health.problems),
-        trouble_codes=tuple(condition.code for condition in health.problems),
+        troubles=tuple(Trouble(condition.kind, condition.text) for condition in problems),
+        trouble_codes=tuple(condition.code for condition in problems),
     )
     return row, _with_snapshot_progress(health.score_reason, backup.snapshot_progress if backup else None, now_ms)
 
