@@ -167,7 +167,7 @@ class Demo(Operator):
             self.show()
             event.notes += self._failures()
             self.operator("crm_resource", "--wait")  # a cleanup while food restarts can get a node fenced
-            self.operator("crm_resource", "--cleanup", "--resource", RESOURCE)
+            self.operator("pcs", "resource", "cleanup")  # of all resources, because the fence device may have failed
 
     def _begin(self, name: str, node: str) -> None:
         self.events.append(Event(name, time.monotonic(), time.time(), node))
