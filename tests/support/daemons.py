@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import select
 import shutil
 import signal
 import socket
@@ -39,6 +38,7 @@ from food.shared.security.encryption_keys import ClientKeys, derive
 from food.shared.wire.codec import pack, unpack
 
 LIVENESS_POLL_MS = 100  # how often to check that a daemon is still alive while waiting for its reply
+PACKET_BYTES_MAX = 65_536
 
 
 # The peer check fields that older versions do not know.
@@ -110,7 +110,7 @@ class Node:
 
     def _serve(self, pipe: socket.socket) -> None:
         with contextlib.suppress(OSError):
-            while data := _receive(pipe):
+            while data := pipe.recv(PACKET_BYTES_MAX):
                 packet = json.loads(data)
                 self._question = packet.get("question", self._question)
                 if self.on_packet:
@@ -181,7 +181,14 @@ class Node:
             self._close_pipe()
 
     def _close_pipe(self) -> None:
-        if self._pipe:
+        """End the fake guardian's thread, and then close its pipe.
+
+        Closing alone does not wake the thread, which could later wait on another file that has got the same number.
+        """
+        if self._pipe and self._thread:
+            self._pipe.shutdown(socket.SHUT_RDWR)
+            self._thread.join(HANG_TIMEOUT_S)
+            assert not self._thread.is_alive(), f"the fake guardian of {self.name} has not ended"
             self._pipe.close()
             self._pipe = None
 
@@ -204,14 +211,6 @@ class Node:
         self.kill()
         shutil.rmtree(self.data_dir)
         self.data_dir.mkdir()
-
-
-def _receive(pipe: socket.socket) -> bytes:
-    """Return the next packet, or b"" once the daemon or another thread has closed the pipe."""
-    with contextlib.suppress(OSError, ValueError):
-        select.select([pipe], [], [])
-        return pipe.recv(65536)
-    return b""
 
 
 class Cluster:
