@@ -167,7 +167,7 @@ class Demo(Operator):
             self.show()
             event.notes += self._failures()
             self.operator("crm_resource", "--wait")  # a cleanup while food restarts can get a node fenced
-            self.operator("pcs", "resource", "cleanup")  # of all resources, because the fence device may have failed
+            self.operator("crm_resource", "--cleanup")
 
     def _begin(self, name: str, node: str) -> None:
         self.events.append(Event(name, time.monotonic(), time.time(), node))
@@ -265,7 +265,7 @@ class Demo(Operator):
         """
         other = next(other for other in self.lab.nodes if other != node)
         with broken_fencing(self.lab, other):
-            back = self._power_off(node, "fence_fails")
+            power_on = self._power_off(node, "fence_fails")
             self._wait_for_interim_primary(node)
             history = ["stonith_admin", "--history", node, "--verbose", "--output-as=xml"]
             self.lab.wait(
@@ -276,7 +276,13 @@ class Demo(Operator):
             self.show()
             self.operator("pcs", "stonith", "confirm", node, "--force", node=other)
         self.events[-1].notes.append("only Pacemaker waited for the operator")
-        return back
+
+        def heal() -> None:
+            # Pacemaker has tried to start the broken device on the survivor, and would not try again.
+            self.operator("crm_resource", "--cleanup", "--resource", initial_files.FENCE_DEVICE, node=other)
+            power_on()
+
+        return heal
 
     def _fence_race(self, node: str) -> Callable[[], None]:
         """Partition two nodes so that each tries to fence the other. The witness decides which one may."""
