@@ -16,7 +16,7 @@ FOUND_BY = {
     "pause_goes_unnoticed": "unit/guardian/controllers/test_peer_check.py",
     "vanished_store_is_forgotten": "unit/guardian/startup/test_bootstrap_record.py",
     "every_local_user_is_admitted": "unit/gateway/listen/test_admission.py",
-    "watch_skips_compacted_change": "unit/gateway/services/watch/test_scenarios.py",
+    "watch_skips_compacted_change": "unit/gateway/services/watch/test_service.py",
     "joined_reads_are_stale": "unit/gateway/backend/test_batched_gets.py",
     "check_passes_without_a_read": "unit/foodctl/health/test_evaluation.py",
     "restore_overwrites_a_key": "unit/foodctl/backups/test_restore.py",

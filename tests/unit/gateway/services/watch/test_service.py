@@ -94,6 +94,17 @@ async def test_a_deletion_just_before_the_history_is_not_passed_over(on: Watches
 
 
 @running
+async def test_an_update_of_an_older_key_before_the_history_is_not_passed_over(on, state):
+    created = await state.write("put", b"k", b"1")
+    await state.write("put", b"k", b"2")
+    state.state.recent = RecentChanges(await state.write("put", b"k", b"3"))
+    stream = watch(on, key=b"k", start_revision=created + 1)
+    assert (await anext(stream))["created"]
+    await state.write("put", b"k", b"4")
+    assert (await anext(stream)).get("compact_revision")
+
+
+@running
 async def test_client_can_watch_after_rereading_on_compacted(on: Watches, state: StateDaemons) -> None:
     """Patroni starts its watch at the revision of its read, inclusive."""
     revision = await state.write("put", b"k/old", b"1")
