@@ -17,6 +17,7 @@ STARTED = ("food", "food.daemon", "food.daemon.storage", "food.gateway")  # as w
 IMPORTED = {
     "food.daemon.__main__": "main",
     "food.daemon.fence_gate_command": "main",
+    "food.daemon.fence_gate_wait": "WaitingGate",
     "food.daemon.storage.trial_start": "TrialStart",
     "food.dev": "main",
     "food.foodctl.backups.etcd_import": "",
@@ -35,8 +36,10 @@ IMPORTED = {
     "food.foodctl.drill.command": "do_drill",
     "food.foodctl.facts.gather": "read_cluster",
     "food.foodctl.lock.supervisor": "STOPPING SupervisedCommand collecting_signals",
+    "food.foodctl.reinit.command": "do_reinit",
     "food.foodctl.restart.command": "do_restart",
     "food.foodctl.setup.command": "do_setup",
+    "food.foodctl.setup_offer": "offer_plan_for_members",
     "food.foodctl.supervisor": "SupervisedCommand",
     "food.foodctl.switchover": "do_switchover",
     "food.gateway.__main__": "main",
@@ -48,9 +51,14 @@ IMPORTED = {
     "food.guardian.__main__": "main",
     "food.install.command": "main",
     "food.install.files": "LOCAL PACKAGE check_complete",
+    "food.pacemaker.__main__": "main",
+    "food.pacemaker.facts.queries": "read_cluster",
+    "food.pacemaker.promotion.__main__": "main",
     "food.salvage": "main",
     "food.salvage.command": "main",
     "food.scrubber": "main",
+    "food.shared.host.handbook": "help_line",
+    "food.shared.parameters": "overview usage",
     "food.witness.command": "main",
 }
 

@@ -11,24 +11,26 @@ import io
 import json
 import os
 import re
+import socket
 import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from xml.etree import ElementTree
 
 import msgpack
 import pytest
 import zmq
-from compatibility.released import EIGHTH, FIRST, NINTH, SECOND, SEVENTH, SIXTH, SampleNode, Wire, has
+from compatibility.released import EIGHTH, FIRST, NINTH, SECOND, SEVENTH, SIXTH, TENTH, SampleNode, Wire, has
 from compatibility.writer import PAIR_COROSYNC, stable_names
 from support.marks import only_long
 from support.older_versions import source_tree
 from support.paths import ROOT
 from support.real_node import ADDRESS
-from support.waiting import eventually
+from support.reinit_facts import facts_on
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 import food
 from food import (
@@ -60,7 +62,7 @@ PORT, ETCD_PORT, NOBODY = 21_360, 21_365, "127.0.0.1:21369"
 FOODCTL = (sys.executable, "-m", "food.foodctl")
 INTERFACE = json.loads((SECOND / "interface.json").read_text())
 # The releases that have the samples interface.json and names.json.
-RELEASES = {"0.5.0": SIXTH, "0.6.0": SEVENTH, "0.7.0": EIGHTH, "0.8.0": NINTH}
+RELEASES = {"0.5.0": SIXTH, "0.6.0": SEVENTH, "0.7.0": EIGHTH, "0.8.0": NINTH, "0.9.0": TENTH}
 INTERFACES = {name: json.loads((sample / "interface.json").read_text()) for name, sample in RELEASES.items()}
 EACH_INTERFACE = pytest.mark.parametrize("interface", [INTERFACE, *INTERFACES.values()], ids=["earlier", *INTERFACES])
 
@@ -887,6 +889,116 @@ def test_fence_gate_wait_request_of_0_8_0(node):
         wire.socket.send(msgpack.packb({"v": 1, "action": "fence-gate-wait", "timeout_ms": 3_000}))
         reply = has(msgpack.unpackb(wire.socket.recv()), rc=0, own_number=int, required_number=int)
     has(reply, changed_ago_ms=None, unchanged_ms=int, can_survive_peer=False)
+
+
+# --- Programs for 0.9.0 ---
+
+
+def test_subscription_of_0_9_0(node_0_5_0):
+    """This node has no gateway, whose own subscription would end this one."""
+    with Wire(node_0_5_0.socket) as wire, socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as gateway:
+        gateway.settimeout(HANG_TIMEOUT_S)
+        gateway.connect(str(node_0_5_0.run_dir / "gateway.sock"))
+        cluster, start, _ = wire.ok("e", [b"", None])
+
+        def next_events(after):
+            """Return the events of the next reply that has any. A reply without events comes every second."""
+            while True:
+                number, code, reply = msgpack.unpackb(gateway.recv(64 * 1024))
+                assert [number, code, *reply[:2]] == [-1, 0, after, False], reply
+                name, revision, events = reply[2]
+                assert [name, revision] == [cluster, after + len(events)]
+                if events:
+                    return events
+
+        no_credential = b"\0"
+        gateway.send(no_credential + msgpack.packb([-1, "e", [cluster, b"", None, start, True, True]]))
+        created = wire.ok("w", [0, 0, 0, "put", b"lamp", b"on"])
+        row = [b"lamp", b"on", created, created, 1, 0]
+        assert next_events(start) == [[row, None]]
+        deleted = wire.ok("w", [0, 0, 0, "del", b"lamp"])
+        assert next_events(created) == [[[b"lamp", None, deleted], row]]
+
+
+def wait_for_health(node, level):
+    eventually(f"food-health is {level}", lambda: node.cli.attribute("food-health") == level)
+
+
+def test_food_health_of_0_9_0_is_ok(node):
+    wait_for_health(node, "ok")
+
+
+@only_long  # each change of the attribute takes seconds
+def test_food_health_of_0_9_0_is_warning_or_critical(node, node_0_5_0):
+    restore_lease = int.from_bytes(b"restore")
+    with Wire(node.socket) as wire:
+        wire.ok("w", [0, 0, 0, "grant", restore_lease, 600_000])
+        wait_for_health(node, "warning")
+        wire.ok("w", [0, 0, 0, "revoke", restore_lease])
+    with Wire(node_0_5_0.socket) as wire:
+        above = wire.ok("i", None)["revision"] + 1000
+        request = [0, 0, 0, "replace_begin", *wire.ok("r", ["replacement"])[:2], "new", 1, 7, above]
+        code, attempt = eventually("it begins", lambda: (reply := wire.ask("w", request))[0] != "busy" and reply)
+        assert code == 0, attempt
+        wait_for_health(node_0_5_0, "critical")
+        wire.ok("w", [0, 0, 0, "replace_give_up", attempt])
+
+
+def test_upload_program_of_0_9_0_gets_each_scheduled_backup(node, ctl, monkeypatch, tmp_path):
+    from food.foodctl.backups import alarm, directory, unit_settings, upload
+
+    assert upload.UPLOAD_PROGRAM.format("food") == "/etc/food/food.backup-upload"
+    monkeypatch.setattr(upload, "UPLOAD_PROGRAM", f"{tmp_path}/{{}}.backup-upload")
+    monkeypatch.setattr(alarm, "BACKUP_STATUS_FILE", str(tmp_path / "note"))
+    monkeypatch.setattr(alarm, "local_clones", lambda: ["food"])
+    monkeypatch.setattr(directory, "MOUNT_RECORD", str(tmp_path / "mounts"))
+    monkeypatch.setattr(unit_settings, "PATH", str(tmp_path / "settings"))
+    program = tmp_path / "food.backup-upload"
+    program.write_text(f'#!/bin/sh\n[ $# = 1 ] && cp "$1" {tmp_path}/uploaded\n')
+    program.chmod(0o755)
+    (tmp_path / "backups").mkdir()
+    result = has(ctl("backup", "--keep", 1, "--overdue-h", 26, tmp_path / "backups"), uploaded=True)
+    assert (tmp_path / "uploaded").read_bytes() == Path(result["file"]).read_bytes()
+
+
+def test_reinit_of_0_9_0(node, ctl, monkeypatch, tmp_path):
+    """Only the JSON fields and the exit codes are checked here, with a sample in place of Pacemaker.
+
+    The command runs on n2, which is in standby.
+    """
+    from food.foodctl import endpoints, promoted_role
+    from food.foodctl.reinit import command
+
+    facts = facts_on("n2", tmp_path, {"n1": "promote", "n2": "stop"}, standby=["n2"])
+    monkeypatch.setattr(promoted_role, "read_cluster", lambda: facts)
+    monkeypatch.setattr(command, "read_cib", lambda: facts.cib)
+    monkeypatch.setattr(command, "is_idle", lambda _: True)
+    monkeypatch.setattr(command, "holding", nullcontext)
+    monkeypatch.setattr(endpoints, "find", lambda _: ([node.socket], None))
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/food.db").touch()
+    ctl("reinit", "n2", code=6)
+    result = has(ctl("reinit", "n2", "--abandon-writes"), node="n2", set_aside_earlier=[], in_sync=False)
+    assert Path(result["set_aside"], "food.db").exists()
+    has(ctl("reinit", "n2", "--abandon-writes"), set_aside=None, set_aside_earlier=[result["set_aside"]])
+
+
+def test_fence_gate_wait_of_0_9_0(node):
+    from food.daemon.fence_gate_command import main as fence_gate
+
+    assert fence_gate(["wait", "food", "300", "17", "300", "n2"]) == 0  # it has reached its limit
+    with Wire(str(node.run_dir / "control.sock"), kind=zmq.REQ) as wire:
+        wire.socket.send(msgpack.packb({"v": 1, "action": "fence-gate-wait", "timeout_ms": 3_000, "is_due": False}))
+        has(msgpack.unpackb(wire.socket.recv()), rc=0, read_ago_ms=int, answered_ms=int)
+
+
+def test_default_paths_of_the_witness_of_0_9_0():
+    from food.shared.security.witness_file import DEFAULT_PATH
+    from food.witness.command import parser
+
+    assert DEFAULT_PATH == "/etc/food/witness"
+    assert parser().parse_args(["list"]).directory == Path("/var/lib/food-witness")
 
 
 # --- Released processes whose files are replaced ---

@@ -1,9 +1,11 @@
 """Data stored by earlier versions opens intact. samples/ has each format as its commit wrote it (make-samples)."""
 
+import fcntl
 import json
 import lzma
 import shutil
 import signal
+import struct
 from contextlib import closing, contextmanager
 from pathlib import Path
 from xml.etree import ElementTree
@@ -20,6 +22,7 @@ from compatibility.released import (
     SECOND,
     SEVENTH,
     SIXTH,
+    TENTH,
     THIRD,
     SampleNode,
     Wire,
@@ -28,7 +31,7 @@ from compatibility.released import (
     private,
     thaw,
 )
-from compatibility.writer import PAIR_COROSYNC
+from compatibility.writer import NOW_S, PAIR_COROSYNC, PENDING_EVENT
 from support.daemons import Cluster
 from support.marks import only_long
 from support.stores import lost_saves, reopen
@@ -38,6 +41,7 @@ from food import Client, Refused, salvage
 from food.client.retry import Requester
 from food.core.raft.local_metadata import LocalMetadata
 from food.core.state.commands import LOG_VERSION
+from food.core.two_nodes.pending_fencings import PendingFencings
 from food.daemon.scrub.disk_scrubber import PASS
 from food.daemon.scrub.record import MEMORY, ScrubRecord
 from food.daemon.storage.store import FORMATS_READ, Store
@@ -47,6 +51,8 @@ from food.foodctl.backups.file import KINDS
 from food.foodctl.command_line import main as foodctl
 from food.foodctl.drill import journal
 from food.foodctl.mounts import Mount
+from food.foodctl.pacemaker.temporary_constraints import command_in_progress
+from food.foodctl.reinit.data_directory import DataDirectory
 from food.guardian.startup import last_good, store_location
 from food.guardian.startup.bootstrap_record import BootstrapRecord
 from food.pacemaker.cib import Cib
@@ -54,9 +60,11 @@ from food.pacemaker.facts import fence_devices, fence_gate
 from food.pacemaker.facts.drill_result import parse_result, unread_drill
 from food.pacemaker.facts.drill_times import current_result
 from food.pacemaker.facts.fence_delays import remembered_power_off_s
-from food.pacemaker.facts.model import Facts
+from food.pacemaker.facts.model import Facts, food_resources
+from food.pacemaker.fencing_history import FencingRecord
 from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status
 from food.shared.files.boot_token import KERNEL_BOOT_ID, ensure_boot_token
+from food.shared.files.gate_report import read_report
 from food.shared.files.quarantine import latest_quarantined
 from food.shared.parameter_files import read_json
 from food.shared.parameters import InvalidParameter
@@ -467,3 +475,45 @@ def test_long_wait_of_a_released_fence_gate_is_read():
     facts = Facts(Cib(ElementTree.parse(NINTH / "cib.xml").getroot()), PAIR_COROSYNC, (), 0.0, "")
     [gate] = fence_gate.gates(facts)
     assert gate.long_wait_s == 300 < fence_gate.timeout_s(facts, gate)
+
+
+@pytest.mark.quick
+def test_pending_fencing_keeps_the_age_that_0_9_0_has_saved(tmp_path):
+    """An age counts only while the checksum of the same entry in the fencing history stays the same."""
+    thaw(TENTH / "metadata", tmp_path)
+    found = reopen(tmp_path)
+    saved = LocalMetadata.from_rows(found.member.store, found.metadata_rows).pending_fencings
+    pending = PendingFencings()
+    pending.on_peer_check(FencingRecord([PENDING_EVENT]).pending_checksums, (), saved, now_ms=0)
+    assert [minutes for _, minutes in pending.ages(now_ms=0)] == [7]
+
+
+@pytest.mark.quick
+def test_report_of_a_waiting_fence_gate_of_0_9_0_is_read(tmp_path):
+    with open(shutil.copy(TENTH / ".food.gate-wait", tmp_path), "r+b") as file:
+        # Unlike the gate's own kind of lock, this one is visible to the process that holds it.
+        fcntl.fcntl(file, fcntl.F_OFD_SETLK, struct.pack("hhqqi", fcntl.F_WRLCK, 0, 0, 0, 0))
+        has(read_report(str(tmp_path), "food")._asdict(), here="n1", node="n2", seconds=300, pid=7)
+
+
+# --- foodctl reinit ---
+
+
+@pytest.mark.quick
+def test_released_record_of_a_join_names_its_store(tmp_path):
+    shutil.copy(TENTH / "reinit-joining", tmp_path)
+    directory = DataDirectory(tmp_path, tmp_path / "run")
+    assert directory.is_joining("0123456789abcdef" * 2)
+    assert not directory.is_joining("f" * 32)
+
+
+@pytest.mark.quick
+def test_released_ban_of_reinit_holds_other_commands_off_until_it_expires(monkeypatch):
+    root = ElementTree.parse(NINTH / "cib.xml").getroot()
+    root.find("configuration/constraints").append(ElementTree.parse(TENTH / "reinit-ban.xml").getroot())
+    cib = Cib(root)
+    [resource] = food_resources(cib)
+    monkeypatch.setattr("time.time", lambda: NOW_S + 60)
+    assert command_in_progress(cib, resource)
+    monkeypatch.setattr("time.time", lambda: NOW_S + 90)
+    assert not command_in_progress(cib, resource)

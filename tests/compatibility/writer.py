@@ -922,6 +922,47 @@ def last_good_takeover(sample):
     persist_last_good(sample, takeover_ms="1500")
 
 
+# --- From 0.9.0 on ---
+
+PENDING_EVENT = {"action": "reboot", "target": "n2", "origin": "n1", "client": "stonith_admin.7", "status": "pending"}
+
+
+def pending_fencings(sample):
+    """Write a store whose local metadata says that PENDING_EVENT has been pending for 7 minutes."""
+    from food.core.two_nodes.pending_fencings import PendingFencings
+    from food.pacemaker.fencing_history import FencingRecord
+
+    pending = PendingFencings()
+    pending.on_peer_check(FencingRecord([PENDING_EVENT]).pending_checksums, (), (), 0)
+    with scrubbed_node() as node:
+        node.local.save_metadata(node.local.metadata._replace(pending_fencings=pending.ages(7 * 60_000)))
+        node.save(node.local.take_ready(node.now_ms).save)
+        compress_store(node.store.path.parent, sample / "metadata")
+
+
+def interrupted_reinit(sample):
+    """Write what `foodctl reinit` can leave behind: the record of a join, and a ban that was created at NOW_S."""
+    from support.reinit_facts import facts_on
+
+    from food.foodctl.pacemaker.temporary_constraints import Purpose, ban
+    from food.foodctl.reinit.command import BAN_S
+    from food.foodctl.reinit.data_directory import DataDirectory
+    from food.pacemaker.facts.model import food_resources
+
+    DataDirectory(sample, sample).begin_joining("0123456789abcdef" * 2)
+    [resource] = food_resources(facts_on("n2", sample, {"n2": "start"}, ()).cib)
+    with mock.patch("time.time", return_value=NOW_S):
+        constraint = ban(resource, "n2", {}, BAN_S, Purpose.REINIT)
+    (sample / "reinit-ban.xml").write_bytes(ElementTree.tostring(constraint) + b"\n")
+
+
+def gate_report(sample):
+    """Write the file with which a fence gate shows its long wait while no daemon runs."""
+    from food.shared.files.gate_report import GateReport, publish_report
+
+    publish_report(str(sample), "food", GateReport(here="n1", node="n2", seconds=300, pid=7))
+
+
 if __name__ == "__main__":
     for step in sys.argv[2:]:
         globals()[step](Path(sys.argv[1]))

@@ -1,0 +1,1 @@
+<rsc_location id="food-clone-reinit" rsc="food-clone"><rule score="-INFINITY" id="food-clone-reinit-rule"><expression id="food-clone-reinit-0" attribute="#uname" operation="eq" value="n2" /><date_expression id="food-clone-reinit-end" operation="lt" end="2027-01-15 08:01:16Z" /></rule></rsc_location>
