@@ -69,8 +69,8 @@ class CibVersionController(Controller):
         """Record the CIB's version. A failure is not logged, because the readers report their own."""
         has_changed = result.value != self._version
         is_comparable = result.succeeded and self._has_succeeded
-        if has_changed and is_comparable and self._quiet.had_settled_at(self._finished_poll_started_at):
-            self._quiet.end(now)  # if Corosync has not reported this change, it may not report the next either
+        if has_changed and is_comparable:
+            self._quiet.on_change_found(self._finished_poll_started_at, now)
         if not result.succeeded or has_changed or now >= self._expires_at:
             self.generation += 1
             self._expires_at = now + READING_AGE_S_MAX

@@ -128,6 +128,7 @@ class NodeListController(Controller):
         self._names_query_due = False
         self._next_read_at = 0.0  # unless the cluster is quiet
         self._read_began_at = 0.0
+        self._listed_at = 0.0  # when the reading of the present list began
         self._backoff = Backoff("reading Corosync's node list", outbox)
 
     # Jobs
@@ -233,6 +234,9 @@ class NodeListController(Controller):
     def _set_nodes_and_update_addresses(self, nodes: list[Node], now: float) -> None:
         previous = [(node.name, node.hosts) for node in self._listed_nodes]
         changed = previous != [(node.name, node.hosts) for node in nodes]
+        if changed:
+            self._quiet.on_change_found(self._listed_at, now)
+        self._listed_at = self._read_began_at
         if changed or now > self._resolve_again_at:
             self._resolved_before |= self._resolved
             self._resolved.clear()  # the previous addresses stay in use until all are resolved again

@@ -4,7 +4,7 @@ import random
 from collections import Counter
 
 import pytest
-from simulator.shell.cli import SCORE
+from simulator.shell.cli import SCORE, NodeState
 from unit.guardian.guardians import Guardians
 
 from food.guardian.controllers.cib_version import POLL_S
@@ -47,6 +47,16 @@ def test_a_change_that_corosync_does_not_report_is_noticed_at_the_limit_and_resu
     assert guardians.run(POSTPONE_S_MAX + TOOLS_S).cib["n1"].attributes[SCORE] == "1000"
     guardians.cib["n1"].attributes.clear()
     assert guardians.run(POLL_S + TOOLS_S).cib["n1"].attributes[SCORE] == "1000"
+
+
+def test_a_node_that_corosync_does_not_report_is_noticed_at_the_limit_and_resumes_the_polling():
+    guardians = quiet_for(10.0)
+    reconciler = guardians.of["n1"]
+    guardians.failing = {"get_cib_version"}  # so that only the node list can end the quiet period
+    assert not reconciler.quiet.has_ended
+    guardians.cib["n2"] = NodeState(role="backup")
+    guardians.run(POSTPONE_S_MAX + TOOLS_S)
+    assert reconciler.quiet.has_ended
 
 
 def test_a_message_that_leaves_the_cib_unchanged_causes_no_other_reading_of_it():
