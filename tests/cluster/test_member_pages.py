@@ -129,7 +129,7 @@ def test_the_third_node_is_removed(grown: Cluster) -> None:
     grown.hosts = ["n1", "n2"]
     grown.lab.list_nodes(*grown.hosts)
     grown.operator("crm_node", "-R", "n3", "--force", node="n1")
-    grown.wait_state("n1", Code.MEMBER_DEPARTED(node="n3").text)
+    grown.wait_state(grown.primary(), Code.MEMBER_DEPARTED(node="n3").text)
     (remove,) = food_commands("Remove a node")
     on_terminal(grown, remove)
     assert_ready_and_set_up(grown)
