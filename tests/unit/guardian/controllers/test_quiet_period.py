@@ -8,6 +8,7 @@ from simulator.shell.cli import SCORE, NodeState
 from unit.guardian.guardians import Guardians
 
 from food.guardian.controllers.cib_version import POLL_S
+from food.guardian.controllers.corosync import READ_AGAIN_S
 from food.guardian.controllers.quiet_period import POSTPONE_S_MAX, SETTLE_S
 
 TOOLS_S = 0.3  # a query of the version, one of the value, a deletion and a write
@@ -56,6 +57,10 @@ def test_a_node_that_corosync_does_not_report_is_noticed_at_the_limit_and_resume
     assert not reconciler.quiet.has_ended
     guardians.cib["n2"] = NodeState(role="backup")
     guardians.run(POSTPONE_S_MAX + TOOLS_S)
+    assert reconciler.nodes.peer_names() == ["n2"]
+    guardians.cib["n3"] = NodeState(role="backup")
+    guardians.run(READ_AGAIN_S + TOOLS_S)
+    assert reconciler.nodes.peer_names() == ["n2", "n3"]
     assert reconciler.quiet.has_ended
 
 
