@@ -24,7 +24,7 @@ from agent.ocf import (
     resource_name,
     timer,
 )
-from agent.processes import SIGTERM, error_from_exit, read_until_eof, signal_holder, spawn_food
+from agent.processes import SIGKILL, SIGTERM, error_from_exit, read_until_eof, signal_holder, spawn_food
 from agent.run_directory import (
     GUARDIAN_LOCK,
     has_run_file,
@@ -50,7 +50,7 @@ SCORE_TOOL_TIMEOUT_S = 2.0  # a slow CIB must not fail a start
 
 
 class DiedDuringStart(OcfError):
-    """The daemon came up, but died while the start action was still waiting for it."""
+    """The daemon came up but died, or its guardian was killed, while the start action was still waiting."""
 
 
 def start_instance(arguments: list[str]) -> None:
@@ -86,10 +86,13 @@ def launch_guardian(arguments: list[str]) -> None:
     def check_guardian(saw_socket: bool) -> bool:
         exited, status = os.waitpid(pid, os.WNOHANG)
         if exited:
+            exit_code = os.waitstatus_to_exitcode(status)
+            if exit_code == -SIGKILL:  # by an operator or the OOM killer. Other signals may be meant as a stop.
+                raise DiedDuringStart(OCF_ERR_GENERIC, NOT_STARTED + "its guardian was killed by signal 9")
             retry_if_mount_missing(stderr)
             reason = recorded_reason()
             text = NOT_STARTED + reason if reason else stderr
-            raise error_from_exit(os.waitstatus_to_exitcode(status), text)
+            raise error_from_exit(exit_code, text)
         if saw_socket and not is_daemon_running() and has_run_file("reason"):
             # The guardian keeps running until a stop, so that it can report the death.
             raise DiedDuringStart(OCF_ERR_GENERIC, NOT_STARTED + recorded_reason())

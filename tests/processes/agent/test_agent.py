@@ -209,6 +209,33 @@ def test_start_replaces_a_hung_daemon(node: AgentNode) -> None:
     assert len(node.heard("hello")) == 2, "two daemons were started"
 
 
+@pytest.mark.parametrize("with_crash_reporter", [False, True])
+def test_start_replaces_a_killed_guardian(node: AgentNode, with_crash_reporter: bool) -> None:
+    node.run_dir.mkdir(parents=True)
+    node.replies(monitor=role(1, "still reading"))
+
+    def kill_the_first() -> None:
+        eventually("a request", lambda: node.agent_requests("monitor"))
+        guardian, daemon = node.pid(locks.GUARDIAN_LOCK), node.pid(locks.DAEMON_LOCK)
+        (os.killpg if with_crash_reporter else os.kill)(guardian, signal.SIGKILL)
+        eventually("the daemon's end", lambda: node.pid(locks.DAEMON_LOCK) != daemon)
+        node.replies()
+
+    other = threading.Thread(target=kill_the_first)
+    other.start()
+    assert node("start") == 0, node.errors
+    other.join()
+    assert node("monitor") == 0
+    assert len(node.heard("hello")) == 2, "two daemons were started"
+
+
+def test_start_fails_if_its_second_guardian_is_killed_too(node: AgentNode) -> None:
+    launches = node.directory / "launches"
+    node.set_constants({}, f"import os; os.system('echo >> {launches}'); os.kill(os.getpid(), 9)")
+    assert node("start") == 1 and "killed by signal 9" in node.reason
+    assert launches.read_text().count("\n") == 2
+
+
 def test_start_waits_until_the_daemon_is_ready(node: AgentNode) -> None:
     node.run_dir.mkdir(parents=True)
     node.replies(monitor=role(1, "still reading"))
