@@ -124,8 +124,8 @@ def test_no_fault_is_worse_with_the_takeover(setup, tmp_path):
         for is_enabled in (False, True):
             if is_enabled and setup == "quorum-device":
                 takeovers.add_heuristic(cluster)
-            if is_enabled:
-                takeovers.set_up(cluster, takeovers.TAKEOVER)
+            if is_enabled:  # after the cleanup of a failed action, Pacemaker may restart food instead of reloading it
+                takeovers.set_up(cluster, "--allow-restart", takeovers.TAKEOVER)
             for name, fault in faults.items():
                 takeovers.wait_takeover_ready(cluster) if is_enabled else cluster.wait_failover_ready()
                 outcomes[name].append(inject(cluster, fault))
