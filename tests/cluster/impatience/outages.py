@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from cluster.impatience import advice
 from cluster.impatience.advice import Action, Remedy
-from cluster.impatience.diagnosis import NO_QUORUM, Diagnosis, read_findings, read_status, true_causes
+from cluster.impatience.diagnosis import NO_QUORUM, Diagnosis, Status, read_findings, read_status, true_causes
 from cluster.impatience.machines import OLD_DATA_DIR, Machines
 from cluster.impatience.oracle import Violated
 from cluster.impatience.outage_plan import Fate, Outage
@@ -16,6 +16,7 @@ from cluster.impatience.timeline import Timeline
 from cluster.operations import WAIT_S, Cluster, Load
 from lab import LabError
 
+from food.conditions.catalog import Code
 from food.foodctl.interface import REFUSED, UNAVAILABLE
 
 REMEDIES_MAX = 8  # in a row, without reaching the goal
@@ -166,8 +167,6 @@ class OutageRound:
             if not steps:
                 machines.replaced.clear()  # the new stores are members now
                 machines.mark_joined()
-                if self.outage.renamed:
-                    self._repair_gate()
                 return
             followed.update(steps)
             for step in steps:
@@ -180,20 +179,24 @@ class OutageRound:
         self.followed.append(command.removeprefix("foodctl "))
         self._run(command)
 
-    def _repair_gate(self) -> None:
-        """Run `foodctl setup` if the doctor asks for it. After a rename, the fence gate still lists the old names."""
-        findings = read_findings(self.machines, self.console)[1]
-        texts = (finding.line() for finding in findings if finding.name == "fence-gate-broken")
-        for remedy in {one for text in texts for one in advice.remedies(text) if one.action is Action.SET_UP}:
-            self._apply(remedy)
+    def _advice_texts(self, status: Status) -> Iterator[str]:
+        """Yield the texts of the conditions, and then what the doctor says about the fence gate after a rename.
+
+        The gate still lists the old names. Its condition refers to the doctor, and appears only after a few seconds.
+        """
+        yield from (text for _, text in status.conditions)
+        refers_to_doctor = any(code == str(Code.FENCE_RACE_UNSAFE) for code, _ in status.conditions)
+        if self.outage.renamed and (status.healthy or refers_to_doctor):
+            findings = read_findings(self.machines, self.console)[1]
+            yield from (finding.line() for finding in findings if finding.name == "fence-gate-broken")
 
     def _await_health_or_advice(self, followed: set[Remedy]) -> list[Remedy]:
-        """Return the steps of the first new remedy that a condition names, or none once food is healthy."""
+        """Return the steps of the first new remedy that food names, or none once food is healthy."""
         steps: list[Remedy] = []
 
         def settled() -> bool:
             status = read_status(self.machines, self.console)
-            for _, text in status.conditions:
+            for text in self._advice_texts(status):
                 named = [one for one in advice.remedies(text) if one.action in WHILE_SERVING]
                 if not {*named} <= followed:
                     self.timeline.log(f"advice: {text}")
