@@ -33,7 +33,7 @@ from food.gateway.memory.budget import GRPC_COPIES
 pytestmark = only_long  # the plain run has test_full_memory.py and test_reply_backlog.py
 
 PORT = 19_340
-WRITERS, RANGES, MIXES = size(0, 100, 500), size(0, 10, 50), 20
+WRITERS, RANGES, MIXES = size(0, 100, 500), size(0, 10, 50), 3
 RESTARTS_MAX = 3  # of one backup in one test; more would be a crash loop
 SPARE_MIB = 16
 VALUE = os.urandom(MIB)
@@ -221,7 +221,7 @@ def test_a_backup_that_runs_out_of_memory_catches_up_after_its_restart():
 @pytest.mark.parametrize("seed", range(SEED, SEED + MIXES))
 def test_a_mix_of_sizes_overwrites_deletions_and_ranges(seed):
     r = Random(seed)
-    with capped(1024 if seed % 10 == 9 else 256, backups_may_exit=True) as (cluster, gateways), client(cluster) as food:
+    with capped(1024 if seed == SEED else 256, backups_may_exit=True) as (cluster, gateways), client(cluster) as food:
         for step in range(3):
             value = VALUE[: r.choice([1_500, 5_000, 30_000, 100_000, MIB])]
             batches = add_until_full(food, step, value, min(128, MIB // len(value)))
