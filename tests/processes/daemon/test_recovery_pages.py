@@ -108,6 +108,7 @@ def reinit(node: Node, words: list[str], code: int = 0) -> Result:
                 node.start()
 
     pacemaker = {"read_cib": lambda: read_cluster().cib, "holding": banned, "is_idle": lambda _: True}
+    pacemaker["check_ban"] = lambda _: None  # it asks Pacemaker's scheduler, which needs a real CIB
     pacemaker["read_clone"] = lambda *_: (facts := read_cluster(), food_resources(facts.cib)[0])
     pacemaker["_client_of_all_nodes"] = lambda _: client(cluster)
     with promoting(cluster), patch.multiple(reinit_command, **pacemaker):
