@@ -400,8 +400,9 @@ def test_salvage_names_the_node_with_every_write(capsys: pytest.CaptureFixture[s
         for node in (n1, n2):
             (command,) = re.findall(r"^ +food salvage (.*)", extract, re.M)
             assert not salvage.main(localized(node, command).split())
-            printed[node] = dict(re.findall(r"([A-Z]+) (\d+)", capsys.readouterr().out))
-        chosen = max(printed, key=lambda node: [int(printed[node][name]) for name in re.findall("[A-Z]{2,}", choose)])
+            printed[node] = dict(re.findall(r"(epoch|index) (\d+)", capsys.readouterr().out))
+        first, second = re.findall(r"the highest (\w+)", choose)
+        chosen = max(printed, key=lambda node: (int(printed[node][first]), int(printed[node][second])))
         for node in cluster:
             type_step(node, move)
             type_command(node, f"pcs cluster start {node.name}")
