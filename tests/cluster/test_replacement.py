@@ -234,6 +234,11 @@ def add_node(cluster, node, address):
         peer, f"pcs host auth {node} {LOGIN}; pcs cluster node add {node} addr={address}; {RELOAD}", timeout_s=180
     )
     start_cluster(cluster, node)
+
+    def is_listed():  # food reads Corosync's node list every few seconds, and refuses to add an unknown node
+        return any(row["node"] == node for row in cluster.wait_status(peer)["members"])
+
+    cluster.wait(is_listed, f"{node} in the status of {peer}")
     on_terminal(cluster, peer, f"foodctl member add {node}")
 
 
