@@ -17,7 +17,6 @@ from cluster import recipes
 from cluster.operations import FOOD_LOG, Cluster
 from lab import witness
 from support.certificates import SHARED_ADDRESS, issue
-from support.processor_time import ProcessorTime
 from support.setups import TAKEOVER_MS, Setup
 
 TAKEOVER_S = 4 * TAKEOVER_MS / 1000  # the longest pause of writes that counts as "a few takeover_ms"
@@ -69,11 +68,6 @@ def draw_hindrance(rng: random.Random, *, is_fenced: bool) -> Hindrance:
     if is_fenced:
         return Hindrance(rng.choice([*Cause]), rng.choice((5, 10, GATE_S + 10)))
     return Hindrance(Cause.SLOW_START, rng.choice((5, 10)))
-
-
-def is_overdue(pause_s: float, limit_s: float, machine: ProcessorTime) -> bool:
-    """Return whether a pause was too long. As in `eventually`, a busy machine at most doubles the limit."""
-    return pause_s > limit_s + min(machine.waited_s, limit_s)
 
 
 class Deployment:

@@ -48,6 +48,11 @@ class ProcessorTime:
         return text
 
 
+def is_overdue(pause_s: float, limit_s: float, machine: ProcessorTime) -> bool:
+    """Return whether a pause was too long. As in `eventually`, a busy machine at most doubles the limit."""
+    return pause_s > limit_s + min(machine.waited_s, limit_s)
+
+
 def _busy_s() -> float:
     """Return the busy seconds of all CPUs together. Steal time counts as busy, because it was unavailable."""
     with open("/proc/stat") as file:

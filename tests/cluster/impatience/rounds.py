@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster.deployment import TAKEOVER_S, Deployment, draw_hindrance, is_overdue
+from cluster.deployment import TAKEOVER_S, Deployment, draw_hindrance
 from cluster.impatience import plan
 from cluster.impatience.machines import configure_fencing
 from cluster.impatience.oracle import Oracle, Violated, check_no_write_lost
@@ -22,7 +22,7 @@ from cluster.impatience.timeline import Timeline
 from cluster.operations import CLONE, RESOURCE, Cluster, Load
 from lab import Lab, LabError
 from lab.clone import COMMAND_S
-from support.processor_time import ProcessorTime
+from support.processor_time import ProcessorTime, is_overdue
 from support.setups import Setup
 
 # No round stalls a process or cuts a link. So a busy machine must not look as if one had.

@@ -23,7 +23,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from cluster import recipes, takeovers
-from cluster.deployment import ETCD_PORT, TAKEOVER_S, Deployment, Hindrance, draw_hindrance, is_overdue
+from cluster.deployment import ETCD_PORT, TAKEOVER_S, Deployment, Hindrance, draw_hindrance
 from cluster.nemesis import applications, neighbors, plan, service
 from cluster.nemesis.faults import Fault, Faults, named
 from cluster.nemesis.limits import Limit
@@ -37,7 +37,7 @@ from support.etcd_history import Call, EtcdHistory
 from support.etcd_judge import judge
 from support.history import History, Write, read_history
 from support.load_process import EtcdLoadProcess
-from support.processor_time import ProcessorTime
+from support.processor_time import ProcessorTime, is_overdue
 
 READERS = 2
 CALLS_A_SECOND, KEYS = 1.0, 32  # of the contenders

@@ -8,19 +8,20 @@ from concurrent.futures import ThreadPoolExecutor
 
 from processes.gateway.call_kinds import LARGEST_VALUE
 from processes.gateway.stream_kinds import open_streams
+from support.processor_time import ProcessorTime, is_overdue
 from support.waiting import eventually
 
 from food.gateway.memory.streams import UNREAD_S_MAX
 
 LEASE_S = 5
-LOAD_S = UNREAD_S_MAX + 2  # longer than the lease, and long enough for unread streams to be ended
+LOAD_S = UNREAD_S_MAX + 2  # longer than LEASE_S, and long enough for unread streams to be ended
 
 
 @contextlib.contextmanager
 def bystanders(gateway):
     """Write, watch, and renew a lease during the body, and assert that none of that fails."""
     is_over, written, seen = threading.Event(), [], []
-    lease = gateway.ok("lease/grant", TTL=LEASE_S)["ID"]
+    lease = gateway.ok("lease/grant", TTL=2 * LEASE_S)["ID"]  # `renew` allows that much only on a busy machine
     watch = gateway.watch(key=b"count")
     assert next(watch)["result"]["created"]
 
@@ -30,8 +31,11 @@ def bystanders(gateway):
             written.append(b"%d" % len(written))
 
     def renew():
-        while not is_over.wait(LEASE_S / 3):  # as etcd's clients do
+        while not is_over.is_set():
+            machine = ProcessorTime()
+            is_over.wait(LEASE_S / 3)  # as etcd's clients do
             assert int(gateway.ok("lease/keepalive", ID=lease)["result"].get("TTL", 0)) > 0
+            assert not is_overdue(machine.passed_s, LEASE_S, machine), f"a lease of {LEASE_S} s would expire: {machine}"
 
     def follow():
         while b"end" not in seen[-1:]:
