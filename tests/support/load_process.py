@@ -25,6 +25,7 @@ from support.waiting import eventually
 SECONDS_MAX = 7 * 24 * 3600  # the test ends its load, and a soak may take many hours
 STOP_TIMEOUT_S = 240.0  # for the last replies and the final state
 PROGRESS_WRITES = 20
+PROGRESS_STEP = 100  # calls
 
 
 class LoadProcess:
@@ -146,8 +147,10 @@ class EtcdLoadProcess:
         return all(counts[endpoint] >= calls for endpoint in self.endpoints)
 
     def wait_for_progress(self, calls: int = PROGRESS_WRITES) -> None:
+        """Wait until every node has answered this many more calls. The timeout applies to each step, not to all."""
         since = time.monotonic()
-        eventually("every etcd port answers", lambda: self.is_served(since, calls))
+        for goal in (*range(PROGRESS_STEP, calls, PROGRESS_STEP), calls):
+            eventually("every etcd port answers", lambda goal=goal: self.is_served(since, goal))
 
     def end(self) -> EtcdHistory:
         """Stop the load, and return its complete history."""
