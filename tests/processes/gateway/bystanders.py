@@ -1,6 +1,8 @@
 """Well-behaved clients that must not notice the load that others put on their gateway."""
 
 import contextlib
+import http.client
+import json
 import threading
 import time
 from base64 import b64decode
@@ -8,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from processes.gateway.call_kinds import LARGEST_VALUE
 from processes.gateway.stream_kinds import open_streams
+from support.gateways import to_json
 from support.processor_time import ProcessorTime, is_overdue
 from support.waiting import eventually
 
@@ -22,6 +25,9 @@ def bystanders(gateway):
     """Write, watch, and renew a lease during the body, and assert that none of that fails."""
     is_over, written, seen = threading.Event(), [], []
     lease = gateway.ok("lease/grant", TTL=2 * LEASE_S)["ID"]  # `renew` allows that much only on a busy machine
+    # etcd's clients keep their connection. A new one can wait for seconds if the load fills the listener's backlog.
+    renewals = http.client.HTTPConnection(gateway.endpoint, timeout=gateway.timeout_s)
+    renewals.connect()
     watch = gateway.watch(key=b"count")
     assert next(watch)["result"]["created"]
 
@@ -34,14 +40,15 @@ def bystanders(gateway):
         while not is_over.is_set():
             machine = ProcessorTime()
             is_over.wait(LEASE_S / 3)  # as etcd's clients do
-            assert int(gateway.ok("lease/keepalive", ID=lease)["result"].get("TTL", 0)) > 0
+            renewals.request("POST", "/v3/lease/keepalive", to_json({"ID": lease}), {"Authorization": gateway.token})
+            assert int(json.loads(renewals.getresponse().read())["result"].get("TTL", 0)) > 0
             assert not is_overdue(machine.passed_s, LEASE_S, machine), f"a lease of {LEASE_S} s would expire: {machine}"
 
     def follow():
         while b"end" not in seen[-1:]:
             seen.extend(b64decode(event["kv"]["value"]) for event in next(watch)["result"]["events"])
 
-    with ThreadPoolExecutor(3) as threads, contextlib.closing(watch):
+    with ThreadPoolExecutor(3) as threads, contextlib.closing(watch), contextlib.closing(renewals):
         writer, renewer, follower = map(threads.submit, (write, renew, follow))
         try:
             yield
