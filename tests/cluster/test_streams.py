@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.cluster, only_long]
 
 GATEWAY = r"food\.gateway"
 NODE_BYTES = 1 << 30
-# Runs on a node. Its own bystanders write, watch and renew a lease of 5 s during each load.
+# Runs on a node. Its own bystanders write, watch and renew a lease during each load.
 LOADS = """
 import resource
 from processes.gateway.bystanders import apply_load
