@@ -85,7 +85,9 @@ class Pair:
 
     def record(self, node, resource, *operations, result="0"):
         resources = self.states[node].find("lrm/lrm_resources")
-        history = resources.find(f"*[@id='{resource}']") or SubElement(resources, "lrm_resource", id=resource)
+        history = resources.find(f"*[@id='{resource}']")
+        if history is None:
+            history = SubElement(resources, "lrm_resource", id=resource)
         for operation in operations:
             SubElement(history, "lrm_rsc_op", {"rc-code": result, "call-id": f"{len(history)}"}, operation=operation)
 
