@@ -6,7 +6,7 @@ import time
 import pytest
 from cluster import takeovers
 from cluster.operations import CLONE, assert_clean
-from cluster.pairs import wait_served
+from cluster.pairs import times_logged, wait_served
 from cluster.takeovers import TAKEOVER, delete_constraints, handovers, leaders, wait_interim, wait_takeover_ready
 from support.marks import only_long
 
@@ -15,6 +15,8 @@ from food.conditions.catalog import Code
 pytestmark = pytest.mark.cluster
 
 STEP_DOWN_S = 10
+# On a busy machine, the scheduler can take too long for a handover (guarantees.md). The move is then repeated.
+MOVES_MAX, TOO_LATE = 4, "because this node is not ready in time"
 HOLD = "/run/slow-hold"
 # A resource that follows the Promoted role, and must start before the promote. Its start lasts while HOLD exists.
 SLOW_AGENT = f"""
@@ -51,22 +53,45 @@ def ready(pair):
     assert not pair.failures()
 
 
+def hand_over_with_promote_held(cluster):
+    """Move the role, and return the planned primary. If the target declines for lack of time, finish the move."""
+    old, new = cluster.primary(), cluster.backups()[-1]  # on three nodes, the other peer gets the first offer
+    epoch = cluster.epoch(old)
+    cluster.sh(new, f"touch {HOLD}")
+    late_before = times_logged(cluster, new, TOO_LATE)
+
+    def is_too_late():
+        return times_logged(cluster, new, TOO_LATE) > late_before
+
+    cluster.operator("crm_resource", "--resource", CLONE, "--move", "--promoted", "--node", new)
+    cluster.wait(lambda: is_too_late() or new in leaders(cluster), "the target's decision")
+    if is_too_late():
+        cluster.sh(new, f"rm {HOLD}")
+        cluster.operator("crm_resource", "--wait")
+        cluster.settle()
+        wait_takeover_ready(cluster)
+        return None
+    wait_interim(cluster, new)
+    assert cluster.epoch(new) == epoch + 1, "only the target of the move may be elected"
+    return new
+
+
 @contextlib.contextmanager
 def move_with_promote_held(cluster):
-    """Move the role, and yield the former and the planned primary while another resource delays the promote."""
-    old, new = cluster.primary(), cluster.backups()[-1]  # on three nodes, the other peer gets the first offer
+    """Move the role, and yield the planned primary while another resource delays the promote."""
     for node in cluster.hosts:
         cluster.sh(node, SLOW_AGENT)
     cluster.operator("cibadmin", "--create", "--scope", "resources", "--xml-text", SLOW_RESOURCE)
     cluster.operator("cibadmin", "--modify", "--scope", "constraints", "--xml-text", SLOW_CONSTRAINTS)
     cluster.operator("crm_resource", "--wait")
-    cluster.sh(new, f"touch {HOLD}")
     try:
-        cluster.operator("crm_resource", "--resource", CLONE, "--move", "--promoted", "--node", new)
-        wait_interim(cluster, new)
-        yield old, new
+        attempts = (hand_over_with_promote_held(cluster) for _ in range(MOVES_MAX))
+        new = next(filter(None, attempts), None)
+        assert new, f"the scheduler was too slow for {MOVES_MAX} handovers"
+        yield new
     finally:
-        cluster.sh(new, f"rm {HOLD}")
+        for node in cluster.hosts:
+            cluster.sh(node, f"rm -f {HOLD}")
         cluster.operator("crm_resource", "--wait")
         delete_constraints(cluster)
         cluster.operator("cibadmin", "--delete", "--xml-text", '<primitive id="slow"/>')
@@ -75,10 +100,8 @@ def move_with_promote_held(cluster):
 def test_writes_continue_while_another_resource_delays_the_promote(settled):
     with settled.with_parameters(takeover_ms=1_000), settled.load() as load:
         wait_takeover_ready(settled)
-        epoch_before = settled.epoch(settled.primary())
-        with move_with_promote_held(settled) as (_, new):
+        with move_with_promote_held(settled) as new:
             epoch = settled.epoch(new)
-            assert epoch == epoch_before + 1, "only the target of the move may be elected"
             time.sleep(STEP_DOWN_S)  # the scheduler must keep permitting it while that start is pending
             wait_served(settled, load)
             assert "Promoted" not in settled.instances().values()
