@@ -18,6 +18,7 @@ from cluster.monitoring import wait_check, wait_condition
 from cluster.operations import AGENT, CLONE, RESOURCE, Cluster, assert_clean, new_cluster
 from cluster.pairs import victim_and_survivor, wait_served
 from lab import Lab, initial_files, layout
+from lab.witness import start_quorum_device
 from support.certificates import issue
 from support.marks import only_long
 
@@ -420,11 +421,6 @@ def quorum_server(lab: Lab) -> Iterator[None]:
             server.kill()
 
 
-def start_quorum_device(cluster: Cluster, node: str) -> None:
-    """Start corosync-qdevice as its systemd unit does."""
-    cluster.operator("sh", "-c", "mkdir -p /run/corosync-qdevice; corosync-qdevice", node=node)
-
-
 @pytest.fixture
 def servers() -> Iterator[contextlib.ExitStack]:
     """Provide a stack for servers that must outlast the teardown of the fixtures listed after this one."""
@@ -451,14 +447,14 @@ def test_two_nodes_with_a_quorum_device(servers: contextlib.ExitStack, pair: Clu
         lab.heal()
         lab.start(node)
         lab.wait_online(PATIENT_S)
-        start_quorum_device(cluster, node)
+        start_quorum_device(lab, node)
         cluster.settle()
         doctor.wait_silent(cluster, node)  # until the device votes
 
     with cluster.load(writers=2, readers=1) as load:
         with quorum_server(lab):
             for node in cluster.hosts:
-                start_quorum_device(cluster, node)
+                start_quorum_device(lab, node)
             for node in cluster.hosts:
                 doctor.wait_silent(cluster, node)
             cluster.operator("pcs", "property", "set", "priority-fencing-delay=")  # as the recipe says
