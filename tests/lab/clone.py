@@ -200,6 +200,15 @@ class Operator:
             for f in (tree.iterfind("failures/failure") if tree is not None else ())
         ]
 
+    def fail_counts(self) -> dict[str, int]:
+        """Return the resource's fail count on each node that has one."""
+        tree = self.lab.crm_mon()
+        return {
+            node.attrib["name"]: int(history.attrib["fail-count"])
+            for node in (tree.iterfind("node_history/node") if tree is not None else ())
+            for history in node.iterfind(f"resource_history[@id='{self.resource}'][@fail-count]")
+        }
+
     def daemon(self, node: str) -> int:
         """Return the daemon's PID inside the node, from its lock file."""
         return self._lock_holder_pid(node, "daemon")

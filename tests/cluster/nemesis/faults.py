@@ -498,10 +498,7 @@ class Faults:
 
     def failed_starts(self) -> list[str]:
         """Return the nodes that Pacemaker keeps food off until a cleanup."""
-        view = self.lab.crm_mon()
-        nodes = view.findall("node_history/node") if view is not None else []
-        banned = f"resource_history[@id='{RESOURCE}'][@fail-count='{INFINITY}']"
-        return [node.attrib["name"] for node in nodes if node.find(banned) is not None]
+        return [node for node, count in self.cluster.fail_counts().items() if count == INFINITY]
 
     def _note_help(self, excuse: Limit, text: str) -> None:
         self.excuses.append(excuse)

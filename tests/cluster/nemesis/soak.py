@@ -31,7 +31,6 @@ from cluster.nemesis.report import FULL_LOAD, Clients, Report, RoundResult, plur
 from cluster.nemesis.service import Outage, Stopwatch
 from cluster.operations import CLONE, FOOD_LOG, PACEMAKER_LOG, Cluster, Load, check_loads
 from lab import LabError, layout, packages
-from lab.clone import Failure
 from support import linearizability as linear
 from support.etcd_history import Call, EtcdHistory
 from support.etcd_judge import judge
@@ -344,7 +343,7 @@ class Soak:
         self._read_logs(done)
         earlier_lines = len(done.log)
         machine = ProcessorTime()
-        old_failures, mark = self.cluster.failures(), self.cluster.mark()
+        old_fail_counts, mark = self.cluster.fail_counts(), self.cluster.mark()
 
         def before_boot() -> None:
             self._wait_for_write(done, gaps)
@@ -363,7 +362,7 @@ class Soak:
                 self._play_faults(done, gaps, outlast if done.round.lasting and not excuse else None)
         finally:
             self.faults.before_boot = lambda: None
-        if not excuse and fault.kind in plan.CUTS and self._was_restarted_for(old_failures, mark):
+        if not excuse and fault.kind in plan.CUTS and self._was_restarted_for_old_failure(old_fail_counts, mark):
             excuse = Limit.OLD_FAILURE
             done.limit_s = self._limit_s(fault, excuse, hindrance)
         self._judge_pause(done, "writes paused", done.gap_s, done.limit_s, machine)
@@ -377,14 +376,14 @@ class Soak:
             self._read_logs(done)
             self._judge_limp(done, self.faults.limp, done.log[earlier_lines:], machine)
 
-    def _was_restarted_for(self, old_failures: Sequence[Failure], mark: dict[str, int]) -> bool:
+    def _was_restarted_for_old_failure(self, old_fail_counts: dict[str, int], mark: dict[str, int]) -> bool:
         """Return whether Pacemaker has demoted and then stopped a node with an old failure, and none is new."""
-        if not set(self.cluster.failures()) <= set(old_failures):
+        if self.cluster.fail_counts() != old_fail_counts:
             return False
         actions = self.cluster.actions(mark, "demote", "stop")
         return any(
-            ("demote", "stop") in pairwise(action.name for action in actions if action.node == failure.node)
-            for failure in old_failures
+            ("demote", "stop") in pairwise(action.name for action in actions if action.node == node)
+            for node in old_fail_counts
         )
 
     def _limit_s(self, fault: plan.Fault, excuse: Limit | None, hindrance: Hindrance | None) -> float:
