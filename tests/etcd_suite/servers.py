@@ -221,7 +221,7 @@ class Food(Servers):
         argv += [f"--addresses={node.address}", f"--metrics-port={METRICS_PORT}", "--tls12"]
         argv += [f"--progress-s={max(1, config['progress_ms'] // 1000)}"]
         argv += [f"--{name}={config[name]}" for name in ("cert", "key", "ca") if config.get(name)] or ["--plaintext"]
-        self.gateways[n] = Forked(argv, {"FOOD_KEY_FILE": str(self.cluster.key_file)})
+        self.gateways[n] = Forked(argv, {})
 
     def stop(self, n):
         self.gateways[n].send_signal(signal.SIGKILL)

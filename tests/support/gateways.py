@@ -121,7 +121,7 @@ class Gateway(Endpoint):
         self.address, self.port = address, port
         argv = [sys.executable, "-P", *program, "--daemons", ",".join(daemons), "--port", str(port)]
         environment = {**os.environ, "PYTHONPATH": str(tree)}
-        if daemons[0].startswith("/"):  # it gets its keys from that socket, as under a guardian
+        if tree != ROOT:  # up to 0.9.0, a gateway would use that key in place of its daemon's
             environment.pop("FOOD_KEY_FILE", None)
         self.process = subprocess.Popen([*argv, "--addresses", address, *(options or ["--plaintext"])], env=environment)
 

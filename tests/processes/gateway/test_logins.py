@@ -7,13 +7,17 @@ from unittest import mock
 
 import pytest
 from support.daemons import report, serving
-from support.gateways import Endpoint, gateways
+from support.gateways import Endpoint, Gateway, gateways
 from support.waiting import HANG_TIMEOUT_S, eventually
 
+from food.client.client import Client
+from food.client.key_file import format_key_file
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.services.auth.logins import PENALTY_S
 from food.gateway.services.auth.tokens import Tokens
+from food.shared.security.curve import client_keys, public_key_of
+from food.shared.security.encryption_keys import ClientKeys
 
 PORT = 21_720
 DENIED, NO_USER = "etcdserver: permission denied", "etcdserver: user name is empty"
@@ -60,6 +64,24 @@ def test_only_http_endpoints_are_open_without_a_login(nodes):
     assert [nobody.get(path)[0] for path in ("/health", "/version", "/metrics")] == [200] * 3
     assert nobody.ok("maintenance/status")["leader"]
     assert Endpoint(nobody.endpoint, "made.up").error("kv/range", key=b"k") == OLD_LOGIN
+
+
+@pytest.mark.parametrize("key_file_exists", [True, False])
+def test_a_key_file_in_the_gateways_environment_gives_clients_no_rights(
+    cluster, nodes, tmp_path, monkeypatch, key_file_exists
+):
+    monkeypatch.delenv("FOOD_KEY_FILE")  # so the socket's client counts as root
+    if key_file_exists:
+        keys = ClientKeys(client_keys(cluster.keys).server, b"a" * 32)
+        with Client([cluster["n1"].socket_path]) as root:
+            root.change_users("add_key", "alice", public_key_of(keys.secret))
+        (tmp_path / "key").touch(0o600)
+        (tmp_path / "key").write_text(format_key_file(keys, "a test"))
+    monkeypatch.setenv("FOOD_KEY_FILE", str(tmp_path / "key"))
+    with closing(Gateway.beside(cluster["n2"], port=PORT + 9)) as gateway:
+        eventually("the gateway is healthy", gateway.ready)
+        assert gateway.error("kv/put", key=b"app/k") == NO_USER
+        assert gateway.logged_in("root").ok("kv/put", key=b"k")
 
 
 def test_user_can_access_its_keys_and_query_itself(nodes):
