@@ -22,6 +22,9 @@ import urllib.request
 from types import SimpleNamespace
 
 from support import daemons
+from support.waiting import eventually
+
+from food.client.endpoints import is_listening
 
 NET = 0x40000000  # CLONE_NEWNET
 PORT, PEER_PORT, METRICS_PORT = 2379, 2380, 2381
@@ -216,7 +219,9 @@ class Food(Servers):
         node.start()
         if config.get("quota"):
             node.send(settings=node.settings | {"quota_mib": math.ceil(config["quota"] / 2**20)})
-        known = [f"{node.run_dir}/client.sock", *(other.endpoint for other in self.nodes if other is not node)]
+        # Without a guardian, a gateway does not wait for its daemon's keys, and would connect in plaintext at first.
+        eventually("the daemon listens", lambda: is_listening(node.socket_path), START_S)
+        known = [node.socket_path, *(other.endpoint for other in self.nodes if other is not node)]
         argv = [sys.executable, "-P", "-m", "food.gateway", f"--daemons={','.join(known)}", f"--port={PORT}"]
         argv += [f"--addresses={node.address}", f"--metrics-port={METRICS_PORT}", "--tls12"]
         argv += [f"--progress-s={max(1, config['progress_ms'] // 1000)}"]
