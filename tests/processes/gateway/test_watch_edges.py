@@ -72,6 +72,7 @@ def test_no_watch_is_cancelled_while_all_nodes_restart(tmp_path):
 
 WRITES, VALUE = 120, b"v" * 1_000_000
 GROWTH_MIB_MAX = 64
+BASELINE_ROUNDS = 5  # until then, the daemon's memory grows even without watchers
 NGINX = """
 daemon off; master_process off; pid nginx.pid; error_log stderr; events {{}}
 http {{
@@ -116,7 +117,7 @@ def test_watchers_that_do_not_read_hold_little_memory_and_miss_nothing(tmp_path)
     with Cluster(1, PORT) as cluster, contextlib.ExitStack() as stack:
         daemon = promote_best(cluster).process
         gateway, food = stack.enter_context(gateways(cluster))["n1"], stack.enter_context(client(cluster))
-        for key in 2 * keys:
+        for key in BASELINE_ROUNDS * keys:
             food.put(key, VALUE)
         gateway.ok("kv/compaction", revision=food.put("other", ""))
         proxies = [nginx(stack, tmp_path / str(port), port, gateway) for port in (23_796, 23_797)]
