@@ -16,7 +16,8 @@ pytestmark = pytest.mark.cluster
 
 STEP_DOWN_S = 10
 # On a busy machine, the scheduler can take too long for a handover (guarantees.md). The move is then repeated.
-MOVES_MAX, TOO_LATE = 4, "because this node is not ready in time"
+MOVES_MAX = 4
+TOO_LATE = ("because this node is not ready in time", "timed out after")  # the offer expires, or the query is killed
 HOLD = "/run/slow-hold"
 # A resource that follows the Promoted role, and must start before the promote. Its start lasts while HOLD exists.
 SLOW_AGENT = f"""
@@ -58,10 +59,10 @@ def hand_over_with_promote_held(cluster):
     old, new = cluster.primary(), cluster.backups()[-1]  # on three nodes, the other peer gets the first offer
     epoch = cluster.epoch(old)
     cluster.sh(new, f"touch {HOLD}")
-    late_before = times_logged(cluster, new, TOO_LATE)
+    late_before = {text: times_logged(cluster, new, text) for text in TOO_LATE}
 
     def is_too_late():
-        return times_logged(cluster, new, TOO_LATE) > late_before
+        return any(times_logged(cluster, new, text) > count for text, count in late_before.items())
 
     cluster.operator("crm_resource", "--resource", CLONE, "--move", "--promoted", "--node", new)
     cluster.wait(lambda: is_too_late() or new in leaders(cluster), "the target's decision")
