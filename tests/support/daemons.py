@@ -394,3 +394,8 @@ def on_disk(data_dir: Path, condition: Callable[[Recovered], object]) -> Any:
         return None
 
     return eventually(f"it is saved in {data_dir}", in_a_copy)
+
+
+def database_bytes(data_dir: Path) -> int:
+    """Return the size of a store's database files. A running daemon keeps renaming its watermark, which is empty."""
+    return sum(path.stat().st_size for path in data_dir.glob("food.db*") if not path.name.startswith("food.db-saved-"))

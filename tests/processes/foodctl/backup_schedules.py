@@ -31,6 +31,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import NamedTuple
 
+from support.daemons import database_bytes
 from support.real_node import PORT, RealNode
 from support.waiting import HANG_TIMEOUT_S, eventually
 
@@ -75,8 +76,8 @@ def free_bytes(path):
     return disk.f_bavail * disk.f_frsize
 
 
-def database_bytes(clone):
-    return sum(path.stat().st_size for path in (STORE_DISK / clone).glob("food.db*"))
+def store_bytes(clone):
+    return database_bytes(STORE_DISK / clone)
 
 
 class Result(NamedTuple):
@@ -238,7 +239,7 @@ class Schedule:
     def back_up(self, runs=1, may_fail=False, may_rotate=True, **how):
         """Run the schedule's command, and check the invariants."""
         before = self.files()
-        needed_bytes = 2 * RESERVE_BYTES + 3 * max(map(database_bytes, self.node.clones)) + runs * BACKUP_BYTES_MAX
+        needed_bytes = 2 * RESERVE_BYTES + 3 * max(map(store_bytes, self.node.clones)) + runs * BACKUP_BYTES_MAX
         may_fail |= not self.on_share and free_bytes(STORE_DISK) < needed_bytes
         results = self.node.run(*[self.start(**how) for _ in range(runs)])
         after, succeeded = self.files(), sum(result.code == 0 for result in results)
@@ -271,7 +272,7 @@ class Schedule:
     def squeeze_store(self):
         """Fill the store's disk to a level at which it still takes writes."""
         # The daemon counts its pending checkpoint as used space.
-        pending = 2 * database_bytes(self.node.clone)
+        pending = 2 * store_bytes(self.node.clone)
         self.leave_free(STORE_DISK, RESERVE_BYTES + pending + self.random.randint(1, 8) * MIB)
 
     # --- Events ---

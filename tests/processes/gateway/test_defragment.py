@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
-from support.daemons import client, serving
+from support.daemons import client, database_bytes, serving
 from support.gateways import gateway_of
 from support.marks import only_long
 from support.memory import MIB
@@ -34,11 +34,9 @@ def test_the_file_shrinks_and_keeps_all_that_is_left(older):
             food.put(key, value)
         food.delete_all("gone/")
         eventually("the gateway is healthy", door.ready)
-
-        def on_disk():
-            return sum(path.stat().st_size for path in node.data_dir.glob("food.db*"))
-
-        assert on_disk() > 20 * MIB and door.ok("maintenance/defragment") and on_disk() < 7 * MIB
+        assert database_bytes(node.data_dir) > 20 * MIB
+        assert door.ok("maintenance/defragment")
+        assert database_bytes(node.data_dir) < 7 * MIB
         food.put("later", "1")
         node.kill()
         node.start()
