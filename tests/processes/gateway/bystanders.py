@@ -57,6 +57,7 @@ def bystanders(gateway):
         finally:
             is_over.set()
             writer.exception()
+            renewer.exception()  # before its connection is closed
             gateway.call("kv/put", key=b"count", value=b"end")
             follower.exception()
     assert [writer.result(), renewer.result(), follower.result(), seen] == [None, None, None, [*written, b"end"]]
