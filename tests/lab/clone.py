@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from lab import baselines
+from lab import baselines, layout
 from lab.cluster import Lab
 from lab.errors import LabError
 
@@ -27,6 +27,7 @@ BLOCKERS = re.compile("; [^;]*, so (losing|Pacemaker could not recover) .*")
 OWN_CODE = re.compile(r"(?<!\S)(?!blocked_|certificate_|growth_refused|quota_|peers_need_attention|none)\S")
 HARMLESS = re.compile(", (the store is )?at its quota$|; this node has found damaged data [^;]*;[^;]*$")
 SETTLE_S = 120.0
+CONTROLLER_LINES = 20  # of each node's log, if the cluster does not settle
 LASTING_WARNING_S = 75.0  # a warning ends sooner once its cause is gone: the gateway's take longest, with 70 s
 COMMAND_S = 240.0  # longer than any --wait=N, so that pcs can report what it waited for
 
@@ -130,6 +131,7 @@ class Operator:
             self.lab.wait(is_settled, SETTLE_S, "one primary, all other nodes in sync and Pacemaker idle")
         except LabError:
             self.show()
+            self._show_controllers()
             raise
         if shown:
             self.log(f"settled with lasting warnings: {shown}")
@@ -191,6 +193,15 @@ class Operator:
         for line in text[text.find("Node List:") :].splitlines():
             if line.strip():
                 self._print_progress(f"          | {line}")
+
+    def _show_controllers(self) -> None:
+        """Print each controller's DC, state and last log lines, which tell why Pacemaker is not idle."""
+        for node in self.on():
+            script = f"crm_mon -1 | grep 'Current DC'; crmadmin --status {node}; "
+            script += f"grep pacemaker-controld {layout.PACEMAKER_LOG} | tail -n {CONTROLLER_LINES}"
+            done = self.lab.run(node, ["sh", "-c", script], check=False)
+            for line in (done.stdout + done.stderr).splitlines():
+                self._print_progress(f"          {node}| {line}")
 
     def failures(self) -> list[Failure]:
         tree = self.lab.crm_mon()
