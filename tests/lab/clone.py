@@ -198,7 +198,8 @@ class Operator:
         """Print each controller's DC, state and last log lines, which tell why Pacemaker is not idle."""
         for node in self.on():
             script = f"crm_mon -1 | grep 'Current DC'; crmadmin --status {node}; "
-            script += f"grep pacemaker-controld {layout.PACEMAKER_LOG} | tail -n {CONTROLLER_LINES}"
+            # Each poll of `_idle` logs a ping, and those lines would hide all others.
+            script += f"grep controld {layout.PACEMAKER_LOG} | grep -v handle_ping | tail -n {CONTROLLER_LINES}"
             done = self.lab.run(node, ["sh", "-c", script], check=False)
             for line in (done.stdout + done.stderr).splitlines():
                 self._print_progress(f"          {node}| {line}")
