@@ -200,8 +200,7 @@ class Operator:
             script = f"crm_mon -1 | grep 'Current DC'; crmadmin --status {node}; "
             # Each poll of `_idle` logs a ping, and those lines would hide all others.
             script += f"grep controld {layout.PACEMAKER_LOG} | grep -v handle_ping | tail -n {CONTROLLER_LINES}"
-            done = self.lab.run(node, ["sh", "-c", script], check=False)
-            for line in (done.stdout + done.stderr).splitlines():
+            for line in self.lab.run(node, ["sh", "-c", f"exec 2>&1; {script}"], check=False).stdout.splitlines():
                 self._print_progress(f"          {node}| {line}")
 
     def failures(self) -> list[Failure]:
