@@ -397,5 +397,5 @@ def on_disk(data_dir: Path, condition: Callable[[Recovered], object]) -> Any:
 
 
 def database_bytes(data_dir: Path) -> int:
-    """Return the size of a store's database files. A running daemon keeps renaming its watermark, which is empty."""
+    """Return the size of a store's database files, without the empty watermark file that the daemon keeps renaming."""
     return sum(path.stat().st_size for path in data_dir.glob("food.db*") if not path.name.startswith("food.db-saved-"))

@@ -72,7 +72,7 @@ def test_no_watch_is_cancelled_while_all_nodes_restart(tmp_path):
 
 WRITES, VALUE = 120, b"v" * 1_000_000
 GROWTH_MIB_MAX = 64
-BASELINE_ROUNDS = 5  # until then, the daemon's memory grows even without watchers
+BASELINE_ROUNDS = 5  # the daemon's memory grows for this many rounds of writes, even without watchers
 NGINX = """
 daemon off; master_process off; pid nginx.pid; error_log stderr; events {{}}
 http {{
