@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from food.client import *
 
 __version__ = "0.10.0"
+PREVIOUS_RELEASE = "0.10.0"  # the only older release that may run beside this version
 __all__ = [
     "BadRequest",
     "Client",
