@@ -9,6 +9,7 @@ License: Apache-2.0
 BuildArch: noarch
 AutoReqProv: no
 Requires: python(abi) = 3.12
+Requires: python3-cryptography >= 38.0.4
 Requires: python3-msgpack >= 1.0.3
 Requires: python3-sortedcontainers >= 2.4.0
 Requires: python3-zmq >= 24.0.1

@@ -164,7 +164,7 @@ def _create_environment(libraries: dict[Path, bytes]) -> Path:
         _write_marker(environment / CREATION_MARKER, _generated_paths(environment))
     except (OSError, subprocess.CalledProcessError) as error:
         shutil.rmtree(environment, ignore_errors=True)
-        raise Refused(f"cannot create {environment}, which needs about 30 MiB and a writable {HOME}: {error}") from None
+        raise Refused(f"cannot create {environment}, which needs about 50 MiB and a writable {HOME}: {error}") from None
     return environment
 
 

@@ -13,7 +13,8 @@ from food.install import Refused
 from food.shared.host import blake2b_check, fapolicyd
 
 SYSTEM_PYTHON = "/usr/bin/python3"
-NEEDED = {"zmq": "pyzmq", "msgpack": "msgpack", "sortedcontainers": "sortedcontainers"}  # module: its name for pip
+# module: its name for pip
+NEEDED = {"zmq": "pyzmq", "msgpack": "msgpack", "sortedcontainers": "sortedcontainers", "cryptography": "cryptography"}
 FOR_ETCD = {"hpack": "hpack", "prometheus_client": "prometheus-client"}
 STDLIB_MODULES = ("sqlite3", "ctypes")  # a Python may be built or packaged without them
 FIRST_LINE_BYTES_MAX = 127  # of a script, in kernels before 5.1

@@ -24,6 +24,7 @@ LAB = (
     "util-linux",
 )
 FOOD = (
+    "python3-cryptography",
     "python3-hpack",
     "python3-msgpack",
     "python3-prometheus-client",

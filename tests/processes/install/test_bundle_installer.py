@@ -71,7 +71,7 @@ def test_wheels_suit_the_nodes_and_need_only_unpacking(tmp_path: Path, arch, ver
                     if (content := wheel.read(member)).startswith(b"\x7fELF"):
                         assert int.from_bytes(content[18:20], "little") == elf_machine, member
                         compiled.add(project)
-    assert compiled == {"pyzmq", "msgpack", "uvloop"}
+    assert compiled == {"pyzmq", "msgpack", "uvloop", "cryptography", "cffi"}
     assert projects >= {"food", "sortedcontainers", "hpack", "prometheus_client"}
 
 
