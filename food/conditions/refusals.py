@@ -25,7 +25,7 @@ class Reason(StrEnum):
     NEEDS_ROOT = auto()  # sent as `detail`: released gateways need the reason to be PERMISSION
 
     # Changes of users and roles
-    NO_USERS = auto()
+    NO_USERS = auto()  # compat: 0.10, whose daemon refuses a change of users that has no effect
     EMPTY_USER = auto()
     EMPTY_ROLE = auto()
     BAD_PERMISSION = auto()

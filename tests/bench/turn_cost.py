@@ -27,7 +27,7 @@ from food.core.raft.ready import Save
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
 from food.core.state.callers import NODE, ROOT, Caller
-from food.core.state.commands import CLUSTER_SESSIONS_VERSION, LOG_VERSION
+from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import Result
 from food.daemon.__main__ import GC_THRESHOLD
 from food.daemon.net.wire import decode, encode
@@ -102,17 +102,13 @@ class Trio:
         self.primary = self.nodes["n1"]
         for _ in range(100):
             self.deliver()
-        leadership = getattr(self.primary.replica, "leadership", self.primary.replica)  # 0.8.0 has no such part
+        leadership = self.primary.replica.leadership
         leadership.promote(self.now_ms, self.now_ms + 10_000)
-        while self.primary.replica.local.state.log_version < CLUSTER_SESSIONS_VERSION:
+        while self.primary.replica.local.state.log_version < LOG_VERSION:
             self.deliver()
 
     def turn_users_on(self) -> None:
         """Enable authentication, and send later writes as a user whose role has ten key ranges."""
-        replica = self.primary.replica
-        replica.primary.negotiate_log_version(replica.peers.log_versions, demanded=LOG_VERSION)
-        while replica.local.state.log_version < LOG_VERSION:
-            self.deliver()
         changes = [["add_user", [name, b""]] for name in ("root", "app")] + [["add_role", ["app"]]]
         changes += [["grant", ["app", b"%d" % digit, b"%d:" % digit, 2]] for digit in range(10)]
         changes += [["grant_role", [name, name]] for name in ("root", "app")] + [["enable", []]]

@@ -12,7 +12,7 @@ from typing import Any
 import msgpack
 
 from food.core.state import replacement
-from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION
+from food.core.state.commands import LOG_VERSION, USERS_VERSION
 from food.core.state.machine import Result
 from food.shared.wire.queries import ReplacementStatus
 from simulator.applications import TTL_MS, Application, ApplicationRequest, Applications, Versions
@@ -283,7 +283,7 @@ class Replacing(Simulation):
         self.newest_log = LOG_VERSION
         self.applications, self.versions = Scripts(self, seed), Versions(self, seed)
         for node in self.nodes:
-            node.log_version = max(node.log_version, ON_DEMAND_VERSION)
+            node.log_version = max(node.log_version, USERS_VERSION)
         self.invariants.model.keeps_served, self.invariants.model.cleared_keys = True, CLEARED_KEYS
         keys = [*KEYS, b"f1", b"f2", b"f3"]
         self.files = {

@@ -37,7 +37,7 @@ def _pack(fields: list[object]) -> bytes:
 ROOT = Caller.of(NODE)
 GATEWAY = Caller.of(NODE, None, 1)  # like ROOT, but its watches are also notified when users or roles change
 ANONYMOUS = Caller.of(STRANGER)
-UNKNOWN = Caller.of(b"")  # not authenticated, because no users existed when the request arrived
+UNKNOWN = Caller.of(b"")  # not authenticated. Logs of 0.10.0 and older hold it where no users existed yet
 
 
 def with_boot(caller: bytes, boot: bytes) -> bytes:

@@ -30,14 +30,12 @@ from food.conditions.refusals import Reason
 from food.core.state.access import AccessControl
 from food.core.state.commands import (
     IMPORT_OPS,
-    ON_DEMAND_VERSION,
     RAISED_REVISION_MAX,
     RENEWED,
     REPLACE_OPS,
     TTL_MS_MAX,
     TTL_MS_MIN,
     InvalidCommand,
-    NeedsVersion,
     Result,
     check_key,
     check_value,
@@ -189,20 +187,12 @@ class State(Keys, Protocol):
 # --- Before a command enters the log ---
 
 
-def check(state: State, op: str, args: Sequence[Any]) -> None:
-    """Validate an import command before it enters the log, and raise InvalidCommand if it is refused.
-
-    An import that would be refused must not raise the log version, because that prevents a downgrade.
-    """
+def check(op: str, args: Sequence[Any]) -> None:
+    """Validate an import command before it enters the log, and raise InvalidCommand if it is malformed."""
     if op == BEGIN:
         check_announcement(*args)
     elif op == ROWS:
         _check_items(*args[1:])
-    if state.log_version < ON_DEMAND_VERSION:
-        if op != BEGIN:
-            raise _no_import_error()
-        _require_empty(state, args[0])
-        raise NeedsVersion("cannot import an etcd snapshot yet")
 
 
 def check_announcement(name: str, keys: int, leases: int, size: int, revision: int, users: bytes) -> None:

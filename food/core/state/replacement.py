@@ -32,7 +32,7 @@ import msgpack
 
 from food.conditions.refusals import Reason
 from food.core.state import imports
-from food.core.state.commands import REPLACE_OPS, REPLACE_VERSION, InvalidCommand, NeedsVersion, refused
+from food.core.state.commands import REPLACE_OPS, InvalidCommand, refused
 from food.core.state.imports import BLOCKED, CLEARING, INACTIVE, LOADING, NAME_CHARS_MAX, Replacement, State
 from food.core.state.leases import count_leased_keys
 from food.core.state.rows import Row, keys_in
@@ -63,18 +63,16 @@ def status(state: State) -> ReplacementStatus:
         record.unreported,
         state.revision,
         *replaceable(state),
-        state.log_version < REPLACE_VERSION,
     )
 
 
 # --- Before a command enters the log ---
 
 
-def check(state: State, op: str, args: Sequence[Any]) -> None:
-    """Validate a step of `foodctl restore --replace` before it enters the log; raise InvalidCommand if it is refused.
+def check(op: str, args: Sequence[Any]) -> None:
+    """Validate a step of `foodctl restore --replace` before it enters the log; raise InvalidCommand if it is malformed.
 
-    The first replacement raises the log version, which selects the commands that the log may hold. One that would be
-    refused must not do so, because that prevents a downgrade.
+    Whatever depends on the state is checked when the step is applied.
     """
     if op == BEGIN:
         _seen_attempt, _resumes, name, keys, size, revision = args
@@ -86,17 +84,6 @@ def check(state: State, op: str, args: Sequence[Any]) -> None:
         _attempt, _offset, packed_pairs = args
         for pair in imports.unpack_list(op, packed_pairs):
             imports.check_row(pair, [bytes, bytes], f"invalid {op} request: each item must be [key, value]")
-    if state.log_version >= REPLACE_VERSION:
-        return  # everything else is checked when the command is applied
-
-    # NeedsVersion makes the primary raise the log version, so first rule out every other refusal.
-    if op != BEGIN:  # no replacement can be running at this log version
-        raise _superseded_error()
-    if state.imported.phase != INACTIVE:
-        raise refused(Reason.IMPORTING, imports.IMPORT_IN_PROGRESS.value["text"])
-    seen_attempt, resumes, *_ = args  # the newest attempt that the client knows, and whether it saw that one running
-    _require_may_begin(state, seen_attempt, resumes)
-    raise NeedsVersion("cannot replace the keys yet", REPLACE_VERSION)
 
 
 def _check_saved(name: str, location: bytes) -> None:

@@ -58,12 +58,6 @@ class FencedLeases:
         self._pending_uses: dict[int | bytes, int] = {}
         self._pending_renewals: dict[tuple[int, Owner], int] = {}  # by lease and resulting owner: the entry's index
 
-    @property
-    def demanded_log_version(self) -> int:
-        """The log version that the parameter fenced_leases needs, or 0 if the parameter is unset or has no effect."""
-        is_in_effect = self._local.environment.fenced_prefixes and len(self._local.voters) == 2
-        return LEASE_OWNERS_VERSION if is_in_effect else 0
-
     def accepted_boot(self, boot: bytes) -> bytes:
         """Return a request's boot token if it counts, or else b"".
 

@@ -46,8 +46,8 @@ from food.core.state.commands import (
     LEASE_OWNERS_VERSION,
     LOG_VERSION,
     LONG_TXN_VERSION,
-    ON_DEMAND_VERSION,
     REPLACE_VERSION,
+    USERS_VERSION,
     WITNESS_VERSION,
 )
 from food.core.state.machine import IMPORT, Changes, State
@@ -370,7 +370,7 @@ class Store:
         elif version >= REPLACE_VERSION:
             self._raise_format(FORMAT_REPLACEMENT)
         else:
-            self._raise_format(FORMAT_USERS if version >= ON_DEMAND_VERSION else FORMAT_LOG_VERSION)
+            self._raise_format(FORMAT_USERS if version >= USERS_VERSION else FORMAT_LOG_VERSION)
 
     def _raise_format_for_members(self, members: MemberList) -> None:
         if members.away or members.replaces:

@@ -21,7 +21,7 @@ from food.foodctl.progress import Progress
 from food.shared.plurals import pluralize
 
 CLIENTS = 8  # transactions in one round
-BATCH_KEYS = 128  # per transaction. A longer one would fail beside food 0.9.0, and prevent a downgrade
+BATCH_KEYS = 128  # per transaction. Log versions before 8 allow no more
 BATCH_BYTES = 384 * 1024  # per transaction; the last key may exceed it by one value
 CAREFUL_KEYS = 64  # batch size with one compare per key: the servers keep no more results for a retried transaction
 CAREFUL_ROUNDS = 16  # rounds with one compare per key, after a batch hit an existing key

@@ -11,7 +11,7 @@ from support.daemons import serving, wait_for_same_state
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.channels import Channels, Settings
-from food.client.errors import PermissionDenied, Refused, Unavailable
+from food.client.errors import PermissionDenied, Unavailable
 from food.client.key_file import format_key_file
 from food.client.retry import Request
 from food.shared.security.curve import client_keys, encrypt_connection, public_key_of
@@ -70,14 +70,7 @@ def cluster():
     with serving(2, PORT) as made:
         del os.environ["FOOD_KEY_FILE"]  # the cluster set this, and restores the previous value
         with closing(Caller([made["n2"].socket_path])) as root:
-
-            def first():
-                try:
-                    return root("w", "auth", "add_role", ["first"])
-                except Refused as error:  # the primary has not heard from every member yet
-                    assert error.reason == "older_member"
-
-            eventually("the first role was made", first)
+            root("w", "auth", "add_role", ["first"])
             for change, *args in CHANGES:
                 root("w", "auth", change, args)
         wait_for_same_state(made)

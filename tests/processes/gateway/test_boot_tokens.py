@@ -30,7 +30,7 @@ def pair():
     with serving(2, 21_940) as cluster:
         for node in cluster:
             set_parameter(node)
-        on_disk(cluster["n1"].data_dir, lambda found: found.state.log_version == LEASE_OWNERS_VERSION)
+        on_disk(cluster["n1"].data_dir, lambda found: found.state.log_version >= LEASE_OWNERS_VERSION)
         yield cluster
 
 

@@ -6,7 +6,7 @@ from support.commands import command
 from food.core.memory_budget import LARGE
 from food.core.replica import Replica
 from food.core.state.callers import ROOT
-from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION
+from food.core.state.commands import LOG_VERSION
 
 ALL = [b"", None]
 
@@ -18,7 +18,7 @@ class Node:
         self.replica = Replica(self.local, 0)
         self.replica.leadership.promote(0, 5_000)
         self.wait(200)
-        assert self.replica.role == "primary" and self.state.log_version == ON_DEMAND_VERSION - 1
+        assert self.replica.role == "primary" and self.state.log_version == LOG_VERSION
 
     @property
     def state(self):
@@ -39,12 +39,9 @@ class Node:
             self.turn()
 
     def write(self, *args, by=ROOT, **session):
-        for _ in range(2):  # the first attempt may raise the log's version
-            self.replica.propose("w", command(*args, **session), by)
-            self.turn()
-            if (result := self.answers.pop("w")).status != "busy":
-                break
-        return result
+        self.replica.propose("w", command(*args, **session), by)
+        self.turn()
+        return self.answers.pop("w")
 
     def run(self, commands, by=ROOT):
         assert [self.write(*one, by=by).status for one in commands] == [0] * len(commands)

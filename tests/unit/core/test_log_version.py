@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 from simulator.scripted import ScriptedSimulation
 from support.blank import blank, blank_state
 from support.commands import FIRST_EPOCH, Machine, put_entry
 from support.next_version import NEXT, with_replace
 from unit.core.clusters import bootstrapped
+from unit.core.roles.test_primary_rules import Leader
 
 from food.core.catch_up.fetcher import Fetcher
 from food.core.environment import Environment
@@ -16,7 +19,15 @@ from food.core.raft.messages import NO_EPOCH, Chunk, Entry, Kind, Member, Member
 from food.core.raft.replica_state import LogTooNew, Recovered, ReplicaState
 from food.core.raft.snapshot import SnapshotSender
 from food.core.replica import Replica
-from food.core.state.commands import InvalidCommand
+from food.core.roles.primary import Primary
+from food.core.state.commands import (
+    LOG_VERSION,
+    LONG_TXN_VERSION,
+    REPLACE_VERSION,
+    USERS_VERSION,
+    InvalidCommand,
+    NeedsVersion,
+)
 
 ME = Member("n1", "a")
 LIST = MemberList(1, "c", (ME,))
@@ -53,6 +64,53 @@ def test_the_primary_raises_the_version_once_every_member_knows_it() -> None:
     sim.restart("n3")
     sim.run(500)
     assert len(hashes(sim)) == 1
+
+
+@pytest.mark.parametrize(
+    ("version", "words"),
+    [
+        (USERS_VERSION, ["auth", "add_role", ["r"]]),
+        (USERS_VERSION, ["grant", -1, 5_000]),
+        (USERS_VERSION, ["import_begin", "a", 0, 0, 0, 9, b""]),
+        (REPLACE_VERSION, ["replace_begin", 0, False, "a", 0, 0, 9]),
+        (LONG_TXN_VERSION, ["txn", [], [["get", b"k"]] * 129, []]),
+    ],
+)
+def test_a_refusal_names_the_older_member_whose_restart_raises_the_version(version: int, words: list[Any]) -> None:
+    sim = bootstrapped(3, version - 1)
+    for name in ("n1", "n2"):
+        sim.upgrade(name, LOG_VERSION)
+    sim.promote("n1")
+    sim.run(500)
+    code, refusal = sim.result(sim.send("n1", *words))
+    assert (code, refusal["reason"]) == ("refused", "older_member") and refusal["text"].endswith(" on n3")
+    sim.upgrade("n3", LOG_VERSION)
+    sim.run(1_000)
+    assert [raised for _, raised, _ in hashes(sim)] == [LOG_VERSION]
+    request = sim.send("n1", *words)
+    sim.run(200)
+    assert sim.status(request) == 0
+
+
+def test_the_first_requests_of_a_new_cluster_wait_for_the_members_versions() -> None:
+    leader = Leader(log_version=1)
+    need = NeedsVersion("the command txn", 2)
+    versions = dict.fromkeys(leader.local.voters, LOG_VERSION)
+    assert leader.primary.version_refusal(need, {}).status == "busy"
+    assert leader.primary.version_refusal(need, versions).status == "busy"
+    leader.primary.negotiate_log_version(versions)
+    assert leader.primary.version_refusal(need, {}).status == "busy"
+
+
+def test_a_primary_adopts_a_version_that_a_former_one_has_appended() -> None:
+    """Its members no longer report their versions, so it would otherwise overlook the owners of leases for good."""
+    leader = Leader(log_version=LOG_VERSION, is_serving=False)
+    epoch = leader.primary.epoch._replace(number=9)
+    leader.local.promise_epoch(epoch)
+    successor = Primary(leader.local, epoch, 0)
+    successor.begin(None)
+    leader.local.advance(leader.last_index)
+    assert successor.log_version == LOG_VERSION
 
 
 def test_a_made_up_operation_is_refused_until_every_member_knows_it() -> None:

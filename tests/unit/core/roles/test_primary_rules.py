@@ -24,7 +24,8 @@ class Leader(LocalMember):
         self.quota = Quota(self.local)
         self.primary = Primary(self.local, EPOCH, 0, self.quota)
         self.primary.begin(None)
-        self.primary.raise_log_version(log_version)
+        if log_version > 1:
+            self.primary.raise_log_version(log_version)
         if is_serving:
             self.commit_all()
 
@@ -82,8 +83,7 @@ def test_the_log_version_stays_while_a_node_is_away_and_is_never_raised_to_itsel
 
 @pytest.mark.parametrize(("versions_short", "added_count"), [(0, 1), (1, 0)])
 def test_the_revision_is_raised_from_the_first_log_version_that_can(versions_short, added_count):
-    leader = Leader()
-    leader.primary.log_version = MIN_LOG_VERSION["raise"] - versions_short
+    leader = Leader(log_version=MIN_LOG_VERSION["raise"] - versions_short)
     former_index = leader.last_index
     leader.primary.raise_revision(99)
     assert leader.last_index == former_index + added_count

@@ -22,7 +22,7 @@ class Leader(LocalMember):
         super().__init__(members, nodes=3)
         self.local.promise_epoch(EPOCH)
         self.primary = Primary(self.local, EPOCH, self.now)
-        self.primary.log_version = WITNESS_VERSION
+        self.local.state.log_version = WITNESS_VERSION
         self.primary.begin(None)
         if is_serving:
             self.local.advance(self.local.log.last.index)
@@ -132,5 +132,5 @@ def test_only_a_member_without_any_peer_changes_the_witness_by_itself(changes, i
     leader = Leader(WITNESSED._replace(**changes))
     leader.read(Record())
     leader.set_parameter(NO_WITNESS)
-    leader.primary.log_version = 1  # a removal needs no newer one
+    leader.local.state.log_version = 1  # a removal needs no newer one
     assert bool(leader.update()) == is_removed

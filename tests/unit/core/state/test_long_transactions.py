@@ -12,7 +12,6 @@ from food.conditions.refusals import Reason
 from food.core.state import growth, transaction
 from food.core.state.commands import (
     LONG_TXN_VERSION,
-    ON_DEMAND_VERSION,
     PARTS_MAX,
     WITNESS_VERSION,
     InvalidCommand,
@@ -49,14 +48,11 @@ def test_three_full_lists_run_at_one_revision():
     ],
     ids=["one list", "nested", "in all"],
 )
-def test_only_a_transaction_beyond_the_former_limits_raises_the_log_version(longest_short, long):
+def test_only_a_transaction_beyond_the_former_limits_needs_the_log_version(longest_short, long):
     with pytest.raises(NeedsVersion):
         Machine(WITNESS_VERSION)("txn", [], long, [])
-    node = Node()
-    assert node.write("txn", [], longest_short, []).status == 0
-    assert node.state.log_version < ON_DEMAND_VERSION
-    assert node.write("txn", [], long, []).status == 0
-    assert node.state.log_version == LONG_TXN_VERSION
+    assert Machine(WITNESS_VERSION)("txn", [], longest_short, []).status == 0
+    assert Machine(LONG_TXN_VERSION)("txn", [], long, []).status == 0
 
 
 @pytest.mark.parametrize(

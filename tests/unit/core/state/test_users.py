@@ -2,11 +2,10 @@
 
 import msgpack
 import pytest
-from support.commands import Machine, command
 from support.users import ALICE, ALICES_KEY, WITH_ALICE, MachineWithAuth
 
 from food.core.state import users
-from food.core.state.commands import InvalidCommand, NeedsVersion
+from food.core.state.commands import InvalidCommand
 from food.core.state.machine import State
 from food.core.state.rows import StateBuilder
 from food.core.state.users import READ, WRITE, Table
@@ -66,16 +65,6 @@ def test_a_malformed_change_does_not_enter_the_log(machine, args):
     with pytest.raises(InvalidCommand) as refused:
         machine("auth", *args)
     assert refused.value.code == "bad_request"
-
-
-def test_only_an_effective_change_needs_the_newer_log_version():
-    state = Machine(3).state
-    with pytest.raises(NeedsVersion):
-        state.check(command("auth", "add_role", ["app"]))
-    for change in (["disable", []], ["delete_user", ["bob"]], ["enable", []]):
-        with pytest.raises(InvalidCommand) as refused:
-            state.check(command("auth", *change))
-        assert not isinstance(refused.value, NeedsVersion)
 
 
 def test_changes_count_as_in_etcd_and_leave_the_stores_revision(machine):

@@ -6,7 +6,7 @@ from simulator.invariants import Invariants
 from simulator.scripted import bootstrapped, paired
 
 from food.core.raft.messages import Ack
-from food.core.state.commands import LEASE_OWNERS_VERSION, LOG_VERSION, ON_DEMAND_VERSION
+from food.core.state.commands import LOG_VERSION
 from food.core.state.leases import NO_OWNER, Lease, Owner, pack_record, unpack_record
 
 BOOTS = {"n1": b"1" * 16, "n2": b"2" * 16}
@@ -221,15 +221,13 @@ def test_after_a_false_fencing_the_nodes_new_leases_stay():
     assert sorted(state(sim).leases) == [8]
 
 
-@pytest.mark.parametrize(("size", "prefixes"), [(2, ()), (1, (b"s/",)), (3, (b"s/",)), (2, (b"s/",))])
-def test_only_a_pair_with_the_parameter_raises_the_log_version(size, prefixes):
-    sim = bootstrapped(size, LOG_VERSION)
+@pytest.mark.parametrize("prefixes", [(), (b"s/",)])
+def test_a_lease_has_an_owner_only_with_the_parameter(prefixes):
+    sim = bootstrapped(2, LOG_VERSION)
     set_parameter(sim, prefixes)
     sim.run(1_000)
     hold_lease(sim)
-    is_in_effect = size == 2 and bool(prefixes)
-    assert state(sim).log_version == (LEASE_OWNERS_VERSION if is_in_effect else ON_DEMAND_VERSION - 1)
-    assert state(sim).leases[7].owner == (Owner(OWN, True) if is_in_effect else NO_OWNER)
+    assert state(sim).leases[7].owner == (Owner(OWN, True) if prefixes else NO_OWNER)
 
 
 FORMS = [None, Lease(1_000), Lease(2_000, owner=Owner(OWN)), Lease(3_000, owner=Owner(OWN, True))]

@@ -12,7 +12,6 @@ from food.conditions.catalog import Code
 from food.core.failover.promotion_score import Blocked
 from food.core.raft.log import pack_members, unpack_members
 from food.core.raft.messages import Fetch, FetchReply, Heartbeat
-from food.core.state.commands import ON_DEMAND_VERSION, WITNESS_VERSION
 from food.core.two_nodes.peer_checks import FencingOutlook
 from food.core.two_nodes.witness import CALL_INTERVAL_MS, CALL_TIMEOUT_MS, UNCHANGED_READS_MAX
 from food.daemon.failover import failover_blockers
@@ -356,11 +355,9 @@ def test_advice_to_confirm_a_fencing_warns_of_lost_writes_only_without_a_witness
         assert "pcs stonith" in text and ("lose writes" in text or "be lost" in text) == (make_pair is paired)
 
 
-def test_only_a_pair_with_a_witness_calls_it_and_raises_the_log_version():
-    assert witnessed_pair().replica("n2").local.state.log_version == WITNESS_VERSION
+def test_only_a_pair_with_a_witness_calls_it():
     sim = paired()
     local, witness = sim.replica("n1").local, sim.replica("n1").witness
-    assert local.state.log_version < ON_DEMAND_VERSION
     assert witness.start_due_call(sim.now) is None and witness.problem() is None
     assert not sim.replica("n2").prepare_exit(sim.now)
     with_witness = local.log.members._replace(witness="w1")
