@@ -7,8 +7,8 @@ from agent.run_directory import RUN_DIRECTORY
 # If `args` overrode these, the agent would not find the instance that it started, and a stop would stop nothing.
 RESERVED_OPTIONS = ("--id", "--run-dir", "--node", "--external", "--foreground")
 NO_START_OPTIONS = ("--check", "--clear", "--help", "--version")  # with these, food succeeds without starting
-# With external=true, the systemd unit sets all other parameters. That includes the keys: a released daemon continues
-# without this resource's parameters, and could not talk to the other nodes without the cluster's keys.
+# With external=true, the systemd unit sets all other parameters. That includes the keys: after a stop action, the
+# daemon continues without this resource's parameters, and needs the cluster's keys to talk to the other nodes.
 ALLOWED_WITH_EXTERNAL = {"external", *RELOADABLE} - {"key_file", "plaintext"}
 
 

@@ -7,9 +7,10 @@ from collections.abc import Iterator
 
 
 def subcommands(command: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
-    """Return the parsers of a command's direct subcommands, by name."""
+    """Return the parsers of a command's direct subcommands, each under its own name only."""
     actions = (action for action in command._actions if isinstance(action, argparse._SubParsersAction))
-    return {name: found for action in actions for name, found in action.choices.items()}
+    parsers = (found for action in actions for found in action.choices.values())
+    return {found.prog.rpartition(" ")[2]: found for found in parsers}
 
 
 def commands(top: argparse.ArgumentParser, name: str = "") -> Iterator[tuple[str, argparse.ArgumentParser]]:

@@ -26,7 +26,7 @@ if error=$(food alert "$resource" "$recipient" "$mailer" 2>&1 9>&-); then
     exit 0
 fi
 
-# food is broken on this node, or older than 0.10.0. Mail each change of food-health, so that no fault goes unnoticed.
+# food is broken on this node. Mail each change of food-health, so that no fault goes unnoticed.
 echo "$error" >&2
 health=$(attrd_updater --query --all --name "$resource-health" 2>&1 | sort)
 [ "$health" != "$(cat "$files.mailed" 2>/dev/null)" ] || exit 1

@@ -3,14 +3,13 @@
 # two nodes takes over 3 s sooner, but a shorter network outage or stall gets a node fenced. To limit that, `set` also
 # makes knet bring a link back up sooner. See ../handbook/guides/plain-pair.md.
 #
-# First upgrade and restart food on BOTH nodes: with this timeout, older versions can miss that their node was suspended
-# and fenced. The script works with pcs, with crmsh and with a hand-edited corosync.conf, and needs no pcsd.
+# The script works with pcs, with crmsh and with a hand-edited corosync.conf, and needs no pcsd.
 #
 #   sh two-nodes-consensus.sh set             # on both nodes
 #   corosync-cfgtool -R                       # then on one node
 #   sh two-nodes-consensus.sh verify          # then on both nodes: different values shift the fence race
 #
-# Undo it before you add a third node, or go back to an older food: the same steps with `unset` and `verify-unset`.
+# Undo it before you add a third node: the same steps with `unset` and `verify-unset`.
 
 set -eu
 

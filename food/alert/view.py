@@ -15,7 +15,7 @@ class NodeView:
     is_online: bool = True
     is_lost: bool = False  # it has left without a shutdown, and has not been fenced yet
     health: str = ""  # food-health; empty if food does not run there
-    codes: tuple[str, ...] | None = None  # food-problems; None if the node's version does not set it
+    codes: tuple[str, ...] = ()  # food-problems
     state: str = ""  # food-state
     failure_id: str = ""  # identifies food's latest failure on the node
     failure_reason: str = ""
@@ -42,7 +42,7 @@ def build_view(cib: Cib, resource: Resource, fencing: FencingHistory) -> View:
 def _node_view(cib: Cib, resource: Resource, fencing: FencingHistory, node: str) -> NodeView:
     is_online = instances.is_online(cib, node)
     attributes = cib.attributes(node) if is_online else {}
-    problems = attributes.get(f"{resource.id}-problems")
+    problems = attributes.get(f"{resource.id}-problems", "")
     failures = [(time, name) for name, time in attributes.items() if name.startswith(f"last-failure-{resource.id}#")]
     failed_at, failed_operation = max(failures, default=("", ""))
     reason = attributes.get(f"{resource.id}-last-failure", "")  # set once food runs again
@@ -53,7 +53,7 @@ def _node_view(cib: Cib, resource: Resource, fencing: FencingHistory, node: str)
         is_online=is_online,
         is_lost=instances.is_lost(cib, node),
         health=attributes.get(f"{resource.id}-health", ""),
-        codes=None if problems is None else tuple(code for code in problems.split() if code != "none"),
+        codes=tuple(code for code in problems.split() if code != "none"),
         state=attributes.get(f"{resource.id}-state", ""),
         failure_id=failed_at,
         failure_reason=reason,

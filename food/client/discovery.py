@@ -236,14 +236,13 @@ class PrimaryFinder:
         The hint describes the state that the nodes last reported, and the remedy.
         """
         since = now - STATUS_FRESH_S
-        had_primary = bool(self._silent_primaries(now))
         if statuses := [status for at, status in self._statuses.values() if at >= since]:
-            return failover_hint(statuses, had_primary)
+            return failover_hint(statuses)
         # Silence means something only if the nodes were probed all that time, and no connection error explains it.
         probed = self._seeking_since is not None and self._seeking_since <= since <= self._next_probe
         if not probed or all(one in self.failed for one in self.endpoints):
             return ""
-        return PRIMARY_AND_ALL_SILENT if had_primary else NO_NODE_ANSWERS
+        return PRIMARY_AND_ALL_SILENT if self._silent_primaries(now) else NO_NODE_ANSWERS
 
     def _silent_primaries(self, now: float) -> list[str]:
         """Return the endpoints whose last status, which is no longer fresh, said that they were primary."""

@@ -31,11 +31,10 @@ _BLOCKED = (
 )
 
 
-def failover_hint(statuses: Sequence[NodeStatus], had_primary: bool = False) -> str:
+def failover_hint(statuses: Sequence[NodeStatus]) -> str:
     """Return a hint for a timeout error if the nodes' statuses show a failover, otherwise an empty string.
 
-    The hint names the state of the failover and the remedy. `had_primary` means that the node which this client knew as
-    the primary has stopped responding.
+    The hint names the state of the failover and the remedy.
     """
     if any(status.role == Role.PRIMARY and status.why_code is Code.PRIMARY for status in statuses):
         return ""
@@ -60,8 +59,6 @@ def failover_hint(statuses: Sequence[NodeStatus], had_primary: bool = False) -> 
     for status in statuses:
         if status.why_code in (Code.IN_SYNC, Code.CATCHING_UP) and status.reaches_majority:
             return _waiting(f"{_name(status.node)} reaches no primary, and Pacemaker has yet to promote a node")
-    if had_primary and all(status.why_code is Code.UNSPECIFIED and status.role != Role.PRIMARY for status in statuses):
-        return _waiting("the primary has stopped responding, so a failover is probably in progress")
     return ""
 
 

@@ -22,7 +22,7 @@ class Reason(StrEnum):
     NO_USER = auto()
     OLD_LOGIN = auto()
     PERMISSION = auto()
-    NEEDS_ROOT = auto()  # sent as `detail`: released gateways need the reason to be PERMISSION
+    NEEDS_ROOT = auto()  # sent as `detail`, beside the reason PERMISSION
 
     # Changes of users and roles
     NO_USERS = auto()  # compat: 0.10, whose daemon refuses a change of users that has no effect

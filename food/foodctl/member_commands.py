@@ -48,26 +48,25 @@ def add_commands(commands: Commands) -> None:
             help="make the change even if writes must then wait for members to catch up, or if the new member has "
             "too little memory",
         )
-    for name, text in (
-        (
-            "bootstrap",
-            "Creates an empty cluster from a subset of Corosync's nodes, or after all nodes have lost their data.",
-        ),
-        ("found", "The former name of `member bootstrap`, with the same effect."),
-    ):
-        subparser = member.add(name, do_member_bootstrap, text, example="n1 n2 --yes")
-        subparser.add_argument(
-            "nodes",
-            nargs="+",
-            metavar="node",
-            help="the node names of the new cluster's members; none of them may hold data",
-        )
-        subparser.add_argument(
-            "--yes",
-            action="store_true",
-            help="confirm that the other nodes never held this cluster's data, and that any data which the "
-            "named nodes have lost may be abandoned",
-        )
+    subparser = member.add(
+        "bootstrap",
+        do_member_bootstrap,
+        "Creates an empty cluster from a subset of Corosync's nodes, or after all nodes have lost their data.",
+        example="n1 n2 --yes",
+    )
+    subparser.add_argument(
+        "nodes",
+        nargs="+",
+        metavar="node",
+        help="the node names of the new cluster's members; none of them may hold data",
+    )
+    subparser.add_argument(
+        "--yes",
+        action="store_true",
+        help="confirm that the other nodes never held this cluster's data, and that any data which the "
+        "named nodes have lost may be abandoned",
+    )
+    member.add_former_name("found", subparser)  # compat: 0.10
     subparser = member.add(
         "survive",
         do_member_survive,

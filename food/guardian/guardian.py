@@ -642,7 +642,7 @@ class Guardian:
         value is replaced by the last good one (last_good.py).
         """
         self.arguments = {**self.initial_arguments, **self.reloadable_arguments(agent_parameters)}
-        self.has_resource_parameters = "witness" in agent_parameters  # not after a release, nor from an older agent
+        self.has_resource_parameters = "witness" in agent_parameters  # false once the resource has released it
         self.start_check.expedite()
         self.reloader.request(self.arguments)
 

@@ -8,7 +8,6 @@ class FoodError(Exception):
 
     Attributes:
         maybe_executed: Whether the request may have taken effect. True means "possibly", never "certainly".
-        executed: An alias of `maybe_executed`.
         code: The server's error code if it refused the request, otherwise empty.
         reason: The specific cause, such as `"key_size"`, or empty. wire-protocol.md lists the reasons.
         detail: A refinement of `reason`, or empty.
@@ -24,7 +23,8 @@ class FoodError(Exception):
                 print("outcome unknown" if error.maybe_executed else "not written", error)
     """
 
-    maybe_executed = executed = False
+    maybe_executed = False
+    executed = False  # compat: 0.10 (the former name of `maybe_executed`)
     code = ""
     reason = ""
     detail = ""

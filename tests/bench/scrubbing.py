@@ -31,7 +31,6 @@ from support.agent_node import launcher
 from support.daemons import Cluster, report, wait_for_same_state
 from support.waiting import eventually
 
-WITHOUT_SCRUBBER = "208a6c7c"
 LOADS = [(kind, clients) for kind in ("writes", "reads") for clients in (1, 64)]
 PATIENCE_S = 120
 # Runs in the daemon. It times the scrubber's steps, and acts as if it had found damage when it is asked to.
@@ -156,7 +155,7 @@ def share(options):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("part", choices=("rates", "share"))
-    parser.add_argument("--before", default=WITHOUT_SCRUBBER, help="the commit to compare with")
+    parser.add_argument("--before", default=older_versions.PREVIOUS, help="the commit to compare with")
     parser.add_argument("--rounds", type=int, default=12)
     parser.add_argument("--seconds", type=float, default=1.5, help="of each load in each round")
     parser.add_argument("--keys", type=int, default=1_000_000)

@@ -55,7 +55,7 @@ def lose_all_stores_and_bootstrap(cluster: Cluster, node: str) -> None:
     cluster.operator("pcs", "resource", "enable", f"{RESOURCE}-clone")
     for name in lab.nodes:
         cluster.wait_state(name, Code.ALL_STORES_LOST)
-    cluster.operator("foodctl", "member", "found", *lab.nodes, "--yes", node=node)
+    cluster.operator("foodctl", "member", "bootstrap", *lab.nodes, "--yes", node=node)
     cluster.settle()
     assert cluster.operator("foodctl", "list", "--count", node=node) == "0\n"
 

@@ -45,7 +45,7 @@ def fewer_than_nodes(every: Cluster) -> Cluster:
     without = ", ".join(node for node in every.hosts if node not in cluster.hosts)
     for node in cluster.hosts:
         cluster.wait_state(node, Code.BOOTSTRAP_NEEDS_ALL(missing=without).text)
-    cluster.operator("foodctl", "--id", FEW, "member", "found", *cluster.hosts, "--yes", node=cluster.hosts[0])
+    cluster.operator("foodctl", "--id", FEW, "member", "bootstrap", *cluster.hosts, "--yes", node=cluster.hosts[0])
     cluster.settle()
     return cluster
 

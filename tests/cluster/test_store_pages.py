@@ -12,9 +12,10 @@ from cluster.pairs import wait_served
 from cluster.upgrading import install, versions
 from lab import witness
 from support.marks import only_long
-from support.older_versions import checkout
+from support.older_versions import PREVIOUS, checkout
 from support.paths import ROOT
 
+from food import PREVIOUS_RELEASE
 from food.conditions.catalog import Code
 
 pytestmark = [pytest.mark.cluster, only_long]
@@ -115,7 +116,9 @@ def test_data_directory_is_moved_but_never_into_an_earlier_copy(pair: Cluster) -
     assert all(pair.runs_with(node, "data_dir") == MOVED for node in pair.hosts)
 
 
-def test_a_pair_with_a_witness_is_restored_into_new_stores_and_then_into_0_5_0(readable_path: Path) -> None:
+def test_a_pair_with_a_witness_is_restored_into_new_stores_and_then_into_the_release(
+    readable_path: Path,
+) -> None:
     with new_cluster("restored-witness", 2, readable_path) as pair:
         witness.start(pair.lab)
         witness.add_cluster(pair.lab, "lost")
@@ -130,10 +133,11 @@ def test_a_pair_with_a_witness_is_restored_into_new_stores_and_then_into_0_5_0(r
         pair.foodctl("check", code=0)
 
         back_up_and_change(pair)
-        type_step(pair, steps("restore.md", "Restore into an older version")[1], "y\n")
-        older = checkout("745054f3", readable_path / "older")
+        older = checkout(PREVIOUS, readable_path / "older")
         for node in pair.hosts:
             pair.sh(node, f"rm -r {DATA}.old")
         restore_into_new_stores(pair, installer=older / "deploy/install")
+        witness.add_cluster(pair.lab, "older")
+        pair.foodctl("setup", "--yes", f"witness={witness.FILE}", code=0)
         pair.wait(lambda: pair.foodctl("check").code == 0, "a good check")
-        assert all(version.startswith("0.5.0") for version in versions(pair).values())
+        assert all(version.startswith(PREVIOUS_RELEASE) for version in versions(pair).values())

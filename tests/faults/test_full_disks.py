@@ -68,7 +68,7 @@ def test_filling_disk_refuses_writes_early_and_allows_deletes(node: RealNode) ->
                 wait_until_space_is_settled(client)
                 flushed, (written, why) = written, write_until_refused(client, written)
             assert str(node.data_dir) in str(why) and "8 are reserved" in str(why)
-            assert not why.executed and written > 100
+            assert not why.maybe_executed and written > 100
             assert client.get(b"0") and client.get(b"%d" % (written - 1)) and not client.get(b"%d" % written)
             assert client.range(b"", limit=5)
             with pytest.raises(NoSpace):

@@ -55,7 +55,7 @@ def test_every_command_has_an_example_that_it_accepts(name: str) -> None:
         (["me"], ["member"]),
         (["member", "re"], ["remove", "replace"]),
         (["--id", "food", "put", "get", "--if"], ["--if-revision"]),
-        (["member", "found", "--y"], ["--yes"]),
+        (["member", "bootstrap", "--y"], ["--yes"]),
     ],
 )
 def test_bash_completes(typed: list[str], offered: list[str]) -> None:

@@ -272,11 +272,8 @@ def test_the_agent_knows_whether_a_start_may_follow_its_stop(tmp_path, monkeypat
         assert lingering.may_start_follow() is may_start
 
 
-@pytest.mark.parametrize(
-    ("port_kept", "members", "needs_pause"), [(False, (), False), (None, (), True), (True, ["n1"], True)]
-)
-def test_patroni_needs_a_pause_only_where_the_port_cannot_serve(tmp_path, monkeypatch, port_kept, members, needs_pause):
+@pytest.mark.parametrize(("members", "needs_pause"), [((), False), (["n1"], True)])
+def test_patroni_needs_a_pause_only_where_the_port_cannot_serve(tmp_path, monkeypatch, members, needs_pause):
     view = view_of(cluster(tmp_path, 2), members)
     monkeypatch.setattr(View, "has_etcd_port", True)
-    view.daemons.update({node: NodeStatus(port_kept=port_kept) for node in ("n1", "n2")})
     assert any("patronictl pause" in line for line in describe(view, Plan(["n2", "n1"], "", []))) == needs_pause

@@ -313,20 +313,13 @@ def test_no_gate_joins_levels_of_the_operator_that_lack_an_unfencing_device(clus
 
 
 @only_long
-def test_a_gate_without_a_long_wait_is_only_a_note_and_setup_completes_it_after_the_upgrade(gated, monkeypatch):
+def test_a_gate_without_a_long_wait_is_only_a_note_and_setup_completes_it(gated):
     complete = gated.resource(GATE).parameters
     of_0_7_0 = {"long_wait_s": "", "max_wait_s": "", "pcmk_off_timeout": "31s", "pcmk_reboot_timeout": "31s"}
     for name, value in of_0_7_0.items():
         gated.sh(set_parameter(GATE, name, value))
     (note,) = (one for one in run_checks(facts_of(gated)) if one.name == "old-fence-gate")
     assert not doctor(gated)
-    installed = f"{__version__}+1234abcd"  # an installation from a checkout names its commit
-    versions = {"n1": installed, "n2": "0.7.0"}
-    monkeypatch.setattr("food.foodctl.setup.gate.__version__", installed)
-    monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: running(gated, resource, versions=versions))
-    postponed = gated.setup("--yes").json()
-    assert not postponed["changed"] and any(installed in text for text in postponed["notes"])
-    versions["n2"] = installed
     gated.setup("--yes", *shlex.split(note.command)[2:])
     assert gated.resource(GATE).parameters == complete
 

@@ -26,7 +26,7 @@ def without_texts(value):
 
 
 def metric_values(status):
-    families = [metrics.legacy_conditions(status), metrics.conditions(status), *metrics.failover_blockers(status)]
+    families = [metrics.troubles(status), metrics.conditions(status), *metrics.failover_blockers(status)]
     samples = [(one.name, without_texts(one.labels), one.value) for family in families for one in family.samples]
     gauges = {name: value for name, (_, value) in metrics.gauges(status, []).items()}
     return samples, gauges

@@ -48,7 +48,6 @@ class FakeCluster:
         self.faults: deque[str] = deque()
         self.requests: list[tuple[int, str]] = []  # (node, kind) of each read and write, in order
         self.probes = self.batches = 0
-        self.takes_batches = True
         self.failover_s: int | None = None
         self._late: list[list[bytes]] = []
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
@@ -108,8 +107,6 @@ class FakeCluster:
             return []
         if kind == "b":
             self.batches += 1
-            if not self.takes_batches:
-                return [pack([number, "bad_request", {"text": "a request's kind and body are …"}])]
             replies = [reply for part in body for reply in self._answer(node, pack(part))]
             return [pack_batch(number, 0, replies)] if replies else []
         if kind == "i":
@@ -192,7 +189,7 @@ class FakeCluster:
         return {
             "node": f"n{node + 1}",
             "cluster": "c",
-            "batches": self.takes_batches,
+            "batches": True,
             **({"failover_s": self.failover_s} if self.failover_s else {}),
             "role": "primary" if leads else "backup",
             "epoch": [self.claims.get(node, self.epoch), "s1"],

@@ -165,7 +165,7 @@ class Writer:
         elif isinstance(error, CompareFailed):
             status, revision = "compare", error.revision
             self.revision = None
-        elif error.executed:
+        elif error.maybe_executed:
             status = "unknown"
             self.revision = None
         else:
@@ -256,7 +256,7 @@ class Contender:
             revision = outcome.value[0] if op == "txn" else outcome.value
         elif isinstance(error, CompareFailed):
             status, revision = "compare", error.revision
-        elif op != "get" and error.executed:
+        elif op != "get" and error.maybe_executed:
             status = "unknown"
         else:
             return

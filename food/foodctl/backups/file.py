@@ -4,8 +4,7 @@ The file has one JSON object per line: a header, then each key as `foodctl list 
 checksum of all preceding lines. The checksum covers the lines as foodctl writes them, in UTF-8 with LF. A file
 therefore stays valid if an editor or a transfer changes its line endings, Unicode encoding or blank lines.
 
-If there are users or roles, they are on the second line and the header says KIND_WITH_USERS, so that an older foodctl
-cannot restore the keys without them.
+If there are users or roles, they are on the second line and the header says KIND_WITH_USERS.
 
 Files are written and read in chunks, so they may have any size.
 """

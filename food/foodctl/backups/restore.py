@@ -134,7 +134,7 @@ class Restore:
                 revisions.append(revision)
                 own += written > 0
         if errors:
-            raise max(errors, key=lambda error: bool(error.executed))  # prefer an error whose outcome is unknown
+            raise max(errors, key=lambda error: error.maybe_executed)  # prefer an error whose outcome is unknown
         if self._revision and max(revisions) > self._revision + own:
             self._throttle.on_other_writes(now_s)
             self._check_at_s = now_s + READER_CHECK_EVERY_S

@@ -290,7 +290,7 @@ def _require_space(client: Client, size: int, chunks: Callable[[], Iterable[Sequ
 
 
 class _UsersRefused(Refused):
-    """The cluster refused to load the backup's users, because it runs unencrypted or a member is too old."""
+    """The cluster refused to load the backup's users, as it does if it runs unencrypted."""
 
 
 def _load(client: Client, users: Users) -> None:

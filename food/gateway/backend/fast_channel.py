@@ -22,7 +22,7 @@ from food.shared.wire.codec import PACKETS_MAX, REPLY_PACKET_BYTES_MAX
 from food.shared.wire.queries import SUBSCRIPTION_REPLIES_MAX
 
 BUSY_S = 0.1  # how long to use ZeroMQ after more than PACKETS_MAX requests overlapped: its batches are then faster
-CONNECT_EVERY_S = 1.0  # an older daemon has no such socket
+CONNECT_EVERY_S = 1.0  # while the daemon restarts, nothing listens on the socket
 
 
 class FastChannel(Channels):

@@ -74,7 +74,7 @@ class Metrics:
         yield from counters(self._identity.status)
         yield from latency_histograms(self._identity.status)
         yield from failover_blockers(self._identity.status)
-        yield legacy_conditions(self._identity.status)
+        yield troubles(self._identity.status)
         yield conditions(self._identity.status)
         yield from etcd_metrics.server_metrics(self._identity.status)
         yield from etcd_metrics.grpc_metrics(self._calls)
@@ -127,7 +127,7 @@ def failover_blockers(status: NodeStatus) -> Iterator[Metric]:
         yield blocked
 
 
-def legacy_conditions(status: NodeStatus) -> Metric:
+def troubles(status: NodeStatus) -> Metric:
     """Return the gauge food_trouble: the current health warnings of each node, labeled with their text.
 
     It covers all nodes that reply to this one, because a node's own gateway may be down.
@@ -182,7 +182,7 @@ def counters(status: NodeStatus) -> Iterator[Metric]:
 
 
 def latency_histograms(status: NodeStatus) -> Iterator[Metric]:
-    """Yield the histograms of disk syncs and commits, unless the daemon is too old to send them."""
+    """Yield the histograms of disk syncs and commits, if the daemon has replied."""
     for name, text, buckets, total in (
         (
             "food_disk_sync",

@@ -85,8 +85,8 @@ def parse_resolved(status: int, output: str) -> tuple[bool, str]:
 def addresses_of(results: list[str], ip_version: str) -> list[str]:
     """Select from a host's resolved addresses the one that Corosync uses, plus at most one of the other IP family.
 
-    The second address is an extra link that connects nodes which chose differently: a legacy version uses the
-    resolver's first result, and a running instance keeps its address when the name gains one of a preferred family.
+    The second address is an extra link that connects nodes which chose differently: a running instance keeps its
+    address when the name gains one of a preferred family.
     """
     address = preferred_address(results, ip_version)
     if not address:

@@ -45,7 +45,7 @@ class DefaultScoreController(Controller):
     def set_peers(self, peers: list[str]) -> None:
         """Set the other nodes whose permanent promotion score this node keeps at -INFINITY.
 
-        The primary does this for all members, because their nodes may be off or run a legacy version.
+        The primary does this for all members, because their nodes may be off.
         """
         if {*peers} - {*self._peers}:
             self._check_at = 0.0

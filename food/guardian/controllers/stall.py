@@ -7,8 +7,7 @@ the other members. The watchdog kills at `watchdog_ms` only if enough of them ha
 spared if Pacemaker's scheduler would promote none of them. An isolated primary judges its peers by the same rules
 (score.py). A backup node is spared if the primary continues without it anyway, because a kill would then help nobody.
 
-Legacy versions never mark their score, and so count as healthy. All this decides only when a daemon is killed: no
-acknowledged write depends on it.
+All this decides only when a daemon is killed: no acknowledged write depends on it.
 
 This module does no I/O; base.py explains how controllers are driven.
 """

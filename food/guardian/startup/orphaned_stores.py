@@ -50,7 +50,7 @@ def _other_data_directories(location_path: str) -> dict[str, str]:
     names = {name for name, suffix in files if suffix in (".place", ".founded")} - {os.path.splitext(own_record)[0]}
     directories = {}
     for name in sorted(names):
-        # As in bootstrap_record.py, a record that is damaged or that a legacy version did not write means yes.
+        # As in bootstrap_record.py, a record that is damaged or that an early release did not store means yes.
         if read_json(f"{records}/{name}.founded").get("founded") is not False:
             with contextlib.suppress(ValueError):  # the file is not named after a resource
                 default = resolve_parameters({"id": name}, {})["data_dir"]

@@ -166,7 +166,7 @@ def publish_inventory(cib: Cib) -> None:
 
 
 def read_inventories() -> dict[str, list[str]]:
-    """Return the published inventories by node. A node of version 0.9.0 has none."""
+    """Return the published inventories by node."""
     try:
         output = cli.run("attrd_updater", "--query", "--all", "--name", INVENTORY, timeout_s=ATTRD_TIMEOUT_S)
     except Unavailable:  # also if no node has the attribute

@@ -53,7 +53,7 @@ class Result(NamedTuple):
     promoted_ms: int = 0  # `at_ms` of the promotion that ended the pause
     off_s: float | None = None
     reported_s: float | None = None
-    # Until Pacemaker promoted another node, even after a takeover. Every release derives failover_s from this.
+    # Until Pacemaker promoted another node, even after a takeover. failover_s is derived from this.
     pause_s: float | None = None
     delay_s: float | None = None  # the part of these times that configured delays account for
     device_s: float | None = None  # from the earliest moment at which the fence device could act until `off_s`

@@ -1,8 +1,7 @@
 """Credentials, with which a client names the user that it acts for when its connection does not identify one.
 
-A credential is a frame before the request: MAGIC, a proof, and one of the values below. A legacy daemon treats it as
-part of the route and echoes it. So a gateway can always send one, and its clients never get the rights of its own
-key.
+A credential is a frame before the request: MAGIC, a proof, and one of the values below. A gateway always sends one, so
+its clients never get the rights of its own key.
 
 The proof is derived from the cluster's secret. A daemon gives it to root and to its own user on client.sock, where
 those two need none. Without the proof, a credential is anonymous, unless it is a key or comes with a user's key.

@@ -1,8 +1,8 @@
 """The status document: a node's reply to a request of kind "i".
 
 food/daemon/status.py fills these classes in, and clients parse them (food/client/status.py). To add a field, declare it
-here. Never change the place or the shape of an existing one: released clients read them. That is why a condition's code
-has a field of its own, next to its text.
+here. Never change the place or the shape of an existing one: clients of the previous release read them, and so do
+scripts. That is why a condition's code has a field of its own, next to its text.
 """
 
 # ruff: noqa: RUF009  # `wire` returns a `dataclasses.field`
@@ -39,7 +39,7 @@ AT_MS_MAX = 253_402_300_800_000  # the year 10000: no calendar goes beyond
 class Trouble(NamedTuple):
     """A health problem that a node reports: its category and its message.
 
-    Do not add a field: released daemons accept exactly these two.
+    Do not add a field: a reader ignores an item that has more than these two.
     """
 
     kind: str
@@ -202,7 +202,7 @@ class MemberStatus:
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """One node's status. A field that an older version does not send is None or empty."""
+    """One node's status. A field that the node has not sent is None or empty."""
 
     node: str | None = wire("node", optional_text)
     role: str | None = wire("role", optional_text)  # a `Role`
@@ -249,7 +249,7 @@ class NodeStatus:
     failover: Mapping[str, str] = wire("failover", _texts_by_node, IfEmpty.NULL)
     failover_codes: Mapping[str, Code] = wire("failover_codes", _codes_by_node, IfEmpty.NULL)
     failover_s: int | None = wire("failover_s", optional_int, IfEmpty.OMIT)  # the parameter, for the clients' defaults
-    supports_takeover: bool = wire("supports_takeover", flag)  # whether the node knows the parameter takeover_ms
+    supports_takeover: bool = wire("supports_takeover", flag)  # compat: 0.10 (its foodctl requires true)
     takeover_ms: int | None = wire("takeover_ms", optional_int, IfEmpty.OMIT)  # the parameter
     interim: bool | None = wire("interim", optional_flag, IfEmpty.OMIT)  # it leads, or tries to, without a promote
     planned: bool | None = wire("planned", optional_flag, IfEmpty.OMIT)  # and that is part of a handover
@@ -263,8 +263,8 @@ class NodeStatus:
 
     # The etcd gateway has not opened its ports yet, or a pending reload may restart it. Its faults are unknown.
     gateway_starting: bool = wire("gateway_starting", flag)
-    # Whether the etcd port stayed open through the last restart. None from a version that always closes it.
-    port_kept: bool | None = wire("port_kept", optional_flag, IfEmpty.OMIT)
+    # Whether the etcd port stayed open through the last restart.
+    port_kept: bool = wire("port_kept", flag)
     # The lost nodes whose fencing is neither pending nor reported, because Pacemaker has given up. Only backups know.
     unfenced: tuple[str, ...] | None = wire("unfenced", _optional_texts, IfEmpty.OMIT)
 
@@ -380,8 +380,7 @@ class NodeStatus:
         return {member.node: member.conditions for member in self.stores if member.troubles}
 
     @property
-    def troubles(self) -> dict[str, tuple[Trouble, ...]]:
-        """The health problems of each node that has any, as (kind, text) pairs without condition codes."""
+    def troubles(self) -> dict[str, tuple[Trouble, ...]]:  # compat: 0.10 (`conditions` replaces it)
         return {member.node: member.troubles for member in self.stores if member.troubles}
 
     @property

@@ -96,7 +96,7 @@ def test_a_monitor_that_cannot_establish_the_role_fails(real):
     real.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
     assert real("monitor", **RECURRING, OCF_RESKEY_CRM_meta_timeout="400") == 1 and "did not reply" in real.reason
     real.kill(locks.DAEMON_LOCK, signal.SIGCONT)
-    (real.run_dir / "monitor.sock").unlink()  # as with a daemon up to 0.3.0
+    (real.run_dir / "monitor.sock").unlink()
     assert real("monitor", **RECURRING) == 1 and "pyzmq" in real.reason
     real.kill(locks.DAEMON_LOCK)
     assert real("monitor") == 7

@@ -59,7 +59,7 @@ def test_full_store_refuses_writes_reports_it_everywhere_and_recovers():
 
         with pytest.raises(NoSpace, match="quota_mib") as refusal:
             food.put("d", LARGEST)
-        assert not refusal.value.executed and not food.get("d")
+        assert not refusal.value.maybe_executed and not food.get("d")
         assert "etcdserver: mvcc: database space exceeded" in door.etcdctl("put", "d", typed="x" * MIB, fails=True)
         assert "prev_kv" in door.ok("kv/put", key=b"b", value=LARGEST[::-1], prev_kv=True)
         assert_full(cluster, door)

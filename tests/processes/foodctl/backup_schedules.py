@@ -11,7 +11,7 @@ A seed chooses the node's clones, the directory, the free space, and what goes w
 - The rotation keeps as many backups as the operator asked for, and a failed run deletes none.
 - An error names no raw errno.
 
-The oracle uses only foodctl's commands and the released file formats, so it also runs against a released version.
+The oracle uses only foodctl's commands and the documented file formats.
 """
 
 from __future__ import annotations

@@ -151,7 +151,6 @@ ASKED = {
     "member add": "n3",
     "member replace": "n3",
     "member bootstrap": "n1 n2 n3",
-    "member found": "n1 n2 n3",
     "member remove": "n3",
     "member survive": "--yes",
 }
@@ -271,7 +270,7 @@ def test_status_and_check_report_health_as_the_nodes_fail(cluster: Cluster) -> N
     assert whole["primary"] == "n1" and "3 of 3 in sync" in whole["text"]
     in_sync = {"votes": True, "in_sync": True, "lag": 0, "state": "in sync", "code": "in_sync"}
     assert whole["members"][1] == {"node": "n2", "role": "backup", **in_sync}
-    assert whole["answers"][whole["leader"]]["node"] == "n1", "older scripts read this"
+    assert whole["answers"][whole["leader"]]["node"] == "n1", "scripts read this"
     n3.kill()
     eventually(
         "the backup is named", lambda: re.match("FOOD WARNING - n1 .*2 of 3 in sync; n3 does not answer", check(1))

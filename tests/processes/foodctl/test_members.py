@@ -117,18 +117,18 @@ def test_two_of_three_bootstrap_and_the_third_is_added() -> None:
         n1, n2, n3 = cluster
         n3.wipe()
         eventually("n1 and n2 know each other", lambda: why(n2).text == Code.BOOTSTRAP_NEEDS_ALL(missing="n3").text)
-        assert "n9" in member(cluster, "found", "n1", "n9", code=6)["error"]
+        assert "n9" in member(cluster, "bootstrap", "n1", "n9", code=6)["error"]
         assert "not bootstrapped" in n2.foodctl("member", "list", code=0).out
 
         def is_ready() -> bool:
             """The members are known, but Pacemaker has not promoted anybody yet."""
-            done = n2.foodctl("--timeout", 1, "member", "found", "n1", "n2", "--yes")
+            done = n2.foodctl("--timeout", 1, "member", "bootstrap", "n1", "n2", "--yes")
             return done.code == 4 and Code.BOOTSTRAP_READY().text in done.err
 
         eventually("it is ready", is_ready)
         cluster.promote("n1")
-        assert member(cluster, "found", "n1", "n2") == {"number": 1, "members": ["n1", "n2"]}, "done already"
-        assert "n1, n2" in member(cluster, "found", "n1", code=6)["error"]
+        assert member(cluster, "bootstrap", "n1", "n2") == {"number": 1, "members": ["n1", "n2"]}, "done already"
+        assert "n1, n2" in member(cluster, "bootstrap", "n1", code=6)["error"]
         assert query_node(n1, [0, "m", ["found", ["n1"]]])[1] == "refused"
         n3.start()
         eventually("it is a learner", lambda: "foodctl member add n3" in why(n3).text)

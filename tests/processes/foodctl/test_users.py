@@ -74,7 +74,7 @@ def test_users_survive_from_creation_to_a_restore(monkeypatch, tmp_path):
         assert json.loads(root("auth disable --output json")) == {"enabled": False}
         assert "'bob'" in root("user delete bob", 6)
         root(f"backup {backup}")
-        assert "food backup 1" in backup.read_text(), "without users, an older foodctl can restore it"
+        assert "food backup 1" in backup.read_text(), "a backup without users has the first format"
         backup.unlink()
 
         eventually("the primary has heard that all members know users", lambda: root("role add app", None))

@@ -47,7 +47,7 @@ def test_the_daemon_follows_the_file_and_keeps_its_witness_while_file_or_paramet
     path.chmod(0o644)
     eventually("a warning", lambda: "chmod" in warnings(node))
     reload(node, witness="relative")
-    reload(node)  # an older agent, or a resource that has released the instance
+    reload(node)  # as when a resource has released the instance
     assert told(node) == expected
     reload(node, witness=None)
     eventually("no witness", lambda: told(node) == [*expected, None] and not warnings(node))

@@ -35,7 +35,7 @@ async def test_many_tasks_write_at_once_over_the_same_connections(
 
 
 @pytest.mark.usefixtures("resends_soon")
-@pytest.mark.parametrize("fault", ["mute", "ignore", "twice", "busy", "unknown", "an older daemon"])
+@pytest.mark.parametrize("fault", ["mute", "ignore", "twice", "busy", "unknown"])
 @running
 async def test_each_write_of_a_batch_takes_effect_once(cluster, fault):
     async with aio.Client(cluster.endpoints, timeout_s=HANG_TIMEOUT_S) as food:
@@ -45,11 +45,10 @@ async def test_each_write_of_a_batch_takes_effect_once(cluster, fault):
             assert sorted(revisions) == [*range(before + 1, cluster.state.revision + 1)] and len(revisions) == 20
             assert cluster.batches > batches
             if not number:
-                cluster.takes_batches = fault != "an older daemon"
-                cluster.faults.extend([fault, "ok"] * 5 * cluster.takes_batches)
+                cluster.faults.extend([fault, "ok"] * 5)
         batches = cluster.batches
         await asyncio.gather(food.get("a"), food.get("b"))
-        assert cluster.batches - batches == cluster.takes_batches
+        assert cluster.batches - batches == 1
 
 
 @running

@@ -70,7 +70,7 @@ def test_silence_is_reported_only_after_unanswered_probes() -> None:
     assert finder.explain_timeout(5.0) == ""
 
 
-@pytest.mark.parametrize("survivor", [SURVIVOR, ONE_OF_THREE, status("n2", "backup", "", silent="n1"), None])
+@pytest.mark.parametrize("survivor", [SURVIVOR, ONE_OF_THREE, None])
 def test_a_primary_that_has_fallen_silent_points_to_a_failover(survivor: dict[str, Any] | None) -> None:
     finder = PrimaryFinder(["a:1", "b:1"])
     finder.on_info("a:1", status("n1", "primary", "primary"), 0.0)

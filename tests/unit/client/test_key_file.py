@@ -50,19 +50,10 @@ def test_invalid_key_file_is_refused(tmp_path: Path, content: bytes | None, mode
     assert words in str(refused.value) and str(path) in str(refused.value)
 
 
-def test_legacy_key_file_is_read(tmp_path: Path) -> None:
-    """The legacy format has two key lines, without the client's public key or Z85 forms."""
+def test_key_file_of_the_first_release_is_read(tmp_path: Path) -> None:
+    """That format has two key lines, without the client's public key or Z85 forms."""
     text = f"# a comment\nserver-public {KEYS.server.hex()}\nclient-secret {KEYS.secret.hex()}\n"
     assert key_of(tmp_path, text.encode()) == KEYS
-
-
-def test_legacy_client_reads_current_key_file() -> None:
-    """A legacy client reads 4096 characters and looks up two names in the two-word lines that are not comments."""
-    text = format_key_file(KEYS, "of a resource with a long name: " + "x" * 64 + ", from " + "y" * 64)
-    assert len(text) <= 4096
-    found = dict(line.split(None, 1) for line in text.splitlines() if len(line.split()) == 2 and line[0] != "#")
-    assert bytes.fromhex(found["server-public"]) == KEYS.server
-    assert bytes.fromhex(found["client-secret"]) == KEYS.secret
 
 
 def test_key_file_has_all_forms_that_zeromq_libraries_need() -> None:

@@ -49,12 +49,12 @@ def guardian() -> Reconciler:
         ("ip_version=ipv6-4", V6),
     ],
 )
-def test_corosyncs_address_comes_first_and_that_of_an_older_release_is_kept(
+def test_corosyncs_address_comes_first_and_the_other_family_is_kept(
     totem: str, expected: str, found: list[str]
 ) -> None:
     links = addresses(totem, ahosts=found).split(",")
     assert links[0] == expected
-    assert found[0] in links, "an older food listens there, and connects there"
+    assert found[0] in links, "a peer that has chosen the other family listens there"
 
 
 @pytest.mark.parametrize(

@@ -101,7 +101,6 @@ def test_the_attribute_keeps_its_format():
     assert PASSED.format() == text
     assert parse_result(text) == parse_result(f"{text} later=1") == PASSED
     assert parse_result(text.replace("passed", "later")).verdict is Verdict.NO_RECORD
-    # 0.6.0 skips the new word, and still derives its settings from the failover through Pacemaker.
     text, result = text.replace(" started", " takeover_s=1.5 started"), PASSED._replace(takeover_s=1.5)
     assert (result.format(), parse_result(text)) == (text, result)
 

@@ -105,13 +105,13 @@ def test_a_duration_is_shown_in_the_largest_unit_of_which_it_has_two(since_s, sh
 
 
 def test_status_names_the_versions_if_they_differ():
-    new, old = {"self": {"version": "0.1.0+new"}}, {}
+    new, old = ({"self": {"version": version}} for version in ("1.1.0+new", "1.0.0"))
     status = Status(None, {"a:1": {"node": "n2", **new}, "b:1": {"node": "n1", **new}, "c:1": {"node": "n3", **old}})
-    assert re.search(r"n1, n2\W+0\.1\.0\+new.*n3", describe(status))
-    assert "0.1.0" not in describe(Status(None, {"a:1": {"node": "n1", **new}, "b:1": {"node": "n2", **new}}))
+    assert re.search(r"n1, n2\W+1\.1\.0\+new.*n3", describe(status))
+    assert "1.1.0" not in describe(Status(None, {"a:1": {"node": "n1", **new}, "b:1": {"node": "n2", **new}}))
 
 
-@pytest.mark.parametrize("versions", [("0.9.0", "0.10.0"), ("0.10.0", "0.9.0")])
+@pytest.mark.parametrize("versions", [("1.9.0", "1.10.0"), ("1.10.0", "1.9.0")])
 def test_status_lists_the_versions_in_the_order_of_their_nodes(versions):
     answers = {f"{n}:1": {"node": f"n{n}", "self": {"version": version}} for n, version in enumerate(versions, 1)}
     assert "n1: {}; n2: {}.".format(*versions) in describe(Status(None, answers))

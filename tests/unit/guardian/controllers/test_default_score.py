@@ -49,7 +49,7 @@ def test_write_does_not_wait_for_a_role_that_never_settles():
 
 
 def test_primary_maintains_default_scores_for_members_that_cannot():
-    """n2 is away, n3 runs an older release, and n4 is not a member. n9 has left Corosync."""
+    """n2 is away, n3 runs no guardian, and n4 is not a member. n9 has left Corosync."""
     guardians = Guardians(4)
     guardians.of = {"n1": guardians.of["n1"]}
     guardians.of["n1"].members_changed(["n3"], 1, ["n2", "n9"])

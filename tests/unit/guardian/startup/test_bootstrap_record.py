@@ -72,7 +72,7 @@ def test_record_survives_a_downgrade_and_removal_of_the_location_file(machine: M
 
 
 @pytest.mark.parametrize("lost", ["deleted", "cut to nothing", ""])
-def test_legacy_location_file_counts_if_its_store_is_gone(machine: Machine, lost: str) -> None:
+def test_a_location_file_alone_counts_if_its_store_is_gone(machine: Machine, lost: str) -> None:
     machine.start_older_food()
     if lost == "deleted":
         machine.lose_store_and_reboot()

@@ -140,7 +140,7 @@ async def test_a_watch_of_one_key_from_a_revision_that_was_skipped_is_cancelled(
 
 
 @running
-async def test_client_is_throttled_if_legacy_primary_refuses_empty_revision(on, state):
+async def test_client_is_throttled_if_the_primary_refuses_empty_revision(on, state):
     revision = await state.write("put", b"k/old", b"1")
     state.state.recent = RecentChanges(revision)
 
