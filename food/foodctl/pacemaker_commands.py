@@ -29,8 +29,7 @@ def add_setup(commands: Commands) -> None:
         "parameters",
         nargs="*",
         metavar="NAME=VALUE",
-        help="a resource parameter; an empty value unsets it, or declines a default, as in takeover_ms=. Turning "
-        "etcd_port on also sets etcd_local=group, unless you give etcd_local",
+        help="a resource parameter; an empty value unsets it, or declines a default, as in takeover_ms=",
     )
     setup.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     setup.add_argument("--dry-run", action="store_true", help="only show the plan, with the command for each step")

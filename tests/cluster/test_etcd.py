@@ -29,7 +29,7 @@ ETCD = {"ETCDCTL_API": "3"}
 def with_gateways(cluster: Cluster) -> Iterator[None]:
     """Set the parameters once for several tests, because each change restarts all instances."""
     cluster.repair()
-    with cluster.with_parameters(etcd_port=PORT, etcd_local="group"):
+    with cluster.with_parameters(etcd_port=PORT):
         yield
     cluster.repair()
 
@@ -54,7 +54,8 @@ def etcdctl(cluster: Cluster, node: str, *arguments: str) -> str:
 def test_a_node_that_is_cut_off_sends_its_clients_elsewhere(settled: Cluster, figures) -> None:
     """Only food's links are cut, so Pacemaker stops nothing. A busy machine needs longer leases than --release uses."""
     lab, ttl_s = settled.lab, size(0, 30, 10)
-    with settled.with_parameters(etcd_port=PORT, plaintext="insecure-no-keys"), contextlib.ExitStack() as stack:
+    unprotected = {"etcd_port": PORT, "etcd_local": "open", "plaintext": "insecure-no-keys"}
+    with settled.with_parameters(**unprotected), contextlib.ExitStack() as stack:
         stack.callback(settled.repair)
         for node in settled.hosts:
             wait_healthy(settled, node)

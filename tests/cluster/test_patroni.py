@@ -102,9 +102,9 @@ class Postgres:
             self.cluster.operator(*usermod.split(), node=node)
         # `foodctl setup` would also change the fencing delays, which other tests of this cluster rely on.
         # test_setup.py checks that it sets parameters.
-        self.cluster.operator("pcs", "resource", "update", "food", *self.parameters, "etcd_local=group")
+        self.cluster.operator("pcs", "resource", "update", "food", *self.parameters)
         runs_with, hosts = self.cluster.runs_with, self.cluster.hosts
-        self.cluster.wait(lambda: all(runs_with(node, "etcd_local") == "group" for node in hosts), "the restarts")
+        self.cluster.wait(lambda: all(runs_with(node, "etcd_port") for node in hosts), "the restarts")
         self.cluster.settle()
         (commands,) = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.S)
         self.cluster.operator("sh", "-ec", f"mkdir -p /etc/patroni; echo SECRET >/etc/patroni/password\n{commands}")
@@ -119,7 +119,7 @@ class Postgres:
             self.cluster.wait(self.leader, "a leader", BOOTSTRAP_S)
 
     def clean_up(self) -> None:
-        self.cluster.set_parameters(etcd_port="", etcd_local="", quota_mib="", fenced_leases="")
+        self.cluster.set_parameters(etcd_port="", quota_mib="", fenced_leases="")
         self.cluster.repair()
         for words in UNDO:
             self.cluster.operator("foodctl", *words.split())
@@ -333,7 +333,7 @@ class Moving(PostgresWithEtcd):
         super().prepare()
 
     def clean_up(self) -> None:
-        self.cluster.set_parameters(etcd_port="", etcd_local="")
+        self.cluster.set_parameters(etcd_port="")
         self.cluster.settle()
         self.cluster.operator("foodctl", "del", "/service/", "--prefix")
 

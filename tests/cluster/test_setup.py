@@ -271,7 +271,6 @@ def test_each_obstacle_is_named_with_a_remedy_that_works(tmp_path):
         setup(cluster, "etcd_port=2379", code=REFUSED)
         assert "etcd-group" in [step["name"] for step in setup(cluster, "etcd_port=2379", "--allow-restart")["steps"]]
         assert all(cluster.daemon(node) != pid for node, pid in daemons.items())
-        assert {cluster.runs_with(node, "etcd_local") for node in cluster.hosts} == {"group"}
         assert_ready(cluster)
 
         setup(cluster, "--id=kv", "port=10002")

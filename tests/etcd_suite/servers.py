@@ -226,6 +226,7 @@ class Food(Servers):
         argv += [f"--addresses={node.address}", f"--metrics-port={METRICS_PORT}", "--tls12"]
         argv += [f"--progress-s={max(1, config['progress_ms'] // 1000)}"]
         argv += [f"--{name}={config[name]}" for name in ("cert", "key", "ca") if config.get(name)] or ["--plaintext"]
+        argv += ["--local=open"]  # as in etcd
         self.gateways[n] = Forked(argv, {})
 
     def stop(self, n):

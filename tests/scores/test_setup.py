@@ -68,7 +68,7 @@ def test_a_kill_at_any_point_leaves_all_or_nothing(cluster, monkeypatch):
     assert [change["whole_cluster"] for change in result["changes"]] == [False, True, True, False, True, False]
     assert delays(cluster) == ("5s", "n1:1s") and cluster.cib.option("transition-delay") == "30ms"
     given = {"etcd_port": "2379", "data_dir": "/srv/<a & 'b\">"}
-    assert cluster.resource().parameters == given | {"etcd_local": "group", "failover_s": str(result["failover_s"])}
+    assert cluster.resource().parameters == given | {"failover_s": str(result["failover_s"])}
     assert result["failover_s"] > 3 + 3.6 + 6 + 5 and cluster.resource().meta["priority"] == ("1", "food")
     assert cluster.setup("--yes", "etcd_port=2379", "port=9999").json()["changes"] == []
 
@@ -217,7 +217,7 @@ def test_the_first_start_needs_quorum_and_every_node(cluster):
 def test_a_restart_needs_its_own_permission(cluster):
     cluster.load(recorded("the recipe for three nodes"))
     cluster.setup("--yes", "etcd_port=2379", code=REFUSED)
-    result = cluster.setup("--yes", "--allow-restart", "etcd_port=2379", "etcd_local=", "failover_s=7").json()
+    result = cluster.setup("--yes", "--allow-restart", "etcd_port=2379", "failover_s=7").json()
     assert [change["restarts"] for change in result["changes"]] == [["n1", "n2", "n3"], []]
     assert cluster.resource().parameters == {"etcd_port": "2379", "failover_s": "7"}
 

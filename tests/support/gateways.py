@@ -24,6 +24,7 @@ PORT = 23_791
 # etcdctl times out after 2 and 5 s by default. It rejects a flag that is also set in the environment.
 ETCDCTL_ENVIRONMENT = {"ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "60s"}
 COMMAND_TIMEOUT = "--command-timeout=60s"  # a flag, because `put` sets its deadline before it reads the environment
+UNPROTECTED = "--plaintext", "--local=open"  # a gateway's options for plain HTTP on any address
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 
@@ -123,7 +124,7 @@ class Gateway(Endpoint):
         environment = {**os.environ, "PYTHONPATH": str(tree)}
         if tree != ROOT:  # up to 0.9.0, a gateway would use FOOD_KEY_FILE in place of its daemon's keys
             environment.pop("FOOD_KEY_FILE", None)
-        self.process = subprocess.Popen([*argv, "--addresses", address, *(options or ["--plaintext"])], env=environment)
+        self.process = subprocess.Popen([*argv, "--addresses", address, *(options or UNPROTECTED)], env=environment)
 
     @classmethod
     def beside(cls, node: Node, *options: str, **how: Any) -> Gateway:

@@ -71,7 +71,7 @@ def remaining_steps(facts: Facts) -> Iterator[tuple[str, str]]:
         text = f"On {', '.join(others)}, check the settings that cannot be seen from here, such as a firewall's"
         yield "other-nodes", f"{text}: foodctl doctor"
     parameters = parameters_of(resource)
-    if "etcd_port" in parameters and parameters.get("etcd_local", "").lower() == "group":
+    if "etcd_port" in parameters and parameters.get("etcd_local", "group") == "group":
         yield "etcd-group", "On every node, let the users of etcd's clients in: usermod --append --groups food USER"
     if others and (text := _fencing_test(facts)):
         yield "fencing-test", text

@@ -55,7 +55,7 @@ class Listeners:
         elif args.local != "open" and not any(is_loopback(address) and ":" not in address for address in addresses):
             self._optional = [] if any(map(is_loopback, addresses)) else [LOOPBACK_V6]
             self._addresses = [LOOPBACK, *self._optional, *addresses]
-        self._users = LocalUsers() if args.local == "group" else None
+        self._users = LocalUsers(admits_group=args.local == "group") if args.local in ("group", "user") else None
         self._kernel_checked = False
         self._trust = ClientTrust()
         self._tls: ServerContext | None = None  # from the newest files that could be used

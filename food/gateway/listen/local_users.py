@@ -1,4 +1,4 @@
-"""Identify and authorize the local user behind a TCP connection, for etcd_local=group.
+"""Identify and authorize the local user behind a TCP connection, for etcd_local=group and for `food dev`.
 
 The kernel reports a socket's owner (sock_diag(7), as `ss` uses it), but not the groups of the process, so those come
 from the user database. A client that cannot be identified is refused.
@@ -14,6 +14,7 @@ import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from struct import Struct
 
 NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
@@ -71,7 +72,10 @@ def check_kernel() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, suppress(OSError):  # a firewall cannot block this probe
         if _describe(socket.AF_INET, server.getsockname(), ("0.0.0.0", 0)):
             return
-    raise OSError("etcd_local=group, but the kernel cannot report socket owners: it needs the module tcp_diag")
+    raise OSError(
+        "etcd_local=group, but the kernel cannot report socket owners: run `modprobe tcp_diag`, or choose another "
+        "etcd_local"
+    )
 
 
 def check_group(uid: int, gid: int) -> str:
@@ -87,13 +91,22 @@ def check_group(uid: int, gid: int) -> str:
     return f"etcd_local=group, and user {name} is not in the group {group}: usermod -aG {group} {name}"
 
 
-class LocalUsers:
-    """The access check for loopback clients under etcd_local=group.
+def refuse_other_user(uid: int) -> str:
+    """Return the refusal for a user who does not own this `food dev`. May block on a directory service."""
+    name = str(uid)
+    with suppress(KeyError, OSError):
+        name = pwd.getpwuid(uid).pw_name
+    return f"user {name} has not started this gateway: run the client as its user, or give `food dev` --etcd-local open"
 
-    It admits root, the gateway's own user, and members of the gateway's group: the users who can open client.sock.
+
+class LocalUsers:
+    """The access check for loopback clients. It admits the users who can open client.sock.
+
+    These are root and the gateway's own user, and with `admits_group`, the members of the gateway's group.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, admits_group: bool) -> None:
+        self._check = partial(check_group, gid=os.getegid()) if admits_group else refuse_other_user
         # A separate pool: a slow directory service must not delay large responses.
         self._threads = ThreadPoolExecutor(THREADS)
         self._lookups: dict[int, tuple[asyncio.Future[str], float]] = {}  # by uid: the result and its expiry
@@ -114,7 +127,7 @@ class LocalUsers:
         if uid not in self._lookups:
             if len(self._lookups) >= USERS_MAX:
                 return f"etcd_local=group, and more than {USERS_MAX} local users are connecting at once: try again"
-            result = asyncio.get_running_loop().run_in_executor(self._threads, check_group, uid, os.getegid())
+            result = asyncio.get_running_loop().run_in_executor(self._threads, self._check, uid)
             self._lookups[uid] = result, now + REMEMBER_S
         result = self._lookups[uid][0]
         return result.result() if result.done() else result

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import re
 import signal
@@ -141,8 +142,8 @@ def test_a_newcomers_slips_beside_the_dev_server_are_explained(tmp_path, monkeyp
     (tmp_path / "cibadmin").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setattr(endpoints, "ETCD_PORT", 23794)
-    with dev(tmp_path, "--etcd-port", "23794") as process:
-        eventually("the gateway warns", lambda: "unprotected" in process.stderr.readline())
+    with dev(tmp_path, "--etcd-port", "23794"):
+        eventually("the gateway serves", Endpoint("127.0.0.1:23794").ready)
         for command in (["get", "lamp"], ["status"], ["check"]):
             result = Foodctl("127.0.0.1:23794")("--timeout", HOUR_S, *command)
             assert result.code and "etcdctl" in result.out + result.err
@@ -163,9 +164,22 @@ def test_food_itself_may_have_etcds_port_number(monkeypatch) -> None:
         assert endpoints.resolve_endpoints(endpoint, None, None) == ([endpoint], None)
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to be nobody")
+def test_dev_server_refuses_other_users(tmp_path) -> None:
+    as_nobody = {"user": "nobody", "cwd": "/", "text": True}
+    with dev(tmp_path, "--etcd-port", "23793") as process:
+        eventually("the gateway serves", Endpoint("127.0.0.1:23793").ready)
+        said = subprocess.check_output(
+            ["curl", "-s", "127.0.0.1:23793/v3/kv/range", "-d", '{"key":"YQ=="}'], **as_nobody
+        )
+        assert json.loads(said)["code"] == 7
+        logged = process.stderr.readline()
+        assert "user nobody" in logged and "--etcd-local open" in logged
+
+
 def test_dev_server_serves_the_etcd_port_and_fails_if_it_cannot(tmp_path, monkeypatch, capsys) -> None:
     with dev(tmp_path, "--etcd-port", "23793") as process:
-        eventually("the gateway warns", lambda: "unprotected" in process.stderr.readline())
+        eventually("the gateway serves", Endpoint("127.0.0.1:23793").ready)
         Endpoint("127.0.0.1:23793").etcdctl("put", "lamp", "on")
         with Client(timeout_s=HANG_TIMEOUT_S) as food:
             assert food.get("lamp").text == "on"

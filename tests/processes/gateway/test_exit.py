@@ -95,7 +95,7 @@ class Guardians:
         for name in ("guardian.lock", "gateway.parent"):
             (node.run_dir / name).write_text(f"{os.getpid()}\n")
 
-    def start(self, constants=None, options=("--plaintext",), prelude="", **how):
+    def start(self, constants=None, options=("--plaintext", "--local=open"), prelude="", **how):
         log = self.node.run_dir / f"gateway-{len(self._logs)}.log"
         log.touch()
         named = {f"food.gateway.{name}": value for name, value in (PATIENT | (constants or {})).items()}

@@ -50,7 +50,7 @@ def curl(url, *words, user=None):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to be nobody")
-@pytest.mark.parametrize("local", ["group", pytest.param("certificate", marks=only_long)])
+@pytest.mark.parametrize("local", ["", pytest.param("certificate", marks=only_long)])
 def test_user_nobody_is_refused(local, tmp_path):
     issue(tmp_path, f"{ADDRESS},IP:::1")
     files = {"etcd_cert": tmp_path / "node.pem", "etcd_key": tmp_path / "node.key", "etcd_ca": tmp_path / "ca.pem"}
@@ -64,7 +64,7 @@ def test_user_nobody_is_refused(local, tmp_path):
         for url in (f"{scheme}://{ADDRESS}:{PORT}", f"{scheme}://[::1]:{PORT}"):
             eventually("root writes", lambda url=url: try_etcdctl(url, *mine, *PUT) == "OK\n")
             revision = node.report()["revision"]
-            if local == "group":
+            if not local:  # the default
                 for said in (try_etcdctl(url, *PUT, user="nobody"), curl(url, user="nobody")):
                     assert "nobody" in said and "group" in said
             else:
@@ -77,6 +77,8 @@ def test_user_nobody_is_refused(local, tmp_path):
             eventually("the ends", lambda: evaluate_status(client.status()).perfdata.get("certificate_days") == 1)
             assert evaluate_status(client.status()).level == OK
         assert "unprotected" not in node.log
+        if not local:
+            eventually("the log names the remedy", lambda: re.search(r"usermod -aG \S+ nobody", node.log))
 
 
 def test_metrics_need_no_etcd_port_and_count_failures_and_requests(tmp_path):
@@ -109,7 +111,7 @@ def test_metrics_need_no_etcd_port_and_count_failures_and_requests(tmp_path):
 def test_agent_parameter_starts_a_gateway_that_is_replaced_if_it_hangs(tmp_path):
     """The guardian kills the hung gateway, which ends its watches. The log names an unprotected or taken port."""
     with closing(RealNode(tmp_path)) as node, ExitStack() as stack:
-        node.up(**parameters(etcd_port=PORT, etcd_progress_s=1))
+        node.up(**parameters(etcd_port=PORT, etcd_local="open", etcd_progress_s=1))
         gateway = Endpoint(f"{ADDRESS}:{PORT}")
         eventually("the gateway is healthy", gateway.ready)
         eventually("the warning", lambda: f"port {PORT} is unprotected" in node.log)

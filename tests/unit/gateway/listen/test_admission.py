@@ -24,7 +24,7 @@ from support.http2_wire import grpc_fields
 from support.waiting import HANG_TIMEOUT_S, eventually
 from unit.gateway.listen.listening import reserved_port, visit
 
-from food.gateway import api
+from food.gateway import api, reports
 from food.gateway.backend import caller
 from food.gateway.listen import connection, listeners, local_users, tls
 from food.gateway.proto import headers
@@ -109,8 +109,22 @@ def test_only_root_and_the_group_are_served(address, either_loop, capfd):
         assert once(connect(port, address))[0] == 200 and grpc(connect(port, address))["grpc-status"] == "0"
         assert 'food_etcd_refusals_total{reason="user"} 4.0' in once(connect(port), "/metrics", "")[1]
 
-    visit(client, local="group", addresses="")
-    assert capfd.readouterr().err.count("usermod -aG root nobody") == 1
+    visit(client, addresses="")
+    log = capfd.readouterr().err
+    assert log.count("usermod -aG root nobody") == log.count("usermod -aG root 54321") == 1
+
+
+@as_root
+def test_a_gateway_for_one_user_refuses_the_members_of_its_group(monkeypatch):
+    monkeypatch.setattr(os, "getgrouplist", lambda name, gid: [gid, os.getegid()])
+    assert visit(lambda port: [once(connect(port, uid=uid))[0] for uid in (NOBODY, 0)], local="user") == [403, 200]
+
+
+def test_many_refused_accounts_do_not_flood_the_log(capfd):
+    refusals = reports.Refusals()
+    for uid in range(2 * reports.ACCOUNTS_LOGGED_MAX):
+        refusals.add("user", f"user {uid}")
+    assert len(capfd.readouterr().err.splitlines()) == reports.ACCOUNTS_LOGGED_MAX
 
 
 @as_root
@@ -240,12 +254,16 @@ def test_what_a_web_page_could_send_is_refused(plaintext):
             assert once(connect(port), Host=host)[0] == 200
         assert grpc(connect(port), (":authority", "an-alias:2379"))["grpc-status"] == "0", "no browser can send that"
 
-    visit(client, hosts="other,Store.example", plaintext=plaintext)
+    visit(client, hosts="other,Store.example", local="open", plaintext=plaintext)
 
 
 def test_a_plain_port_elsewhere_takes_any_host_but_no_origin(monkeypatch):
     monkeypatch.setattr(listeners, "is_loopback", lambda address: False)
-    found = visit(lambda port: [once(connect(port), **{name: "x"})[0] for name in ("Host", "Origin")], plaintext=True)
+    found = visit(
+        lambda port: [once(connect(port), **{name: "x"})[0] for name in ("Host", "Origin")],
+        local="open",
+        plaintext=True,
+    )
     assert found == [200, 403]
 
 
