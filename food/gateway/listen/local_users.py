@@ -18,7 +18,9 @@ from functools import partial
 from struct import Struct
 
 NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
-ESTABLISHED = 1  # TCP's state
+ESTABLISHED, FIN_WAIT1, FIN_WAIT2, CLOSE_WAIT = 1, 4, 5, 8  # TCP's states
+# A client may shut down its sending direction right after its request, and still wait for the response.
+CLIENT_STATES, SERVER_STATES = (ESTABLISHED, FIN_WAIT1, FIN_WAIT2), (ESTABLISHED, CLOSE_WAIT)
 ANY = 0xFFFF_FFFF  # state, and cookie
 REPLY_BYTES_MAX = 8_192
 REMEMBER_S = 2.0  # how long a user database lookup is cached
@@ -37,8 +39,8 @@ def peer_uid(ours: socket.socket) -> int | None:
     try:
         uid = socket_uid(ours.family, ours.getpeername(), ours.getsockname())
         # The client may have sent a request and reset the connection, and another user may have reused its port since.
-        # If our end is still established after the lookup, no other connection has had these addresses and ports.
-        return uid if ours.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == ESTABLISHED else None
+        # If our end is still connected after the lookup, no other connection has had these addresses and ports.
+        return uid if ours.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] in SERVER_STATES else None
     except OSError:
         return None
 
@@ -52,7 +54,7 @@ def socket_uid(family: int, source: tuple[str, int], target: tuple[str, int]) ->
     # A closed socket lingers without an inode, and with the uid 0, which is root's. And if there is no such
     # connection, the kernel describes whatever listens on the source port.
     ports = socket.ntohs(own_port), socket.ntohs(peer_port)
-    return uid if state == ESTABLISHED and inode and ports == (source[1], target[1]) else None
+    return uid if state in CLIENT_STATES and inode and ports == (source[1], target[1]) else None
 
 
 def _describe(family: int, source: tuple[str, int], target: tuple[str, int]) -> tuple[int, ...] | None:

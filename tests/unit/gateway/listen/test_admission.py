@@ -148,7 +148,8 @@ def test_supplementary_group_counts_and_slow_lookup_blocks_nobody_else(either_lo
 @as_root
 @pytest.mark.parametrize("address", [V4, V6])
 @pytest.mark.parametrize("end", ["closed", "reset", "reused", "listening"])
-def test_closed_socket_is_not_attributed_to_root(address, end):
+@pytest.mark.parametrize("is_half_closed", [False, True])
+def test_closed_socket_is_not_attributed_to_root(address, end, is_half_closed):
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with contextlib.ExitStack() as stack:
         server = stack.enter_context(socket.create_server((address, 0), family=family))
@@ -156,6 +157,9 @@ def test_closed_socket_is_not_attributed_to_root(address, end):
         client = connect(target[1], address, NOBODY, (address, 0))  # connect() may share a port, bind() does not
         source, ours = client.getsockname()[:2], stack.enter_context(server.accept()[0])
         assert local_users.peer_uid(ours) == NOBODY
+        if is_half_closed:
+            client.shutdown(socket.SHUT_WR)
+            assert ours.recv(1) == b"" and local_users.peer_uid(ours) == NOBODY
         if end != "closed":
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         client.close()
