@@ -1,4 +1,4 @@
-"""Setup for the compatibility tests, whose programs stay as they were written."""
+"""Setup for the compatibility tests."""
 
 import functools
 

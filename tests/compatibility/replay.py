@@ -1,4 +1,4 @@
-"""Apply a log to the `State` of whichever food is importable. This must work with today's code and with 0.3.0.
+"""Apply a log to the `State` of whichever food is importable. This must also work with the previous release.
 
 As a program, it reads a log from stdin, and writes [food's version, outcomes] to stdout, both as msgpack.
 """
@@ -25,7 +25,7 @@ def replay(log):
             case int():
                 state.raise_log_version(index, entry)
             case str():
-                (getattr(state, "set_session_base", None) or state.number_sessions_for)(entry)  # renamed since 0.3.0
+                state.set_session_base(entry)
             case bytes():
                 result = state.apply(index, entry)
         yield [msgpack.packb(result), state.take_changes().records, state.revision, state.hash]

@@ -1,4 +1,4 @@
-"""`State.apply` computes the same bytes as in release 0.3.0, which may run beside it during a rolling upgrade.
+"""`State.apply` computes the same bytes as in the previous release, which may run beside it during a rolling upgrade.
 
 Sessions store results, so even the error texts are replicated. The logs below trigger every error that `apply` can
 return. Their sizes are literal numbers, so that a changed limit also fails the test.
@@ -10,11 +10,11 @@ import sys
 
 import msgpack
 from compatibility import replay
-from support.older_versions import source_tree
+from support.older_versions import PREVIOUS, source_tree
 
+from food import PREVIOUS_RELEASE
 from food.core.state.callers import ANONYMOUS, NODE, ROOT, SHARED, UNKNOWN, Caller
 
-RELEASE, VERSION = "adb15033", "0.3.0"
 PUBLIC_KEY = b"k" * 32
 ALICE = Caller.of(PUBLIC_KEY)
 
@@ -150,9 +150,9 @@ LOGS = keys_and_leases, sessions, users_and_roles, permissions, imports, limits,
 
 def test_results_records_and_hash_equal_those_of_the_release(tmp_path):
     names, log = zip(*((entries.__name__, entry) for entries in LOGS for entry in (None, *entries())), strict=True)
-    environment = os.environ | {"PYTHONPATH": str(source_tree(RELEASE, tmp_path))}
+    environment = os.environ | {"PYTHONPATH": str(source_tree(PREVIOUS, tmp_path))}
     output = subprocess.check_output([sys.executable, "-P", replay.__file__], input=msgpack.packb(log), env=environment)
     version, released = msgpack.unpackb(output, strict_map_key=False)
-    assert version == VERSION
+    assert version == PREVIOUS_RELEASE
     for name, entry, outcome, expected in zip(names, log, replay.replay(log), released, strict=True):
         assert outcome == expected, f"{name}: {entry!r:.200}"

@@ -4,7 +4,6 @@ What a sample must hold is recorded from that commit's own answers, never from t
 """
 
 import argparse
-import http.client
 import inspect
 import json
 import lzma
@@ -264,9 +263,9 @@ def first_key_file(sample):
 
 
 def files(sample):
-    """Key file, backup, last good values, the store's place, and the names of the metrics."""
+    """Key file, backup, last good values, and the store's place."""
     from food.guardian.store_place import note_place
-    from support.real_node import ADDRESS, RealNode
+    from support.real_node import RealNode
 
     (sample / "secret").write_bytes(SECRET)
     (sample / "food.toml").write_text(CONFIG)
@@ -289,13 +288,8 @@ def files(sample):
         subprocess.run(
             [*foodctl, "--endpoints", node.run_dir / "client.sock", "backup", sample / "food.backup"], check=True
         )
-        metrics = []
-        while not (Path(name, "data.parameters").exists() and metrics):
+        while not Path(name, "data.parameters").exists():
             time.sleep(FLUSH_S)
-            with suppress(OSError), closing(http.client.HTTPConnection(ADDRESS, PORT)) as connection:
-                connection.request("GET", "/metrics")
-                metrics = re.findall(r"^# TYPE (\S+)", connection.getresponse().read().decode(), re.MULTILINE)
-        (sample / "metrics.txt").write_text("".join(f"{metric}\n" for metric in sorted(metrics)))
         shutil.copy(Path(name, "data.parameters"), sample / "food.parameters")
 
 
@@ -359,11 +353,7 @@ def interface(sample):
     """What programs and scripts call."""
     import food
     from food.foodctl.command_line import parser
-
-    try:
-        from food.shared.parameters import usage
-    except ImportError:  # 0.8.0 and older
-        from food.guardian.parameters import usage
+    from food.shared.parameters import usage
 
     def flags(command, name):
         yield name, sorted(option for action in command._actions for option in action.option_strings)

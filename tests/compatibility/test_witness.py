@@ -1,4 +1,4 @@
-"""A witness's directory and files from 0.6.0 work with today's food, and so do its commands and requests."""
+"""A witness's stored directory and files work with today's food, and so do its documented commands and requests."""
 
 import json
 import shutil
