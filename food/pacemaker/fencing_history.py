@@ -27,11 +27,10 @@ class FencingRecord:
 
         self.attempts = len(events)
         pending = [*filter(_is_pending, events)][:EVENTS_MAX]
-        self.is_pending = bool(pending)
         self.pending_checksums = [
             crc32(repr([*map(event.get, ("action", "origin", "client"))]).encode()) for event in pending
         ]
-        # Unlike `is_pending`, this also counts a request that the node has forwarded for its own fencing.
+        # Unlike `pending_checksums`, this also counts a request that the node has forwarded for its own fencing.
         self.has_unfinished = any(event.get("status") not in ("success", "failed") for event in events)
         completed = (event for event in events if "completed" in event)
         by_time = sorted(((_sortable_time(event), event) for event in completed), key=lambda pair: pair[0])

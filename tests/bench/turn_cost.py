@@ -91,8 +91,8 @@ class Node:
         self.session = result.value
         self.reply_count += 1
 
-    def log_line(self, *line: str) -> None:
-        """Ignore the line. Released versions, which this script also measures, pass no severity."""
+    def log_line(self, severity: str, text: str) -> None:
+        """Ignore the line."""
 
 
 class Trio:

@@ -185,7 +185,7 @@ def test_the_advice_for_a_shorter_pause_leaves_corosync_alone(pair: Cluster) -> 
 
 @only_long
 def test_a_short_consensus_without_knet_settings_is_completed_or_removed(pair: Cluster) -> None:
-    """Release 0.4.0 recommended this setting. The doctor offers both remedies."""
+    """The doctor offers both remedies."""
     run = recipes.shell_runner(pair.lab)
     try:
         for node in pair.hosts:

@@ -122,8 +122,6 @@ class Gateway(Endpoint):
         self.address, self.port = address, port
         argv = [sys.executable, "-P", *program, "--daemons", ",".join(daemons), "--port", str(port)]
         environment = {**os.environ, "PYTHONPATH": str(tree)}
-        if tree != ROOT:  # up to 0.9.0, a gateway would use FOOD_KEY_FILE in place of its daemon's keys
-            environment.pop("FOOD_KEY_FILE", None)
         self.process = subprocess.Popen([*argv, "--addresses", address, *(options or UNPROTECTED)], env=environment)
 
     @classmethod

@@ -62,12 +62,12 @@ class Gate(NamedTuple):
 
     @property
     def long_wait_s(self) -> int:
-        """The parameter's value, or 0 for a gate without one, such as those that 0.7.0 has set up."""
+        """The parameter's value, or 0 for a gate without one."""
         return self._seconds("long_wait_s")
 
     @property
     def max_wait_s(self) -> int:
-        """The parameter's value, or 0 for a gate without one, such as those that 0.9.0 has set up."""
+        """The parameter's value, or 0 for a gate without one."""
         return self._seconds("max_wait_s")
 
     @property

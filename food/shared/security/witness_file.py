@@ -51,7 +51,7 @@ class WitnessFile:
     def parse(text: str) -> "WitnessFile":
         """Parse the file's text, ignoring lines that a newer release has added. Raise ValueError if it is malformed.
 
-        An ambiguous text means what it meant to food 0.6.0, so that an upgrade never cuts a pair off from its witness.
+        An ambiguous text is accepted and reported in `ambiguity`, because a pair may depend on such a stored file.
         """
         lines = [words for words in map(str.split, text.splitlines()) if words and words[0] in NAMES]
         without_comments = [[*itertools.takewhile(lambda word: not word.startswith("#"), words)] for words in lines]

@@ -60,7 +60,7 @@ def test_without_a_timely_permission_it_waits_for_its_whole_bound(gate, script):
 @pytest.mark.parametrize(
     "has_evidence, long_wait_s, least_s",
     [(False, LONG_S, 2), (True, "", 2), (True, "1h", 2), (True, 5, 5), (True, 1, 4)],
-    ids=["no evidence", "old gate", "invalid", "long wait", "twice the bound"],
+    ids=["no evidence", "no long wait", "invalid", "long wait", "twice the bound"],
 )
 def test_the_script_ends_the_wait_of_a_food_that_hangs(gate, has_evidence, long_wait_s, least_s):
     script = "trap '' HUP; " * has_evidence + f"exec sleep {LONG_S}"

@@ -151,8 +151,8 @@ def test_access_parameters_are_validated(given: dict[str, str], text: str) -> No
 
 RELEASED_ORDER = (
     "port address client_addresses etcd_port etcd_local etcd_hosts etcd_cert etcd_key etcd_ca etcd_crl etcd_tls12"
-    " etcd_progress_s metrics_port data_dir key_file plaintext user watchdog_ms isolation_ms quota_mib history_mib"
-    " degraded log_level external config args daemon"
+    " etcd_progress_s metrics_port data_dir key_file plaintext user watchdog_ms isolation_ms failover_s"
+    " fenced_leases witness takeover_ms quota_mib history_mib degraded log_level external config args daemon"
 )
 
 

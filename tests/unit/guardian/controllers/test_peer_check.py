@@ -202,7 +202,9 @@ def test_only_a_pending_fencing_of_the_peer_is_reported() -> None:
     def is_pending(action: str, target: str, origin: str = "n1") -> bool:
         event = f'<fence_event action="{action}" target="{target}" origin="{origin}" status="pending"/>'
         history = printed("history").replace("<fence_event ", f"{event}<fence_event ", 1)
-        return look(new(), printed("unclean"), history)["fencing_pending"]
+        found = look(new(), printed("unclean"), history)
+        assert found["fencing_pending"] == bool(found["pending"])  # compat: 0.10
+        return bool(found["pending"])
 
     assert is_pending("reboot", "n2") and is_pending("off", "N2")
     assert not is_pending("reboot", "n1") and not is_pending("on", "n2") and not is_pending("off", "n2", origin="n2")

@@ -179,7 +179,7 @@ def test_without_the_scheduler_the_scores_decide():
     assert killed_after(guardians.run(5.0)) == {"n1": LIMIT_S}
 
 
-def test_an_older_node_never_marks_its_score_and_so_counts_as_running():
+def test_a_node_that_fails_to_mark_its_score_counts_as_running():
     guardians = Guardians(2).run(BEGIN_S)
     guardians.of["n2"].score.set_stall_mark = lambda stalled: None
     guardians.stall(4.0, "n1", "n2")
