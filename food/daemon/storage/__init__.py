@@ -5,7 +5,7 @@ segments.py          the state's keys
 staging.py           snapshots that are being received
 history_files.py     the history, beside the database
 defragmenter.py      returns unused space to the file system
-first_format.py      upgrades the earliest on-disk format
+migrations.py        converts the earliest on-disk formats when a store is opened
 low_memory_start.py  detects that the previous start ran out of memory
 checks.py            verifies the files of a running daemon, from another process
 trial_start.py       the most thorough of those checks

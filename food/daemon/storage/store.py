@@ -54,7 +54,7 @@ from food.core.state.machine import IMPORT, Changes, State
 from food.core.state.rows import StateBuilder, StateMetadata
 from food.daemon.latency import Latency
 from food.daemon.net.wire import pack_runs, unpack_runs
-from food.daemon.storage import defragmenter, first_format, watermark
+from food.daemon.storage import defragmenter, migrations, watermark
 from food.daemon.storage.database import FILES, Database, checksum, verify
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, describe, is_damage
 from food.daemon.storage.history_files import HistoryFiles
@@ -217,8 +217,7 @@ class Store:
         """Create or upgrade the tables if necessary, count this start, and return the store's content."""
         if not self._db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
             self._create()
-        if "remembers" in self._db.tables():  # only the earliest format has this table
-            first_format.add_checksums(self._db, META_DEFAULTS, METADATA_PREFIX)
+        migrations.add_checksums(self._db, META_DEFAULTS, METADATA_PREFIX)
         stored_format = self._get_meta("format")
         if stored_format not in FORMATS_READ:  # from a newer version: the store is intact, so do not quarantine it
             newest = FORMATS_READ[-1]
@@ -227,7 +226,7 @@ class Store:
                 "install the version of food that wrote it"
             )
         if stored_format < FORMAT:
-            self._convert_to_segments()
+            migrations.convert_to_segments(self._db, self._segments)
         self._staging.discard()  # a partly received snapshot
         starts = self._get_meta("starts") + 1
         self._put_meta("starts", starts)
@@ -276,14 +275,6 @@ class Store:
             self._db.execute(f"CREATE TABLE {table}")
         for name, value in {"format": FORMAT, "store": uuid.uuid4().hex, **META_DEFAULTS}.items():
             self._put_meta(name, value)
-
-    def _convert_to_segments(self) -> None:
-        """Upgrade a store of on-disk format 1 or 2: move its keys from one SQLite row each into batches (segments)."""
-        for name in {*self._db.tables()} - {"meta", "log", "state", "sessions"}:  # staged and discarded tables
-            self._db.execute(f"DROP TABLE {name}")
-        self._db.execute(f"CREATE TABLE {SEGMENTS}")
-        self._segments.append(self._db.execute("SELECT * FROM state"))
-        self._db.execute("DROP TABLE state")
 
     def _recover(self, member: Member, starts: int) -> Recovered:
         """Read the state, the log and the metadata. Raise ValueError if they are damaged or inconsistent."""

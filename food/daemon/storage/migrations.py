@@ -1,4 +1,8 @@
-"""Upgrades the earliest variant of store format 1, which had checksums only in the log, and a `remembers` table."""
+"""Convert the database of an early release when it is opened. Every conversion that rewrites a store lives here.
+
+Each runs in the transaction that opens the store, so a crash leaves the former format. Later formats only add to format
+3, and their readers accept the earlier forms without rewriting them (stored-formats.md).
+"""
 
 from __future__ import annotations
 
@@ -9,15 +13,19 @@ from typing import Any
 import msgpack
 
 from food.daemon.storage.database import Database, checksum
+from food.daemon.storage.segments import Segments
+from food.daemon.storage.staging import SEGMENTS
 
 
 def add_checksums(db: Database, defaults: Mapping[str, Any], known_start_prefix: str) -> None:
-    """Upgrade a store from the earliest on-disk format by giving every metadata and session row a checksum.
+    """Give every metadata and session row a checksum, if the store has the earliest variant of format 1.
 
-    This runs in the caller's transaction, recomputes the log's checksums, and raises ValueError if the log is damaged.
-    `defaults` supplies the `meta` rows that may be missing. The table `remembers` (the known start counts of other
-    stores) becomes `meta` rows whose names have the prefix `known_start_prefix`.
+    This also recomputes the log's checksums, and raises ValueError if the log is damaged. `defaults` supplies the
+    `meta` rows that may be missing. The table `remembers` (the known start counts of other stores) becomes `meta` rows
+    whose names have the prefix `known_start_prefix`.
     """
+    if "remembers" not in db.tables():  # only that variant has this table
+        return
     for first, data, stored_sum in db.execute("SELECT first, data, sum FROM log").fetchall():
         if stored_sum != blake2b(data, digest_size=8, key=first.to_bytes(8, "big")).digest():
             raise ValueError(
@@ -35,3 +43,12 @@ def add_checksums(db: Database, defaults: Mapping[str, Any], known_start_prefix:
         db.execute(f"ALTER TABLE {table} ADD COLUMN sum BLOB NOT NULL DEFAULT x''")
         for name, data in db.execute(f"SELECT {key}, {column} FROM {table}").fetchall():
             db.execute(f"UPDATE {table} SET sum = ? WHERE {key} = ?", checksum(name, data), name)
+
+
+def convert_to_segments(db: Database, segments: Segments) -> None:
+    """Move the keys of a store of format 1 or 2 from one SQLite row each into segments."""
+    for name in {*db.tables()} - {"meta", "log", "state", "sessions"}:  # staged and discarded tables
+        db.execute(f"DROP TABLE {name}")
+    db.execute(f"CREATE TABLE {SEGMENTS}")
+    segments.append(db.execute("SELECT * FROM state"))
+    db.execute("DROP TABLE state")
