@@ -116,7 +116,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         why=reason.text,
         why_code=(unpromoted or reason).code,
         unpromoted=unpromoted.text if unpromoted else None,
-        supports_takeover=True,
+        supports_takeover=True,  # compat: 0.10
         takeover_ms=environment.takeover_ms or None,
         interim=replica.takeover.is_interim or None,
         planned=_is_planned(replica, now_ms) or None,

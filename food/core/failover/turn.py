@@ -107,7 +107,7 @@ class Turn:
         # A peer may have lost its score since an older reply. This node would then only win again.
         if not any(reply.promise == self._local.promise and reply.takeover & TakeoverFlag.WILLING for reply in replies):
             return False
-        # Version 0.7.0 lacks this flag, and would mistake the step-down for a demote.
+        # A peer that is not armed would not take over, so the step-down could leave the cluster without a primary.
         return all(reply.takeover & TakeoverFlag.ARMED for reply in replies)
 
     def on_yield(self) -> None:

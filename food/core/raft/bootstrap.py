@@ -9,8 +9,8 @@ from collections.abc import Callable
 
 from food.core.environment import Environment
 
-# Advertised instead of the bootstrap nodes by a node that refuses to bootstrap. It equals no real node list, so older
-# versions do not bootstrap either, and they display this text.
+# Advertised instead of the bootstrap nodes by a node that refuses to bootstrap. It equals no real node list, so its
+# peers do not bootstrap either.
 HAD_STORE = ("none: it had a store, see its food-state",)
 
 

@@ -23,7 +23,7 @@ ENTRY_BYTES = 160  # memory overhead per entry
 def pack_members(members: MemberList) -> bytes:
     """Encode a member list as the data of a MEMBERS entry."""
     fields = [members.number, members.cluster, [list(member) for member in members.members]]
-    if members.away or members.replaces or members.witness:  # omitted otherwise, because older versions reject them
+    if members.away or members.replaces or members.witness:  # the trailing fields are optional
         fields += [list(members.away), list(members.replaces)]
     if members.witness:
         fields.append(members.witness)

@@ -2,7 +2,7 @@
 
 The parameter quota_mib applies if it is set. Otherwise the member with the least memory decides, even while it is
 down, because it must be able to return. A member in low-memory mode lowers the quota further for as long as it
-reports that. Older versions report no quota, and are assumed to match this node. Learners do not count.
+reports that. Learners do not count.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ def shrink(result: Result) -> Result:
     revision, succeeded, op_results = result.value
     if len(op_results) == 1 and type(op_results[0]) is int:
         return result
-    # Only a log version that allows such long lists has this form, which older members could not read.
+    # Only long lists get this form, so that the logs of versions without them replay as before.
     if len(op_results) > SHORT_PARTS_MAX and all(_fits_one_byte(one, revision) for one in op_results):
         return Result(0, [revision, succeeded, bytes(AT_REVISION if one == revision else one for one in op_results)])
     # Each row of a range takes at least a byte. Packing 50,000 only to measure them would take long on every node.

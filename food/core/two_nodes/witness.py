@@ -191,7 +191,7 @@ class Witness:
     def on_goodbye(self, sender: Member, goodbye: Goodbye) -> None:
         """Accept a goodbye's renunciation if a poll reply of that process has shown that it lacks no saves.
 
-        Version 0.7.0 also renounces after it has forgotten that it wrote alone.
+        A store that has lost saves may have forgotten that it wrote alone, so its renunciation is void (M11).
         """
         if self._complete_processes.get(sender.store) == goodbye.incarnation:
             self.on_renunciation(sender, goodbye.renounced)

@@ -2,7 +2,7 @@
 
 ZeroMQ buffers one request from each connection before the daemon sees any. So a client reserves memory before it sends
 a large one. All clients share `bytes_max` until their writes are applied, because only then does the daemon see how
-much memory they used. Legacy clients make no reservation.
+much memory they used.
 """
 
 from __future__ import annotations

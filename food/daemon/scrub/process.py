@@ -3,7 +3,7 @@
 It answers each line on its standard input with one line, both in JSON, and exits when its input ends. A request is the
 name of a check in food/daemon/storage/checks.py, followed by that check's arguments. A reply has `cpu_s`, the processor
 time used so far, and one of `cursor`, `damage` or `error`. A daemon may start the process after an upgrade has replaced
-these files, so keep accepting the requests of released versions.
+these files, so keep accepting the requests of the previous release.
 """
 
 from __future__ import annotations

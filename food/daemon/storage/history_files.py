@@ -6,12 +6,12 @@ or written is discarded, and watches get "compacted".
     file       HEADER, then msgpack values, three at a time: a change, a jump, a watermark or a mark
     change     revision, key, the previous row as encoded by `Row`, or nil
     jump       from, nil, to
-    watermark  0, nil, a signature, the store's `Watermark` and the checksum so far; older versions skip it
+    watermark  0, nil, a signature, the store's `Watermark` and the checksum so far
     mark       revision, nil, a signature and the checksum so far: the history is complete up to this revision
 
 A mark is durable before the state's tables advance to its revision. So startup finds one for the state's revision,
-unless an older version ran in between. Anything after that mark is truncated, because the log replay recreates it. Each
-file's header has the checksum of the whole previous file, so that a missing file is detected.
+unless a release without these files has used the store since. Anything after that mark is truncated, because the log
+replay recreates it. Each file's header has the checksum of the whole previous file, so that a missing file is detected.
 
 A mark may be ahead of the database after a power loss. A watermark never is, because it describes only earlier saves.
 """
