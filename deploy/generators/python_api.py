@@ -51,7 +51,17 @@ PLUMBING_TYPES = [keys.ChunkedExport, client.Members]
 # The client creates all other objects, so their constructors are not part of the API.
 CALLED_BY_USERS = [client.Client, *SECTIONS["Conditions"], client.Put, client.Delete, client.Get]
 # These members have public names, which releases must keep, but only food's own code calls them.
-INTERNAL = {"packed", "take", "free", "over", "renew_lost", "best_informed", "with_shared_as_root", "for_loading"}
+INTERNAL = {
+    "packed",
+    "take",
+    "free",
+    "over",
+    "renew_lost",
+    "best_informed",
+    "with_shared_as_root",
+    "for_loading",
+    "is_shared_root_by_default",
+}
 # A guide has a fuller example of these methods, so the page links to it instead of repeating the docstring's.
 GUIDE_EXAMPLES = {
     "put": "python.md#read-and-write-keys",

@@ -47,16 +47,24 @@ class Users(NamedTuple):
         enabled: Whether authentication is enabled.
         users: The users by name.
         roles: Each role's permissions, by role name.
+        is_shared_granted_root: Whether an operator has granted the role root to the built-in user `shared`. Otherwise,
+            that user loses the role when authentication is enabled.
     """
 
     enabled: bool
     users: dict[str, User]
     roles: dict[str, list[Permission]]
+    is_shared_granted_root: bool = False
 
     @property
     def empty(self) -> bool:
         """Whether this is the initial state: authentication disabled, no roles, and only the built-in user."""
-        return self == NO_USERS
+        return self.with_shared_as_root(False) == NO_USERS.with_shared_as_root(False)
+
+    @property
+    def is_shared_root_by_default(self) -> bool:
+        """Whether the built-in user `shared` has the role root although no operator has granted it."""
+        return ROOT in self.users[SHARED].roles and not self.is_shared_granted_root
 
     def with_shared_as_root(self, is_root: bool) -> Users:
         """Return a copy in which the built-in user "shared" has the role root if `is_root`, and otherwise lacks it.
@@ -65,11 +73,13 @@ class Users(NamedTuple):
         """
         shared = self.users[SHARED]
         roles = {*shared.roles, ROOT} if is_root else {*shared.roles} - {ROOT}
-        return self._replace(users=self.users | {SHARED: shared._replace(roles=sorted(roles))})
+        users = self.users | {SHARED: shared._replace(roles=sorted(roles))}
+        return self._replace(users=users, is_shared_granted_root=is_root and self.is_shared_granted_root)
 
     def for_loading(self) -> list[Any]:
         """Return the users and roles as nested lists, in the format with which a restore loads them into a cluster."""
-        users = [[name, user.password, 0, user.roles, user.keys] for name, user in self.users.items()]
+        generations = dict.fromkeys(self.users, 0) | {SHARED: int(self.is_shared_granted_root)}
+        users = [[name, user.password, generations[name], user.roles, user.keys] for name, user in self.users.items()]
         return [self.enabled, 1, users, [[name, permissions] for name, permissions in self.roles.items()]]
 
 
@@ -80,7 +90,10 @@ def parse_users(reply: Any) -> Users:
     """Parse the server's table of users and roles. Raise ProtocolError if it is malformed."""
     match reply:
         case [bool(enabled), int(), [*users], [*roles]]:
-            return Users(enabled, {SHARED: NO_USERS.users[SHARED], **dict(map(_user, users))}, dict(map(_role, roles)))
+            by_name = NO_USERS.users | dict(map(_user, users))
+            # The built-in user never logs in, so its generation records the grant.
+            is_granted = any(name == SHARED and generation for name, _, generation, _, _ in users)
+            return Users(enabled, by_name, dict(map(_role, roles)), is_granted)
     raise ProtocolError("invalid reply: expected a table of users and roles")
 
 

@@ -205,12 +205,12 @@ def test_shared_key_loses_the_root_role_when_a_restore_is_aborted(settled: Clust
         return lab.run_client(argv, env=env, input=backup, check=False).returncode
 
     def remove_users_and_keys() -> None:
-        for line in ("restore --give-up", "auth disable", "user grant-role shared root", "user delete root"):
+        for line in ("restore --give-up", "auth disable", "user delete root"):
             lab.run(node, ["foodctl", *line.split()], check=False)
         settled.empty_store()
 
     try:
-        for line in ("put secret 1", "auth enable", "user revoke-role shared root"):
+        for line in ("put secret 1", "auth enable"):
             settled.operator("foodctl", *line.split(), node=node)
         backup = settled.operator("foodctl", "backup", "-", node=node)
         remove_users_and_keys()

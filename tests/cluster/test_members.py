@@ -134,8 +134,7 @@ def test_a_store_is_replaced_and_the_plan_of_setup_is_offered_for_the_remaining_
         lab = cluster.lab
         cluster.foodctl("setup", "--yes", code=0)
         cluster.foodctl("switchover", "n1", code=0)
-        for command in ("auth enable", "user revoke-role shared root"):
-            cluster.foodctl(*command.split(), code=0)
+        cluster.foodctl("auth", "enable", code=0)
         old = cluster.wait_status("n2")["self"]["store"]
         cluster.foodctl("reinit", "n2", node="n2", code=0, timeout_s=WAIT_S)
         stores = listed(cluster, "n1")["stores"]

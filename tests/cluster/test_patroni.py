@@ -58,7 +58,7 @@ POWER_LOSSES = int(os.environ.get("FOOD_PATRONI_ROUNDS") or size(1, 1, 2))
 FENCE_DEVICE_S, FENCING_DELAY_S = 5, 7
 RENEWED = "the leader with the lock"  # Patroni logs this after each renewal of the leader's lease
 FOLLOWING = "INFO: no action"  # and this after each loop of a standby that is not paused
-UNDO = "auth disable", "user grant-role shared root", "user delete patroni", "role delete patroni", "del / --prefix"
+UNDO = "auth disable", "user delete patroni", "role delete patroni", "del / --prefix"
 # Inserts every other number from $1 on, and prints each committed one with its time. It continues after an error.
 WRITER = f"""for ((i = $1; ; i += 2)); do
     psql -qc "INSERT INTO t VALUES ($i)" && echo $i $EPOCHREALTIME

@@ -21,6 +21,7 @@ class Users:
         self.enabled = False
         self.users: dict[str, set[str]] = {"shared": {"root"}}  # with their roles
         self.roles: dict[str, dict[tuple[bytes, bytes], int]] = {}
+        self.is_shared_granted_root = False
 
     def changed(self, change: str, args: list[Any]) -> Users | None:
         """Return a copy with the change applied, or None if the change is refused."""
@@ -28,6 +29,8 @@ class Users:
         match change, args:
             case "enable", [] if "root" in new.users.get("root", ()):
                 new.enabled = True
+                if not (self.enabled or self.is_shared_granted_root):
+                    new.users["shared"].discard("root")
             case "disable", []:
                 new.enabled = False
             case "add_user", [name, _] if name not in new.users:
@@ -36,6 +39,12 @@ class Users:
                 pass
             case "add_role", [name] if name not in new.roles:
                 new.roles[name] = {}
+            case "grant_role", ["shared", "root"]:
+                new.users["shared"].add("root")
+                new.is_shared_granted_root = True
+            case "revoke_role", ["shared", "root"]:
+                new.users["shared"].discard("root")
+                new.is_shared_granted_root = False
             case "grant_role", [name, role] if name in new.users and role in ("root", *new.roles):
                 new.users[name].add(role)
             case "grant", [role, key, end, kind] if role in new.roles:
@@ -54,8 +63,9 @@ class Users:
     def knows(self, user: str | None) -> bool:
         return user is None or not self.enabled or user in self.users
 
-    def allows(self, user: str | None, write: bool, first: bytes, end: bytes | None) -> bool:
-        if user is None or not self.enabled or "root" in self.users.get(user, ()):
+    def allows(self, user: str | None, write: bool, first: bytes, end: bytes | None, by_key: bool = False) -> bool:
+        """Return whether the user may read or write a range. `by_key` says that the request has that user's key."""
+        if user is None or not (self.enabled or by_key) or "root" in self.users.get(user, ()):
             return True
         granted = [
             (key, None if to == b"\0" else to or key + b"\0")

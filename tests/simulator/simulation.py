@@ -13,7 +13,7 @@ from support import linearizability as linear
 
 from food.core.catch_up import donor
 from food.core.raft.messages import Message
-from food.core.state.commands import USERS_VERSION
+from food.core.state.commands import LOG_VERSION, USERS_VERSION
 from food.daemon.net.wire import decode, encode
 from simulator import histories
 from simulator.applications import EVENTS_WITHIN_TICKS, LEASES_EXPIRE_WITHIN_TICKS, Applications, Versions, has_users
@@ -98,7 +98,8 @@ class Simulation:
         self.cluster = self._new_cluster()
         self.nodes = [Node(self, name) for name in self.names]
         self._by_name = {node.name: node for node in self.nodes}
-        self.newest_log = USERS_VERSION - (not has_users(seed))  # a newer one would change the recorded runs
+        # A newer version would change the recorded runs, but authentication needs one.
+        self.newest_log = LOG_VERSION if has_users(seed) else USERS_VERSION - 1
         self.applications = Applications(self, seed)
         self.versions = Versions(self, seed) if seed % 100 >= OLD_LOGS else None
         self.quotas = Quotas(self, seed) if has_quota(seed) else None

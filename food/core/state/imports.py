@@ -29,7 +29,9 @@ import msgpack
 from food.conditions.refusals import Reason
 from food.core.state.access import AccessControl
 from food.core.state.commands import (
+    CONFINEMENT_VERSION,
     IMPORT_OPS,
+    LOG_VERSION,
     RAISED_REVISION_MAX,
     RENEWED,
     REPLACE_OPS,
@@ -45,7 +47,7 @@ from food.core.state.commands import (
 from food.core.state.leases import LEASES_MAX, Lease
 from food.core.state.rows import HASH_BYTES, Keys, Row, keys_in
 from food.core.state.transaction import CHANGED_KEYS_MAX, LEASE_KEYS_MAX
-from food.core.state.users import Table
+from food.core.state.users import ROOT, SHARED, Table, check_version
 from food.shared.wire.queries import ROW_KEY, ROW_LEASE, ROW_REVISION, ROW_VALUE
 from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
 
@@ -187,10 +189,12 @@ class State(Keys, Protocol):
 # --- Before a command enters the log ---
 
 
-def check(op: str, args: Sequence[Any]) -> None:
-    """Validate an import command before it enters the log, and raise InvalidCommand if it is malformed."""
+def check(op: str, args: Sequence[Any], log_version: int) -> None:
+    """Validate an import command before it enters the log, and raise InvalidCommand if it is refused."""
     if op == BEGIN:
         check_announcement(*args)
+        if users := args[-1]:
+            check_version(Table(), "load", [users], log_version)
     elif op == ROWS:
         _check_items(*args[1:])
 
@@ -210,7 +214,7 @@ def check_announcement(name: str, keys: int, leases: int, size: int, revision: i
     if leases > LEASES_MAX:
         raise InvalidCommand("too_large", f"import refused: it has {leases} leases, but the limit is {LEASES_MAX}")
     if users:  # check the table's size with the longest numbers that it may have at the end
-        Table(revision=RAISED_REVISION_MAX).with_change(RAISED_REVISION_MAX, "load", [users])
+        Table(revision=RAISED_REVISION_MAX).with_change(RAISED_REVISION_MAX, "load", [users], LOG_VERSION)
 
 
 def _check_items(leases: bytes, rows: bytes) -> None:
@@ -293,13 +297,20 @@ def _begin(state: State, announced: Import) -> int:
         announced = announced._replace(revision=max(announced.revision, former.revision))
     else:
         _require_empty(state, announced.name)
-    if announced.users and state.access.table.is_customized:
+    if announced.users and _has_own_users(state):
         raise refused(Reason.HAS_USERS, "the cluster has users or roles of its own: restore with --no-users")
     if not is_resuming:
         state.reset_change_history(state.revision)  # earlier changes would be inconsistent with the imported rows
         state.discard_stored_rows_at_next_flush()  # an import reuses revisions, so no older row may remain on disk
     state.set_import_progress(announced)
     return len(state.rows)
+
+
+def _has_own_users(state: State) -> bool:
+    table = state.access.table
+    if state.log_version < CONFINEMENT_VERSION and ROOT not in table.users[SHARED].roles:
+        return True  # stored logs must replay as before
+    return table.is_customized
 
 
 def _load_batch(state: State, name: str, leases: Iterable[list[int]], rows: Iterable[list[Any]]) -> int:

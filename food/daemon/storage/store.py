@@ -43,6 +43,7 @@ from food.core.raft.replica_state import Recovered
 from food.core.raft.snapshot import SnapshotHeader
 from food.core.state import growth
 from food.core.state.commands import (
+    CONFINEMENT_VERSION,
     LEASE_OWNERS_VERSION,
     LOG_VERSION,
     LONG_TXN_VERSION,
@@ -76,10 +77,10 @@ FORMAT = 3
 # version 5 or newer; older versions would take the record of a replacement for damage. Format 8 has log version 6 or
 # newer; older versions would take a lease's owner for damage. Format 9 has log version 7 or newer; older versions would
 # take a membership's witness for damage. Format 10 has log version 8 or newer; older versions would take a session's
-# result of a long transaction for damage.
+# result of a long transaction for damage. Format 11 has log version 9 or newer.
 FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS, FORMAT_REPLACEMENT, FORMAT_LEASE_OWNERS = 4, 5, 6, 7, 8
-FORMAT_WITNESS, FORMAT_LONG_TXN = 9, 10
-FORMATS_READ = tuple(range(1, FORMAT_LONG_TXN + 1))
+FORMAT_WITNESS, FORMAT_LONG_TXN, FORMAT_CONFINEMENT = 9, 10, 11
+FORMATS_READ = tuple(range(1, FORMAT_CONFINEMENT + 1))
 ROW_ENTRIES_MAX = 1_000  # log entries in one row
 ROW_BYTES_MAX = 1024 * 1024  # writing a row makes three copies of it in memory
 SAVE_BYTES_MIN = 8 * 1024  # even the smallest save adds a page or two to the write-ahead log
@@ -352,7 +353,9 @@ class Store:
                 self._raise_format_for_members(unpack_members(entry.data))
 
     def _raise_format_for_version(self, version: int) -> None:
-        if version >= LONG_TXN_VERSION:
+        if version >= CONFINEMENT_VERSION:
+            self._raise_format(FORMAT_CONFINEMENT)
+        elif version >= LONG_TXN_VERSION:
             self._raise_format(FORMAT_LONG_TXN)
         elif version >= WITNESS_VERSION:
             self._raise_format(FORMAT_WITNESS)

@@ -16,7 +16,7 @@ from typing import IO, Any
 
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
-from food.client.users import ROOT, SHARED
+from food.client.users import Users
 from food.conditions.refusals import Reason
 from food.etcd_snapshot import reader
 from food.foodctl.backups import restore_plan as plan
@@ -28,6 +28,7 @@ from food.foodctl.disk_space import guarded_temporary_file
 from food.foodctl.interface import REFUSED, after_change, argument_bytes, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.progress import MIB, Progress
+from food.foodctl.shared_user import report_shared_user
 from food.shared.plurals import pluralize
 from food.shared.wire.codec import pack
 from food.shared.wire.restore_leases import RESTORE_LEASES
@@ -49,10 +50,6 @@ OPEN = (
 IMPORTED_WITHOUT_USERS = (
     "this snapshot has been imported already, but without its users and roles, so the cluster is open: add them with"
     " foodctl user and foodctl role, or delete all keys and leases and restore again"
-)
-SHARED_IS_ROOT = (
-    "authentication is enabled. The clients' shared key and the group food may still do everything:"
-    " foodctl user revoke-role shared root prevents that"
 )
 
 
@@ -133,14 +130,15 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         require_importable(contents, name)
         with make_client(options) as client:
             present = client.users()
-            loads = plan.loads_users(contents.users, present, in_use=False)
+            wanted = contents.users_for(present)
+            loads = plan.loads_users(wanted, present, in_use=False)
             has_aborted = _remove_stale_marker(client, contents)
             saved = plan.BackupOrigin(contents.snapshot.revision, created_at_s)
             revision = plan.first_revision(saved, time.time(), options.above)
             with after_change(ABORTED_OTHER) if has_aborted else nullcontext():
-                already_imported = _import(client, contents, revision, loads)
-    users = contents.users if loads else present
-    has_users = not contents.users.empty and users == contents.users
+                already_imported = _import(client, contents, revision, wanted if loads else None)
+    users = wanted if loads else present
+    has_users = not wanted.empty and users == wanted
     text = f"{pluralize(contents.keys, 'key')} and {pluralize(len(contents.leases), 'lease')} imported"
     fields = {
         "written": contents.keys - already_imported,
@@ -157,10 +155,12 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         text + (f"; an earlier run had imported {already_imported:,} of the keys" if already_imported else ""),
         fields,
     )
-    if not contents.users.empty and not has_users:
+    if not wanted.empty and not has_users:
         warn(plan.KEPT)
-    if not users.enabled or (loads and ROOT in users.users[SHARED].roles):
-        warn(SHARED_IS_ROOT if users.enabled else OPEN)
+    if users.enabled:
+        report_shared_user(present, users)
+    else:
+        warn(OPEN)
     return 0
 
 
@@ -184,10 +184,10 @@ def _remove_stale_marker(client: Client, contents: Contents) -> bool:
     return False
 
 
-def _import(client: Client, contents: Contents, revision: int, with_users: bool) -> int:
+def _import(client: Client, contents: Contents, revision: int, users: Users | None) -> int:
     """Import the snapshot, and return how many of its keys the cluster already had from an earlier run."""
-    users = pack(contents.users.for_loading()) if with_users else b""
-    announced = contents.keys, len(contents.leases), contents.bytes, revision, users
+    packed_users = pack(users.for_loading()) if users else b""
+    announced = contents.keys, len(contents.leases), contents.bytes, revision, packed_users
     try:
         already_imported = client.import_step("begin", contents.name, *announced)
     except OutcomeUnknown as error:
@@ -196,7 +196,7 @@ def _import(client: Client, contents: Contents, revision: int, with_users: bool)
         ) from None
     except Refused as error:
         if error.reason == Reason.IMPORTED:
-            if with_users and client.users().empty:
+            if users and client.users().empty:
                 raise Refused(IMPORTED_WITHOUT_USERS) from None
             return contents.keys
         if error.reason == Reason.NOT_EMPTY:

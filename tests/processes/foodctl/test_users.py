@@ -83,15 +83,16 @@ def test_users_survive_from_creation_to_a_restore(monkeypatch, tmp_path):
             assert root(line) == "OK"
         root("role grant app read a --to c")
         root("user grant-role alice app")
-        assert "disabled" in root(f"client-key --user alice {key}")
+        root(f"client-key --user alice {key}")
+        assert re.search("'alice'.*'secret'", root(f"--key-file {key} get secret", 6))
         assert "exists" in root(f"client-key --user alice {key}", 6) and len(root.table().users["alice"].keys) == 1
-        assert "revoke-role shared root" in root("auth enable")
-        root("user revoke-role shared root")
+        assert "grant-role shared root" in root("auth enable")
         (key_id,) = json.loads(root("user show alice --output json"))["keys"]
         assert key_id in key.read_text() and root("role show app") == "read a --to c\nreadwrite app/ --prefix"
         assert root("user list") == "alice  app\nroot  root\nshared"
         shared = f"--endpoints {cluster['n1'].endpoint} --key-file {cluster.key_file}"
-        assert re.search("'shared'.*'secret'", root(f"{shared} get secret", 6))
+        assert re.search("'shared'.*'secret'.*grant-role shared", root(f"{shared} get secret", 6))
+        root("user revoke-role shared root")  # scripts that were written for 0.10.0 do that
         assert json.loads(root(f"{shared} auth status --output json")) == {"enabled": True}
         wait_for_same_state(cluster)
         table = root.table()

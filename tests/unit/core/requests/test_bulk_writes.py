@@ -22,7 +22,7 @@ from food.core.requests.bulk_writes import expected_work
 from food.core.roles import primary
 from food.core.state import leases
 from food.core.state.callers import ROOT
-from food.core.state.commands import USERS_VERSION
+from food.core.state.commands import LOG_VERSION
 
 KEYS = 20  # of one bulk command, which alone exceeds the limits below
 
@@ -104,8 +104,8 @@ def test_a_retry_takes_the_place_of_its_deferred_write(
 @pytest.fixture
 def with_users(sim: ScriptedSimulation) -> ScriptedSimulation:
     """Return a cluster with the limits of `sim`, in which Alice may write only app/."""
-    cluster = bootstrapped(3, log_version=USERS_VERSION)
-    for change, *args in (WITH_ALICE[0], *WITH_ALICE):  # the first only raises the log version
+    cluster = bootstrapped(3, log_version=LOG_VERSION)
+    for change, *args in WITH_ALICE:
         cluster.send("n1", "auth", change, args)
         cluster.run(50)
     fill_leases(cluster)

@@ -9,7 +9,7 @@ from food.core.raft.messages import Ack, Append, Epoch
 from food.core.requests.quota import Quota
 from food.core.roles import primary as primary_module
 from food.core.roles.primary import PLAINTEXT_REFUSAL, READ_MS_MAX, Primary
-from food.core.state.commands import MIN_LOG_VERSION
+from food.core.state.commands import LOG_VERSION, MIN_LOG_VERSION
 from food.core.two_nodes.fenced_leases import FencedBoot
 
 EPOCH = Epoch(2, N1.store)
@@ -109,7 +109,7 @@ def test_a_lease_that_does_not_fit_is_refused_for_any_caller():
     ("args", "is_refused"), [(("auth", "enable", []), True), (("auth", "disable", []), False), (("open",), False)]
 )
 def test_without_encryption_only_the_commands_that_need_it_are_refused(args, is_refused):
-    assert (Leader(log_version=4, plaintext=True).ask(*args) == PLAINTEXT_REFUSAL) == is_refused
+    assert (Leader(log_version=LOG_VERSION, plaintext=True).ask(*args) == PLAINTEXT_REFUSAL) == is_refused
 
 
 # --- Leases ---

@@ -80,7 +80,7 @@ def test_every_change_can_be_undone(machine):
     for change in [
         ("grant_role", "root", "app"), ("revoke_role", "root", "app"),
         ("revoke", "app", b"drop", b""), ("remove_key", "alice", ALICES_KEY), ("disable",), ("add_role", "root"),
-        ("delete_role", "root"), ("delete_role", "app"),
+        ("grant_role", "shared", "root"), ("delete_role", "root"), ("delete_role", "app"),
     ]:  # fmt: skip
         assert machine.auth(*change).status == 0
     assert [user[3:] for user in machine.table[2]] == [[[], []], [[], []], [["root"], []]]

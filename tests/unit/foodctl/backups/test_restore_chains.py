@@ -38,7 +38,7 @@ USERS = {
     "none": [],
     "off": [("add_user", "own", b"")],
     "on": [*PROTECTED, ("grant", "app", b"a", b"b", 0), ("add_user", "app", b"$2a$"), ("add_key", "app", bytes(32))],
-    "on, and the shared key is not root": [*PROTECTED, ("revoke_role", "shared", "root")],
+    "on, and the shared key is root": [*PROTECTED, ("grant_role", "shared", "root")],
 }
 
 
@@ -180,9 +180,9 @@ GUEST = [("add_user", "guest", b""), ("add_key", "guest", GUEST_KEY)]  # has no 
 FILE_USERS = {
     "none": [],
     "off": GUEST,
-    "on": [*PROTECTED, *GUEST],
-    "closed": [*PROTECTED, *GUEST, ("revoke_role", "shared", "root")],
-    "closed, other users": [*PROTECTED, ("add_user", "other", b""), ("revoke_role", "shared", "root")],
+    "on": [*PROTECTED, *GUEST, ("grant_role", "shared", "root")],
+    "closed": [*PROTECTED, *GUEST],
+    "closed, other users": [*PROTECTED, ("add_user", "other", b"")],
 }
 USER_CHANGES = [
     [("add_user", "late", b"")],
@@ -429,7 +429,6 @@ def test_refused_users_leave_no_restore_marker(access_chain):
 def test_a_grant_that_0_3_0_made_before_its_mark_is_revoked(access_chain, way):
     chain, file = access_chain, access_chain.files["closed", "food"]
     chain.bootstrap()
-    chain.cluster.write(SHARED, "auth", "load", [pack(file.users.for_loading())])
-    chain.cluster.write(ROOT, "auth", "grant_role", ["shared", "root"])
+    chain.cluster.write(SHARED, "auth", "load", [pack(file.users.with_shared_as_root(True).for_loading())])
     chain.given = access_of(file.users)
     assert chain.leave(way, SHARED, file, None) == 0 and chain.users == file.users
