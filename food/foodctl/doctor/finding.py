@@ -70,7 +70,7 @@ MEANINGS = {
     "sbd-no-start-delay": "sbd fences food's two members, and `SBD_DELAY_START` is off or too short.",
     "sbd-sync-timeout": "The watchdog timeouts are too short for the quorum device's `sync_timeout`.",
     "selinux-denial": "SELinux has denied a program access to the client socket within the last hour.",
-    "shared-is-root": "Authentication is enabled, but the user `shared` still has the role `root`.",
+    "shared-is-root": "Authentication is enabled, but the user `shared` has the role `root` without a grant.",
     "short-consensus": "Corosync's `consensus` timeout is so short that a brief outage can get a node fenced.",
     "short-failover-s": "The loss of a node can stop writes for longer than `failover_s`.",
     "short-fence-gate": "The fence gate's bound, window or timeout is too short.",

@@ -66,6 +66,7 @@ TOLERATED = frozenset(
         "method-cycle",
         "missing-as-off",
         "no-fencing-delay",
+        "shared-is-root",
     }
 )
 
