@@ -457,6 +457,20 @@ def test_a_snapshot_brings_everything_back_after_all_disks_are_lost(plane: Contr
     assert plane.apis["n2"].has(collection("events", "restored") + "/e")
 
 
+def test_kubernetes_works_with_authentication(plane: ControlPlane) -> None:
+    """Later tests start anew, with an empty store or with etcd's data, so this one removes its users again."""
+    with contextlib.ExitStack() as undo:
+        for words in ("user delete kubernetes", "user delete root", "auth disable"):
+            undo.callback(plane.type, "n1", f"foodctl {words}")
+        plane.follow(*steps("Enable authentication"))
+        with goes_back_to_a_snapshot(plane, "authenticated", keeps_versions=False):
+            plane.follow(STOP)
+            plane.follow(*steps("Go back to a snapshot"))
+            plane.follow(START)
+        for node in plane.nodes:
+            plane.type(node, "foodctl doctor")
+
+
 # --- Starting anew ---
 
 
