@@ -115,6 +115,15 @@ def permissions():
     yield command("put", b"a", b"", by=ALICE)
 
 
+def unconfined_keys():
+    """Every decision that log version 9 has changed."""
+    as_shared, as_alice = (command("put", b"z", b"", by=caller) for caller in (Caller.of(SHARED), ALICE))
+    grant, revoke = auth("grant_role", "shared", "root"), auth("revoke_role", "shared", "root")
+    users = [["root", b"", 0, ["root"], []], ["alice", b"", 0, [], [PUBLIC_KEY]], ["shared", b"", 1, ["root"], []]]
+    yield from (4, grant, revoke, revoke, import_begin("one", users=packed_table(users)))
+    yield from (auth("load", packed_table(users)), as_alice, auth("enable"), as_shared, grant, revoke, as_shared)
+
+
 def imports():
     table = packed_table([["bob", b"", 0, [], []]])
     yield from (4, import_rows("one"), command("import_give_up"))
@@ -145,7 +154,7 @@ def aborted_import():
     yield from (command("import_give_up"), import_begin("one"), command("import_give_up"))
 
 
-LOGS = keys_and_leases, sessions, users_and_roles, permissions, imports, limits, aborted_import
+LOGS = keys_and_leases, sessions, users_and_roles, permissions, unconfined_keys, imports, limits, aborted_import
 
 
 def test_results_records_and_hash_equal_those_of_the_release(tmp_path):
