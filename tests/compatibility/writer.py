@@ -118,7 +118,9 @@ def freeze(sample, directories, expected):
     write_fields(sample / "expected.json", {"format": msgpack.unpackb(found), **expected})
 
 
-def store(sample, size=1, history=False, users=False, replaced=False, owners=False, witness=False, long=False):
+def store(
+    sample, size=1, history=False, users=False, replaced=False, owners=False, witness=False, long=False, grant=False
+):
     try:
         from support.daemons import Cluster
     except ImportError:
@@ -127,7 +129,7 @@ def store(sample, size=1, history=False, users=False, replaced=False, owners=Fal
         from food.core.commands import LOG_VERSION
     except ImportError:
         # The first release has no such constant, and later ones moved it. This keeps the imported name's spelling.
-        LOG_VERSION = 8 if long else 7 if witness else 6 if owners else 5 if replaced else 1  # noqa: N806
+        LOG_VERSION = 9 if grant else 8 if long else 7 if witness else 6 if owners else 5 if replaced else 1  # noqa: N806
 
     log_version = LOG_VERSION if users or replaced or owners or long else min(LOG_VERSION, 3)  # others are on demand
     options = {"program": ("-c", DAEMON_WITH_WITNESS)} if witness else {}
@@ -162,6 +164,8 @@ def store(sample, size=1, history=False, users=False, replaced=False, owners=Fal
             time.sleep(FLUSH_S)
             if users:
                 add_user("in the log")
+            if grant:
+                assert ask("w", [0, 0, 0, "auth", "grant_role", ["shared", "root"]])[0] == 0
             if size == 2:
                 time.sleep(PAIRING_S)
                 cluster["n2"].kill(signal.SIGTERM)  # n1 goes on alone
@@ -245,6 +249,10 @@ def store_with_witness(sample):
 
 def store_with_long_transactions(sample):
     store(sample, long=True)
+
+
+def store_with_shared_grant(sample):
+    store(sample, users=True, grant=True)
 
 
 def store_with_replacement(sample):
