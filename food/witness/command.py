@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import stat
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -12,6 +11,7 @@ from pathlib import Path
 from food.client.client import Client
 from food.client.endpoints import is_listening
 from food.client.errors import FoodError, Unavailable
+from food.shared.files.private_output import make_stdout_private
 from food.shared.logger import escape_control_chars
 from food.shared.parameters import Integer, numeric_address
 from food.shared.security.witness_file import DEFAULT_PATH, WitnessFile, describe_ambiguous_host, split_address
@@ -79,11 +79,10 @@ def _add(directory: Directory, args: argparse.Namespace) -> None:
     host, port = split_address(args.address)
     if ambiguity := describe_ambiguous_host(host):
         raise ValueError(ambiguity)
+    make_stdout_private()
     with _connect(directory) as client:
         added = clusters.add(client, directory, args.name)
         port = port or _listening_port(client)
-    if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
-        os.fchmod(sys.stdout.fileno(), 0o600)  # the shell has created the file, usually readable by everyone
     print(WitnessFile(added.witness, host, port, added.keys).format(), end="", flush=True)
     if not added.is_new:
         print(
