@@ -29,12 +29,14 @@ def main() -> int:
     gc.set_threshold(GC_THRESHOLD)
     try:
         from food.foodctl.command_line import main as run
+        from food.shared.error_text import install_exception_hooks
     except MemoryError:
         print("foodctl: out of memory: free some, and try again", file=sys.stderr)
         return EXIT_UNAVAILABLE
     except ImportError as error:
         print(f"foodctl: {_explain(error)}", file=sys.stderr)
         return EXIT_UNAVAILABLE
+    install_exception_hooks()  # the standard error of a scheduled backup goes to the journal
     gc.freeze()  # otherwise garbage collection at exit takes as long as a short command
     try:
         return run()

@@ -31,6 +31,7 @@ from food.foodctl.lock.inheritance import Inheritance
 from food.foodctl.messages import warn
 from food.foodctl.quoting import split_arguments
 from food.foodctl.stop_signals import interrupt_on_stop_signals
+from food.shared.files.private_output import make_stdout_private
 from food.shared.plurals import pluralize
 
 if TYPE_CHECKING:
@@ -85,6 +86,7 @@ def _add_watch(commands: Commands) -> None:
 
 
 def do_watch(options: argparse.Namespace) -> int:
+    make_stdout_private()
     # Ctrl-C is the normal way to stop.
     with make_client(options, waits_for_restore=True) as client, suppress(KeyboardInterrupt):
         events = client.watch(
@@ -233,6 +235,7 @@ def do_lease_revoke(options: argparse.Namespace) -> int:
 
 
 def do_lease_show(options: argparse.Namespace) -> int:
+    make_stdout_private()
     with make_client(options, waits_for_restore=True) as client:
         info = client.lease_info(options.lease)
     if info is None:
@@ -279,6 +282,7 @@ def _add_lock_and_elect(commands: Commands) -> None:
         example="mailer /usr/local/bin/mailer",
     )
     for command in (lock, elect):
+        command.set_defaults(runs_program=True)
         command.add_argument("--ttl", type=duration(TTL_S_MAX), metavar="SECONDS", help=ttl)
         command.add_argument(
             "--grace",

@@ -22,6 +22,7 @@ from food.client.retry import Request
 from food.etcd_snapshot.spool import NoSpace
 from food.etcd_snapshot.writer import Writer, writer_from_export
 from food.gateway.proto.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED, UNAVAILABLE, to_etcd_error
+from food.shared.error_text import install_exception_hooks
 
 TIMEOUT_S = 7.0  # as for the gateway's own requests
 TRIES_MAX = 3  # the export restarts if the primary changes
@@ -43,6 +44,7 @@ class _UsersClient(Client):
 
 
 def main() -> None:
+    install_exception_hooks()
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     job = json.loads(sys.stdin.readline())
     threading.Thread(target=_exit_with_gateway, daemon=True).start()

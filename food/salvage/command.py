@@ -23,6 +23,8 @@ from food.daemon.storage.damaged_salvage import DamagedSalvage
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.salvage import DiskRows, Salvage, ScratchFailed
 from food.foodctl.backups.save import atomic_create, write
+from food.shared.error_text import install_exception_hooks
+from food.shared.files.private_output import make_stdout_private
 from food.shared.plurals import pluralize
 
 PREFIX = re.compile(rb"/?[^/]*/(?:[^/]*/)?")  # up to two levels: /registry/events/
@@ -47,7 +49,9 @@ def main(argv: Sequence[str]) -> int:
         " of the store, too",
     )
     args = parser.parse_args(argv)
+    install_exception_hooks()
     try:
+        make_stdout_private()  # the summary names keys
         print("\n".join(_salvage(args.data_dir, args.file, allow_damage=args.allow_damage)))
     except StoreCorrupt as error:
         return _failed(f"{error}" if args.allow_damage else f"{error}; with --allow-damage, the rest can be saved")

@@ -17,12 +17,16 @@ from pathlib import Path
 from typing import Any
 
 from food.daemon.storage.checks import CHECKS
-from food.daemon.storage.errors import StoreCorrupt, classify, describe, is_read_error
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, describe, is_read_error
+from food.shared.error_text import describe_bug, install_exception_hooks
+from food.shared.host.core_dumps import forbid_core_dumps
 
 NICE = 10
 
 
 def main() -> int:
+    forbid_core_dumps()
+    install_exception_hooks()
     directory = Path(sys.argv[1])
     with contextlib.suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, 0, max(NICE, os.getpriority(os.PRIO_PROCESS, 0)))
@@ -43,4 +47,6 @@ def run_check(directory: Path, name: str, *arguments: Any) -> dict[str, Any]:
         if is_read_error(error):
             return {"damage": describe(path, error)}
         classified = classify(path, error)
-        return {"damage" if isinstance(classified, StoreCorrupt) else "error": str(classified) or repr(classified)}
+        if isinstance(classified, StoreCorrupt):
+            return {"damage": str(classified)}
+        return {"error": str(classified) if isinstance(classified, StoreBroken) else describe_bug(error)}

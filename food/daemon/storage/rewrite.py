@@ -29,6 +29,7 @@ from food.daemon.storage.defragmenter import feeding_watchdog
 from food.daemon.storage.errors import StoreBroken, describe
 from food.daemon.storage.segments import KEY, ROW_BYTES, VALUE
 from food.daemon.storage.store import REWRITE_DIRECTORY, Store
+from food.shared.error_text import describe_bad_data
 from food.shared.files.durable import sync_path
 from food.shared.files.quarantine import QUARANTINE_PREFIX, STAMP_FORMAT
 
@@ -161,8 +162,10 @@ class Rewrite(Store):
                 yield
             except (OSError, sqlite3.Error) as error:
                 raise CannotRewrite(describe(directory, error)) from error
-            except (StoreBroken, ValueError, LookupError, OverflowError, AssertionError) as error:
+            except StoreBroken as error:
                 raise CannotRewrite(str(error)) from error
+            except (ValueError, LookupError, OverflowError, AssertionError) as error:
+                raise CannotRewrite(describe_bad_data(error)) from error
         except CannotRewrite:
             self.abandon()
             raise
