@@ -144,6 +144,7 @@ class Scrubbing:
         node = self._node
         store: Any = scrubbed_disk.Store(node.disk, node.running.local, self._on_disk_checked, self._on_repaired)
         record: Any = SimpleNamespace(position=None, save=lambda: None, add_finding=self._on_finding)
+        record.save_names = lambda what, keys: ""
         logger: Any = SimpleNamespace(**dict.fromkeys(("notice", "warning", "error"), self._log))
         self._scrubber = Scrubber(node.running, store, record, logger, node.now, PARTS)
 
@@ -175,7 +176,7 @@ class Scrubbing:
 
     # --- The oracle ---
 
-    def _on_finding(self, place: str, text: str) -> None:
+    def _on_finding(self, place: str, text: str, keys: tuple[bytes, ...] = ()) -> None:
         self._log(f"damage found {place}: {text}")
         if place == DISK:
             must(self.disk_flip is not None, NOT_SAVED)

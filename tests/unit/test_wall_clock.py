@@ -33,6 +33,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("rewrite.py", "time.strftime"),
         ("data_directory.py", "time.strftime"),
         ("record.py", "time.time"),  # how long a warning of damaged data lasts across a restart
+        ("damaged_keys.py", "time.strftime"),  # when the damage was found
         ("commands.py", "time.strftime"),  # above `foodctl status --watch`
         ("daemon.py", "time.time_ns"),  # for `foodctl history`, like the next two
         ("status_text.py", "time.localtime"),

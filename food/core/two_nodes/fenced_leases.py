@@ -17,8 +17,7 @@ from food.core.state import lease_owners
 from food.core.state.commands import LEASE_OWNERS_VERSION
 from food.core.state.leases import Lease, Owner
 from food.core.two_nodes.pair import Pair, PairObserver
-
-KEY_BYTES_SHOWN_MAX = 120
+from food.shared.plurals import pluralize
 
 
 class FencedBoot(NamedTuple):
@@ -103,9 +102,8 @@ class FencedLeases:
         return all(key.startswith(prefixes) for key in lease.keys)
 
     def log_early_end(self, fenced: FencedBoot, lease_id: int) -> None:
-        keys = self._local.state.leases[lease_id].keys
-        shown = repr(min(keys)[:KEY_BYTES_SHOWN_MAX])[1:] + (f" and {len(keys) - 1} more" if len(keys) > 1 else "")
+        keys = pluralize(len(self._local.state.leases[lease_id].keys), "key")
         cause = f"its holder ran on {fenced.node}, which was fenced"
         self._local.outbox.log_change(
-            "notice", f"lease ended early: {lease_id} (hex {lease_id:x}), with key {shown}: {cause}"
+            "notice", f"lease ended early: {lease_id} (hex {lease_id:x}), with {keys}: {cause}"
         )

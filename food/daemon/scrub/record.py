@@ -9,9 +9,10 @@ from __future__ import annotations
 import contextlib
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from food.daemon.scrub import damaged_keys
 from food.daemon.storage.sync_progress import SyncProgress
 from food.shared.files.durable import replace_file
 
@@ -58,11 +59,23 @@ class ScrubRecord:
     def completed_s_ago(self) -> int | None:
         return None if self.completed_s is None else int(time.monotonic() - self.completed_s)
 
-    def add_finding(self, place: str, text: str) -> None:
+    def add_finding(self, place: str, text: str, keys: Sequence[bytes] = ()) -> None:
         """Log and count damage in MEMORY or on DISK, and begin the day of warnings."""
-        self._log_error(f"damage found: this node has damaged data {place}: {text}")
+        where = self.save_names(f"damaged {place}", keys)
+        self._log_error(f"damage found: this node has damaged data {place}: {text}{where}")
         self.findings, self.place, self._found_s = self.findings + 1, place, time.monotonic()
         self.save()
+
+    def save_names(self, what: str, keys: Sequence[bytes]) -> str:
+        """Write the names of damaged keys to their file, and return a parenthesis that says where they are."""
+        if not keys:
+            return ""
+        try:
+            with self.syncs.syncing(2):  # the file, and then its directory
+                damaged_keys.append(self._path.parent, what, keys)
+        except OSError as error:
+            return f" (the names cannot be saved: {error.strerror})"
+        return f" (named in {self._path.with_name(damaged_keys.FILE)})"
 
     def _fields(self) -> tuple[object, ...]:
         return self.findings, self.completed_s, self.position

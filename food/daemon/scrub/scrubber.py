@@ -29,12 +29,12 @@ from food.daemon.storage.errors import (
     StoreCorrupt,
     StoreUnreadable,
     describe,
-    describe_keys,
     salvage_advice,
 )
 from food.daemon.storage.rewrite import CannotRewrite, Rewrite
 from food.daemon.storage.store import Store
 from food.shared.logger import Logger
+from food.shared.plurals import pluralize
 
 MEMORY_BURST_S, DISK_BURST_S = 0.003, 0.1  # of processor time. The former delays the loop, by at most one more step
 PROGRESS_SAVE_MS = 60_000
@@ -151,8 +151,8 @@ class Scrubber:
         segments = self._store.segments
         if segments.keys_damaged_in_memory:
             self._memory.report(*segments.keys_damaged_in_memory)
-        for text in self._memory.take_findings():
-            self._record.add_finding(MEMORY, text)
+        for finding in self._memory.take_findings():
+            self._record.add_finding(MEMORY, finding.text, finding.keys)
             self._begin_rewriting_history()  # a damaged old value may have been saved there
         if self._disk.is_waiting and (outcome := self._disk.poll()):
             self._on_disk_outcome(outcome)
@@ -343,7 +343,11 @@ class Scrubber:
         return StoreBroken(f"{damage}; {self._describe_loss(self._repair_failure)}")
 
     def _describe_loss(self, failure: CannotRewrite) -> str:
-        lost = f"this node has no good copy of {describe_keys(failure.keys)}" if failure.keys else str(failure)
+        """Return what is lost and how to save the rest, after writing the names of the lost keys to their file."""
+        lost = str(failure)
+        if failure.keys:
+            where = self._record.save_names("no good copy", failure.keys)
+            lost = f"this node has no good copy of {pluralize(len(failure.keys), 'key')}{where}"
         return f"{lost}; if no other node has the data, {salvage_advice(failure.rescued or self._store.path.parent)}"
 
     @contextlib.contextmanager

@@ -6,8 +6,9 @@ import errno
 import re
 import shlex
 import sqlite3
-from collections.abc import Sequence
 from pathlib import Path
+
+from food.shared.error_text import describe_bad_data
 
 DIRECTORY_REMEDY = "the directory must exist and be writable by the daemon"
 DISK_REMEDY = "see the kernel log (dmesg); free disk space, or replace the disk"
@@ -40,7 +41,6 @@ DAMAGE = ("SQLITE_CONSTRAINT", "SQLITE_CORRUPT", "SQLITE_ERROR", "SQLITE_MISMATC
 READ_ERRNOS = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)  # file systems report their own checksums with the last two
 # A short read means that the write-ahead log has lost its end.
 SQLITE_READ_ERRORS = ("SQLITE_IOERR_READ", "SQLITE_IOERR_SHORT_READ", "SQLITE_IOERR_CORRUPTFS")
-KEYS_NAMED_MAX, KEY_CHARS_MAX = 10, 60
 # SQLite's checks list a page that they could not load among their findings. 7 is SQLITE_NOMEM, 3082 SQLITE_IOERR_NOMEM.
 NOT_ALLOCATED = re.compile(r"error code=(7|3082)\b|out of memory", re.IGNORECASE)
 NOT_LOADED = re.compile(r"failed to get page", re.IGNORECASE)  # names no cause
@@ -56,6 +56,16 @@ class StoreOutOfMemory(StoreBroken):
 
 class StoreCorrupt(StoreBroken):
     """The disk returned data that food did not write. This node must not vote with it."""
+
+    keys: tuple[bytes, ...] = ()  # those in the damaged part, as far as they are known
+
+
+class SegmentDamaged(ValueError):
+    """A stored batch of rows does not match its checksum. The message counts its `keys`, but does not name them."""
+
+    def __init__(self, text: str, keys: tuple[bytes, ...]):
+        super().__init__(text)
+        self.keys = keys
 
 
 class StoreUnreadable(StoreBroken):
@@ -78,16 +88,9 @@ def describe(path: Path, error: Exception) -> str:
     if isinstance(error, OSError):
         name, path, what = errno.errorcode.get(error.errno or 0, ""), error.filename or path, error.strerror
     else:
-        name, what = getattr(error, "sqlite_errorname", ""), str(error)
+        name, what = getattr(error, "sqlite_errorname", ""), describe_bad_data(error)
     remedy = REMEDIES.get(name) or REMEDIES.get("_".join(name.split("_")[:2]))
     return f"{path}: {what}" + (f": {remedy}" if remedy else "")
-
-
-def describe_keys(keys: Sequence[bytes]) -> str:
-    """Name the first few of the keys, and count the others."""
-    named = ", ".join(repr(key[:KEY_CHARS_MAX])[1:] for key in keys[:KEYS_NAMED_MAX])
-    more = f" and {len(keys) - KEYS_NAMED_MAX:,} more" if len(keys) > KEYS_NAMED_MAX else ""
-    return f"the key{'s' * (len(keys) > 1)} {named}{more}"
 
 
 def salvage_advice(directory: Path) -> str:
@@ -106,8 +109,12 @@ def classify(path: Path, error: Exception) -> Exception:
     name = getattr(error, "sqlite_errorname", "")
     if isinstance(error, OSError) or (name and not name.startswith(DAMAGE)):
         return StoreBroken(describe(path, error))
+    if isinstance(error, SegmentDamaged):
+        corrupt = StoreCorrupt(f"{path} is corrupt: {error}")
+        corrupt.keys = error.keys
+        return corrupt
     if isinstance(error, sqlite3.Error | ValueError | TypeError | LookupError | AssertionError | ArithmeticError):
-        return StoreCorrupt(f"{path} is corrupt: {error}")
+        return StoreCorrupt(f"{path} is corrupt: {describe_bad_data(error)}")
     return error
 
 

@@ -19,24 +19,29 @@ from food.shared.logger import Logger
 
 
 def open_store(
-    directory: Path, open_as: Callable[[type[Store]], Store], logger: Logger, on_damage: Callable[[str], None]
+    directory: Path,
+    open_as: Callable[[type[Store]], Store],
+    logger: Logger,
+    on_damage: Callable[[str, tuple[bytes, ...]], None],
 ) -> Store:
     """Open the store. If it is beyond repair, move it aside and create an empty one, which cannot vote.
 
-    `open_as` opens the store in `directory` with the given class. Raises StoreBroken.
+    `open_as` opens the store in `directory` with the given class. `on_damage` gets the description of any damage, and
+    the affected keys. Raises StoreBroken.
     """
     try:
         _prepare_files(directory, logger)
     except OSError as error:
         raise StoreBroken(describe(directory, error)) from error
     except StoreCorrupt as error:
-        on_damage(str(error))
+        on_damage(str(error), error.keys)
         quarantine_and_log(directory, str(error), logger)
     try:
         return open_as(Store)
     except StoreCorrupt as error:
         damage = str(error)  # leave the handler first: the exception's frames hold a part of the state
-    on_damage(damage)
+        keys = error.keys
+    on_damage(damage, keys)
     with contextlib.suppress(StoreCorrupt):
         store = open_as(MendedStore)
         logger.notice("damage repaired: it affected only obsolete data, which has been dropped")

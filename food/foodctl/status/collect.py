@@ -43,6 +43,10 @@ PACEMAKER_LOG = "/var/log/pacemaker/pacemaker.log"
 MAY_HAVE_SECRET = re.compile(
     r'<\w[^>]*="|nvpair|cib_perform_op|stderr: \[|executing: /|passw|^\s*key\s*[:=]|client-secret', re.I
 )
+# compat: 0.10 named keys in these messages, and its log outlasts the upgrade.
+NAMES_KEYS = re.compile(
+    r"""( may not (?:read|write)|(?:of|with|holds)(?: the)? keys?) (?:the keys [a-z ]+)?(?:['"]|\\"|&apos;|&quot;).*"""
+)
 
 COMMANDS = (
     "cat /etc/os-release",
@@ -82,6 +86,7 @@ def do_collect(options: argparse.Namespace) -> int:
     except (FoodError, OSError, ValueError) as error:
         sections["foodctl history" if sections else "foodctl status"] = str(error)
     sections |= collect()
+    sections = {title: NAMES_KEYS.sub(r"\1 ...", text) for title, text in sections.items()}
     if options.output == "json":
         report = json.dumps(sections) + "\n"
     else:

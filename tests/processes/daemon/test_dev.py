@@ -66,7 +66,8 @@ def test_a_daemon_with_damaged_memory_is_restarted(tmp_path: Path) -> None:
         on_disk(tmp_path / "data", lambda recovered: b"precious" in recovered.state.rows)
         daemon = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()[0]
         assert flip_in_process(daemon, value)
-        assert "precious" in process.stdout.readline()
+        assert "damaged" in process.stdout.readline()
+        assert "precious" in (tmp_path / "data/damaged-keys").read_text()
         assert food.get("precious").value == value and process.poll() is None
 
 

@@ -42,7 +42,7 @@ def test_an_export_fails_with_the_cause(kind):
     name = local.query("export", kind).value[0]
     flip_bit(local.state.rows[b"key"])
     result = local.query("export", [name, 1])
-    assert result.status == "refused" and "'key'" in result.value["text"]
+    assert result.status == "refused" and "the checksum of 1 key" in result.value["text"]
 
 
 def test_damaged_users_do_not_get_into_a_backup():

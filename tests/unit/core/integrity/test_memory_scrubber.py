@@ -53,8 +53,8 @@ def test_a_damaged_row_is_named_once():
     flip_bit(machine.state.rows[KEYS[5]])
     assert not run_pass(scrubber) and scrubber.passes == 1
     scrubber.report(KEYS[1])
-    assert scrubber.damage.keys == (KEYS[5],) and "'key 5'" in scrubber.damage.text
-    assert scrubber.take_findings() == [scrubber.damage.text] and not scrubber.take_findings()
+    assert scrubber.damage.keys == (KEYS[5],) and "key 5" not in scrubber.damage.text
+    assert scrubber.take_findings() == [scrubber.damage] and not scrubber.take_findings()
 
 
 @pytest.mark.parametrize("bit", range(8 * len(KEYS[0])))
@@ -184,4 +184,4 @@ def test_findings_and_their_texts_are_bounded():
         scrubber.step()
     scrubber.report(*[b"k" * 1_000] * 50)
     findings = scrubber.take_findings()
-    assert len(findings) == FINDINGS_MAX and "47 more" in findings[-1] and len(findings[-1]) < 300
+    assert len(findings) == FINDINGS_MAX and "50 keys" in findings[-1].text and len(findings[-1].text) < 300

@@ -33,7 +33,9 @@ def filled(directory):
 
 class RestartedNode(ScrubbedNode):
     def open(self, directory):
-        return open_store(directory, lambda kind: kind(directory, "n1"), self.logger, self.errors.append)
+        return open_store(
+            directory, lambda kind: kind(directory, "n1"), self.logger, lambda text, keys: self.errors.append(text)
+        )
 
 
 def run_until_exit(node):
