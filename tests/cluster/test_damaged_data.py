@@ -32,7 +32,7 @@ def flip(cluster: Cluster, node: str, place: str, value: str) -> int:
     else:
         call = f"sum(flip_in_file(Path('{DATA}', name), {value.encode()!r}) for name in ('food.db', 'food.db-wal'))"
     with open(bit_flips.__file__) as module:
-        program = f"{module.read()}\nfrom pathlib import Path\nprint({call})"
+        program = f"{module.read()}\nprint({call})"
     return int(cluster.lab.run(node, [packages.PYTHON, "-"], input=program).stdout)
 
 

@@ -4,7 +4,10 @@ import contextlib
 import ctypes
 import os
 import re
+import signal
 import sys
+import time
+from pathlib import Path
 
 
 def flip_bit(data, bit=-1):
@@ -17,16 +20,32 @@ def flip_bit(data, bit=-1):
 
 def flip_in_process(pid, pattern):
     """Flip the last bit of each copy of `pattern` in another process's heap, and return how many there were."""
-    count = 0
+    addresses, flipped = [], pattern[:-1] + bytes([pattern[-1] ^ 1])
     with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory, open(f"/proc/{pid}/maps") as maps:
         for start, end in re.findall(r"^(\w+)-(\w+) rw-p \S+ \S+ 0\b", maps.read(), re.MULTILINE):
             address = int(start, 16)
             with contextlib.suppress(OSError):  # the region has been unmapped meanwhile
-                for found in re.finditer(
-                    re.escape(pattern), os.pread(memory.fileno(), int(end, 16) - address, address)
-                ):
-                    count += os.pwrite(memory.fileno(), bytes([pattern[-1] ^ 1]), address + found.end() - 1)
+                region = os.pread(memory.fileno(), int(end, 16) - address, address)
+                addresses += [address + found.start() for found in re.finditer(re.escape(pattern), region)]
+        count = 0
+        with _stopped(int(pid)):  # a copy in freed memory can be overwritten at any time, even by malloc's own data
+            for address in addresses:
+                with contextlib.suppress(OSError):
+                    if os.pread(memory.fileno(), len(pattern), address) == pattern:
+                        os.pwrite(memory.fileno(), flipped, address)
+                        count += 1
     return count
+
+
+@contextlib.contextmanager
+def _stopped(pid):
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        while Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] not in "TZ":
+            time.sleep(0.001)
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
 
 
 def flip_in_file(path, pattern):
