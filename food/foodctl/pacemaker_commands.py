@@ -17,7 +17,8 @@ def add_setup(commands: Commands) -> None:
         "setup",
         _setup,
         "Creates the clone with the settings for production, or adds what an existing one lacks. A new clone gets "
-        "the takeover wherever that is safe, and on two nodes the witness in /etc/food/witness. It shows its plan "
+        "the takeover wherever that is safe, and on two nodes the witness in /etc/food/witness. If that "
+        "witness does not work, it creates a clone on two nodes only with the argument witness=. It shows its plan "
         "and asks, and refuses a cluster in which the doctor would still find a danger. It applies the whole plan or "
         f"nothing, waits for up to {SETUP_S:g} s or --timeout until a failover would work, and lists what is left to "
         "do. Run it as root on a node, also again after an interruption. It configures that node's cluster, and so "

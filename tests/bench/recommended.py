@@ -90,6 +90,8 @@ class SetupCluster(Cluster):
         options = [option.replace("FILE", witness.FILE) for option in self.setup.options]
         if not self.has_takeover:
             options.append(takeovers.NO_TAKEOVER)
+        if setups.WITNESS not in self.setup.options:
+            options.append("witness=")
         takeovers.set_up(self, *options)
 
     def wait_ready(self) -> str:

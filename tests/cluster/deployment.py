@@ -107,6 +107,7 @@ class Deployment:
         if "<rsc_colocation" in cib:
             return
         declined = [] if self.setup.has_takeover else ["takeover_ms="]
+        declined += [] if self.setup.has_witness else ["witness="]
         self.cluster.operator("foodctl", "setup", "--yes", "--allow-restart", *self.parameters, *declined, *parameters)
         for command in recipes.shell("vip.pcs.sh"):
             if not ("IPaddr2" in command and "IPaddr2" in cib):

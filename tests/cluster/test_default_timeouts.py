@@ -27,7 +27,7 @@ POWER_LOSSES = size(1, 1, 2)
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[Cluster]:
     with new_cluster("defaults", 2, tmp_path, token_ms=recipes.DEFAULT_TOKEN_MS) as cluster:
-        print(cluster.foodctl("setup", "--yes", code=0, timeout_s=3 * WAIT_S).out)
+        print(cluster.foodctl("setup", "--yes", "witness=", code=0, timeout_s=3 * WAIT_S).out)
         yield cluster
 
 

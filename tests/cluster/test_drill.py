@@ -22,7 +22,8 @@ only_pair = pytest.mark.parametrize("drilled", [2], ids=["two"], indirect=True, 
 @pytest.fixture(scope="module", params=[2, 3], ids=["two", "three"])
 def drilled(request, tmp_path_factory):
     with new_cluster("drill", request.param, tmp_path_factory.mktemp("drill")) as cluster:
-        cluster.foodctl("setup", "--yes", "takeover_ms=", code=0)  # test_drill_takeover.py has the takeover
+        # test_drill_takeover.py has the takeover.
+        cluster.foodctl("setup", "--yes", "witness=", "takeover_ms=", code=0)
         yield cluster
 
 

@@ -33,6 +33,7 @@ TOOLS = "cibadmin crm_attribute crm_diff crm_resource crm_simulate attrd_updater
 BEFORE_COMMIT = ("cibadmin --modify*", "crm_simulate*--node-fail*", "crm_attribute*transition-delay*", "crm_diff*")
 AFTER_COMMIT = ("crm_simulate --live-check*", "attrd_updater*")
 COMMIT = "cibadmin --patch*"
+PLAIN_PAIR = "witness="
 
 
 def setup(cluster, *words, code=0, node="n1"):
@@ -99,8 +100,13 @@ def test_one_command_sets_up_a_new_cluster(tmp_path, nodes, shell):
     with new_cluster("setup", nodes, tmp_path, token_ms=DEFAULT_TOKEN_MS) as cluster:
         for node in cluster.hosts:
             cluster.operator("rm", *(f"/usr/sbin/{program}" for program in SHELLS[shell]), node=node)
-        assert ("pcs " in cluster.foodctl("setup", "--dry-run", code=0, timeout_s=COMMAND_S).out) == (shell == "pcs")
-        output = cluster.foodctl("setup", "--yes", code=0, timeout_s=COMMAND_S).out
+        command = ["setup"]
+        if nodes == 2:
+            empty = configuration(cluster)
+            command.append(setup(cluster, code=REFUSED)["error"].split()[-1])
+            assert configuration(cluster) == empty
+        assert ("pcs " in cluster.foodctl(*command, "--dry-run", code=0, timeout_s=COMMAND_S).out) == (shell == "pcs")
+        output = cluster.foodctl(*command, "--yes", code=0, timeout_s=COMMAND_S).out
         print(output)
         assert_ready(cluster)
         recipes.assert_sane(cluster)
@@ -131,24 +137,22 @@ def test_after_plain_setup_writes_resume_within_two_seconds_of_a_power_loss(tmp_
 
 
 @only_long
-def test_a_witness_whose_file_is_on_only_one_node_is_withdrawn(tmp_path):
-    with new_cluster("setup-withdrawn", 2, tmp_path) as cluster:
+def test_a_witness_whose_file_is_on_only_one_node_fails_the_command(tmp_path):
+    with new_cluster("setup-one-file", 2, tmp_path) as cluster:
         witness.start(cluster.lab)
-        text = witness.new_file(cluster.lab, "withdrawn")
+        text = witness.new_file(cluster.lab, "one-file")
         witness.install_file(cluster.lab, text, "n1")
-        notes = "\n".join(setup(cluster)["notes"])
-        assert f"n2: witness file {witness.FILE}" in notes
-        assert not re.search("witness|takeover_ms|food-gate", configuration(cluster)[1])
-        assert_ready(cluster)
+        error = setup(cluster, code=OUTCOME_UNKNOWN)["error"]
+        assert f"n2: witness file {witness.FILE}" in error and f"`foodctl setup {PLAIN_PAIR}`" in error
 
         witness.install_file(cluster.lab, text, "n2")
-        setup(cluster, *re.search("run: foodctl setup (.*)", notes)[1].split())
+        assert not setup(cluster)["changed"]
         assert all(status["witness"] and status["takeover_ms"] for status in cluster.statuses())
         assert_ready(cluster)
 
 
 @only_long
-def test_a_default_that_a_killed_setup_has_not_withdrawn_fails_the_next_one(tmp_path):
+def test_a_witness_that_does_not_work_after_a_killed_setup_fails_the_next_one(tmp_path):
     with new_cluster("setup-kept", 2, tmp_path) as cluster:
         witness.start(cluster.lab)
         for node in cluster.hosts:
@@ -164,9 +168,9 @@ def test_a_killed_setup_is_finished_by_the_next_one(tmp_path):
     with new_cluster("setup-killed", 2, tmp_path) as cluster:
         empty = configuration(cluster)
         for at in BEFORE_COMMIT:
-            kill_setup(cluster, at)
+            kill_setup(cluster, at, PLAIN_PAIR)
             assert configuration(cluster) == empty
-        kill_setup(cluster, COMMIT)
+        kill_setup(cluster, COMMIT, PLAIN_PAIR)
         complete = configuration(cluster)
         assert complete != empty
         for at in AFTER_COMMIT:
@@ -204,7 +208,7 @@ def test_the_plan_shows_the_restarts_that_a_refresh_has_made_necessary(tmp_path)
         return change
 
     with new_cluster("setup-refresh", 2, tmp_path) as cluster:
-        setup(cluster)
+        setup(cluster, PLAIN_PAIR)
         refresh("--node", *cluster.backups())
         plan(cluster.backups())
         refresh()
@@ -261,7 +265,7 @@ def test_each_obstacle_is_named_with_a_remedy_that_works(tmp_path):
             cluster.sh("n1", finding["command"])
         with without_agent(cluster, "n2"):
             setup(cluster, node="n2", code=REFUSED)
-            remedy = setup(cluster, code=OUTCOME_UNKNOWN)["error"]
+            remedy = setup(cluster, PLAIN_PAIR, code=OUTCOME_UNKNOWN)["error"]
         (finding,) = setup(cluster, code=REFUSED)["findings"]
         assert finding["command"] in remedy
         cluster.sh("n1", finding["command"])
@@ -273,7 +277,7 @@ def test_each_obstacle_is_named_with_a_remedy_that_works(tmp_path):
         assert all(cluster.daemon(node) != pid for node, pid in daemons.items())
         assert_ready(cluster)
 
-        setup(cluster, "--id=kv", "port=10002")
+        setup(cluster, "--id=kv", "port=10002", PLAIN_PAIR)
         assert_ready(Cluster(cluster.lab, resource="kv"))
 
 

@@ -42,7 +42,7 @@ def pair(tmp_path_factory):
 
 @pytest.fixture
 def served(pair):
-    run(pair, "setup", "--yes", code=0)
+    run(pair, "setup", "--yes", "witness=", code=0)
     return pair
 
 

@@ -36,7 +36,7 @@ NAMES = (f"cluster{number}" for number in itertools.count())
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
     with new_cluster("witness", 2, tmp_path_factory.mktemp("witness")) as cluster:
-        cluster.foodctl("setup", "--yes", code=0)
+        cluster.foodctl("setup", "--yes", "witness=", code=0)
         yield cluster
 
 
@@ -129,7 +129,7 @@ def test_setup_refuses_an_unusable_witness_before_anything_changes(plain):
 
 def test_a_deleted_resource_that_is_created_with_another_clusters_witness_file_does_not_use_it(pair):
     lab, second = pair.lab, ("--id", "second", "setup", "--yes", "port=10002", "takeover_ms=")
-    pair.foodctl(*second, code=0)
+    pair.foodctl(*second, "witness=", code=0)
     pair.sh("n1", "pcs resource delete second")
     cluster_id = pair.wait_status("n1")["cluster"]
     try:

@@ -154,7 +154,7 @@ def test_a_patch_is_repeated_after_a_change_of_the_status_but_not_after_a_timeou
         return run(*argv, **more)
 
     monkeypatch.setattr(cli, "run", disturbed)
-    Foodctl()("setup", "--yes", code=OUTCOME_UNKNOWN)
+    Foodctl()("setup", "--yes", "witness=", code=OUTCOME_UNKNOWN)
     assert len(patches) == 2 and cluster.resource().promotable
 
 

@@ -12,7 +12,7 @@ from support.marks import only_long
 
 from food import __version__
 from food.foodctl.facts import gather
-from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED
+from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, UNAVAILABLE
 from food.foodctl.setup import command, witness
 from food.foodctl.setup.readiness import Ineffective
 from food.pacemaker.facts import fence_gate, scheduler
@@ -36,6 +36,7 @@ def cluster(tmp_path, monkeypatch):
 
     cluster = FileCluster(tmp_path, monkeypatch)
     cluster.skip_simulations()
+    cluster.declines_witness = False
     cluster.reply = UNUSED
     load(cluster)
     write_witness_file(cluster.witness_file)
@@ -60,6 +61,13 @@ def chosen(cluster, name="food"):
 
 def notes(result):
     return "\n".join(result.json()["notes"])
+
+
+def refusal(cluster, *words):
+    """Return the error with which setup refuses a plain pair. Assert that it ends with the argument that allows one."""
+    error = cluster.setup("--yes", *words, code=REFUSED).json()["error"]
+    assert error.endswith(" witness=") and error.count("nothing was changed") == 1
+    return error
 
 
 def follow_advice(cluster, text):
@@ -106,18 +114,27 @@ def test_a_default_yields_to_the_operators_choice(cluster, nodes, words, expecte
     assert not cluster.setup("--yes").json()["changed"], "an existing clone has got a default"
 
 
-def test_a_witness_that_does_not_answer_is_left_out_and_can_be_added_as_advised(cluster):
+def test_a_pair_without_a_working_witness_is_created_only_on_request(cluster):
     cluster.reply = WitnessReply(0, error=UNREACHABLE)
-    text = notes(cluster.setup("--yes"))
-    assert not chosen(cluster) and UNREACHABLE in text and "nothing was changed" not in text
+    assert UNREACHABLE in refusal(cluster)
+    text = notes(cluster.setup("--yes", "witness="))
+    assert not chosen(cluster)
+    assert not cluster.setup("--yes").json()["changed"], "an existing plain pair stays as it is"
     cluster.reply = UNUSED
     follow_advice(cluster, text)
     assert chosen(cluster) == BOTH
 
 
 @only_long
+@pytest.mark.parametrize("words", [["--dry-run"], ["takeover_ms="], ["--allow-restart", "etcd_port=2379"]])
+def test_no_other_argument_permits_a_plain_pair(cluster, words):
+    cluster.witness_file.unlink()
+    refusal(cluster, *words)
+
+
+@only_long
 @pytest.mark.parametrize("fault", ["missing", "empty", "readable", "another cluster's"])
-def test_an_unusable_witness_file_is_left_out(cluster, fault):
+def test_an_unusable_witness_file_is_refused(cluster, fault):
     if fault == "missing":
         cluster.witness_file.unlink()
     elif fault == "empty":
@@ -126,17 +143,15 @@ def test_an_unusable_witness_file_is_left_out(cluster, fault):
         cluster.witness_file.chmod(0o644)
     else:
         cluster.reply = WitnessReply(0, pack_record(Record("theirs")))
-    text = notes(cluster.setup("--yes"))
-    assert not chosen(cluster) and "food witness add" in text and ("is not used" in text) == (fault != "missing")
+    assert ("does not exist" in refusal(cluster)) == (fault == "missing")
 
 
 @only_long
 @pytest.mark.parametrize("is_copy", [False, True])
-def test_another_clones_witness_file_is_left_out_although_its_record_is_still_empty(cluster, tmp_path, is_copy):
+def test_another_clones_witness_file_is_refused_although_its_record_is_still_empty(cluster, tmp_path, is_copy):
     write_witness_file(copy := tmp_path / "copy")
     cluster.setup("--yes", "takeover_ms=", *[f"witness={copy}"] * is_copy)
-    assert "the witness file of food" in notes(cluster.setup("--yes", "--id=kv", "port=10002"))
-    assert not chosen(cluster, "kv")
+    assert "the witness file of food" in refusal(cluster, "--id=kv", "port=10002")
 
 
 @only_long
@@ -149,20 +164,21 @@ def test_a_second_clone_gets_a_gate_only_on_request(cluster):
 
 
 @only_long
-@pytest.mark.parametrize("is_named", [False, True])
-def test_a_node_that_has_had_data_takes_a_used_record_only_on_request(cluster, monkeypatch, is_named):
+def test_a_node_that_has_had_data_takes_a_used_record_only_on_request(cluster, monkeypatch):
     cluster.reply = WitnessReply(0, pack_record(Record("theirs")))
     monkeypatch.setattr(gather, "has_held_data", lambda _: True)
-    text = notes(cluster.setup("--yes", *[f"witness={cluster.witness_file}"] * is_named))
-    assert chosen(cluster) == (BOTH if is_named else set()) and ("name it" in text) != is_named
+    cluster.setup("--yes", re.search(r"name it: (\S+)\. ", refusal(cluster))[1])
+    assert chosen(cluster) == BOTH
 
 
 @only_long
-@pytest.mark.parametrize("is_reachable", [False, True])
-def test_a_witness_from_another_setting_gets_the_takeover_only_if_it_answers(cluster, is_reachable):
-    cluster.reply = UNUSED if is_reachable else WitnessReply(0, error=UNREACHABLE)
-    cluster.setup("--yes", f"args=--witness {cluster.witness_file}")
-    assert chosen(cluster) == ({"takeover_ms"} if is_reachable else set())
+def test_a_witness_from_another_setting_must_answer_too(cluster):
+    argument = f"args=--witness {cluster.witness_file}"
+    cluster.reply = WitnessReply(0, error=UNREACHABLE)
+    cluster.setup("--yes", argument, code=UNAVAILABLE)
+    cluster.reply = UNUSED
+    cluster.setup("--yes", argument)
+    assert chosen(cluster) == {"takeover_ms"}
 
 
 @only_long
@@ -212,14 +228,16 @@ def test_an_existing_clone_that_gets_a_witness_is_only_advised_of_the_takeover(c
 @pytest.mark.parametrize(
     "given, ineffective, code, expected",
     [
-        ("", "witness", 0, set()),
+        ("", "witness", OUTCOME_UNKNOWN, BOTH),
         pytest.param("", "takeover_ms", 0, {"witness"}, marks=only_long),
         pytest.param("witness", "witness", OUTCOME_UNKNOWN, BOTH, marks=only_long),
         pytest.param("takeover_ms", "takeover_ms", OUTCOME_UNKNOWN, BOTH, marks=only_long),
         pytest.param("takeover_ms", "witness", OUTCOME_UNKNOWN, BOTH, marks=only_long),
     ],
 )
-def test_only_a_default_is_withdrawn_if_it_does_not_work(cluster, monkeypatch, given, ineffective, code, expected):
+def test_only_the_default_takeover_is_withdrawn_if_it_does_not_work(
+    cluster, monkeypatch, given, ineffective, code, expected
+):
     def wait_and_report(*arguments):
         if ineffective in chosen(cluster):
             raise Ineffective("n2 disagrees", ineffective)
@@ -230,6 +248,9 @@ def test_only_a_default_is_withdrawn_if_it_does_not_work(cluster, monkeypatch, g
     result = cluster.setup("--yes", *([f"{given}={values[given]}"] if given else []), code=code)
     assert chosen(cluster) == expected and (GATE in cluster.path.read_text()) == (expected == BOTH)
     assert "n2 disagrees" in (result.json()["error"] if code else notes(result))
+    if (given, ineffective) == ("", "witness"):
+        cluster.setup("--yes", *re.search("`foodctl setup (.*)`", result.json()["error"])[1].split())
+        assert not chosen(cluster) and GATE not in cluster.path.read_text()
 
 
 def test_the_help_omits_the_options_that_only_setup_refuses():

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import re
 import subprocess
 import time
 from pathlib import Path
@@ -25,7 +26,7 @@ from food.foodctl.setup import command, defaults, draft
 from food.pacemaker import cli
 from food.pacemaker.cib import Cib, Resource
 from food.pacemaker.facts import fence_delays, queries, scheduler
-from food.pacemaker.facts.model import Facts, FoodResource, Forecast, Sbd
+from food.pacemaker.facts.model import Facts, FoodResource, Forecast, Sbd, food_resources
 
 
 class FileCluster:
@@ -37,6 +38,7 @@ class FileCluster:
         self.votes = "0 1 Qdevice"  # corosync-quorumtool's table
         self.msgwait_s: dict[str, float] = {}
         self.witness_file = directory / "witness"  # the default one, which does not exist until a test writes it
+        self.declines_witness = True
         self._monkeypatch = monkeypatch
         agent = directory / "agent"
         agent.write_text(f'#!/bin/sh\n[ "$1" = validate-all ] || exec {AGENT} "$1"\n')
@@ -97,11 +99,20 @@ class FileCluster:
         subprocess.run(["sh", "-ec", script], env=cli.environment(), check=True, capture_output=True)
 
     def setup(self, *words: object, code: int | None = 0) -> Result:
-        """Run `foodctl setup` with JSON output. Assert that only a run that reports a change has made one."""
+        """Run `foodctl setup` with JSON output. Assert that only a run that reports a change has made one.
+
+        With `declines_witness`, add `witness=` to a command that creates a clone and names no witness.
+        """
         before = self.path.read_text()
+        if self.declines_witness and self._creates_without_witness(" ".join(map(str, words))):
+            words = (*words, "witness=")
         result = Foodctl()("--output=json", "setup", *words, code=code)
         assert result.json().get("changed", False) == (self.path.read_text() != before), result
         return result
+
+    def _creates_without_witness(self, arguments: str) -> bool:
+        named = re.search(r"--id[= ](\S+)", arguments)
+        return "witness" not in arguments and not food_resources(self.cib, named and named[1])
 
     def _run(self, *argv: str, **options: object) -> str:
         return self.votes if argv[0] == "corosync-quorumtool" else cli.run(*argv, **options)

@@ -33,6 +33,7 @@ from food.foodctl.setup.readiness import Ineffective, Readiness
 from food.foodctl.setup.request import Request, choose_name, parse_parameters, read_declarations
 from food.pacemaker.checks.finding import DANGER
 from food.pacemaker.facts import queries
+from food.pacemaker.facts.fence_gate import PARAMETER as TAKEOVER
 from food.pacemaker.facts.model import Facts, food_resources
 
 PLANS_MAX = 5  # a new one is made if the cluster changes first. food itself changes the CIB once per node
@@ -63,7 +64,7 @@ def do_setup(options: argparse.Namespace) -> int:
             try:
                 return _wait_and_report(options, plan, baseline, directory, fields)
             except Ineffective as error:
-                plan, baseline = _withdraw_defaults(options, plan, error, directory)
+                plan, baseline = _withdraw_takeover(options, plan, error, directory)
             fields = _json_fields(plan, changed)
             return _wait_and_report(options, plan, baseline, directory, fields)
         except (FoodError, OSError, ValueError) as error:  # from now on, no other exit code may claim "unchanged"
@@ -84,23 +85,24 @@ def _json_fields(plan: Plan, changed: bool) -> dict[str, Any]:
     }
 
 
-def _withdraw_defaults(
+def _withdraw_takeover(
     options: argparse.Namespace, first: Plan, error: Ineffective, directory: str
 ) -> tuple[Plan, Baseline]:
-    """Unset the defaults that cause `error` with a second plan, or else raise `error`.
+    """Unset the default takeover with a second plan if it causes `error`, or else fail.
 
     Return that plan with the changes of both, and what worked just before it was applied.
     """
-    names = defaults.to_withdraw(first, _parse_request(options), error.parameter)
-    if not names:
+    if error.parameter not in first.defaults:
         raise error
-    notes = defaults.withdrawal_notes(first, names, str(error))
+    if error.parameter != TAKEOVER:
+        raise Unavailable(defaults.ineffective_witness(first, str(error)))
+    notes = defaults.withdrawal_notes(first, str(error))
     _show(options, notes)
-    arguments = {"id": first.facts.foods[0].resource.id, "parameters": [f"{name}=" for name in names]}
+    arguments = {"id": first.facts.foods[0].resource.id, "parameters": [f"{TAKEOVER}="]}
     try:
         second, baseline = _plan_and_commit(argparse.Namespace(**vars(options) | arguments), directory)
     except (Refused, Unavailable) as refusal:
-        warn(f"cannot unset {' and '.join(names)}: {refusal}")
+        warn(f"cannot unset {TAKEOVER}: {refusal}")
         raise error from None
     return second._replace(changes=[*first.changes, *second.changes], notes=[*second.notes, *notes]), baseline
 
