@@ -15,6 +15,13 @@ CLI_TIMEOUT_S = 300.0  # for background jobs, where a slow tool delays nothing
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
+def xpath_literal(text: str) -> str:
+    """Quote text as an XPath string. XPath has no escapes, so text with a single quote needs concat()."""
+    if "'" not in text:
+        return f"'{text}'"
+    return "concat('" + text.replace("'", "', \"'\", '") + "')"
+
+
 def run_detached(job: "Callable[[], None]", *, keep: int = -1) -> bool:
     """Run a function in a child that outlives this action, and discard its errors. Return False if the fork fails.
 

@@ -7,7 +7,7 @@ it on both Pacemaker 2.1 and 3.
 import os
 import time
 
-from agent.background import pacemaker_cli
+from agent.background import pacemaker_cli, xpath_literal
 from agent.ocf import OCF_RUNNING_PROMOTED, OCF_SUCCESS, crm_meta, is_promoted_monitor, resource_name, timer
 from agent.processes import is_daemon_killed
 from agent.run_directory import (
@@ -79,7 +79,8 @@ def is_promote_pending() -> bool:
 
     Pacemaker usually begins the promote together with this monitor, but runs one action at a time while a node is busy.
     """
-    name, others = resource_name(), f'/cib/status/node_state[@uname!="{crm_meta("on_node")}"]'
+    name = resource_name()
+    others = f"/cib/status/node_state[@uname!={xpath_literal(crm_meta('on_node'))}]"
     scores = f'{others}/transient_attributes/*/nvpair[@name="master-{name}"][@value>0]'
     promotes = f'{others}/lrm/*/lrm_resource[@id="{name}"]/lrm_rsc_op[@id="{name}_last_0"][@operation="promote"]'
     timeout_s = min(CIB_QUERY_TIMEOUT_S, timer.remaining_s())
@@ -110,7 +111,7 @@ def delete_stale_history(node: str) -> None:
     `_last_0`: in a two-node cluster, the peer reads it as evidence of this stop.
     """
     name = resource_name()
-    entries = f'/cib/status/node_state[@uname="{node}"]/lrm/*/lrm_resource[@id="{name}"]/lrm_rsc_op'
+    entries = f'/cib/status/node_state[@uname={xpath_literal(node)}]/lrm/*/lrm_resource[@id="{name}"]/lrm_rsc_op'
     # A recurring monitor that failed on its first run stays pending, and every `--wait` waits for it. Pacemaker cancels
     # all monitors before a stop. If a slow cibadmin deletes a monitor of the next start, its result is still recorded.
     # Versions: Pacemaker 2.1.7 to 3.0.1.

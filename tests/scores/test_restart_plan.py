@@ -263,9 +263,12 @@ def test_the_agent_knows_whether_a_start_may_follow_its_stop(tmp_path, monkeypat
     if state == "shutting down":
         set_attribute(scheduler.root, "n2", "shutdown", "1")
     scheduler.disable(on=state == "disabled")
+    name = 'n2\'s "name"'  # which an XPath must quote
+    for element in scheduler.root.iter():
+        element.attrib |= {key: name for key in ("uname", "on_node") if element.get(key) == "n2"}
     if state != "no cluster":
         ET.ElementTree(scheduler.root).write(tmp_path / "stop.xml")
-    environment = {"OCF_RESOURCE_INSTANCE": "food", "OCF_RESKEY_CRM_meta_on_node": "n2"}
+    environment = {"OCF_RESOURCE_INSTANCE": "food", "OCF_RESKEY_CRM_meta_on_node": name}
     monkeypatch.setattr(lingering, "RUN_DIRECTORY", str(tmp_path))
     monkeypatch.setattr(lingering, "START_CHECK_S_MAX", HOUR_S)
     with patch.dict(os.environ, environment, CIB_file=str(tmp_path / "stop.xml")):

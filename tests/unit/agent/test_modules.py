@@ -8,6 +8,8 @@ import os
 import signal
 from pathlib import Path
 from unittest import mock
+from xml.etree import ElementTree
+from xml.sax.saxutils import quoteattr
 
 import msgpack
 import pytest
@@ -42,6 +44,7 @@ def test_replies_of_the_golden_file_are_understood() -> None:
         assert (code, reason) == (golden["reply"]["rc"], golden["reply"]["reason"]) and code in ocf.MONITOR_CODES, name
 
 
+@pytest.mark.parametrize("suffix", ["", "'s \"]"], ids=["plain", "quotes"])
 @pytest.mark.parametrize(
     ("node", "score", "last_action", "expected"),
     [
@@ -53,12 +56,12 @@ def test_replies_of_the_golden_file_are_understood() -> None:
     ],
 )
 def test_real_cibadmin_shows_whether_a_promotion_is_pending(
-    node: str, score: str, last_action: str, expected: bool, tmp_path, monkeypatch: pytest.MonkeyPatch
+    node: str, score: str, last_action: str, expected: bool, suffix: str, tmp_path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "cib.xml").write_text(
         f"""<cib validate-with="pacemaker-3.0" epoch="1" num_updates="0" admin_epoch="0">
         <configuration><crm_config/><nodes/><resources/><constraints/></configuration>
-        <status><node_state id="1" uname="{node}">
+        <status><node_state id="1" uname={quoteattr(node + suffix)}>
           <transient_attributes id="1"><instance_attributes id="a">
             <nvpair id="b" name="master-food" value="{score}"/>
           </instance_attributes></transient_attributes>
@@ -69,13 +72,29 @@ def test_real_cibadmin_shows_whether_a_promotion_is_pending(
     )
     monkeypatch.setenv("CIB_file", str(tmp_path / "cib.xml"))
     monkeypatch.setenv("OCF_RESOURCE_INSTANCE", "food")
-    monkeypatch.setenv("OCF_RESKEY_CRM_meta_on_node", "n1")
+    monkeypatch.setenv("OCF_RESKEY_CRM_meta_on_node", f"n1{suffix}")
     monkeypatch.setenv("OCF_RESKEY_CRM_meta_timeout", "300000")
     monkeypatch.setenv("PATH", os.environ["PATH"])  # the agent extends it
     monkeypatch.setattr(workarounds, "CIB_QUERY_TIMEOUT_S", 120.0)
     monkeypatch.setattr(workarounds, "timer", ocf.ActionTimer())
     workarounds.timer.reset()
     assert workarounds.is_promote_pending() == expected
+
+
+def test_a_stop_deletes_only_its_own_nodes_history_whatever_its_name(tmp_path: Path) -> None:
+    own, other = """x" or "'"!="y""", "n2"
+    history = """<lrm><lrm_resources><lrm_resource id="food">
+        <lrm_rsc_op id="food_monitor_10000" interval="10000" rc-code="193"/></lrm_resource></lrm_resources></lrm>"""
+    states = (f"<node_state id='{len(node)}' uname={quoteattr(node)}>{history}</node_state>" for node in (own, other))
+    (cib := tmp_path / "cib.xml").write_text(
+        f"""<cib validate-with="pacemaker-3.0" epoch="1" num_updates="0" admin_epoch="0">
+        <configuration><crm_config/><nodes/><resources/><constraints/></configuration>
+        <status>{"".join(states)}</status></cib>"""
+    )
+    with mock.patch.dict(os.environ, CIB_file=str(cib), OCF_RESOURCE_INSTANCE="food"):
+        workarounds.delete_stale_history(own)
+    left = [state.get("uname") for state in ElementTree.parse(cib).iter("node_state") if state.findall(".//lrm_rsc_op")]
+    assert left == [other]
 
 
 def test_reading_a_tool_that_prints_without_end_times_out() -> None:
