@@ -7,6 +7,7 @@
 # Pacemaker runs it as hacluster on every remaining node, and logs its errors. It retries until the alert's timeout.
 set -u
 PATH=$PATH:/usr/local/bin:/usr/bin:/usr/sbin
+unset CIB_shadow CIB_file CIB_port # crm_mon would show another CIB than the live one
 CREDENTIALS=/etc/food/fence-alert.conf
 KEY=node.kubernetes.io/out-of-service
 VALUE=pacemaker # tells this agent's taint from one that an operator has set

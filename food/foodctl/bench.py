@@ -22,7 +22,7 @@ from food.client.errors import FoodError
 from food.client.retry import VALUE_BYTES_MAX, Outcome, Request
 from food.foodctl.arguments import Commands, integer, positive_seconds
 from food.foodctl.client_pool import ClientPool, PooledClient
-from food.foodctl.endpoints import resolve_endpoints
+from food.foodctl.endpoints import find_target
 from food.foodctl.interface import after_change, defer_signals
 from food.foodctl.messages import warn
 
@@ -212,12 +212,12 @@ def _client_counts(text: str) -> list[int]:
 
 def do_bench(options: argparse.Namespace) -> int:
     """Run one benchmark per client count. Text output shows each result as soon as it is available."""
-    endpoints, key_file = resolve_endpoints(options.endpoints, options.id, options.key_file)
+    target = find_target(options)
     results: list[BenchResult] = []
     for count in options.clients:
         with (
             after_change(KEYS_MAY_REMAIN) if results else nullcontext(),
-            closing(ClientPool(endpoints, count, key_file=key_file, node_id=options.id)) as pool,
+            closing(ClientPool(target, count)) as pool,
         ):
             stage = Stage(pool, count, options.value_bytes, options.reads, options.timeout or TIMEOUT_S)
             results.append(stage.run(options.seconds))

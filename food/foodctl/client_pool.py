@@ -15,15 +15,15 @@ from __future__ import annotations
 import resource
 import select
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import zmq
 
 from food.client.connection import Connection
 from food.client.discovery import PROBE_EVERY_S, PrimaryFinder
-from food.client.endpoints import socket_for_keys
-from food.client.keyring import Keyring
+from food.client.keyring import Keyring, NotAdmitted
 from food.client.retry import Outcome, Request, Requester
+from food.client.target import Target
 
 TICK_S = 0.01
 DRAIN_MAX = 64  # frames read from one socket before the others are served
@@ -89,20 +89,13 @@ class ClientPool:
     Add clients, submit their first requests, call `run_once` until all are done, and close the pool.
     """
 
-    def __init__(
-        self,
-        endpoints: Sequence[str],
-        clients_max: int,
-        probe_every_s: float = PROBE_EVERY_S,
-        key_file: str | None = None,
-        node_id: str | None = None,
-    ):
+    def __init__(self, target: Target, clients_max: int, probe_every_s: float = PROBE_EVERY_S):
         _allow_open_files(clients_max * FILES_PER_CLIENT + FILES_SPARE)
-        self.finder = PrimaryFinder(endpoints, probe_every_s)
+        self.finder = PrimaryFinder(target.endpoints, probe_every_s)
         self.clients: list[PooledClient] = []
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._context.set(zmq.MAX_SOCKETS, clients_max * 4 + FILES_SPARE)
-        self._keyring = Keyring(key_file, socket_for_keys(endpoints, node_id))
+        self._keyring = Keyring(target)
         self._epoll = select.epoll()
         self._by_fd: dict[int, PooledConnection] = {}
         self._for_probes: dict[str, PooledConnection] = {}
@@ -139,17 +132,17 @@ class ClientPool:
         target = requester.due(now)
         if target is None:
             return
-        connection = client.connections.get(target)
+        connection = client.connections.get(target) or self._open(target, client)
         if connection is None:
-            connection = client.connections[target] = self._open(target, client)
-            self._close_old(client, target)
+            requester.on_unsendable(now)
+            return
         try:
             connection.send(requester.frame())
         except zmq.Again:
             requester.on_unsendable(now)
             if self._must_reopen(connection, now):
-                self._close(connection)
-                client.connections[target] = self._open(target, client)
+                self._close(client.connections.pop(target))
+                self._open(target, client)
             return
         connection.usable_at = now
         requester.on_sent(target, now)
@@ -170,12 +163,14 @@ class ClientPool:
                 else:
                     self.send_due(client, now)
         for endpoint in self.finder.probes(now):
-            if endpoint not in self._for_probes:
-                self._for_probes[endpoint] = self._open(endpoint, None)
-            self._for_probes[endpoint].is_probe_pending = True
-        for connection in self._for_probes.values():
+            self._request_probe(endpoint)
+        for connection in [*self._for_probes.values()]:
             if connection.is_probe_pending:
                 self._probe(connection)
+
+    def _request_probe(self, endpoint: str) -> None:
+        if connection := self._for_probes.get(endpoint) or self._open(endpoint, None):
+            connection.is_probe_pending = True
 
     def _probe(self, connection: PooledConnection) -> None:
         now = time.monotonic()
@@ -187,9 +182,8 @@ class ClientPool:
                 if failure.reached:
                     self._keyring.renew(now, self._context)
             if self._must_reopen(connection, now):
-                self._close(connection)
-                self._for_probes[connection.endpoint] = self._open(connection.endpoint, None)
-                self._for_probes[connection.endpoint].is_probe_pending = True
+                self._close(self._for_probes.pop(connection.endpoint))
+                self._request_probe(connection.endpoint)
             return
         connection.usable_at = now
         connection.is_probe_pending = False
@@ -228,8 +222,19 @@ class ClientPool:
             connection.queued = True
             self._queue.append(connection)
 
-    def _open(self, endpoint: str, client: PooledClient | None) -> PooledConnection:
-        connection = PooledConnection(self._context, endpoint, self._keyring, client)
+    def _open(self, endpoint: str, client: PooledClient | None) -> PooledConnection | None:
+        """Open and record a connection for a client, or for the probes. Return None if the keyring refuses it."""
+        try:
+            connection = PooledConnection(self._context, endpoint, self._keyring, client)
+        except NotAdmitted as refusal:
+            if refusal.reason:
+                self.finder.on_failed(endpoint, refusal.reason, time.monotonic())
+            return None
+        if client:
+            client.connections[endpoint] = connection
+            self._close_old(client, endpoint)
+        else:
+            self._for_probes[endpoint] = connection
         self._by_fd[connection.fd] = connection
         self._epoll.register(connection.fd, select.EPOLLIN)  # level-triggered, so a late poll misses nothing
         return connection

@@ -31,6 +31,7 @@ from food.foodctl.lock.inheritance import Inheritance
 from food.foodctl.messages import warn
 from food.foodctl.quoting import split_arguments
 from food.foodctl.stop_signals import interrupt_on_stop_signals
+from food.shared.empty_arguments import not_empty
 from food.shared.files.private_output import make_stdout_private
 from food.shared.plurals import pluralize
 
@@ -77,7 +78,7 @@ def _add_watch(commands: Commands) -> None:
     )
     watch.add_argument(
         "--cluster",
-        default="",
+        type=not_empty,
         metavar="NAME",
         help="with --after: fail if the cluster has been re-created since that revision. NAME is the "
         "`cluster` field that -w json printed with that revision",
@@ -94,7 +95,7 @@ def do_watch(options: argparse.Namespace) -> int:
             start=argument_bytes(options.start),
             end=None if options.end is None else argument_bytes(options.end),
             after=options.after,
-            cluster=options.cluster,
+            cluster=options.cluster or "",
             exact=options.exact,
         )
         for event in islice(events, options.count):

@@ -1,21 +1,24 @@
-"""Choose the nodes that foodctl contacts: those specified, else the local daemon, else the other nodes.
+"""Choose the nodes that foodctl contacts: those that were named, or else those of this node's cluster.
 
-The fallback to the other nodes needs root but no settings. Corosync's configuration lists the nodes. The CIB, and the
-file that the `config` parameter names, give the clone's port and key file. All are read from disk, so neither Corosync
-nor Pacemaker has to be running.
+While the local daemon is down, foodctl asks the same clone on the other nodes. That needs root but no settings.
+Corosync's configuration lists the nodes. The CIB, and the file that the `config` parameter names, give the clone's port
+and key file. All are read from disk, so neither Corosync nor Pacemaker has to be running.
 """
 
 from __future__ import annotations
 
+import argparse
 import glob
 import os
 import re
 import socket
+from collections.abc import Mapping, Sequence
 
 from food.client.connection import PORT_HINT
-from food.client.endpoints import PACEMAKER_CIB, STORE_LOCATION_FILE, default_endpoints, is_listening, split_endpoints
+from food.client.endpoints import PACEMAKER_CIB, STORE_LOCATION_FILE, is_listening, split_endpoints
 from food.client.errors import Unavailable
 from food.client.key_file import format_key_file
+from food.client.target import NO_VARIABLES, Target, named_endpoints, named_key_file, resolve_target
 from food.foodctl.messages import warn
 from food.pacemaker.parameters import in_effect, is_external, read_clones
 from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
@@ -32,34 +35,60 @@ ZEROMQ_FIRST_BYTE = b"\xff"  # of the greeting that a server sends unasked
 NO_FALLBACK = "food is down on this machine, and the other nodes cannot be contacted"
 
 
-def resolve_endpoints(
-    named: str | None, resource: str | None, key_file: str | None, *, quiet: bool = False
-) -> tuple[list[str], str | None]:
-    """Return the endpoints and key file to use, falling back to the other nodes if the local daemon is down.
+def find_target(options: argparse.Namespace) -> Target:
+    """Return the target of a command: the endpoints that were named, or else this node's cluster.
 
-    Raises Unavailable if no node can be determined, and ValueError for invalid endpoints.
+    Raise Unavailable if no node can be determined, and ValueError for an empty or invalid setting.
+    """
+    key_file = named_key_file(options.key_file, _variables(options))
+    endpoints = endpoints_named_by(options)
+    if endpoints is None:
+        return node_target(options.id, key_file, quiet=False)
+    if all(map(_is_etcd_port, endpoints)):  # a client would wait for its whole timeout
+        raise Unavailable(
+            f"{endpoints[0]} is a port for etcd's clients, such as etcdctl, and foodctl cannot use it. {PORT_HINT}."
+            " On a node, or beside `food dev`, foodctl needs no endpoints"
+        )
+    return resolve_target(endpoints, options.id, key_file, NO_VARIABLES)
+
+
+def has_named_endpoints(options: argparse.Namespace) -> bool:
+    """Return whether an option or a variable names endpoints, which may belong to another cluster."""
+    try:
+        return endpoints_named_by(options) is not None
+    except ValueError:  # `find_target` reports it
+        return True
+
+
+def endpoints_named_by(options: argparse.Namespace) -> Sequence[str] | None:
+    """Return the endpoints that an option or a variable names, or None if the command means this machine."""
+    endpoints = None if options.endpoints is None else split_endpoints(options.endpoints)
+    return named_endpoints(endpoints, options.id, _variables(options))
+
+
+def _variables(options: argparse.Namespace) -> Mapping[str, str]:
+    """Return the variables that may complete the options. A command about this node's cluster obeys none."""
+    return NO_VARIABLES if options.is_about_node and options.endpoints is None else os.environ
+
+
+def node_target(resource: str | None, key_file: str | None = None, *, quiet: bool = True) -> Target:
+    """Return the target for this node's cluster: the local daemon, or the other nodes while that is down.
+
+    No environment variable changes it. Raise Unavailable if no node can be determined.
     """
     try:
-        endpoints = split_endpoints(named) if named else default_endpoints(resource)
+        target = resolve_target(None, resource, key_file, NO_VARIABLES)
+        if is_listening(target.endpoints[0]):
+            return target
+        down = Unavailable(f"food is down on this machine: nobody listens on {target.endpoints[0]}")
     except Unavailable as error:
         down = error
-    else:
-        if not endpoints:
-            raise ValueError("no endpoint given: name at least one node, as host:port")
-        if all(map(_is_etcd_port, endpoints)):  # a client would wait for its whole timeout
-            raise Unavailable(
-                f"{endpoints[0]} is a port for etcd's clients, such as etcdctl, and foodctl cannot use it. {PORT_HINT}."
-                " On a node, or beside `food dev`, foodctl needs no endpoints"
-            )
-        if named or not endpoints[0].startswith("/") or is_listening(endpoints[0]):
-            return endpoints, key_file
-        down = Unavailable(f"food is down on this machine: nobody listens on {endpoints[0]}")
     endpoints, derived_key_file = find(resource)
     if not endpoints:
         raise down
     if not quiet:
         warn("food is down on this machine; asking the other nodes")
-    return endpoints, key_file or derived_key_file
+    return Target(endpoints, resource, key_file or derived_key_file)
 
 
 def _is_etcd_port(endpoint: str) -> bool:
@@ -91,9 +120,9 @@ def is_deleted(resource: str | None) -> bool:
 def find(resource: str | None) -> tuple[list[str], str | None]:
     """Derive all nodes' client endpoints and a key file from the cluster's configuration files.
 
-    `resource` selects one of several clones. The key file is None in plaintext mode. Returns ([], None) if the CIB is
-    inaccessible, has no such clone, or has several while `resource` is None. Raises Unavailable if the port, nodes or
-    key cannot be determined.
+    `resource` selects one of several clones. The key file is INSECURE in plaintext mode. Returns ([], None) if the CIB
+    is inaccessible, has no such clone, or has several while `resource` is None. Raises Unavailable if the port, nodes
+    or key cannot be determined.
     """
     try:
         clones = read_clones(PACEMAKER_CIB)
@@ -118,7 +147,7 @@ def find(resource: str | None) -> tuple[list[str], str | None]:
         endpoints = [f"[{address}]:{port}" if ":" in address else f"{address}:{port}" for address in addresses]
         # If both are set, food encrypts.
         if parameters.get("plaintext") == INSECURE and "key_file" not in parameters:
-            return endpoints, None
+            return endpoints, INSECURE
         secret, source = read_secret(parameters.get("key_file"))
     except ValueError as error:
         raise Unavailable(f"{NO_FALLBACK}: {error}") from None

@@ -11,6 +11,7 @@ from functools import partial
 
 from food.client.errors import FoodError
 from food.foodctl.arguments import Commands
+from food.foodctl.endpoints import has_named_endpoints
 from food.foodctl.health.status_text import describe_members, sorted_members
 from food.foodctl.interface import UNAVAILABLE, as_json, is_interactive, make_client, print_result, report_error
 from food.foodctl.members import (
@@ -97,7 +98,7 @@ def do_member_list(options: argparse.Namespace) -> int:
 
 
 def do_member_change(op: str, options: argparse.Namespace) -> int:
-    if op == "add" and not options.endpoints:
+    if op == "add" and not has_named_endpoints(options):
         _warn_of_short_consensus()  # it imports modules, which an upgrade may replace while the change waits
     offer_setup = _load_setup_offer(op, options)
     with make_client(options) as client:
@@ -118,7 +119,7 @@ def _load_setup_offer(op: str, options: argparse.Namespace) -> Callable[[argpars
 
     Call this before the change, during which an upgrade may replace the modules.
     """
-    is_remote = options.endpoints or options.key_file or os.environ.get("FOOD_ENDPOINTS")
+    is_remote = has_named_endpoints(options) or options.key_file
     if op == "replace" or is_remote or os.geteuid() != 0 or options.output == "json" or not is_interactive():
         return None
     from food.foodctl.setup_offer import offer_plan_for_members

@@ -10,6 +10,7 @@ import argparse
 from food.foodctl.arguments import Commands, duration
 from food.foodctl.interface import REINIT_S, RESTART_S, SETUP_S
 from food.pacemaker.facts.limits import FENCE_S_MAX
+from food.shared.empty_arguments import not_empty
 
 
 def add_setup(commands: Commands) -> None:
@@ -24,7 +25,7 @@ def add_setup(commands: Commands) -> None:
         "do. Run it as root on a node, also again after an interruption. It configures that node's cluster, and so "
         "refuses --endpoints and --key-file. --id names the resource (default: the only one, or food).",
         example="etcd_port=2379",
-        refused=("--endpoints", "--key-file"),
+        on_node=True,
     )
     setup.add_argument(
         "parameters",
@@ -60,6 +61,7 @@ def add_commands(commands: Commands) -> None:
         "Checks the cluster's configuration, and prints one line for each finding, with the command that fixes it. "
         "Exits with 1 during an outage, or if a finding endangers data or failover. Run it as root on a node; it "
         "changes nothing. On a terminal, it also suggests a witness or the takeover if the cluster lacks them.",
+        on_node=True,
     )
     doctor.add_argument(
         "--pause",
@@ -73,8 +75,11 @@ def add_commands(commands: Commands) -> None:
         "follow the primary have started there. If that node is catching up, it first waits for that. It leaves no "
         "constraint behind. Run it as root on a node.",
         example="n2",
+        on_node=True,
     )
-    switchover.add_argument("node", nargs="?", help="the new primary (default: any node that may be promoted)")
+    switchover.add_argument(
+        "node", nargs="?", type=not_empty, help="the new primary (default: any node that may be promoted)"
+    )
     restart = commands.add(
         "restart",
         _restart,
@@ -82,6 +87,7 @@ def add_commands(commands: Commands) -> None:
         f"until all members are in sync and a failover would work, for up to {RESTART_S:g} s or --timeout. It stops at "
         "the first node that does not come back, and at any new condition or stopped resource. It leaves no "
         "constraint behind, and can be run again after an interruption. Run it as root on a node.",
+        on_node=True,
     )
     restart.add_argument("nodes", nargs="*", metavar="node", help="restart only these nodes (default: all)")
     restart.add_argument("--yes", action="store_true", help="do not ask for confirmation")
@@ -94,6 +100,7 @@ def add_commands(commands: Commands) -> None:
         "node must be the primary, except in a split brain. It deletes no store, leaves no constraint behind, and "
         "can be run again after an interruption. Run it as root on that node.",
         example="n2",
+        on_node=True,
     )
     reinit.add_argument("node", help="this node's name, which guards against running the command on the wrong node")
     reinit.add_argument(

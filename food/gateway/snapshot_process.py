@@ -19,6 +19,7 @@ from typing import Any
 from food.client.client import Client
 from food.client.errors import FoodError, Refused, Unavailable
 from food.client.retry import Request
+from food.client.target import Target
 from food.etcd_snapshot.spool import NoSpace
 from food.etcd_snapshot.writer import Writer, writer_from_export
 from food.gateway.proto.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED, UNAVAILABLE, to_etcd_error
@@ -36,7 +37,7 @@ class _UsersClient(Client):
     _waits_for_restore = False  # as for the gateway's other requests: etcd's clients retry by themselves
 
     def __init__(self, endpoints: Sequence[str], credential: bytes):
-        super().__init__(endpoints, TIMEOUT_S)
+        self._set_up(Target(endpoints), TIMEOUT_S)
         self._credential = credential
 
     def _run(self, request: Request, timeout_s: float | None = None) -> Any:

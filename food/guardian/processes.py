@@ -8,6 +8,8 @@ import socket
 import sys
 from collections.abc import Iterator, Mapping
 
+from food.shared.host.inherited import node_environment
+
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 OOM_NEVER = -1000
 HANDLED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1, signal.SIGCHLD)
@@ -81,12 +83,11 @@ def describe_exit_status(status: int, last_error: str = "") -> str:
 
 
 def child_environment(source: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment for child processes: `source` with a fixed locale and without OCF_ variables.
+    """Return the environment for child processes: the `node_environment` of `source`, with a fixed locale.
 
-    crm_attribute would otherwise take its resource and its node from those variables. The system directories are
-    appended to the inherited PATH, which takes precedence.
+    The system directories are appended to the inherited PATH, which takes precedence.
     """
-    kept = {name: value for name, value in source.items() if not name.startswith("OCF_")}
+    kept = node_environment(source)
     kept["PATH"] = f"{kept['PATH']}:{SYSTEM_PATH}" if kept.get("PATH") else SYSTEM_PATH
     kept["LC_ALL"] = "C.UTF-8"
     return kept

@@ -10,6 +10,7 @@ from xml.etree import ElementTree
 from food.pacemaker.parameters import CIB_BYTES_MAX, read_clones, resolve
 from food.shared.cluster.cmap import parse_cmap
 from food.shared.files.text_file import UnreadableFile, read_bytes
+from food.shared.host.inherited import node_environment
 from food.shared.parameters import UNKNOWN_PATH
 
 # The file needs no answer from Pacemaker, which is busy during a fencing. Only tests set the variable.
@@ -56,7 +57,9 @@ def _cluster_nodes(cib: ElementTree.Element) -> list[str]:
 def _run(*argv: str) -> str:
     """Return a tool's output, or "" if it fails."""
     try:
-        done = subprocess.run(argv, capture_output=True, timeout=TOOL_TIMEOUT_S, check=True)
+        done = subprocess.run(
+            argv, capture_output=True, timeout=TOOL_TIMEOUT_S, env=node_environment(os.environ), check=True
+        )
     except (OSError, subprocess.SubprocessError):
         return ""
     return os.fsdecode(done.stdout).strip()

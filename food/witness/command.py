@@ -11,6 +11,8 @@ from pathlib import Path
 from food.client.client import Client
 from food.client.endpoints import is_listening
 from food.client.errors import FoodError, Unavailable
+from food.client.target import Target
+from food.shared.empty_arguments import named_path
 from food.shared.files.private_output import make_stdout_private
 from food.shared.logger import escape_control_chars
 from food.shared.parameters import Integer, numeric_address
@@ -43,7 +45,7 @@ def parser() -> argparse.ArgumentParser:
         command = commands.add_parser(name, help=text, description=text, allow_abbrev=False)
         command.set_defaults(run=run, parser=command)
         text = "the witness's directory (default: %(default)s, that of the unit food-witness)"
-        command.add_argument("directory", metavar="DIR", nargs="?", type=Path, default=DIRECTORY, help=text)
+        command.add_argument("directory", metavar="DIR", nargs="?", type=named_path, default=DIRECTORY, help=text)
         if name in ("add", "remove"):
             command.add_argument("name", metavar="NAME", help="your name for the cluster")
         if name == "add":
@@ -61,7 +63,6 @@ def main(argv: Sequence[str]) -> int:
     arguments = list(argv)
     arguments.remove(chosen.command)
     args = chosen.parser.parse_intermixed_args(arguments)
-    os.environ.pop("FOOD_KEY_FILE", None)  # with a key file, the client would act as that key's user
     try:
         args.run(Directory(args.directory), args)
     except (FoodError, OSError, ValueError) as error:
@@ -142,7 +143,7 @@ def _connect(directory: Directory) -> Client:
     if not is_listening(str(directory.client_socket)):
         remedy = f"start it with `systemctl start food-witness`, or with `food witness serve {directory.path}`"
         raise Unavailable(f"no witness is running in {directory.path}: {remedy}")
-    return Client([str(directory.client_socket)], timeout_s=TIMEOUT_S)
+    return Client._for_target(Target([str(directory.client_socket)]), TIMEOUT_S)
 
 
 def _listening_port(client: Client) -> int:

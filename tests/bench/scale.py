@@ -32,6 +32,7 @@ from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.retry import Outcome, Request
+from food.client.target import resolve_target
 from food.core.raft.messages import Position
 from food.core.raft.ready import Save
 from food.core.raft.snapshot import SnapshotHeader, StagedChunk
@@ -67,7 +68,7 @@ class Writers:
     """Clients in a thread, with one write in flight each. `rate` limits their total writes per second, if set."""
 
     def __init__(self, cluster: Cluster, clients: int, requests: Iterator[Request], rate: float = 0):
-        self._pool = ClientPool(cluster.endpoints, clients)
+        self._pool = ClientPool(resolve_target(cluster.endpoints), clients)
         self._requests = requests
         self._pause_s = clients / rate if rate else 0.0
         self._due: list[tuple[float, PooledClient]] = []

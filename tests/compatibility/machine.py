@@ -28,6 +28,11 @@ NODE_STATE = """<node_state id="{0}" uname="n{0}" in_ccm="true" crmd="online" jo
 <lrm_rsc_op id="food_last_0" operation="{1}" rc-code="0" op-status="0" call-id="1" interval="0"/>
 </lrm_resource></lrm_resources></lrm></node_state>"""
 COROSYNC_CONF = f"nodelist {{\n node {{\n name: n1\n nodeid: 1\n ring0_addr: {ADDRESS}\n }}\n}}\n"
+# foodctl does not pass on an inherited CIB_file, so each tool gets a wrapper that sets it.
+USE_LIVE_CIB = f"""for tool in cibadmin crm_attribute crm_mon crm_resource crm_simulate crm_ticket crm_verify; do
+    printf '#!/bin/sh\\nCIB_file=${{CIB_file:-{LIVE_CIB}}} exec /usr/sbin/%s "$@"\\n' $tool |
+        install -D /dev/stdin /usr/local/bin/$tool
+done"""
 # What the programs print that need a running Corosync or Pacemaker
 OUTPUTS = {
     "corosync-cmapctl": "nodelist.local_node_pos (u32) = 1\n"
@@ -45,7 +50,7 @@ class Machine:
 
     def run(self, script):
         """Run a shell script in the checkout. Pacemaker's tools work on the machine's CIB file."""
-        return in_scratch(self._directory, f"cd {ROOT}\nexport CIB_file={LIVE_CIB} PATH=/usr/local/bin:$PATH\n{script}")
+        return in_scratch(self._directory, f"cd {ROOT}\nexport PATH=/usr/local/bin:$PATH\n{USE_LIVE_CIB}\n{script}")
 
     def write(self, path, text, mode=0o644):
         done = self.run(f"printf %s {shlex.quote(text)} | install -D -m {mode:o} /dev/stdin {path}")

@@ -219,7 +219,7 @@ class Food(Servers):
         node.start()
         if config.get("quota"):
             node.send(settings=node.settings | {"quota_mib": math.ceil(config["quota"] / 2**20)})
-        # Without a guardian, a gateway does not wait for its daemon's keys, and would connect in plaintext at first.
+        # Without a guardian, a gateway does not wait for its daemon's keys.
         eventually("the daemon listens", lambda: is_listening(node.socket_path), START_S)
         known = [node.socket_path, *(other.endpoint for other in self.nodes if other is not node)]
         argv = [sys.executable, "-P", "-m", "food.gateway", f"--daemons={','.join(known)}", f"--port={PORT}"]

@@ -38,7 +38,7 @@ def status_of(sim, name):
 
 class SimulatedSockets(Sockets):
     def __init__(self, settings):
-        self.finder = PrimaryFinder(settings.endpoints)
+        self.finder = PrimaryFinder(settings.target.endpoints)
         self.epoll = select.epoll()
         self.poller = SimpleNamespace(poll=lambda timeout_ms: self.readable())
         self.network = self.host = self.on_readable = None

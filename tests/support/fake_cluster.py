@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Self
 
+import pytest
 import zmq
 
 from food.core.state import imports
@@ -18,6 +19,7 @@ from food.core.state.commands import InvalidCommand
 from food.core.state.exports import Exports
 from food.core.state.leases import LeaseClock
 from food.core.state.machine import Result, State
+from food.shared.security.encryption_keys import INSECURE, ClientKeys
 from food.shared.wire.codec import InvalidFrame, pack, pack_batch, unpack
 
 POLL_MS = 5  # how soon a change of `stopped` takes effect
@@ -48,6 +50,7 @@ class FakeCluster:
         self.faults: deque[str] = deque()
         self.requests: list[tuple[int, str]] = []  # (node, kind) of each read and write, in order
         self.probes = self.batches = 0
+        self.keys: ClientKeys | None = None  # what it hands out on a Unix socket; it never encrypts
         self.failover_s: int | None = None
         self._late: list[list[bytes]] = []
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
@@ -62,10 +65,14 @@ class FakeCluster:
             else:
                 self.endpoints.append(f"127.0.0.1:{socket.bind_to_random_port('tcp://127.0.0.1')}")
             self._sockets.append(socket)
+        self._environment = pytest.MonkeyPatch()
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._serve, daemon=True)
 
     def __enter__(self) -> Self:
+        """Start to serve. Over TCP, choose plaintext for the clients in this process and its children."""
+        if not self.endpoints[0].startswith("/"):
+            self._environment.setenv("FOOD_KEY_FILE", INSECURE)
         self._thread.start()
         return self
 
@@ -73,6 +80,7 @@ class FakeCluster:
         self._stopping.set()
         self._thread.join()
         self._context.destroy(linger=0)
+        self._environment.undo()
 
     def promote(self, node: int) -> None:
         self.epoch += 1
@@ -112,6 +120,8 @@ class FakeCluster:
         if kind == "i":
             self.probes += 1
             return [pack([number, 0, self._info(node)])]
+        if kind == "k":
+            return [pack([number, 0, self.keys and {"server": self.keys.server, "secret": self.keys.secret}])]
         if kind == "e":  # where a watch begins
             return [pack([number, 0, ["c", self.state.revision, []]])]
         self.requests.append((node, kind))

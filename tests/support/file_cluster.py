@@ -15,6 +15,7 @@ from xml.etree import ElementTree
 from xml.etree.ElementTree import Element, SubElement
 
 import pytest
+from support.cib_file import use_cib_file
 from support.foodctl import Foodctl, Result
 from support.paths import AGENT
 
@@ -43,7 +44,7 @@ class FileCluster:
         agent = directory / "agent"
         agent.write_text(f'#!/bin/sh\n[ "$1" = validate-all ] || exec {AGENT} "$1"\n')
         agent.chmod(0o755)
-        monkeypatch.setenv("CIB_file", str(self.path))
+        use_cib_file(monkeypatch, self.path)
         monkeypatch.setattr(os, "geteuid", lambda: 0)
         monkeypatch.setattr("food.foodctl.pacemaker.agent.AGENT", str(agent))
         monkeypatch.setattr(draft, "SCRATCH_PREFIX", f"{directory}/scratch-")

@@ -67,6 +67,7 @@ from food.client.client import Client
 from food.client.endpoints import split_endpoints
 from food.client.errors import CompareFailed, FoodError
 from food.client.retry import Outcome, Request
+from food.client.target import resolve_target
 from food.foodctl.client_pool import ClientPool, PooledClient
 
 # Tests that run a load also read its history, and import both from here.
@@ -279,7 +280,9 @@ class Load:
         self.contender_pause_s = 1 / options.contender_rate
         clients = options.writers + options.readers + options.contenders
         probe_every_s = discovery.PROBE_EVERY_S if 0 < options.rate < MEASURING_RATE_MIN else PROBE_EVERY_S
-        self.pool = ClientPool(self.endpoints, clients, options.probe_every or probe_every_s, self.key_file)
+        self.pool = ClientPool(
+            resolve_target(self.endpoints, None, self.key_file), clients, options.probe_every or probe_every_s
+        )
         self.writers = [Writer(self, number) for number in range(options.writers)]
         name, count = options.read_counters or (self.name, options.writers)
         counters = [counter_key(name, number) for number in range(count)]

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import argparse
 import glob
-import os
 import time
 from pathlib import Path
 
-from food.client.endpoints import PACEMAKER_CIB, RUN_DIR, STORE_LOCATION_FILE, dev_run_dir, is_listening
+from food.client.endpoints import PACEMAKER_CIB, RUN_DIR, STORE_LOCATION_FILE, dev_sockets, is_listening
 from food.foodctl.backups.schedule_record import ScheduleRecord
 from food.foodctl.backups.upload import UPLOAD_S_MAX, find_upload_program
+from food.foodctl.endpoints import endpoints_named_by
 from food.foodctl.messages import warn
 from food.pacemaker import cli
 from food.pacemaker.parameters import read_clones
@@ -29,7 +29,7 @@ BACKUP_S_MAX = 3_600  # a run that has not finished by then counts as failed: it
 
 def local_clones() -> list[str]:
     """Return the names of the food resources that run on this node or are configured for it."""
-    sockets = [path for root in (RUN_DIR, dev_run_dir()) for path in glob.glob(f"{glob.escape(root)}/*/client.sock")]
+    sockets = [*glob.glob(f"{glob.escape(RUN_DIR)}/*/client.sock"), *dev_sockets()]
     running = {Path(path).parent.name for path in sockets if is_listening(path)}
     try:
         configured = set(read_clones(PACEMAKER_CIB))
@@ -50,7 +50,7 @@ def _clone_to_back_up(options: argparse.Namespace, clones: list[str]) -> str | N
     """Return the name of the food resource that the backup command addresses, or None if that is ambiguous."""
     if options.id:
         return str(options.id)
-    endpoint = Path(options.endpoints or os.environ.get("FOOD_ENDPOINTS", ""))
+    endpoint = Path(",".join(endpoints_named_by(options) or ()))
     if endpoint.name == "client.sock" and endpoint.parent.name in clones:
         return endpoint.parent.name
     if len(clones) > 1:

@@ -9,15 +9,13 @@ food/core/requests/restore_guard.py keeps other clients from revoking it earlier
 
 from __future__ import annotations
 
-import os
-from collections.abc import Sequence
-
 import zmq
 
 from food.client.client import Client
 from food.client.endpoints import socket_for_keys
 from food.client.errors import Unavailable
 from food.client.keyring import LOCAL_WAIT_MS_MAX, request_keys
+from food.client.target import Target
 from food.client.users import ROOT, SHARED, Users
 
 OUTSTANDING = (
@@ -35,17 +33,17 @@ def shared_is_root(users: Users) -> bool:
     return ROOT in users.users[SHARED].roles
 
 
-def is_root_on_node(endpoints: Sequence[str], key_file: str | None, node_id: str | None) -> bool:
+def is_root_on_node(target: Target) -> bool:
     """Return whether this process runs as root on a node, and so has full access whatever users are defined.
 
     A restore then cannot lock itself out by loading the backup's users, and needs no temporary root role. With a key
     file, the result is False.
     """
-    if key_file or os.environ.get("FOOD_KEY_FILE"):
+    if target.key_file is not None:
         return False
     try:
         with zmq.Context() as context:
-            keys = request_keys(context, socket_for_keys(endpoints, node_id)(), LOCAL_WAIT_MS_MAX)
+            keys = request_keys(context, socket_for_keys(target.endpoints, target.node_id), LOCAL_WAIT_MS_MAX)
     except Unavailable:
         return False
     return bool(keys and keys.proof)

@@ -21,10 +21,6 @@ LINE_CHARS_MAX = 4_000
 
 
 def do_doctor(options: argparse.Namespace) -> int:
-    if options.endpoints or options.key_file:
-        raise ValueError(
-            "doctor examines the cluster of this machine: run it on a node, without --endpoints and --key-file"
-        )
     facts = gather_facts(options.id, options.timeout)
     findings = run_checks(facts, include_host=True)
     safe = all(finding.level != DANGER for finding in findings)

@@ -16,6 +16,7 @@ def add_commands(commands: Commands) -> None:
         "and waits to be fenced, until Pacemaker gives up, or for --timeout. If the machine stays "
         "on, it says what to do, and exits with 1. Run it as root, on one node at a time.",
         example="--result",
+        on_node=True,
     )
     mode = drill.add_mutually_exclusive_group()
     mode.add_argument("--yes", action="store_true", help="do not ask for confirmation")

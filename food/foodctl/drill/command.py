@@ -14,6 +14,7 @@ from xml.etree import ElementTree
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.client.status import NodeStatus
+from food.client.target import Target
 from food.conditions.entry import Trait
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.estimate.pause import estimate_pause
@@ -85,8 +86,6 @@ class Cluster(NamedTuple):
 
 
 def do_drill(options: argparse.Namespace) -> int:
-    if options.endpoints or options.key_file:
-        raise ValueError("drill acts on this machine: run it on a node, without --endpoints and --key-file")
     if os.geteuid() != 0:
         raise Refused("only root can run a drill or read its result: run `sudo foodctl drill` on a node")
     with locked(LOCK_S) as lock:
@@ -237,7 +236,7 @@ def _work(options: argparse.Namespace, cluster: Cluster, setting: Setting, limit
     node = setting.node
     try:
         # Its first query fetches the encryption keys from this node's daemon, which is about to be frozen.
-        client = Client([*cluster.peers.values()], STATUS_S, setting.resource)
+        client = Client._for_target(Target([*cluster.peers.values()], setting.resource), STATUS_S)
         machine = LocalMachine(setting, client, cluster.peers, lock, _way_out(cluster))
         warn(f"freezing {node}. From now on, neither Ctrl-C nor the loss of this terminal stops the drill")
         _wait_until_ready(machine)

@@ -16,7 +16,7 @@ from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
 from food.foodctl.drill.journal import has_rebooted, read_journal
 from food.foodctl.drill.processes import is_frozen
 from food.foodctl.drill.verdict import Fencing, Journal, judge, local_verdict
-from food.foodctl.endpoints import resolve_endpoints
+from food.foodctl.endpoints import node_target
 from food.foodctl.facts import gather
 from food.foodctl.interface import OperatorClient, print_result
 from food.foodctl.messages import warn
@@ -164,8 +164,7 @@ def _judge(facts: Facts, journal: Journal, is_rebooted: bool) -> Result:
     if not is_rebooted or not food_resources(facts.cib, setting.resource):
         return judge(journal, (), (), {}, has_rebooted=is_rebooted)
     try:
-        endpoints, key_file = resolve_endpoints(None, setting.resource, None, quiet=True)
-        with OperatorClient(endpoints, gather.DAEMONS_S, setting.resource, key_file) as client:
+        with OperatorClient._for_target(node_target(setting.resource), gather.DAEMONS_S) as client:
             promotions = client.history(stale=True)
             daemons = [*client.status(everybody=True).nodes.values()]
     except FoodError:

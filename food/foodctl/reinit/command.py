@@ -12,6 +12,7 @@ from xml.etree.ElementTree import ParseError
 
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
+from food.client.target import Target
 from food.foodctl import endpoints, members
 from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import from_status
@@ -84,7 +85,7 @@ def _client_of_all_nodes(resource: Resource) -> Client:
     addresses, key_file = endpoints.find(resource.id)
     if not addresses:
         raise Unavailable(f"{resource.id} is not in this node's copy of the CIB yet: run this command again")
-    return OperatorClient(addresses, key_file=key_file)
+    return OperatorClient._for_target(Target(addresses, resource.id, key_file))
 
 
 def check_ban(view: View) -> None:

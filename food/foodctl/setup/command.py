@@ -40,13 +40,8 @@ PLANS_MAX = 5  # a new one is made if the cluster changes first. food itself cha
 
 
 def do_setup(options: argparse.Namespace) -> int:
-    if options.endpoints or options.key_file:
-        raise ValueError("setup uses this machine's Pacemaker: run it on a node, without --endpoints and --key-file")
     if os.geteuid() != 0:
         raise Refused("only root can configure the cluster: run `sudo foodctl setup` on a node")
-    # With a shadow CIB, Pacemaker's tools would change that copy instead of the draft.
-    if os.environ.get("CIB_shadow"):  # noqa: SIM112  # the name is Pacemaker's
-        raise ValueError("CIB_shadow is set, but setup works only on the live cluster: leave the shadow CIB first")
     with scratch_directory() as directory:
         try:
             plan, baseline = _plan_and_commit(options, directory)
@@ -112,7 +107,7 @@ def offer_plan(resource: str, reason: str = "allows for a margin") -> None:
 
     A refusal or an error is only printed, because the caller's exit code is about the caller's own task.
     """
-    options = argparse.Namespace(id=resource, endpoints=None, key_file=None, timeout=None, output="text", parameters=[])
+    options = argparse.Namespace(id=resource, timeout=None, output="text", parameters=[])
     vars(options).update(yes=False, dry_run=False, allow_restart=False, fence_s=None, shorten_delay=False)
     try:
         with scratch_directory() as directory:

@@ -31,6 +31,7 @@ from food.foodctl.endpoints import COROSYNC_CONF
 from food.foodctl.health.status_text import describe, describe_history
 from food.foodctl.interface import STANDARD_STREAM, as_json, make_client, write_private_file
 from food.foodctl.messages import warn
+from food.pacemaker import cli
 from food.pacemaker.parameters import on_command_line, read_clones
 
 COMMAND_S = 20.0
@@ -72,6 +73,7 @@ def add_commands(commands: Commands) -> None:
         "Gathers this node's diagnostics for a bug report, without data or secrets.",
         example="report.txt",
     )
+    report.set_defaults(is_about_node=True)
     add_private_file_argument(report)
 
 
@@ -137,6 +139,7 @@ def output_of(command: str) -> str:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             timeout=COMMAND_S,
+            env=cli.environment(),
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired) as error:

@@ -17,7 +17,7 @@ from food.client.endpoints import PACEMAKER_CIB
 from food.client.status import Status
 from food.conditions.catalog import Condition
 from food.foodctl.arguments import Commands, add_stale_option
-from food.foodctl.endpoints import is_deleted
+from food.foodctl.endpoints import has_named_endpoints, is_deleted
 from food.foodctl.health.evaluation import CRITICAL, LEVEL_NAMES, UNKNOWN, Health, evaluate_status, probe, summary
 from food.foodctl.health.status_text import describe, describe_history
 from food.foodctl.interface import NOT_FOUND, UNAVAILABLE, as_json, make_client, print_result, print_text
@@ -121,7 +121,7 @@ def do_check(options: argparse.Namespace) -> int:
     diagnosis, causes = _diagnosis(options), []
     with diagnosis.overlapping(options.timeout + STATUS_WAIT_S) if diagnosis else nullcontext():
         health = probe(lambda: make_client(options))
-    if health.level == UNKNOWN and not _has_explicit_endpoints(options) and is_deleted(options.id):
+    if health.level == UNKNOWN and not has_named_endpoints(options) and is_deleted(options.id):
         health = Health(CRITICAL, "the clone was deleted from Pacemaker: create it again with the same name")
     elif diagnosis and (causes := diagnosis.causes(health.status, serves=health.serves)):
         health = health.with_causes(causes)
@@ -134,17 +134,13 @@ def do_check(options: argparse.Namespace) -> int:
     return health.level
 
 
-def _has_explicit_endpoints(options: argparse.Namespace) -> bool:
-    return bool(options.endpoints or os.environ.get("FOOD_ENDPOINTS"))
-
-
 def _diagnosis(options: argparse.Namespace) -> Diagnosis | None:
     """Return a `Diagnosis`, which asks the local Pacemaker why food is down, or None if that is not possible.
 
     It needs root on a cluster node. The result is also None if endpoints were specified, because they may belong to
     another cluster.
     """
-    if _has_explicit_endpoints(options) or os.geteuid() != 0 or not os.path.exists(PACEMAKER_CIB):
+    if has_named_endpoints(options) or os.geteuid() != 0 or not os.path.exists(PACEMAKER_CIB):
         return None
     from food.foodctl.doctor.diagnosis import Diagnosis  # a dozen modules, which other commands need not load
 

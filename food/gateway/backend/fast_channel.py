@@ -28,7 +28,7 @@ CONNECT_EVERY_S = 1.0  # while the daemon restarts, nothing listens on the socke
 class FastChannel(Channels):
     def __init__(self, settings: Settings):
         super().__init__(settings)
-        self._own = settings.endpoints[0]
+        self._own = settings.target.endpoints[0]
         self._connection: socket.socket | None = None
         self._poller = select.poll()  # of `_connection`; cheaper than a `recv` that fails
         self._connect_at = self._busy_until = 0.0

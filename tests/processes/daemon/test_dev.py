@@ -27,6 +27,7 @@ from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 from food import Client, NoSpace, Unavailable
 from food.dev import _default_directory, main
 from food.foodctl import endpoints
+from food.foodctl.command_line import parser
 
 
 @pytest.fixture(autouse=True)
@@ -162,7 +163,8 @@ def test_food_itself_may_have_etcds_port_number(monkeypatch) -> None:
     with zmq.Context() as context, context.socket(zmq.ROUTER) as server:
         monkeypatch.setattr(endpoints, "ETCD_PORT", server.bind_to_random_port("tcp://127.0.0.1"))
         endpoint = f"127.0.0.1:{endpoints.ETCD_PORT}"
-        assert endpoints.resolve_endpoints(endpoint, None, None) == ([endpoint], None)
+        options = parser().parse_args(["--endpoints", endpoint, "status"])
+        assert endpoints.find_target(options).endpoints == [endpoint]
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to be nobody")

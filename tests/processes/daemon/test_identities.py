@@ -14,6 +14,7 @@ from food.client.channels import Channels, Settings
 from food.client.errors import PermissionDenied, Unavailable
 from food.client.key_file import format_key_file
 from food.client.retry import Request
+from food.client.target import Target
 from food.shared.security.curve import client_keys, encrypt_connection, public_key_of
 from food.shared.security.encryption_keys import ClientKeys
 from food.shared.wire import credentials
@@ -30,7 +31,7 @@ CHANGES = (
 
 class Caller:
     def __init__(self, endpoints, key_file=None):
-        self.channels = Channels(Settings(endpoints, None, key_file and str(key_file)))
+        self.channels = Channels(Settings(Target(endpoints, None, key_file and str(key_file))))
 
     def __call__(self, kind, op, *args, credential=None, timeout_s=HANG_TIMEOUT_S):
         return self.channels.run(Request(kind, op, args, credential=credential), timeout_s)

@@ -26,6 +26,7 @@ from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import NoSpace, Put
 from food.client.retry import Request
+from food.client.target import resolve_target
 from food.daemon.storage.errors import NO_MEMORY
 from food.foodctl.client_pool import ClientPool
 from food.gateway.memory.budget import GRPC_COPIES
@@ -126,7 +127,7 @@ def by_grpc(gateway, path, *fields):
 def own_clients_write(cluster, count, value=VALUE):
     """Write from `count` clients, each on its own connection. All must be served unless the store is full."""
     outcomes = []
-    with closing(ClientPool(cluster.endpoints, count)) as pool:
+    with closing(ClientPool(resolve_target(cluster.endpoints), count)) as pool:
         for number in range(count):
             writer = pool.add(lambda _, outcome, now: outcomes.append(outcome.error))
             writer.submit(Request("w", "put", (b"k%d" % (number % 40), value)), time.monotonic(), 10 * HANG_TIMEOUT_S)

@@ -117,7 +117,8 @@ def test_a_client_without_the_right_key_is_told_so(
 
         # Which side disconnects first is a race. With retries, every endpoint gives the reason.
         eventually(f"every endpoint says {words}", told)
-    eventually("the refusal is counted", lambda: refusals() > before)
+    if wrong:  # without a key, the client does not even connect
+        eventually("the refusal is counted", lambda: refusals() > before)
     pair["n1"].local_foodctl("get", "refused", code=1)
 
 

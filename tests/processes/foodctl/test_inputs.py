@@ -74,6 +74,6 @@ def test_a_name_with_only_an_ipv6_address_is_reached_and_one_with_both_still_by_
     script = "ip link set lo up && ip address add fd00::1/128 dev lo nodad"  # the C library gives ::1 an IPv4 twin
     script += f' && mount --bind {tmp_path}/hosts /etc/hosts && exec "$@"'
     argv = ["unshare", "--mount", "--net", "sh", "-c", script, "sh", sys.executable, "-c", BY_NAME]
-    environment = os.environ | {"PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}", "FOOD_KEY_FILE": ""}
+    environment = os.environ | {"PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}"}
     done = subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -14,7 +14,7 @@ from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Client, PermissionDenied
-from food.foodctl import bench, users
+from food.foodctl import users
 from food.shared.security import passwords
 
 PORT = 21_710
@@ -32,16 +32,11 @@ class Root:
         self.cluster, self.node = cluster, node
         os.environ.pop("FOOD_KEY_FILE", None)  # the cluster set this, and restores the previous value
         monkeypatch.setattr(users, "local_socket", lambda _: self.socket)
-        monkeypatch.setattr("food.foodctl.interface.resolve_endpoints", self.whom_to_ask)
-        monkeypatch.setattr(bench, "resolve_endpoints", self.whom_to_ask)
-        monkeypatch.setattr("food.foodctl.backups.commands.resolve_endpoints", self.whom_to_ask)
+        monkeypatch.setattr("food.client.target.local_socket", lambda _: self.cluster[self.node].socket_path)
 
     @property
     def socket(self):
         return f"ipc://{self.cluster[self.node].socket_path}"
-
-    def whom_to_ask(self, endpoints, _, key_file):
-        return endpoints.split(",") if endpoints else [self.socket], key_file
 
     def __call__(self, line, code=0):
         """Return all that foodctl prints. If `code` is None, return whether it succeeds."""

@@ -17,6 +17,7 @@ from support.waiting import HANG_TIMEOUT_S
 from food.client.channels import Settings
 from food.client.errors import PermissionDenied
 from food.client.retry import KEY_BYTES_MAX, Request, parse_reply
+from food.client.target import Target
 from food.core.requests.bulk_writes import UNAPPLIED_WORK_MAX
 from food.daemon.net.gateway_socket import CONNECTIONS_MAX
 from food.gateway.backend import daemons
@@ -50,7 +51,7 @@ class Watched(FastChannel):
 def connected(test):
     def run(cluster):
         async def play():
-            async with aclosing(Watched(Settings([cluster["n1"].socket_path], None, None))) as way:
+            async with aclosing(Watched(Settings(Target([cluster["n1"].socket_path])))) as way:
                 await way.ask("w", "put", b"finds the primary", b"and opens a session")
                 way.sent = 0
                 await test(cluster, way)

@@ -147,7 +147,6 @@ def test_token_expiry_extended_by_one_gateway_reaches_the_others(cluster, nodes,
         await daemons._channels.close()
         return idle, busy
 
-    monkeypatch.delenv("FOOD_KEY_FILE")  # a gateway gets its keys from its daemon
     idle, busy = (Endpoint(nodes["n3"].endpoint, token) for token in asyncio.run(used_elsewhere()))
     eventually("it is known there", lambda: busy.error("kv/range", key=b"app/k") != OLD_LOGIN)
     assert busy.ok("kv/range", key=b"app/k") and idle.error("kv/range", key=b"app/k") == OLD_LOGIN

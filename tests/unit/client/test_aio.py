@@ -129,7 +129,7 @@ async def test_failed_key_prefetch_does_not_fail_request(cluster: FakeCluster, m
 
     async with aio.Client(cluster.endpoints[:1]) as food:
         await food.put("k", "1")
-        monkeypatch.setattr(Keyring, "keys", fail)
+        monkeypatch.setattr(Keyring, "load", fail)
         assert await food.get("k")
 
 

@@ -75,7 +75,7 @@ descriptors = [os.open(os.devnull, os.O_RDONLY) for _ in range(100)]
 resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors[-1] + 1,) * 2)
 for free in range(13):
     try:
-        Client(["127.0.0.1:1"], {HANG_TIMEOUT_S}).get(b"k")
+        Client(["127.0.0.1:1"], {HANG_TIMEOUT_S}, key_file="insecure-no-keys").get(b"k")
     except Unavailable as error:
         print(error)
     os.close(descriptors.pop())

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from food.client.endpoints import default_endpoints, dev_run_dir
+from food.client.endpoints import dev_run_dir, local_socket
 from food.client.errors import Unavailable
 
 
@@ -29,19 +29,16 @@ def test_food_dev_has_a_directory_also_without_a_login_session(monkeypatch, uid,
     assert found == expected
 
 
-def test_default_endpoints(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_instance_must_be_unambiguous(tmp_path: Path) -> None:
     run_dir = str(tmp_path)
-    monkeypatch.delenv("FOOD_ENDPOINTS", raising=False)
     with pytest.raises(Unavailable, match="--endpoints"):
-        default_endpoints(None, run_dir)
+        local_socket(None, run_dir)
     for name in ("a", "b"):
         os.mkdir(tmp_path / name)
         (tmp_path / name / "client.sock").touch()
     with pytest.raises(Unavailable, match=r"a, b.*--id"):
-        default_endpoints(None, run_dir)
-    monkeypatch.setenv("FOOD_ENDPOINTS", "n1:1, n2:2")
-    assert default_endpoints(None, run_dir) == ["n1:1", "n2:2"]
-    assert default_endpoints("b", run_dir) == [f"{run_dir}/b/client.sock"]
+        local_socket(None, run_dir)
+    assert local_socket("b", run_dir) == f"{run_dir}/b/client.sock"
 
 
 @pytest.mark.parametrize(
@@ -59,7 +56,6 @@ def test_default_endpoints(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
 def test_client_without_id_does_not_substitute_another_clone_for_stopped_one(
     running: str, traces: str, configured: str | None, taken: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delenv("FOOD_ENDPOINTS", raising=False)
     monkeypatch.setattr("food.client.endpoints.STORE_LOCATION_FILE", f"{tmp_path}/{{}}.place")
     monkeypatch.setattr("food.client.endpoints.PACEMAKER_CIB", f"{tmp_path}/cib.xml")
     own, run_dir = f"run/{running}/client.sock", f"{tmp_path}/run"
@@ -67,9 +63,9 @@ def test_client_without_id_does_not_substitute_another_clone_for_stopped_one(
         (tmp_path / name).mkdir(parents=True, exist_ok=True)
     if configured:  # otherwise simulate a user who may not read the CIB
         (tmp_path / "cib.xml").write_text("".join(f'<primitive class="ocf" id="{one}"/>' for one in configured.split()))
-    assert default_endpoints(running, run_dir) == [f"{tmp_path}/{own}"]
+    assert local_socket(running, run_dir) == f"{tmp_path}/{own}"
     if taken:
-        assert default_endpoints(None, run_dir) == [f"{tmp_path}/{own}"]
+        assert local_socket(None, run_dir) == f"{tmp_path}/{own}"
     else:
         with pytest.raises(Unavailable, match=r"kv running.*--id"):
-            default_endpoints(None, run_dir)
+            local_socket(None, run_dir)

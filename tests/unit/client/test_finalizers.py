@@ -177,7 +177,8 @@ def test_signal_handler_that_interrupts_begin_to_call_it_again_times_out(client,
 
 def test_wait_for_the_encryption_keys_ends_with_the_request(cluster, monkeypatch, tmp_path):
     path = str(tmp_path / "s")
-    monkeypatch.setattr("food.client.sockets.socket_for_keys", lambda *_: lambda: path)
+    monkeypatch.setattr("food.client.keyring.socket_for_keys", lambda *_: path)
+    monkeypatch.delenv("FOOD_KEY_FILE")
     for name in ("LOCAL_WAIT_MS", "LOCAL_WAIT_MS_MAX"):
         monkeypatch.setattr(f"food.client.keyring.{name}", 2_000 * HANG_TIMEOUT_S)
     cluster.primary, started = None, time.monotonic()

@@ -75,6 +75,7 @@ def test_a_client_reads_the_file_once_for_all_its_threads(tmp_path: Path) -> Non
         fake_cluster_with_long_timeouts(1, [str(tmp_path / "a.sock")]) as cluster,
         Client(cluster.endpoints, key_file=str(path)) as client,
     ):
+        cluster.keys = KEYS
         path.unlink()
         with direct_channel_in_use(client):
             assert client.put("k", "v") == 1

@@ -21,9 +21,10 @@ from support.waiting import HANG_TIMEOUT_S
 from food.client.client import Client
 from food.client.errors import PermissionDenied, Unavailable
 from food.client.leases import Lease, Term
+from food.client.target import resolve_target
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
-from food.foodctl import __main__, bench, users
+from food.foodctl import __main__, bench, endpoints, users
 from food.foodctl.backups import commands as backup_commands
 from food.shared.security.encryption_keys import KEY_BYTES, ClientKeys
 from food.shared.wire.restore_leases import RESTORE_LEASES
@@ -36,6 +37,7 @@ foodctl = Foodctl()  # it finds the cluster by FOOD_ENDPOINTS
 def cluster(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     monkeypatch.setenv("FOOD_ENDPOINTS", cluster.endpoints[0])
     monkeypatch.setattr(users, "local_socket", str)
+    monkeypatch.setattr(endpoints, "node_target", lambda *_, **__: resolve_target())  # for client-key
     monkeypatch.setattr(users, "request_keys", lambda *_: ClientKeys(bytes(KEY_BYTES), bytes(KEY_BYTES)))
     monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 1)
     reset(cluster, "")
@@ -113,7 +115,7 @@ def test_exit_code_3_means_that_nothing_was_changed(
 
 @only_long
 def test_an_outage_between_two_benchmarks_is_not_reported_as_unchanged(cluster: FakeCluster) -> None:
-    pools = [bench.ClientPool(cluster.endpoints, 1), Unavailable("the test refuses")]
+    pools = [bench.ClientPool(resolve_target(cluster.endpoints), 1), Unavailable("the test refuses")]
     with patch.object(bench, "ClientPool", side_effect=pools):
         foodctl("bench", "--clients", "1,1", "--seconds", "0.01", code=UNKNOWN)
 

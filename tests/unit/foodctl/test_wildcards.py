@@ -31,7 +31,7 @@ def warnings(monkeypatch, tmp_path):
         assert result.code in (3, 6)
         return result.err.count("wildcard")
 
-    monkeypatch.setattr("food.foodctl.interface.resolve_endpoints", no_cluster)
+    monkeypatch.setattr("food.foodctl.interface.find_target", no_cluster)
     monkeypatch.chdir(tmp_path)
     return count
 

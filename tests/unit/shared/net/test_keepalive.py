@@ -17,9 +17,10 @@ import zmq
 from support.marks import only_long
 
 from food.client.connection import Connection
-from food.client.errors import Unavailable
 from food.client.keyring import Keyring
+from food.client.target import Target
 from food.daemon.net.transport import Transport
+from food.shared.security.encryption_keys import INSECURE
 
 HERE, PORT = "127.0.2.3", 19_920
 OVERDUE_S = 1.2  # longer than any heartbeat interval that food has used
@@ -45,8 +46,7 @@ def a_daemon_that_does_not_read(directory: Path) -> None:
     node.close()
 
 
-def no_food() -> str:
-    raise Unavailable("no food on this machine: no keys")
+PLAINTEXT = Keyring(Target([], key_file=INSECURE))
 
 
 def a_client_that_does_not_read(directory: Path) -> None:
@@ -55,7 +55,9 @@ def a_client_that_does_not_read(directory: Path) -> None:
             node.setsockopt(zmq.ROUTER_MANDATORY, 1)
             node.bind(endpoint)
             place = endpoint.removeprefix("tcp://")
-            connection = Connection(context, place, Keyring(None, no_food), monitor=False)
+            connection = Connection(
+                context, place, PLAINTEXT if endpoint.startswith("tcp") else Keyring(Target([])), monitor=False
+            )
             connection.socket.setsockopt(zmq.SNDTIMEO, 60_000)
             connection.socket.send(b"hello")
             route, _hello = node.recv_multipart()
@@ -82,7 +84,7 @@ def test_no_socket_sends_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
         tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as directory,
         closing(Transport(HERE, PORT, Path(directory), keys=None)) as node,
         zmq.Context() as context,
-        closing(Connection(context, node.endpoint, Keyring(None, no_food), monitor=False)) as client,
+        closing(Connection(context, node.endpoint, PLAINTEXT, monitor=False)) as client,
     ):
         node.set_peers({"itself": HERE})
         assert {node.clients, node.peers, client.socket} < {*sockets}

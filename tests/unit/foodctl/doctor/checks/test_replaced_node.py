@@ -10,6 +10,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
+from support.cib_file import use_cib_file
 from support.paths import ROOT
 
 from food.conditions.catalog import Code
@@ -109,7 +110,7 @@ def test_an_invalid_record_and_that_of_another_clone_are_ignored(facts_with, cha
 @pytest.mark.skipif(not shutil.which("crm_attribute"), reason="needs Pacemaker's tools")
 def test_a_backup_without_an_upload_does_not_hide_that_the_uploads_have_ended(monkeypatch, tmp_path):
     path = shutil.copy(ROOT / "tests/scores/2.xml", tmp_path)
-    monkeypatch.setenv("CIB_file", path)
+    use_cib_file(monkeypatch, path)
     for is_uploaded, expected in ((False, False), (True, True), (False, True)):
         ScheduleRecord("food", "n2", MADE_S, 26, is_uploaded).store()
         [record] = read_schedule_records(Cib(ElementTree.parse(path).getroot()), "food")
