@@ -167,6 +167,7 @@ def test_every_command_prints_json(
     if not LONG:  # reading this machine's logs and running Pacemaker's tools takes seconds
         monkeypatch.setattr(collect, "collect", lambda: [("versions", collect.versions())])
     eventually("the backups report that they follow", lambda: cluster.foodctl("check").code == 0)
+    cluster.foodctl("user", "grant-role", "shared", "root", code=0)  # or `auth enable` would lock the test out
     given = {"file": tmp_path / "backup"}
     for name, words in ASKED.items():
         foodctl = Foodctl() if name == "client-key" else cluster.foodctl
