@@ -84,7 +84,7 @@ DEFECT_SEEDS: dict[str, DefectSeed] = {
     ),
     "a_key_is_created_by_every_write": DefectSeed(50, None, "Violation: a watch receives each change once, in order,"),
     "watches_deliver_nothing": DefectSeed(51, None, "Violation: liveness: a watch does not deliver its event"),
-    "watch_authorized_only_at_start": DefectSeed(162, None, "Violation: a user receives what its roles allow, and no"),
+    "watch_authorized_only_at_start": DefectSeed(192, None, "Violation: a user receives what its roles allow, and no"),
     "writes_not_authorized": DefectSeed(183, None, "Violation: the state equals the log replayed up to the "),
     "alone_without_proof": DefectSeed(2, "pair", "Violation: one of two members continues alone only afte"),
     "termination_of_unseen_process_counts": DefectSeed(
