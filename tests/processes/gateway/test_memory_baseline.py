@@ -65,6 +65,7 @@ class System:
             food.put(HELD_LOCK + b"/holder", "", lease=HOLDER_LEASE)
             food.change_users("add_user", "root", b"")
             food.change_users("grant_role", "root", "root")
+            food.change_users("grant_role", "shared", "root")  # so that `inject` may disable authentication again
         for node in self.cluster:
             self._reset_probe(node)
         certificates.issue(directory, "127.0.1.1")
