@@ -25,6 +25,7 @@ def add_setup(commands: Commands) -> None:
         "do. Run it as root on a node, also again after an interruption. It configures that node's cluster, and so "
         "refuses --endpoints and --key-file. --id names the resource (default: the only one, or food).",
         example="etcd_port=2379",
+        refused=("--endpoints", "--key-file"),
         on_node=True,
     )
     setup.add_argument(

@@ -24,7 +24,7 @@ def test_commands_about_the_node_use_its_live_cluster_whatever_they_inherit(sett
             refused = lab.run(node, ["foodctl", command], env=variables, check=False)
             assert refused.returncode == USAGE and f"unset {min(variables)}" in refused.stderr
     report = json.loads(lab.run(node, ["foodctl", "-w", "json", "collect"], env=ELSEWHERE | {"CIB_file": COPY}).stdout)
-    assert f"{RESOURCE}-clone" in report["crm_mon -A1f"] and "2 of 2 in sync" in report["foodctl status"]
+    assert f"{RESOURCE}-clone" in report["crm_mon -A1f"] and f"{node} is primary" in report["foodctl status"]
     plain, inheriting = (lab.run(node, ["foodctl", "doctor"], env=env, check=False) for env in ({}, ELSEWHERE))
     assert (inheriting.returncode, inheriting.stdout) == (plain.returncode, plain.stdout)
 

@@ -150,7 +150,8 @@ def test_a_newcomers_slips_beside_the_dev_server_are_explained(tmp_path, monkeyp
             result = Foodctl("127.0.0.1:23794")("--timeout", HOUR_S, *command)
             assert result.code and "etcdctl" in result.out + result.err
         for user in (0, 1000):
-            with mock.patch("os.geteuid", return_value=user):
+            with mock.patch("food.foodctl.promoted_role.os") as system:  # `food dev` must remain this user's
+                system.geteuid.return_value = user
                 said = Foodctl()("switchover", code=6).err
             assert "`food dev`" in said and "cibadmin" not in said
     log = (tmp_path / "data/dev.log").read_text()
