@@ -14,14 +14,13 @@ from lab import Lab, witness
 from lab.cluster import ENVIRONMENT
 from lab.initial_files import DEFAULT_TOKEN_MS
 from support.marks import only_long, only_release
-from support.older_versions import checkout
+from support.older_versions import PREVIOUS, checkout
 from support.paths import ROOT
 
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, SETUP_S, UNAVAILABLE, USAGE
 
 pytestmark = pytest.mark.cluster
 
-RELEASE = "6d3fd85a"
 COMMAND_S = SETUP_S + WAIT_S
 SHELLS = {"pcs": ["crm"], "crmsh": ["pcs"], "neither": ["pcs", "crm"]}  # the programs to remove
 # Stands in for one of Pacemaker's tools. It kills foodctl at a call that matches $KILL_AT, and then runs the tool.
@@ -295,7 +294,7 @@ def test_one_node_is_set_up_without_a_failover(tmp_path):
 @only_release
 def test_daemons_of_the_release_keep_running(readable_path):
     with Lab("setup-release", 2) as lab:
-        cluster, released = Cluster(lab), checkout(RELEASE, readable_path / "released")
+        cluster, released = Cluster(lab), checkout(PREVIOUS, readable_path / "released")
         for node in lab.nodes:
             install(cluster, node, f"{released}/deploy/install")
         recipes.create_pair(cluster)
