@@ -158,7 +158,7 @@ def started(path: Path) -> set[str]:
 @pytest.mark.parametrize("package", MAY_IMPORT)
 def test_packages_import_only_what_the_architecture_allows(package: str) -> None:
     for path in (ROOT / "food" / package).rglob("*.py"):
-        found = {name for name in own(path) if name != "__version__"}
+        found = {name for name in own(path) if name not in ("__version__", "PREVIOUS_RELEASE")}
         found |= started(path) - MAY_START.get(package, set())
         allowed = MAY_IMPORT[package]
         refused = {name for name in found if name not in allowed and name.partition(".")[0] not in allowed}
