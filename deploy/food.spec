@@ -8,6 +8,7 @@ Summary: Replicated key-value store for Pacemaker clusters
 License: Apache-2.0
 BuildArch: noarch
 AutoReqProv: no
+Requires(pre): python(abi) = 3.12
 Requires: python(abi) = 3.12
 Requires: python3-cryptography >= 38.0.4
 Requires: python3-msgpack >= 1.0.3
@@ -35,6 +36,8 @@ cp -r tree/. %{buildroot}
 # The wildcard matches the suffix that compression adds to man pages.
 find %{buildroot}/usr/share ! -path '*/doc/*' -type f -printf '/usr/share/%%P*\n' >shared
 echo '%%doc /usr/share/doc/food' >>shared
+
+%pre -f debian/food.preinst
 
 %post -f debian/food.postinst
 

@@ -5,6 +5,7 @@ durable.py      syncs files, and replaces a directory atomically
 agent_bundle.py joins the agent's modules into one file
 agent_launcher.py  the shell launcher that precedes the installed agent
 python.py       whether a Python can run food
+upgrade_check.py  whether this version may replace the installed one
 node.py         what else a node needs: the user, the data directory, systemd, fapolicyd and firewalld
 offline.py      installs from a bundle of wheels, without pip or a network
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import grp
 import os
 import pwd
@@ -12,14 +11,13 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from food.install import Refused, durable, files, python
+from food.install import Refused, durable, files, python, upgrade_check
+from food.install.upgrade_check import WITNESS_LOCK, is_held, running_resources
 from food.shared.host import fapolicyd, firewalld
 
 ROOT = Path("/")
 USER = "food"
 DATA = Path("/var/lib/food")
-RUN = Path("/run/food")
-WITNESS_LOCK = Path("/var/lib/food-witness/run/daemon.lock")  # of food-witness.service
 PACKAGED_COMMAND = "/usr/bin/food"
 DEFAULT_PORTS = (9999, 10000, 10001)
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"  # after `su`, root's PATH may lack useradd
@@ -29,7 +27,7 @@ def install(interpreter: str) -> Iterator[str]:
     """Install food's files, create its user and directories, reload systemd, and yield messages for the operator."""
     refuse_if_packaged()
     files.check_complete(files.LOCAL)
-    warnings = python.check(interpreter, USER)
+    warnings = [*check_upgrade(), *python.check(interpreter, USER)]
     if not _exists(grp.getgrnam):
         _run("groupadd", "--system", USER)
     if not _exists(pwd.getpwnam):
@@ -47,9 +45,9 @@ def install(interpreter: str) -> Iterator[str]:
     yield from hardening_warnings(interpreter)
     if not _find_command("crm_attribute"):
         yield "Pacemaker's commands are missing here: a node needs Pacemaker and Corosync, a witness or client does not"
-    for name in _running():
+    for name in running_resources():
         yield f"{name} runs here, and keeps its version until it restarts: upgrade all nodes, then run foodctl restart"
-    if _is_held(WITNESS_LOCK):
+    if is_held(WITNESS_LOCK):
         yield "a witness runs here, and keeps its version until it restarts: run systemctl restart food-witness"
     commands = ", ".join(f"{files.LOCAL.prefix}/bin/{name}" for name in files.COMMANDS)
     yield f"food is installed: ocf:food:food, {commands} (version {version}, for {interpreter})"
@@ -66,12 +64,12 @@ def remove() -> Iterator[str]:
         _reload_systemd()
         yield "removed what had been installed into /usr/local; food's package stays"
         return
-    for name in _running():  # without the agent, Pacemaker cannot stop it, and fences the node
+    for name in running_resources():  # without the agent, Pacemaker cannot stop it, and fences the node
         raise Refused(
             f"cannot uninstall, {name} still runs here: disable or delete that resource first, and run"
             f" systemctl disable --now food@{name} if systemd started it"
         )
-    if _is_held(WITNESS_LOCK):
+    if is_held(WITNESS_LOCK):
         raise Refused("cannot uninstall, a witness still runs here: run systemctl disable --now food-witness first")
     purge = (files.SOURCE / "deploy/debian/food.postrm").read_text("utf-8")  # before it is removed with the library
     files.remove(ROOT, shared_with_package=True)
@@ -113,27 +111,16 @@ def refuse_if_packaged() -> None:
         )
 
 
+def check_upgrade() -> list[str]:
+    """Raise Refused if replacing the installed food would interrupt the service. Return warnings."""
+    refusal, warning = upgrade_check.check()
+    if refusal:
+        raise Refused(refusal)
+    return [warning] if warning else []
+
+
 def has_user_and_data_directory() -> bool:
     return _exists(pwd.getpwnam) and _exists(grp.getgrnam) and DATA.is_dir()
-
-
-def _running() -> Iterator[str]:
-    """Return the names of the resources whose guardian or daemon runs on this node."""
-    return iter(sorted({lock.parent.name for lock in RUN.glob("*/*.lock") if _is_held(lock)}))
-
-
-def _is_held(lock: Path) -> bool:
-    try:  # the directory belongs to the daemon's user, who could put a link or a named pipe there
-        descriptor = os.open(lock, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    except OSError:
-        return False
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
-    finally:
-        os.close(descriptor)
-    return False
 
 
 def _has_package() -> bool:
