@@ -11,15 +11,7 @@ import pytest
 from cluster.operations import Cluster, assert_clean
 from cluster.page_reader import Reader
 from cluster.pairs import wait_served
-from cluster.upgrading import (
-    build_package,
-    install,
-    restart,
-    restart_by_standby,
-    speed_up_apt,
-    upgrade_command,
-    versions,
-)
+from cluster.upgrading import build_package, install, restart, speed_up_apt, upgrade_command, versions
 from lab import Lab
 from support.marks import only_long
 from support.wheel import copy_source
@@ -51,7 +43,7 @@ def test_the_pages_lead_from_no_food_to_the_first_write_to_a_newer_package_and_b
             assert not cluster.failures()
             install(cluster, node, *upgrade_command("apt install --allow-downgrades", "./food_OLD.deb", older))
             cluster.operator("sh", "-c", " ".join(upgrade_command("crm_resource --wait")))
-            restart_by_standby(cluster, node)
+            restart(cluster, node)
             assert set(versions(cluster).values()) == {version_of(older)}
             killed = cluster.primary()
             cluster.kill(killed)

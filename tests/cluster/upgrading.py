@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from unittest.mock import patch
 
 from cluster.operations import Cluster
-from lab import Lab
+from lab import Lab, layout
 from support import built_package
 from support.paths import ROOT
 
 INSTALL_S = 300.0
+# Lists the installed files without bytecode, which dpkg compiles again when it aborts an upgrade.
+LIST_FILES = """find /opt /usr/local /usr/bin/food* /usr/lib/ocf/resource.d/food /usr/lib/python3/dist-packages/food \\
+    -name __pycache__ -prune -o -type f -printf '%p %i %T@\\n' 2>/dev/null | sort"""
 
 
 def upgrade_command(beginning: str, name: str = "", to: object = "") -> list[str]:
@@ -33,8 +38,8 @@ def build_package(folder: Path, tree: Path = ROOT) -> Path:
 
 
 def speed_up_apt(lab: Lab) -> None:
-    """Keep apt on the nodes from indexing all manual pages and the archive's packages at every installation."""
-    for node in lab.nodes:
+    """Keep apt on the hosts from indexing all manual pages and the archive's packages at every installation."""
+    for node in (*lab.nodes, layout.CLIENT):
         lab.run(node, ["sh", "-ec", "ln -sf /bin/true /usr/bin/mandb; mount -n -t tmpfs lists /var/lib/apt/lists"])
 
 
@@ -42,18 +47,31 @@ def install(cluster: Cluster, node: str, *argv: str) -> None:
     cluster.lab.run(node, argv, input="y\n", timeout_s=INSTALL_S)
 
 
+def refusal(cluster: Cluster, node: str, *argv: str) -> str:
+    """Run an installer that must refuse, and return its output."""
+    done = cluster.lab.run(node, argv, input="y\n", timeout_s=INSTALL_S, check=False)
+    print(done.stdout + done.stderr)
+    assert done.returncode and "Traceback" not in done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+@contextmanager
+def changing_nothing(cluster: Cluster) -> Iterator[None]:
+    """Assert that the body leaves the installed files, the daemons and the cluster's configuration as they are."""
+
+    def state() -> tuple[object, ...]:
+        files = {node: cluster.sh(node, LIST_FILES) for node in cluster.hosts}
+        assert all(files.values())
+        return files, daemons(cluster), cluster.operator("cibadmin", "--query", "--scope", "configuration")
+
+    before = state()
+    yield
+    assert state() == before
+
+
 def restart(cluster: Cluster, *nodes: str) -> None:
     """Restart food on these nodes, or on all."""
     cluster.operator(*upgrade_command("foodctl restart"), "--yes", *nodes, node=nodes[0] if nodes else None)
-
-
-def restart_by_standby(cluster: Cluster, node: str) -> None:
-    """Restart food on a node with the steps of a downgrade."""
-    before = cluster.daemon(node)
-    cluster.operator(*upgrade_command("pcs node standby", "n1", node))
-    cluster.operator(*upgrade_command("pcs node unstandby", "n1", node))
-    cluster.wait_restarted(node, before)
-    cluster.settle()
 
 
 def daemons(cluster: Cluster) -> dict[str, int]:
