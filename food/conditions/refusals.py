@@ -13,6 +13,7 @@ class Reason(StrEnum):
     VALUE_SIZE = auto()
     CHANGED_KEYS = auto()
     KEPT_SIZE = auto()
+    READ_SIZE = auto()
     DUPLICATE_KEY = auto()
     UNKNOWN_OPERATION = auto()
     OLDER_MEMBER = auto()

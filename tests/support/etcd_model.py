@@ -78,7 +78,7 @@ class Range(NamedTuple):
     key: bytes
     range_end: bytes = b""
     limit: int = 0
-    revision: int = 0  # 0: the newest
+    revision: int = 0  # 0 or less: the newest. Unlike food, etcd may refuse a negative one in a txn as compacted
     order: str = "none"  # none, ascend, descend
     target: str = "key"  # any field of Row but lease
     keys_only: bool = False
@@ -259,7 +259,7 @@ class Etcd:
         return self._put(step) if isinstance(step, Put) else self._delete(step)
 
     def _range(self, r: Range) -> Result:
-        rows = self.rows(r.key, r.range_end, r.revision or self.visible)
+        rows = self.rows(r.key, r.range_end, r.revision if r.revision > 0 else self.visible)
         total = len(rows)  # Trap: neither the limit nor the four bounds change it
         if r.count_only:
             return Result(self.visible, total=total)

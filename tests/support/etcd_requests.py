@@ -141,6 +141,11 @@ def near(r: Random, model: Etcd) -> int:
     return max(1, model.revision + 2 - int(r.expovariate(0.1)))
 
 
+def sometimes_extreme(r: Random, number: int) -> int:
+    """Return `number`, or now and then a negative or very large one."""
+    return r.choice([-1, -1, -7, -(2**63), 2**63 - 2]) if r.random() < 0.1 else number
+
+
 def some_put(r: Random) -> Put:
     ignore_value, ignore_lease, wrong = r.random() < 0.1, r.random() < 0.1, r.random() < 0.05
     value = b"" if ignore_value and not wrong else r.choice(VALUES)
@@ -152,16 +157,18 @@ def some_put(r: Random) -> Put:
 def some_range(r: Random, model: Etcd) -> Range:
     order = r.choice(["none", "none", "ascend", "descend"])
     target = r.choice(["key", "key", "version", "create_revision", "mod_revision", "value"])
-    bounds = [near(r, model) if r.random() < 0.1 else 0 for _ in range(4)]
-    keys, revision = (r.choice([b"\0", *KEYS]), r.choice(ENDS)), near(r, model) if r.random() < 0.4 else 0
-    return Range(*keys, r.choice([0, 0, 1, 2, 3]), revision, order, target, r.random() < 0.1, r.random() < 0.1, *bounds)
+    bounds = [sometimes_extreme(r, near(r, model)) if r.random() < 0.1 else 0 for _ in range(4)]
+    keys = r.choice([b"\0", *KEYS]), r.choice(ENDS)
+    revision = sometimes_extreme(r, near(r, model)) if r.random() < 0.4 else 0
+    limit = sometimes_extreme(r, r.choice([0, 0, 1, 2, 3]))
+    return Range(*keys, limit, revision, order, target, r.random() < 0.1, r.random() < 0.1, *bounds)
 
 
 def some_compare(r: Random, model: Etcd) -> Compare:
     key, target = r.choice(KEYS), r.choice(["version", "create_revision", "mod_revision", "value", "lease"])
     operand = getattr(model.row(key, model.revision) or Row(key), target)
     if r.random() < 0.4:
-        operand = r.choice(VALUES) if target == "value" else r.choice([0, 1, 2, near(r, model)])
+        operand = r.choice(VALUES) if target == "value" else sometimes_extreme(r, r.choice([0, 1, 2, near(r, model)]))
     return Compare(
         key, target, r.choice(["=", "=", "!=", "<", ">"]), operand, r.choice(ENDS) if r.random() < 0.3 else b""
     )

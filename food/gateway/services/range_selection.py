@@ -25,6 +25,11 @@ def needs_no_values(request: Message) -> bool:
     return bool(request["count_only"] or (request["keys_only"] and request["sort_target"] != VALUE))
 
 
+def is_selective(request: Message) -> bool:
+    """Return whether the response to a range request may omit rows of the range."""
+    return request["limit"] > 0 or request["count_only"] or any(request[name] for name in BOUNDS)
+
+
 def limit_comes_first(request: Message) -> bool:
     """Return whether a range request has a limit that can be applied in key order, before any sorting.
 

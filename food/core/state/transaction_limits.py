@@ -1,0 +1,176 @@
+"""Refuse a transaction whose chosen branch cannot run, before it changes anything.
+
+Invariant: each limit is checked against what the branch really does. A dry run follows the operations in order, so a
+get counts the rows that it will return, and a key that two deletions cover counts once.
+"""
+
+from __future__ import annotations
+
+import heapq
+from bisect import bisect_left, bisect_right, insort
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from itertools import chain, filterfalse, islice, starmap
+from typing import Any
+
+from food.conditions.refusals import Reason
+from food.core.state import transaction
+from food.core.state.commands import SCAN_MAX, InvalidCommand
+from food.core.state.rows import ROW_HEADER_BYTES, keys_in
+from food.core.state.transaction import READ_BYTES_MAX, READ_ROW_BYTES, Chosen, State, span
+
+
+def check_chosen(state: State, chosen: Chosen) -> None:
+    """Raise InvalidCommand if the chosen branch of a transaction cannot run.
+
+    That is the case if a key or lease is missing, if it has a `refuse`, or if it would change or read too much.
+    """
+    steps = [*chosen.steps()]
+    _check_what_puts_need(state, steps)
+    for op in steps:
+        if op[0] == "refuse":  # only now, because etcd reports a missing key or lease first
+            raise InvalidCommand("refused", op[1])
+    dry_run = DryRun(state)
+    for name, *args in steps:
+        if name == "put":
+            dry_run.put(*args)
+        elif name == "del":
+            dry_run.delete(*span(args))
+        elif len(args) == 1:
+            dry_run.get(*span(args), 1, False)
+        else:
+            dry_run.get(*args)
+    dry_run.check_writes()
+
+
+def _check_what_puts_need(state: State, steps: Iterable[list[Any]]) -> None:
+    """Raise InvalidCommand if a put names a missing lease, or keeps the value or lease of a missing key."""
+    for op in steps:
+        if op[0] == "put":
+            _, key, value, lease = op
+            if (value is None or lease is None) and key not in state.rows:
+                raise InvalidCommand("no_key", f"there is no key {key!r:.80} whose value or lease could be kept")
+            if lease:
+                state.check_lease(lease, 0)
+
+
+class DryRun:
+    """Follows a transaction's operations without changing the state.
+
+    It relies on the rule that a transaction puts a key at most once, and never both puts and deletes it.
+    """
+
+    def __init__(self, state: State):
+        self._state = state
+        self._put_bytes: dict[bytes, int] = {}  # the size of each new value
+        self._put_leases: dict[bytes, int] = {}  # for the puts that name a lease, which may be 0
+        self._created: list[bytes] = []  # sorted
+        self._deleted = Intervals()  # of positions in `state.keys`
+        self._puts = 0
+        self._kept_bytes = 0
+        self._read_bytes = 0
+
+    def put(self, key: bytes, value: bytes | None, lease: int | None) -> None:
+        if value is None:
+            self._kept_bytes += self._state.rows[key].size
+        else:
+            self._put_bytes[key] = len(value)
+        if lease is not None:
+            self._put_leases[key] = lease
+        if key not in self._state.rows:
+            insort(self._created, key)
+        self._puts += 1
+
+    def delete(self, first: bytes, end: bytes | None) -> None:
+        self._deleted.add(*self._positions(first, end))
+
+    def get(self, first: bytes, end: bytes | None, limit: int, keys_only: bool) -> None:
+        """Count what a get returns. Raise InvalidCommand if that exceeds a limit."""
+        keys = [*islice(self._keys_in(first, end), min(limit, SCAN_MAX + 1))]
+        size = READ_ROW_BYTES * len(keys) + sum(map(len, keys))
+        if not keys_only:
+            size += self._value_bytes(keys)
+        self._state.work += 1 + (min(size, READ_BYTES_MAX) >> 10)  # also if the transaction is refused
+        self._read_bytes += size
+        if len(keys) > SCAN_MAX:
+            text = f"a get would return more than {SCAN_MAX} keys: give it a limit, or read them after the transaction"
+            raise InvalidCommand("too_large", text, Reason.READ_SIZE)
+        if self._read_bytes > READ_BYTES_MAX:
+            text = f"the transaction would read more than {READ_BYTES_MAX} bytes: read the keys afterward"
+            raise InvalidCommand("too_large", text, Reason.READ_SIZE)
+
+    def check_writes(self) -> None:
+        """Raise InvalidCommand if the puts and deletions together exceed a limit."""
+        changed_keys = self._puts + sum(stop - start for start, stop in self._deleted)
+        limit = transaction.CHANGED_KEYS_MAX
+        if changed_keys > limit:
+            text = f"the transaction would change {changed_keys} keys, the limit is {limit}: do it in parts"
+            raise InvalidCommand("too_large", text, Reason.CHANGED_KEYS)
+        transaction.check_kept_bytes(self._kept_bytes)
+        if any(self._put_leases.values()):
+            self._check_leases()
+
+    def _check_leases(self) -> None:
+        """Raise InvalidCommand if a lease would have too many keys after the transaction."""
+        rows = self._state.rows
+        deleted_keys = chain.from_iterable(starmap(self._state.keys.islice, self._deleted))
+        growth = Counter(self._put_leases.values())
+        growth.subtract(rows[key].lease for key in chain(self._put_leases, deleted_keys) if key in rows)
+        for lease, keys in growth.items():
+            if lease and keys > 0:
+                self._state.check_lease(lease, keys)
+
+    def _keys_in(self, first: bytes, end: bytes | None) -> Iterator[bytes]:
+        """Iterate over the keys in [first, end) as they are after the operations so far."""
+        existing = keys_in(self._state, first, end)
+        if self._deleted:
+            remaining = self._deleted.gaps(*self._positions(first, end))
+            existing = chain.from_iterable(starmap(self._state.keys.islice, remaining))
+        stop = None if end is None else bisect_left(self._created, end)
+        created = self._created[bisect_left(self._created, first) : stop]
+        return heapq.merge(existing, created) if created else existing
+
+    def _value_bytes(self, keys: list[bytes]) -> int:
+        """Return the total size of the values of `keys` after the operations so far."""
+        old_rows = [*map(self._state.rows.__getitem__, filterfalse(self._put_bytes.__contains__, keys))]
+        new_bytes = sum(map(self._put_bytes.__getitem__, filter(self._put_bytes.__contains__, keys)))
+        return new_bytes + sum(map(len, old_rows)) - ROW_HEADER_BYTES * len(old_rows)
+
+    def _positions(self, first: bytes, end: bytes | None) -> tuple[int, int]:
+        """Return the interval of positions in the state's sorted keys that the range [first, end) covers."""
+        keys = self._state.keys
+        return keys.bisect_left(first), len(keys) if end is None else keys.bisect_left(end)
+
+
+class Intervals:
+    """A set of integers, kept as half-open intervals that neither overlap nor touch."""
+
+    def __init__(self) -> None:
+        self._bounds: list[int] = []  # starts and stops in turn, so an odd index is inside an interval
+
+    def __bool__(self) -> bool:
+        return bool(self._bounds)
+
+    def __iter__(self) -> Iterator[tuple[int, int]]:
+        return zip(self._bounds[::2], self._bounds[1::2], strict=True)
+
+    def add(self, start: int, stop: int) -> None:
+        if start >= stop:
+            return
+        low = bisect_left(self._bounds, start)
+        high = bisect_right(self._bounds, stop)
+        self._bounds[low:high] = _outside(start, low) + _outside(stop, high)
+
+    def gaps(self, start: int, stop: int) -> Iterator[tuple[int, int]]:
+        """Return the parts of the interval [start, stop) that are not in the set."""
+        if start >= stop:
+            return iter(())
+        low = bisect_right(self._bounds, start)
+        high = bisect_left(self._bounds, stop)
+        edges = _outside(start, low) + self._bounds[low:high] + _outside(stop, high)
+        return zip(edges[::2], edges[1::2], strict=True)
+
+
+def _outside(number: int, index: int) -> list[int]:
+    """Return [number] if its index among the bounds shows that it lies outside the intervals, otherwise []."""
+    return [] if index % 2 else [number]
