@@ -8,8 +8,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from food.shared.files.text_file import SAVE_AS_UTF8, UnreadableFile
-from food.shared.unit_options import MARK, read_statements
+from food.shared.files.text_file import UnreadableFile
+from food.shared.unit_options import read_settings
 
 PATH = "/etc/default/food-backup@{}"
 # The variable that a name is meant to be, by the first word of that name.
@@ -24,20 +24,15 @@ def find_ignored_setting(clone: str, in_effect: Mapping[str, str]) -> str:
     effect anyway. That happens when a cron job reads the file with a shell, which accepts lines such as `export
     KEEP=90`.
     """
+
+    def intended(name: str, value: str | None) -> str:
+        words = [word for word in re.findall(r"[a-z]+", name.lower()) if word not in PREFIXES]
+        variable = VARIABLES.get(words[0]) if words else None
+        return f"{variable}=VALUE" if variable and value != in_effect[variable] else ""
+
     path = PATH.format(clone)
     try:
-        statements = read_statements(path)
+        list(read_settings(path, intended))
     except UnreadableFile as error:
-        return f"{path} cannot be read: {error}"
-    for line, name, value in statements:
-        if "\ufffd" in f"{name}{value}":
-            return f"{path}, line {line} makes systemd ignore the file: {SAVE_AS_UTF8}"
-        name_parts = [word for word in re.findall(r"[a-z]+", name.lower()) if word not in PREFIXES]
-        variable = VARIABLES.get(name_parts[0]) if name_parts else None
-        is_bare_export = value is None and name.split()[:1] == ["export"]
-        if not variable or is_bare_export or (name == variable and value is not None) or value == in_effect[variable]:
-            continue
-        if name.startswith(MARK):
-            return f"{path}, line {line} has no effect: {SAVE_AS_UTF8} without a byte order mark"
-        return f"{path}, line {line} has no effect: write exactly {variable}=VALUE, without `export`"
+        return f"{path}: {error}"
     return ""

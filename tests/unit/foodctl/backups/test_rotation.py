@@ -112,6 +112,7 @@ def test_failed_backup_changes_no_files_and_is_reported(series):
         (b"\xef\xbb\xbfKEEP=90", True),
         ("KEEP=90".encode("utf-16"), True),
         (b"KEEP=90\nOWNER=J\xf6rg", True),
+        (b"export KEEP 90", True),
         (b"keep=90", True),
         (b"KEEP: 90", True),
         (b"KEEP_DAYS=90", True),
