@@ -17,6 +17,7 @@ FORMS = {
     "bom and crlf": lambda text: codecs.BOM_UTF8 + _crlf(text).encode(),
     "utf-16": lambda text: codecs.BOM_UTF16_LE + _crlf(text).encode("utf-16-le"),
     "utf-16 big-endian": lambda text: codecs.BOM_UTF16_BE + text.encode("utf-16-be"),
+    "utf-16 without a mark": lambda text: text.encode("utf-16-le"),
     "utf-32": lambda text: text.encode("utf-32"),
     "no last line end": lambda text: text.rstrip("\n").encode(),
     "blank lines": lambda text: ("\n" + text.replace("\n", "\n\n")).encode(),

@@ -6,6 +6,8 @@ import ast
 import graphlib
 import itertools
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -272,3 +274,14 @@ def test_no_test_file_is_imported() -> None:
                 if any(word.startswith("test_") or word == "conftest" for word in words):
                     found.add(str(path.relative_to(ROOT / "tests")))
     assert found <= {RUNS_TESTS}
+
+
+def test_cryptography_is_loaded_only_to_read_a_certificate() -> None:
+    """It costs 11 MiB and 60 ms. The agent and the guardian cannot reach it at all."""
+    assert importing("cryptography") == ["shared.security.x509"]
+    for entry_point in ("food.guardian.__main__", "food.pacemaker.__main__"):
+        assert "food.shared.security.x509" not in reachable(entry_point)
+    for path in (ROOT / "agent/food", *(ROOT / "agent").glob("*.py")):
+        assert not {name.split(".")[0] for name in imports(path)} & {"cryptography", "food"}, path
+    code = "import sys, food.gateway.serve, food.foodctl.doctor.command; sys.exit('cryptography' in sys.modules)"
+    subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=True)

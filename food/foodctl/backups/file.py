@@ -25,8 +25,7 @@ from typing import IO, Any, NamedTuple
 from food.client.errors import FoodError
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX, Request, check
 from food.client.users import NO_USERS, Users, parse_users
-from food.shared.files.file_kinds import describe_file_type
-from food.shared.files.text_file import encoding_of, format_size
+from food.shared.files.text_file import format_size
 from food.shared.plurals import pluralize
 from food.shared.wire.codec import pack, unpack
 
@@ -282,9 +281,7 @@ class Reader:
 
     def _as_utf8(self, file: IO[bytes]) -> Iterator[bytes]:
         chunk = file.read(READ_BYTES)
-        if kind := describe_file_type(chunk, ", and pipe that to foodctl"):
-            raise InvalidBackup(f"{self._name} cannot be read as a food backup: it is {kind}")
-        encoding = encoding_of(chunk)
+        encoding = json.detect_encoding(chunk)
         decoder = None if encoding.startswith("utf-8") else codecs.getincrementaldecoder(encoding)("replace")
         chunk = chunk.removeprefix(codecs.BOM_UTF8)
         while chunk:
@@ -297,7 +294,10 @@ class Reader:
         return self._damaged(f"line {self._number + 1:,} is longer than the limit of {format_size(LINE_BYTES_MAX)}")
 
     def _no_backup(self) -> InvalidBackup:
-        return InvalidBackup(f'{self._name} is not a backup: its first line does not say "{KIND}"')
+        return InvalidBackup(
+            f'{self._name} is not a backup: its first line does not say "{KIND}". Give the text that `foodctl backup`'
+            " wrote; if it was compressed or encrypted since, unpack it first"
+        )
 
     def _damaged(self, how: str) -> InvalidBackup:
         return InvalidBackup(f"{self._name} is damaged or incomplete: {how}; copy it again, or use another backup")

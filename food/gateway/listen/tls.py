@@ -8,7 +8,7 @@ import pwd
 import ssl
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 from food.shared.files.text_file import UnreadableFile
 from food.shared.security import x509
@@ -45,11 +45,12 @@ def context(cert: str, key: str, ca: str, tls12: bool = False) -> ServerContext:
         if getattr(error, "reason", "") in MISMATCH:
             text = f"etcd_key {key} cannot be used: it is not the key of the first certificate in {cert}"
             raise OSError(text) from None
-        raise OSError(f"etcd_cert {cert} or etcd_key {key} cannot be used: {error}") from None
+        text = f"etcd_cert {cert} or etcd_key {key} cannot be used: {error}; expected X.509 certificates and their key"
+        raise OSError(text) from None
     try:
+        found.authorities = [x509.parse_certificate(der) for der in x509.certificates(ca_pem)]
         with _memory_file(ca_pem) as path:
             found.load_verify_locations(path)
-        found.authorities = [x509.parse_certificate(der) for der in x509.certificates(ca_pem)]
     except (OSError, ValueError) as error:
         raise OSError(f"etcd_ca {ca} cannot be used: {error}") from None
     return found
@@ -58,16 +59,18 @@ def context(cert: str, key: str, ca: str, tls12: bool = False) -> ServerContext:
 def expiries(cert: str, ca: str, now: float) -> dict[str, tuple[int, int]]:
     """Return (renewal time, expiry time) as Unix timestamps for the files `cert` and `ca`.
 
-    The keys are "etcd_cert" and "etcd_ca". The renewal time is when warnings should start. An unreadable file is
-    omitted.
+    The keys are "etcd_cert" and "etcd_ca". The renewal time is when warnings should start. Raises OSError, naming the
+    file and the problem.
     """
     found = {}
     for name, path in (("etcd_cert", cert), ("etcd_ca", ca)):
-        with suppress(ValueError):  # the file is being replaced
+        try:
             begins = {end: begin for begin, end in x509.validity_periods(read_pem(path, CERTIFICATE))}
-            end = x509.effective_expiry(name, [*begins], now)
-            # A short-lived, automatically renewed certificate must not trigger the warning for its whole lifetime.
-            found[name] = int(end - min(x509.WARNING_S, (end - begins[end]) / 4)), int(end)
+        except ValueError as error:
+            raise OSError(f"the expiry of {name} {path} cannot be read: {error}") from None
+        end = x509.effective_expiry(name, [*begins], now)
+        # A short-lived, automatically renewed certificate must not trigger the warning for its whole lifetime.
+        found[name] = int(end - min(x509.WARNING_S, (end - begins[end]) / 4)), int(end)
     return found
 
 

@@ -24,7 +24,6 @@ from food.gateway.services.watch.permissions import Denial
 from food.gateway.transport import http_endpoints
 from food.gateway.transport.peer import Peer
 from food.gateway.transport.streamed_responses import WHOLE_BYTES_MAX, Outlet, Parts, Sender
-from food.shared.files.text_file import encoding_of
 
 MESSAGES_MAX = 1_000  # in one body
 ONLY_MONITORING = NOT_FOUND, "food: metrics_port serves only /metrics and the health endpoints: use etcd_port"
@@ -193,7 +192,7 @@ def parse_body(method: Method, body: bytes) -> list[Message]:
     found: list[Message] = []
     messages_max = MESSAGES_MAX if method.streaming and not method.server_streaming else 1
     try:
-        text, at = body.decode(encoding_of(body)).strip() or "{}", 0
+        text, at = body.decode(json.detect_encoding(body)).strip() or "{}", 0
         while at < len(text):
             given, at = DECODER.raw_decode(text, at)
             if len(found) >= messages_max:

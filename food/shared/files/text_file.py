@@ -1,21 +1,14 @@
 """Read small, hand-edited text files up to a size limit, in whatever encoding an editor or shell saved them.
 
-A byte order mark says which encoding a file has (Notepad writes one for UTF-8, PowerShell's `>` writes UTF-16). Without
-one, it is UTF-8. Lines may end with LF, CRLF or CR.
+That is UTF-8, UTF-16 or UTF-32. Notepad writes a byte order mark for UTF-8, and PowerShell's `>` writes UTF-16. Lines
+may end with LF, CRLF or CR.
 """
 
-import codecs
+import io
+import json
 import os
 import stat
 
-# UTF-32's little-endian mark begins with UTF-16's, so it comes first.
-BYTE_ORDER_MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-    (codecs.BOM_UTF8, "utf-8-sig"),
-)
 CONFIG_BYTES_MAX = 1024 * 1024  # of a configuration file: food's, the unit's, or Corosync's
 SAVE_AS_UTF8 = "save it as UTF-8"
 
@@ -59,27 +52,22 @@ def _open_nonblocking(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_NONBLOCK | os.O_NOCTTY)
 
 
-def encoding_of(beginning: bytes) -> str:
-    """Return the codec for a file that begins with these bytes. The codec strips the byte order mark."""
-    return next((name for mark, name in BYTE_ORDER_MARKS if beginning.startswith(mark)), "utf-8")
-
-
 def decode_text(data: bytes, *, strict: bool = True) -> str:
     """Decode a text file's bytes, and normalize line endings to LF. Raise UnreadableFile if they are not text.
 
     Pass `strict=False` to replace invalid bytes, for files in which only ASCII matters and comments may use any
     encoding.
     """
-    encoding = encoding_of(data)
+    encoding = json.detect_encoding(data)
     try:
-        text = data.decode(encoding, "strict" if strict else "replace")
+        text = io.TextIOWrapper(io.BytesIO(data), encoding, "strict" if strict else "replace").read()
     except UnicodeDecodeError as error:
         line = error.object[: error.start].decode(encoding, "replace").count("\n") + 1
         name = encoding.removesuffix("-sig").upper()
         raise UnreadableFile(f"line {line} is not {name} text: {SAVE_AS_UTF8}") from None
     if "\0" in text:
-        raise UnreadableFile(f"the file is binary, or UTF-16 without a byte order mark: if it is text, {SAVE_AS_UTF8}")
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+        raise UnreadableFile(f"the file is binary: if it is text, {SAVE_AS_UTF8}")
+    return text
 
 
 def format_size(size: int) -> str:

@@ -1,6 +1,6 @@
-"""Read the etcd port's certificates and key, and name a file's fault where OpenSSL would only say "PEM lib".
+"""Find the blocks in a PEM file, so that `ssl` and `cryptography` can load them.
 
-OpenSSL silently skips a block whose BEGIN line is not exact, so it is only given what this module has parsed.
+OpenSSL silently skips a block whose BEGIN line is indented or damaged, so it never gets the file itself.
 Invariant: every block of the requested kind is returned, is commented out with "#", or makes the whole file fail.
 """
 
@@ -9,97 +9,56 @@ import codecs
 import re
 from collections.abc import Iterator
 
-from food.shared.files.file_kinds import describe_file_type
-from food.shared.files.text_file import UnreadableFile, encoding_of, read_bytes
+from food.shared.files.text_file import UnreadableFile, read_bytes
 
 FILE_BYTES_MAX = 4 * 1024 * 1024  # a distribution's whole list of authorities has a twentieth of that
-CERTIFICATE, PRIVATE_KEY = "CERTIFICATE", "PRIVATE KEY"
-LABELS = {CERTIFICATE: rb"(?:X509 |TRUSTED )?CERTIFICATE", PRIVATE_KEY: rb"(?:(?!OPENSSH)[A-Z0-9]{1,20} )?PRIVATE KEY"}
-BLOCK = re.compile(rb"BEGIN ([A-Z0-9 ]+)-----([A-Za-z0-9+/=\s]+)-----END \1-----")
-END_LINE = re.compile(rb"-----END [A-Z0-9 ]{1,40}-----")
-BLANK = b" \t" + codecs.BOM_UTF8  # joining files leaves byte order marks between the blocks
-DER_SEQUENCE = (b"\x30\x81", b"\x30\x82", b"\x30\x83", b"\x30\x77", b"\x30\x2e")  # how certificates and keys begin
-PKCS7 = re.compile(rb"-----BEGIN [A-Z0-9 ]+-----\s*MI[A-Za-z0-9+/]{4}YJKoZIhvcNAQcC")  # the identifier of signedData
+CERTIFICATE, PRIVATE_KEY, REVOCATION_LIST = "certificate", "private key", "revocation list"
+LABELS = {
+    CERTIFICATE: rb"(?:X509 |TRUSTED )?CERTIFICATE",
+    PRIVATE_KEY: rb"(?:(?!OPENSSH)[A-Z0-9]{1,20} )?PRIVATE KEY",
+    REVOCATION_LIST: rb"X509 CRL",
+}
+EXPECTED = {
+    CERTIFICATE: "a line -----BEGIN CERTIFICATE----- in UTF-8; convert DER with openssl x509 -in FILE -out NEW",
+    PRIVATE_KEY: "a line -----BEGIN PRIVATE KEY----- in UTF-8; convert DER with openssl pkey -in FILE -out NEW",
+    REVOCATION_LIST: "a line -----BEGIN X509 CRL----- in UTF-8",
+}
+PARTS = rb"""(?mx)
+    (?: ^ | (?<=[A-Z]-----)[ \t]* )  # a file without a last line end may have been joined to the next one
+    (?: \# .* BEGIN[ ]%(label)b----- \n [\w+/=\s\#]+ -----END[ ]%(label)b-----  # a "#" before BEGIN disables a block
+      | \# .*
+      | -----BEGIN[ ](?P<label>%(label)b)----- (?P<base64>[\w+/=\s]+) -----END[ ](?P=label)-----
+    )
+    | (?P<damage> (?:BEGIN|END)[ ]%(label)b(?![ ]?[A-Z]) | ^-----B[A-Z0-9 ]*\Z | \0 )  # DER and UTF-16 have NUL bytes
+"""
 
 
 def read_pem(path: str, kind: str) -> bytes:
     """Return a file's blocks of this kind as canonical PEM. Raise UnreadableFile if none exists or one is damaged."""
     data, _ = read_bytes(path, FILE_BYTES_MAX)
-    labels = [label.decode() for label in re.findall(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----", data)]
-    if kind == PRIVATE_KEY and ("ENCRYPTED PRIVATE KEY" in labels or b"Proc-Type: 4,ENCRYPTED" in data):
-        raise UnreadableFile(
-            "the private key has a passphrase: remove the passphrase with openssl pkey -in FILE -out NEW"
-        )
-    if kind == CERTIFICATE and PKCS7.search(data):  # whatever its label says
-        raise UnreadableFile("the file is PKCS #7: convert it with openssl pkcs7 -print_certs -in FILE")
-    if any(re.fullmatch(LABELS[kind], label.encode()) for label in labels):
-        if blocks := b"".join(_canonical_blocks(data, kind)):
-            return blocks
-        raise UnreadableFile(f"every {kind.lower()} in the file is commented out: remove the # signs")
-    if labels:
-        raise UnreadableFile(f"the file has no {kind.lower()} in PEM format, only {', '.join(dict.fromkeys(labels))}")
-    if other := describe_file_type(data):
-        raise UnreadableFile(f"the file is not in PEM format; it is {other}")
-    if encoding_of(data) in ("utf-16", "utf-32") or b"-\0-\0-\0" in data:
-        raise UnreadableFile("the file is UTF-16 or UTF-32 text: save it as UTF-8")
-    if data.startswith(DER_SEQUENCE):
-        command = "x509" if kind == CERTIFICATE else "pkey"
-        raise UnreadableFile(
-            f"the file is DER or PKCS#12: convert it to PEM, as with openssl {command} -inform der -in FILE"
-        )
-    raise UnreadableFile(f"the file has no {kind.lower()} in PEM format")
+    if kind == PRIVATE_KEY and re.search(rb"-----BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED", data):
+        raise UnreadableFile("the private key has a passphrase: remove it with openssl pkey -in FILE -out NEW")
+    return b"".join(
+        b"-----BEGIN %b-----\n%b-----END %b-----\n" % (label, base64.encodebytes(der), label)
+        for label, der in parse_pem(data, kind)
+    )
 
 
-def find_hidden_block(data: bytes, label: str) -> int | None:
-    """Return the offset of damage that could make a PEM parser silently miss a `label` block, or None.
-
-    That is the first NUL byte, as in appended DER or UTF-16 data. If instead the data ends in a truncated BEGIN line,
-    it is the offset of that line's last byte.
-    """
-    data = data.rstrip(b"\0\r\n")  # some programs write a C string's terminator
-    if b"\0" in data:
-        return data.index(b"\0")
-    last_line = data.rpartition(b"\n")[2].lstrip()
-    is_cut = last_line.strip(b"-") and f"-----BEGIN {label}".encode().startswith(last_line)
-    return len(data) - 1 if is_cut else None
-
-
-def _canonical_blocks(data: bytes, kind: str) -> Iterator[bytes]:
-    """Yield each PEM block of this kind with normalized whitespace. Raise UnreadableFile if one is damaged."""
-    data = data.replace(b"\r\n", b"\n").replace(b"\r", b"\n") + b"\n"
-
-    def line(offset: int) -> str:
-        return "line " + str(data.count(b"\n", 0, offset) + 1)
-
-    if (offset := find_hidden_block(data, kind)) is not None:
-        raise UnreadableFile(
-            f"{line(offset)} is not valid PEM (cut off, DER or UTF-16): the file must hold whole PEM blocks in UTF-8"
-        )
-    parsed, is_commented = 0, False
-    for marker in re.finditer(rb"(BEGIN|END) %b(?! ?[A-Z])" % LABELS[kind], data):
-        start, begins = marker.start(), marker[1] == b"BEGIN"
-        if start < parsed:
-            continue
-        before = data[parsed:start].rpartition(b"\n")[2].lstrip(BLANK)
-        if before.startswith(b"#"):
-            parsed, is_commented = data.index(b"\n", start), begins
-            continue
-        if is_commented and not begins:  # as in OpenSSL, a "#" before BEGIN disables the whole block
-            parsed, is_commented = marker.end() + len(b"-----"), False
-            continue
-        if not begins:
-            raise UnreadableFile(f"{line(start)} ends a {kind.lower()} that has no BEGIN line: copy it again")
-        if END_LINE.split(before)[-1].lstrip(BLANK) != b"-----":  # it may be joined to a block of another kind
-            raise UnreadableFile(
-                f"{line(start)} must start with exactly -----BEGIN: correct it, or skip that PEM block with a leading #"
-            )
-        block = BLOCK.match(data, start)
+def parse_pem(data: bytes, kind: str) -> Iterator[tuple[bytes, bytes]]:
+    """Yield (label, DER) for each block of this kind. Raise UnreadableFile if none exists or one is damaged."""
+    # Joining files leaves byte order marks between the blocks, and some programs write a C string's terminator.
+    lines = data.replace(codecs.BOM_UTF8, b"").rstrip().rstrip(b"\0\r\n").splitlines()
+    text = b"\n".join(line.strip() for line in lines)
+    pattern = PARTS % {b"label": LABELS[kind].replace(b" ", b"[ ]")}
+    parts = [part for part in re.finditer(pattern, text) if part["label"] or part["damage"]]
+    if not any(part[0].strip(b"\0") for part in parts):
+        raise UnreadableFile(f"the file has no {kind} in PEM format: expected {EXPECTED[kind]}")
+    for part in parts:
         try:
-            if not block:
-                raise ValueError("a PEM block is malformed: it must hold only base64 and finish with an END line")
-            content = base64.b64encode(base64.b64decode(b"".join(block[2].split()), validate=True))
+            der = base64.b64decode(b"".join((part["base64"] or b"").split()), validate=True)
         except ValueError:
-            raise UnreadableFile(f"the {kind.lower()} at {line(start)} is cut off or damaged: copy it again") from None
-        parsed, is_commented = block.end(), False
-        lines = b"\n".join(re.findall(rb".{1,64}", content))
-        yield b"-----BEGIN %b-----\n%b\n-----END %b-----\n" % (block[1], lines, block[1])
+            der = b""
+        if not der:
+            line = text.count(b"\n", 0, part.start()) + 1
+            raise UnreadableFile(f"the {kind} at line {line} is cut off or damaged: expected {EXPECTED[kind]}")
+        yield part["label"], der

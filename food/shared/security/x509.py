@@ -1,30 +1,34 @@
-"""Parse certificates' validity periods and the serial numbers in revocation lists (RFC 5280).
+"""Read certificates and revocation lists, whose dates and entries the library cryptography decodes.
 
-Python's ssl module exposes the former only for CAs and the latter not at all, and a node may lack openssl.
+Python's ssl module exposes validity periods only for CAs, and revoked serial numbers not at all. The library costs
+11 MiB and 60 ms, so only the functions that need it import it.
 """
 
 from __future__ import annotations
 
-import base64
 import re
-from collections.abc import Iterator, Sequence
+import warnings
+from collections.abc import Sequence
 from datetime import UTC, datetime
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from food.shared.security.pem import CERTIFICATE, LABELS, find_hidden_block
+from food.shared.security.pem import CERTIFICATE, REVOCATION_LIST, parse_pem
 
-INTEGER, UTC_TIME, GENERALIZED_TIME, SEQUENCE, VERSION = 0x02, 0x17, 0x18, 0x30, 0xA0  # tags of DER
+if TYPE_CHECKING:
+    from cryptography import x509
+
 BARE_BASE64 = re.compile(rb"M[A-Za-z0-9+/\s]{40,}={0,2}")
+PUNCTUATION = re.compile(rb"[^\w\s\0+/=-]")  # other than that of PEM
+VERSION_TAG = b"\xa0"  # of a certificate's first field, which is optional
+INVALID_CERTIFICATE = "a certificate is damaged, or is not X.509 as in RFC 5280: replace it"
 DAY_S = 86_400
 WARNING_S = 30 * DAY_S  # before a certificate expires
 
 
 def certificates(pem: bytes) -> list[bytes]:
     """Return each certificate of a PEM file as DER. Raises ValueError."""
-    try:
-        return [base64.b64decode(text) for text in _blocks(pem, LABELS[CERTIFICATE])]
-    except ValueError:
-        raise ValueError("a certificate in the file is damaged") from None
+    # In a TRUSTED CERTIFICATE, OpenSSL appends its trust settings, which cryptography refuses.
+    return [_split_der(der)[0] if label.startswith(b"TRUSTED") else der for label, der in parse_pem(pem, CERTIFICATE)]
 
 
 def expiry_times(pem: bytes) -> list[float]:
@@ -34,13 +38,22 @@ def expiry_times(pem: bytes) -> list[float]:
 
 def validity_periods(pem: bytes) -> list[tuple[float, float]]:
     """Return (not before, not after) in Unix time for each certificate in a PEM file, or raise ValueError."""
+    from cryptography import x509
+
     found = certificates(pem)
-    if not found:
-        raise ValueError("the file has no certificate in PEM format")
     try:
-        return [_validity(der) for der in found]
-    except (IndexError, StopIteration, ValueError):
-        raise ValueError("a certificate in the file is damaged") from None
+        # The library warns about deviations from RFC 5280 that OpenSSL accepts, such as some roots' serial number 0.
+        with warnings.catch_warnings(action="ignore"):
+            loaded = [x509.load_der_x509_certificate(der) for der in found]
+    except (ValueError, x509.InvalidVersion) as error:
+        raise ValueError(f"{INVALID_CERTIFICATE} ({error})") from None
+    return [(_unix_time(one, "not_valid_before"), _unix_time(one, "not_valid_after")) for one in loaded]
+
+
+def _unix_time(certificate: x509.Certificate, field: str) -> float:
+    # cryptography 42 has added the fields with a time zone, and deprecated the others.
+    time: datetime = getattr(certificate, f"{field}_utc", None) or getattr(certificate, field)
+    return time.replace(tzinfo=UTC).timestamp()
 
 
 def effective_expiry(parameter: str, found: Sequence[float], now: float) -> float:
@@ -66,12 +79,40 @@ class Certificate(NamedTuple):
 
 
 def parse_certificate(der: bytes) -> Certificate:
-    """Parse the identifying fields of a DER certificate. Raise ValueError if it is malformed."""
+    """Return the identifying fields of a DER certificate. Raise ValueError if it is malformed.
+
+    The fields are only compared, so they stay undecoded. cryptography would refuse names and keys that OpenSSL issues
+    and accepts, such as a name in Latin-1, and so lock out their clients.
+    """
     try:
-        serial, _, issuer, _, subject, public_key, *_ = _fields(der)
-    except (IndexError, StopIteration, ValueError):
-        raise ValueError("a certificate is not valid DER: issue it again") from None
-    return Certificate(int.from_bytes(serial, signed=True), issuer, subject, public_key)
+        signed = _split_der(_content(der))[0]
+        fields = [field for field in _split_der(_content(signed)) if not field.startswith(VERSION_TAG)]
+        serial, _, issuer, _, subject, public_key, *_ = fields  # RFC 5280, 4.1
+    except (IndexError, ValueError):
+        raise ValueError(INVALID_CERTIFICATE) from None
+    return Certificate(int.from_bytes(_content(serial), signed=True), issuer, subject, public_key)
+
+
+def _split_der(der: bytes) -> list[bytes]:
+    """Split consecutive DER elements. Raise ValueError if the last one is cut off."""
+    elements = []
+    while der:
+        start = _header_bytes(der)
+        end = start + int.from_bytes(der[2:start] or der[1:2])
+        if end > len(der):
+            raise ValueError(INVALID_CERTIFICATE)
+        elements.append(der[:end])
+        der = der[end:]
+    return elements
+
+
+def _content(element: bytes) -> bytes:
+    return element[_header_bytes(element) :]
+
+
+def _header_bytes(element: bytes) -> int:
+    """Return the size of a DER element's tag and length. A first length byte of 0x80 + N announces N more."""
+    return 2 + max(0, int.from_bytes(element[1:2]) - 0x80)
 
 
 def revoked_serials(data: bytes) -> frozenset[int]:
@@ -79,68 +120,18 @@ def revoked_serials(data: bytes) -> frozenset[int]:
 
     The data is one list in DER or in bare base64, as cfssl prints it, or any number of lists in PEM.
     """
+    from cryptography import x509
+
     if BARE_BASE64.fullmatch(data.strip()):
         data = b"-----BEGIN X509 CRL-----%b-----END X509 CRL-----" % data
-    found = _blocks(data, b"X509 CRL")
-    if not found and not data.startswith(bytes([SEQUENCE])):
-        raise ValueError("the file has no revocation list in PEM or DER format: make one with openssl ca -gencrl")
+    lists = [data]
+    if b"BEGIN X509 CRL" in data:
+        # A list counts even if it is commented out or quoted, because skipping it would admit revoked clients.
+        lists = [der for _, der in parse_pem(PUNCTUATION.sub(b"", data), REVOCATION_LIST)]
     try:
-        if not len(found) == data.count(b"BEGIN X509 CRL") == data.count(b"END X509 CRL"):
-            raise ValueError("a certificate or revocation list is truncated: a DER field is incomplete")
-        if found and find_hidden_block(data, "X509 CRL") is not None:
-            raise ValueError("the revocation list mixes PEM with other data")
-        lists = [base64.b64decode(text) for text in found] or [data]
-        return frozenset(number for der in lists for number in _revoked(der))
-    except (IndexError, StopIteration, ValueError):
-        raise ValueError("the file is damaged, or is not a certificate revocation list") from None
-
-
-def _blocks(pem: bytes, label: bytes) -> list[bytes]:
-    return re.findall(rb"-----BEGIN %b-----([^-]*)-----END %b-----" % (label, label), pem)
-
-
-def _revoked(der: bytes) -> list[int]:
-    """Return the serial numbers in one DER revocation list.
-
-    Its fields (RFC 5280, 5.1) are version (optional), algorithm, issuer and this update, followed by the optional
-    next update, entries and extensions.
-    """
-    ((_, whole),) = _items(der)  # a second list behind it must not go unnoticed
-    fields = [field for field in _items(next(_items(whole))[1]) if field[0] != INTEGER]
-    if fields[2][0] not in (UTC_TIME, GENERALIZED_TIME):
-        raise ValueError("the file's content is not a certificate revocation list")
-    entries = [entry for tag, content in fields[3:] if tag == SEQUENCE for _, entry in _items(content)]
-    return [int.from_bytes(next(_items(entry))[1], signed=True) for entry in entries]
-
-
-def _fields(der: bytes) -> list[bytes]:
-    """Return the signed fields of a DER certificate, without the optional version.
-
-    They begin with serial number, algorithm, issuer and validity (RFC 5280, 4.1).
-    """
-    signed = next(_items(next(_items(der))[1]))[1]
-    return [content for tag, content in _items(signed) if tag != VERSION]
-
-
-def _validity(der: bytes) -> tuple[float, float]:
-    begin, end = _items(_fields(der)[3])
-    return _time(*begin), _time(*end)
-
-
-def _time(tag: int, text: bytes) -> float:
-    century = (b"19" if text >= b"50" else b"20") if tag == UTC_TIME else b""
-    return datetime.strptime((century + text).decode(), "%Y%m%d%H%M%SZ").replace(tzinfo=UTC).timestamp()
-
-
-def _items(der: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield (tag, content) for each consecutive DER element."""
-    at = 0
-    while at < len(der):
-        start, size = at + 2, der[at + 1]
-        if size & 0x80:  # long form: the low bits give the size of the length field
-            start += size & 0x7F
-            size = int.from_bytes(der[at + 2 : start])
-        if start + size > len(der):
-            raise ValueError("a certificate or revocation list is truncated: a DER field is incomplete")
-        yield der[at], der[start : start + size]
-        at = start + size
+        return frozenset(entry.serial_number for der in lists for entry in x509.load_der_x509_crl(der))
+    except (ValueError, x509.InvalidVersion):
+        raise ValueError(
+            "the file is damaged, or is not a certificate revocation list in PEM or DER format:"
+            " make one with openssl ca -gencrl"
+        ) from None

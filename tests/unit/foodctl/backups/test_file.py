@@ -3,8 +3,6 @@
 import gzip
 import io
 import json
-import tarfile
-import zipfile
 
 import pytest
 from support.foodctl import Foodctl
@@ -58,21 +56,11 @@ def test_the_longest_line_that_a_backup_can_have_is_read():
     assert restored(saved(rows)) == rows
 
 
-def zipped(data):
-    with zipfile.ZipFile(packed := io.BytesIO(), "w") as archive:
-        archive.writestr("food.backup", data)
-    return packed.getvalue()
-
-
 NO_ROW = "not a key"
 BAD_BACKUPS = [
     ("empty", b""),
-    ("gzip -dc", gzip.compress(saved(), mtime=0)),
-    ("unzip", zipped(saved())),
-    ("tar", tarfile.TarInfo("food.backup").tobuf() + saved()),
-    ("food salvage", b"SQLite format 3\0" + bytes(4080)),
-    ("web page", b"<!DOCTYPE html>\n<title>404</title>"),
-    ("age -d", b"age-encryption.org/v1\n"),
+    ("not a backup.* unpack it", gzip.compress(saved(), mtime=0)),
+    ("not a backup.* `foodctl backup`", b"SQLite format 3\0" + bytes(4080)),
     ("food backup 3", b'{"kind": "food backup 3"}\n'),
     ("line 2 .*UTF-8", saved().replace("ä".encode(), b"\xe4")),
     (f"line 2 .*{NO_ROW}", saved().replace(b'"value"', b'"Value"')),

@@ -24,7 +24,7 @@ def test_every_form_gives_the_same_lines(tmp_path, form):
         ("a\nb\n# ä\n".encode("latin-1"), "line 3 .*UTF-8"),
         (b"\xef\xbb\xbfa\n\xe4", "line 2 .*UTF-8"),
         ("a\nb".encode("utf-16")[:-1], "line 2 .*UTF-16"),
-        ("a = 1\n".encode("utf-16-le"), "UTF-16.* byte order mark"),
+        (b"a = 1\0", "binary"),
         (b"x" * 1025, "1 KiB"),
     ],
 )
@@ -93,6 +93,7 @@ def test_the_units_options_are_read_as_systemd_reads_them(options, data):
         (b'\xef\xbb\xbfFOOD_OPTIONS="--port 10002"\n', "line 1 .*byte order"),
         ('FOOD_OPTIONS="--port 10002"\n'.encode("utf-16"), "UTF-16"),
         (b'FOOD_OPTIONS="--port 10002" # checked\n', "line 1.*comment"),
+        (b'FOOD_OPTIONS="--port 10002"\nOWNER=J\xf6rg\n', "line 2 .*UTF-8"),
         (b"port=10002\n", 'FOOD_OPTIONS="--port VALUE"'),
         (b"export FOOD_PORT=10002\n", 'FOOD_OPTIONS="--port VALUE"'),
         (b'FOOD_OPTIONS="--port 10002"\n--data-dir /srv\n', 'line 2 .*FOOD_OPTIONS="--data-dir'),
