@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from cryptography import x509
 
 BARE_BASE64 = re.compile(rb"M[A-Za-z0-9+/\s]{40,}={0,2}")
-PUNCTUATION = re.compile(rb"[^\w\s\0+/=-]")  # other than that of PEM
+QUOTING = re.compile(rb"(?m)^[^-\r\n\0]+(?=-----BEGIN)|[^\w\s\0+/=-]")  # text before a block, or signs that PEM lacks
 VERSION_TAG = b"\xa0"  # of a certificate's first field, which is optional
 INVALID_CERTIFICATE = "a certificate is damaged, or is not X.509 as in RFC 5280: replace it"
 DAY_S = 86_400
@@ -127,7 +127,7 @@ def revoked_serials(data: bytes) -> frozenset[int]:
     lists = [data]
     if b"BEGIN X509 CRL" in data:
         # A list counts even if it is commented out or quoted, because skipping it would admit revoked clients.
-        lists = [der for _, der in parse_pem(PUNCTUATION.sub(b"", data), REVOCATION_LIST)]
+        lists = [der for _, der in parse_pem(QUOTING.sub(b"", data), REVOCATION_LIST)]
     try:
         return frozenset(entry.serial_number for der in lists for entry in x509.load_der_x509_crl(der))
     except (ValueError, x509.InvalidVersion):
