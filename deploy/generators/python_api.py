@@ -60,6 +60,7 @@ INTERNAL = {
     "best_informed",
     "with_shared_as_root",
     "for_loading",
+    "is_initial",
     "is_shared_root_by_default",
 }
 # A guide has a fuller example of these methods, so the page links to it instead of repeating the docstring's.

@@ -58,8 +58,13 @@ class Users(NamedTuple):
 
     @property
     def empty(self) -> bool:
-        """Whether this is the initial state: authentication disabled, no roles, and only the built-in user."""
+        """Whether authentication is disabled, and there is no role and no user but the built-in one."""
         return self.with_shared_as_root(False) == NO_USERS.with_shared_as_root(False)
+
+    @property
+    def is_initial(self) -> bool:
+        """Whether this is exactly the table of a new cluster, which a backup need not hold."""
+        return self == NO_USERS
 
     @property
     def is_shared_root_by_default(self) -> bool:

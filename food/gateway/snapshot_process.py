@@ -70,7 +70,7 @@ def _export(client: Client, tries: int = TRIES_MAX) -> Writer:
     """
     try:
         export, users = client.export_with_users(whole=True)
-        table = () if users.empty else users.for_loading()
+        table = () if users.is_initial else users.for_loading()
         return writer_from_export(export.revision, export.keys, export.leases, export.pieces, table)
     except Refused:
         if tries == 1:

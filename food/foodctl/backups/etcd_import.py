@@ -138,7 +138,7 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
             with after_change(ABORTED_OTHER) if has_aborted else nullcontext():
                 already_imported = _import(client, contents, revision, wanted if loads else None)
     users = wanted if loads else present
-    has_users = not wanted.empty and users == wanted
+    has_users = not wanted.is_initial and users == wanted
     text = f"{pluralize(contents.keys, 'key')} and {pluralize(len(contents.leases), 'lease')} imported"
     fields = {
         "written": contents.keys - already_imported,
@@ -155,7 +155,7 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         text + (f"; an earlier run had imported {already_imported:,} of the keys" if already_imported else ""),
         fields,
     )
-    if not wanted.empty and not has_users:
+    if not wanted.is_initial and not has_users:
         warn(plan.KEPT)
     if users.enabled:
         report_shared_user(present, users)
@@ -196,7 +196,7 @@ def _import(client: Client, contents: Contents, revision: int, users: Users | No
         ) from None
     except Refused as error:
         if error.reason == Reason.IMPORTED:
-            if users and client.users().empty:
+            if users and not users.empty and client.users().empty:
                 raise Refused(IMPORTED_WITHOUT_USERS) from None
             return contents.keys
         if error.reason == Reason.NOT_EMPTY:

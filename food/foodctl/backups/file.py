@@ -81,8 +81,8 @@ class Writer:
         # Escape non-ASCII text only for a terminal, which would interpret control characters. In a file, grep must find
         # every key.
         self._quoted = encode_basestring_ascii if file.isatty() else encode_basestring
-        self._write(_line({"kind": KIND if users.empty else KIND_WITH_USERS, **header._asdict()}))
-        if not users.empty:
+        self._write(_line({"kind": KIND if users.is_initial else KIND_WITH_USERS, **header._asdict()}))
+        if not users.is_initial:
             self._write(_line({"users_base64": base64.b64encode(pack(users.for_loading())).decode()}))
 
     def add(self, rows: Sequence[Sequence[Any]]) -> None:

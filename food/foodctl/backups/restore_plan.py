@@ -55,7 +55,7 @@ def loads_users(saved: Users, present: Users, in_use: bool) -> bool:
             raise Refused(OWN_ARE_OFF)
         if in_use:
             raise Refused(IN_USE)
-    return present.empty and not saved.empty and not in_use
+    return present.empty and not saved.is_initial and not in_use
 
 
 def fits(size: int, usage: Usage | None) -> bool:

@@ -171,7 +171,7 @@ def _plan_steps(client: Client, saved: Users, has_keys: bool, marks: _Marks, opt
     )
 
     # There are no users to restore.
-    if wanted.empty:
+    if wanted.is_initial:
         return keys_only
 
     # The cluster has the file's users, and an earlier run has added the temporary root role.
@@ -207,7 +207,7 @@ def _read_cluster(client: Client, wanted: Users, has_keys: bool, marks: _Marks, 
         is_in_use = users.empty and client.users_ever_changed()  # somebody may have deleted the users on purpose
     else:
         is_in_use = True  # an empty cluster may not be new: its keys may have been deleted by mistake
-    has_wanted_users = not wanted.empty and users in (wanted, wanted.with_shared_as_root(True))
+    has_wanted_users = not wanted.is_initial and users in (wanted, wanted.with_shared_as_root(True))
     return _Cluster(users, never_had_keys, is_in_use, has_wanted_users)
 
 

@@ -37,6 +37,7 @@ PROTECTED = [("add_user", "root", b"$scrypt"), ("grant_role", "root", "root"), (
 USERS = {
     "none": [],
     "off": [("add_user", "own", b"")],
+    "only a grant": [("grant_role", "shared", "root")],
     "on": [*PROTECTED, ("grant", "app", b"a", b"b", 0), ("add_user", "app", b"$2a$"), ("add_key", "app", bytes(32))],
     "on, and the shared key is root": [*PROTECTED, ("grant_role", "shared", "root")],
 }
@@ -136,7 +137,8 @@ class Chain:
         if in_use:
             assert self.users == before[1], "no client is locked out, and no user is added"
         else:
-            assert self.users == (file.users if before[1].empty and not no_users else before[1])
+            loads_users = before[1].empty and not no_users and not file.users.is_initial
+            assert self.users == (file.users if loads_users else before[1])
             assert state.revision - 1 > self.highest and state.revision < 2**53
             assert file.path.suffix == ".etcd" or all(row.revision > self.highest for row in state.rows.values())
         if r.random() < 0.05:
