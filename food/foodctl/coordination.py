@@ -24,8 +24,17 @@ from food.client.listing import Event, Item
 from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put
 from food.conditions.refusals import Reason
-from food.foodctl.arguments import WAIT_S_MAX, Commands, duration, lease_id, whole_number
+from food.foodctl.arguments import (
+    WAIT_S_MAX,
+    Commands,
+    add_all_option,
+    duration,
+    lease_id,
+    optional_prefix,
+    whole_number,
+)
 from food.foodctl.backups.file import json_field
+from food.foodctl.data_text import format_value, format_word
 from food.foodctl.interface import COMPARE, argument_bytes, make_client, print_result
 from food.foodctl.lock.inheritance import Inheritance
 from food.foodctl.messages import warn
@@ -64,7 +73,8 @@ def _add_watch(commands: Commands) -> None:
     watch = commands.add(
         "watch", do_watch, "Prints each change to the keys as it happens.", example="settings/ --count 1"
     )
-    watch.add_argument("prefix", nargs="?", default="", help="watch only keys with this prefix (default: all keys)")
+    key = watch.add_argument("prefix", nargs="?", help="watch only keys with this prefix (default: all keys)")
+    add_all_option(watch, key, "watch all keys; an empty PREFIX needs this option")
     watch.add_argument(
         "--exact", action="store_true", help="treat the prefix argument as a single key, and watch only that key"
     )
@@ -88,10 +98,11 @@ def _add_watch(commands: Commands) -> None:
 
 def do_watch(options: argparse.Namespace) -> int:
     make_stdout_private()
+    prefix = optional_prefix(options)
     # Ctrl-C is the normal way to stop.
     with make_client(options, waits_for_restore=True) as client, suppress(KeyboardInterrupt):
         events = client.watch(
-            argument_bytes(options.prefix),
+            prefix,
             start=argument_bytes(options.start),
             end=None if options.end is None else argument_bytes(options.end),
             after=options.after,
@@ -105,8 +116,8 @@ def do_watch(options: argparse.Namespace) -> int:
 
 
 def _format_event(event: Event) -> str:
-    what = "deleted" if event.value is None else f"= {display_text(event.value)}"
-    return f"{event.revision}  {display_text(event.key)} {what}"
+    what = "deleted" if event.value is None else f"= {format_value(event.value)}"
+    return f"{event.revision}  {format_word(event.key)} {what}"
 
 
 def _as_fields(event: Event) -> dict[str, Any]:
@@ -149,9 +160,17 @@ def do_txn(options: argparse.Namespace) -> int:
     ran = then if done else otherwise
     answers = [_result_fields(op, answer) for op, answer in zip(ran, done.answers or [], strict=False)]
     lines = [f"revision {done.revision}; {'the conditions hold' if done else 'a condition does not hold'}"]
-    lines += [", ".join(f"{name} {value}" for name, value in answer.items()) for answer in answers]
+    lines += [", ".join(_format_field(*field) for field in answer.items()) for answer in answers]
     print_result(options, lines, {"succeeded": bool(done), "revision": done.revision, "answers": answers})
     return 0 if done else COMPARE
+
+
+def _format_field(name: str, value: object) -> str:
+    """Format one JSON field of an operation's result as text."""
+    if not isinstance(value, str):
+        return f"{name} {value}"
+    format_data = format_word if name == "key" else format_value
+    return f"{name} {format_data(value.encode(), whole=True)}"
 
 
 def _parse_condition(text: str) -> Condition:
@@ -241,7 +260,7 @@ def do_lease_show(options: argparse.Namespace) -> int:
         info = client.lease_info(options.lease)
     if info is None:
         raise LeaseLost(f"lease {options.lease} does not exist: it may have expired or been revoked")
-    keys = [display_text(key) for key in info.keys]
+    keys = [format_value(key) for key in info.keys]
     print_result(
         options,
         [f"{info.remaining_s:.1f} of {info.ttl_s:.15g} s left; {pluralize(len(keys), 'key', grouped=False)}", *keys],
@@ -458,7 +477,7 @@ def _hold_until_interrupted(options: argparse.Namespace, term: Term) -> int | No
     """Print the fencing token, and wait. Return 0 after Ctrl-C, or None if the lock is lost."""
     try:  # whoever reads this line may interrupt at once
         fields = {**json_field("key", term.key), "token": term.token}
-        if not print_result(options, f"{options.key}: held, token {term.token}", fields):
+        if not print_result(options, f"{format_word(term.key, whole=True)}: held, token {term.token}", fields):
             return 0
         term.wait()
     except KeyboardInterrupt:

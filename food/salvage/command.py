@@ -15,7 +15,6 @@ from typing import Any
 
 from food.client.errors import FoodError
 from food.client.keys import ChunkedExport
-from food.client.text import display_text
 from food.client.users import parse_users
 from food.core.raft.replica_state import LogTooNew
 from food.core.state.growth import KEY_BYTES
@@ -23,6 +22,7 @@ from food.daemon.storage.damaged_salvage import DamagedSalvage
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.salvage import DiskRows, Salvage, ScratchFailed
 from food.foodctl.backups.save import atomic_create, write
+from food.foodctl.data_text import format_value
 from food.shared.error_text import install_exception_hooks
 from food.shared.files.private_output import make_stdout_private
 from food.shared.plurals import pluralize
@@ -81,7 +81,7 @@ def _salvage(data_dir: Path, path: str, *, allow_damage: bool) -> list[str]:
         f"last log entry: epoch {store.last.epoch.number}, index {store.last.index}",
         "of several nodes' files, restore the one with the highest epoch, and then with the highest index",
         "the largest prefixes, as the quota counts them:",
-        *(f"{sizes[prefix] / MIB:10,.1f} MiB  {display_text(prefix)}" for prefix in _largest(sizes, PREFIXES_SHOWN)),
+        *(f"{sizes[prefix] / MIB:10,.1f} MiB  {format_value(prefix)}" for prefix in _largest(sizes, PREFIXES_SHOWN)),
         *(_describe_damage(store) if isinstance(store, DamagedSalvage) else ()),
     ]
 
@@ -90,7 +90,7 @@ def _describe_damage(store: DamagedSalvage) -> Iterator[str]:
     yield from (f"DAMAGE: {loss}" for loss in store.losses)
     if store.suspect_keys:
         yield "DAMAGE: these keys were saved as they were read, and may be wrong:"
-        yield from (f"  {display_text(key)}" for key in sorted(store.suspect_keys))
+        yield from (f"  {format_value(key, whole=True)}" for key in sorted(store.suspect_keys))
 
 
 def _chunks(rows: DiskRows, sizes: dict[bytes, int]) -> Iterator[list[list[Any]]]:

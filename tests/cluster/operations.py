@@ -344,7 +344,7 @@ class Cluster(Operator):
 
     def empty_store(self) -> None:
         """Remove the keys and leases that earlier tests on this cluster have left."""
-        self.operator("foodctl", "del", "", "--prefix")
+        self.operator("foodctl", "del", "--all")
         for lease in self.operator("foodctl", "lease", "list").split():
             self.foodctl("lease", "revoke", lease)  # it may have just expired
         assert not self.operator("foodctl", "lease", "list")

@@ -28,18 +28,24 @@ class Result:
         return json.loads(self.out)
 
 
+class _Terminal(io.BytesIO):
+    def isatty(self) -> bool:
+        return True
+
+
 class Foodctl:
     """Runs foodctl against `endpoints`. Each method that takes `code` asserts that exit code, unless it is None."""
 
     def __init__(self, endpoints: str | Iterable[str] = ()) -> None:
         self.endpoints = endpoints if isinstance(endpoints, str) else ",".join(endpoints)
 
-    def __call__(self, *words: object, code: int | None = None) -> Result:
-        """Run foodctl in this process, which saves the start of an interpreter."""
+    def __call__(self, *words: object, code: int | None = None, is_terminal: bool = False) -> Result:
+        """Run foodctl in this process, which saves the start of an interpreter. `is_terminal` is about its output."""
         from food.foodctl import command_line  # tests/unit/mutants.py must be the first to import food
 
         parser = _cached(command_line.parser)  # building it takes longer than most commands
-        out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", write_through=True) for _ in range(2))
+        buffers = _Terminal() if is_terminal else io.BytesIO(), io.BytesIO()
+        out, err = (io.TextIOWrapper(buffer, "utf-8", write_through=True) for buffer in buffers)
         with redirect_stdout(out), redirect_stderr(err), patch.object(command_line, "parser", parser):
             try:
                 status = command_line.main(self.arguments(*words))

@@ -47,7 +47,7 @@ MAY_IMPORT = {
     "aio": {"aio", "client", "conditions", "shared"},
     "etcd_snapshot": {"etcd_snapshot"},
     "witness": {"witness", "client", "conditions", "shared", "guardian.processes", "guardian.standalone"},
-    "salvage": {"salvage", "client", "core", "daemon", "shared", "foodctl.backups.save"},
+    "salvage": {"salvage", "client", "core", "daemon", "shared", "foodctl.backups.save", "foodctl.data_text"},
     "foodctl": {"foodctl", "etcd_snapshot", "client", "pacemaker", "conditions", "shared"},
     "install": {
         "install",

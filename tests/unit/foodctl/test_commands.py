@@ -58,7 +58,8 @@ def test_get_by_prefix_and_revision_until_it_is_compacted(foodctl):
 def test_list_whole_prints_full_values_and_counts_use_singular(foodctl):
     value = "-w " + "x" * 100  # which is no option
     foodctl("put", "k", value)
-    assert value not in foodctl("list").out and foodctl("list", "--whole").out.endswith(f"  {value}\n")
+    assert value not in foodctl("list", is_terminal=True).out
+    assert foodctl("list", "--whole", is_terminal=True).out.endswith(f"  {value}\n")
     assert foodctl("del", "k", "--prefix").out.startswith("1 key ")
 
 
@@ -148,7 +149,7 @@ def test_a_command_that_was_done_in_part_does_not_claim_that_nothing_was_changed
         foodctl("put", key, "v")
     file = str(tmp_path / "backup")
     assert foodctl("backup", file).code == 0
-    for words, answered in ((["del", "--prefix", ""], 6), (["restore", "--missing", file], 9)):
+    for words, answered in ((["del", "--all"], 6), (["restore", "--missing", file], 9)):
         cluster.faults.extend(["ok"] * answered + ["busy"] * 99)
         with timing_out(lambda asking: "busy" in asking.call.why and not asking.call.uncertain):
             foodctl(*words, code=4)

@@ -91,7 +91,7 @@ def outages(cluster: FakeCluster, contents: str, words: list[str], error: type =
     ("contents", "command"),
     [
         ("keys", "auth enable"),
-        ("keys", "del --prefix ''"),
+        ("keys", "del --all"),
         ("keys", "client-key --user app"),
         ("keys", "client-key --user app {directory}/food"),  # the file exists
         ("marks", "restore --give-up"),
@@ -121,7 +121,7 @@ def test_an_outage_between_two_benchmarks_is_not_reported_as_unchanged(cluster: 
 
 
 def test_a_deletion_that_is_refused_halfway_is_not_reported_as_refused(cluster: FakeCluster) -> None:
-    for code in outages(cluster, "keys", ["del", "--prefix", ""], PermissionDenied):
+    for code in outages(cluster, "keys", ["del", "--all"], PermissionDenied):
         assert (code == 6) == (contents_of(cluster) == cluster.before)
 
 
