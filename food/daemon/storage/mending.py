@@ -17,7 +17,7 @@ from food.core.state.rows import Row
 from food.daemon.storage import damaged_segments
 from food.daemon.storage.database import checksum
 from food.daemon.storage.segments import KEY, VALUE, StateRow
-from food.daemon.storage.store import FORMAT, FORMATS_READ, Store, unpack_log_row
+from food.daemon.storage.store import FORMAT_SEGMENTS, FORMATS_READ, Store, unpack_log_row
 
 SEGMENTS_MAX = 100  # if more are damaged, some current row is bound to be among them
 
@@ -26,7 +26,7 @@ class MendedStore(Store):
     """A `Store` that drops damage which the state does not depend on. It raises StoreCorrupt for any other."""
 
     def _load(self, node: str) -> Recovered:
-        if (stored_format := self._get_meta("format")) < FORMAT or stored_format not in FORMATS_READ:
+        if (stored_format := self._get_meta("format")) < FORMAT_SEGMENTS or stored_format not in FORMATS_READ:
             raise ValueError(f"a store of format {stored_format} cannot be mended")
         self._format = stored_format
         self._drop_damaged_applied_entries()

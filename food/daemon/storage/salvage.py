@@ -26,7 +26,7 @@ from food.core.state.rows import Row, StateBuilder
 from food.daemon.storage.database import FILES, Database, check_not_emptied, checksum
 from food.daemon.storage.errors import StoreBroken, classify
 from food.daemon.storage.segments import Segments, StateRow
-from food.daemon.storage.store import FORMAT, FORMATS_READ, METADATA_PREFIX, Store
+from food.daemon.storage.store import FORMAT_SEGMENTS, FORMATS_READ, METADATA_PREFIX, Store
 
 
 class ScratchFailed(Exception):
@@ -198,7 +198,7 @@ class Salvage(Store):
             )
         self._run_sqlite_quick_check()
         builder = StateBuilder()
-        has_segments = stored_format >= FORMAT
+        has_segments = stored_format >= FORMAT_SEGMENTS
         stored_rows = self._segment_rows() if has_segments else self._db.execute("SELECT * FROM state")
         for key, value, *numbers in stored_rows:
             row = None if value is None else Row.of(key, value, *numbers)

@@ -25,7 +25,6 @@ from food.core.raft.local_metadata import LocalMetadata, MetadataRows
 from food.core.raft.log import Log, pack_members, unpack_members, unpack_version
 from food.core.raft.messages import (
     KIND_OF_ENTRY,
-    MEMBERS,
     NO_EPOCH,
     START,
     VERSION,
@@ -44,12 +43,7 @@ from food.core.raft.snapshot import SnapshotHeader
 from food.core.state import growth
 from food.core.state.commands import (
     CONFINEMENT_VERSION,
-    LEASE_OWNERS_VERSION,
     LOG_VERSION,
-    LONG_TXN_VERSION,
-    REPLACE_VERSION,
-    USERS_VERSION,
-    WITNESS_VERSION,
 )
 from food.core.state.machine import IMPORT, Changes, State
 from food.core.state.rows import StateBuilder, StateMetadata
@@ -68,18 +62,10 @@ from food.shared.files.quarantine import REWRITTEN_FILE, WAS_EMPTY_FILE, move_as
 from food.shared.host.blake2b_check import blake2b_error
 from food.shared.wire.codec import pack
 
-FORMAT = 3
-# Format 1 has no commit index in the log's rows. Formats 1 and 2 have one row per key instead of segments. Format 4 has
-# a kind of membership that only two-node clusters need. Older versions must refuse such a store, or they would
-# quarantine it as damaged. Other stores keep format 3, so that they can be downgraded. Format 5 has log version 2 or
-# newer (food/core/state/commands.py); a daemon that does not know the log version changes nothing. Format 6 has log
-# version 4 or newer; older versions would find the state's hash wrong before seeing the version. Format 7 has log
-# version 5 or newer; older versions would take the record of a replacement for damage. Format 8 has log version 6 or
-# newer; older versions would take a lease's owner for damage. Format 9 has log version 7 or newer; older versions would
-# take a membership's witness for damage. Format 10 has log version 8 or newer; older versions would take a session's
-# result of a long transaction for damage. Format 11 has log version 9 or newer.
-FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS, FORMAT_REPLACEMENT, FORMAT_LEASE_OWNERS = 4, 5, 6, 7, 8
-FORMAT_WITNESS, FORMAT_LONG_TXN, FORMAT_CONFINEMENT = 9, 10, 11
+# stored-formats.md lists the formats. A release refuses a newer one, which it might otherwise quarantine as damaged.
+FORMAT_SEGMENTS = 3  # earlier formats have one row per key
+FORMAT = 10  # written while the log's version allows it, because the previous release can then open the store
+FORMAT_CONFINEMENT = 11  # from CONFINEMENT_VERSION on
 FORMATS_READ = tuple(range(1, FORMAT_CONFINEMENT + 1))
 ROW_ENTRIES_MAX = 1_000  # log entries in one row
 ROW_BYTES_MAX = 1024 * 1024  # writing a row makes three copies of it in memory
@@ -226,7 +212,7 @@ class Store:
                 f"{self.path} has format {stored_format}, but this version reads 1 to {newest}: "
                 "install the version of food that wrote it"
             )
-        if stored_format < FORMAT:
+        if stored_format < FORMAT_SEGMENTS:
             migrations.convert_to_segments(self._db, self._segments)
         self._staging.discard()  # a partly received snapshot
         starts = self._get_meta("starts") + 1
@@ -236,7 +222,7 @@ class Store:
             raise ValueError("the store ID saved in the database is invalid: it must be a string")
         with self._db.scanning():
             recovered = self._recover(Member(node, store), starts)
-        self._put_meta("format", self._format)  # only known after the memberships were read
+        self._put_meta("format", self._format)  # only known after the log was read
         return recovered
 
     def _watermark_above(self, recovered: Recovered) -> Watermark | None:
@@ -320,8 +306,6 @@ class Store:
         (base_epoch, base_index), packed_members = self._get_meta("base")
         base_members = unpack_members(packed_members) if packed_members else None
         log = Log(Position(Epoch(*base_epoch), base_index), base_members)
-        if base_members:
-            self._raise_format_for_members(base_members)
         commit = self._get_meta("commit")
         for row_commit, entries in self._saved_entries():
             commit = max(commit, row_commit)
@@ -344,46 +328,25 @@ class Store:
             yield commit, entries
 
     def _raise_format_for_entries(self, entries: Sequence[Entry]) -> None:
-        if {VERSION, MEMBERS}.isdisjoint(map(KIND_OF_ENTRY, entries)):  # the usual case, without a loop in Python
+        if VERSION not in map(KIND_OF_ENTRY, entries):  # the usual case, without a loop in Python
             return
         for entry in entries:
             if entry.kind == VERSION:
                 self._raise_format_for_version(unpack_version(entry.data))
-            elif entry.kind == MEMBERS:
-                self._raise_format_for_members(unpack_members(entry.data))
 
     def _raise_format_for_version(self, version: int) -> None:
-        if version >= CONFINEMENT_VERSION:
-            self._raise_format(FORMAT_CONFINEMENT)
-        elif version >= LONG_TXN_VERSION:
-            self._raise_format(FORMAT_LONG_TXN)
-        elif version >= WITNESS_VERSION:
-            self._raise_format(FORMAT_WITNESS)
-        elif version >= LEASE_OWNERS_VERSION:
-            self._raise_format(FORMAT_LEASE_OWNERS)
-        elif version >= REPLACE_VERSION:
-            self._raise_format(FORMAT_REPLACEMENT)
-        else:
-            self._raise_format(FORMAT_USERS if version >= USERS_VERSION else FORMAT_LOG_VERSION)
+        """Raise the store's format number to the one that this log version needs, within the current transaction.
 
-    def _raise_format_for_members(self, members: MemberList) -> None:
-        if members.away or members.replaces:
-            self._raise_format(FORMAT_AWAY)
-
-    def _raise_format(self, needed: int) -> None:
-        """Raise the store's on-disk format number to at least `needed`, within the current transaction.
-
-        Older versions of food then refuse the store, instead of misreading its newer data.
+        The previous release then refuses the store, instead of misreading its newer data.
         """
-        if self._format < needed:
-            self._format = needed
-            self._put_meta("format", needed)
+        if version >= CONFINEMENT_VERSION and self._format < FORMAT_CONFINEMENT:
+            self._format = FORMAT_CONFINEMENT
+            self._put_meta("format", self._format)
 
     def _recover_state(self) -> State:
         state = State()
         self._restore_state(state, self._segments.recover())
-        if state.log_version > 1:
-            self._raise_format_for_version(state.log_version)
+        self._raise_format_for_version(state.log_version)
         return state
 
     def _restore_state(self, state: State, builder: StateBuilder) -> None:
@@ -516,7 +479,6 @@ class Store:
         self.flushed_index = applied
 
     def _put_base(self, position: Position, members: MemberList) -> None:
-        self._raise_format_for_members(members)
         self._put_meta("base", [position, pack_members(members)])
         self._base_index = position.index
 

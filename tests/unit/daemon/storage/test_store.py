@@ -27,10 +27,11 @@ from support.stores import (
     save_and_reopen,
 )
 
-from food.core.raft.log import pack_members
+from food.core.raft.log import pack_version
 from food.core.raft.messages import NO_EPOCH, START, Entry, Kind, Member, Position
 from food.core.raft.promotions import Promotion
 from food.core.raft.ready import Save
+from food.core.state.commands import CONFINEMENT_VERSION
 from food.core.state.machine import State
 from food.daemon.net.wire import pack_runs
 from food.daemon.storage import watermark
@@ -128,27 +129,19 @@ def format_of(store: Store) -> int:
     return found
 
 
-def test_membership_with_away_nodes_raises_the_format(tmp_path: Path) -> None:
-    """An older release then refuses the store. It could not read the membership, and would quarantine it as damaged."""
-    alone = MEMBERS._replace(number=2, members=MEMBERS.members[:1], away=("n2",))
-    both = MEMBERS._replace(number=3)
+def test_only_a_log_version_that_the_previous_release_lacks_raises_the_format(tmp_path: Path) -> None:
+    """That release then refuses the store. It could not read the data, and would quarantine it as damaged."""
+    known, new = (pack_version(version) for version in (CONFINEMENT_VERSION - 1, CONFINEMENT_VERSION))
     with closing(Store(tmp_path, "n1")) as store:
-        store.save(Save(entries=[bootstrap_entry(), *put_entries(2, 3)], promise=ONE, commit=4))
-        assert format_of(store) == 3
-        store.save(Save(entries=[Entry(5, ONE, Kind.MEMBERS, pack_members(alone)), *put_entries(6, 1)], commit=5))
-        assert format_of(store) == 4
+        store.save(Save(entries=[bootstrap_entry(), Entry(2, ONE, Kind.VERSION, known)], promise=ONE, commit=2))
+        assert format_of(store) == 10
+        store.save(Save(entries=[Entry(3, ONE, Kind.VERSION, new), *put_entries(4, 1)], commit=2))
+        assert format_of(store) == 11
     with closing(Store(tmp_path, "n1")) as store:
-        assert format_of(store) == 4
-        assert store.recovered.log.members == alone
-        store.save(Save(entries=[Entry(7, ONE, Kind.MEMBERS, pack_members(both))], commit=7))
-        state = State()
-        state.skip(7)
-        store.save(Save(changes=state.take_changes(), compact=(Position(ONE, 7), both), commit=7))
+        assert format_of(store) == 11
+        store.save(Save(truncate_from=3, entries=put_entries(3, 1, TWO), promise=TWO, commit=3))
     with closing(Store(tmp_path, "n1")) as store:
-        assert format_of(store) == 3, "no such list is left, so an older food can read it again"
-        store.save(Save(compact=(Position(ONE, 7), alone), commit=7))
-        assert format_of(store) == 4
-    assert reopen(tmp_path).log.members == alone
+        assert format_of(store) == 10, "that entry is gone, so the previous release can read the store again"
 
 
 def convert_back(store: Store, state: State, number: int) -> None:
