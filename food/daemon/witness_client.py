@@ -12,8 +12,6 @@ from food.shared.wire.guardian_packets import Witness
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, WitnessReply
 from food.shared.witness_link import WitnessLink
 
-UNKNOWN: Witness = {"file": "", "addresses": []}
-
 
 class WitnessClient:
     """The daemon's link to its witness. Without a witness, it opens nothing."""

@@ -84,3 +84,9 @@ def test_constantly_changing_state_is_still_written():
         backup.health.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=f"{TEXT} {number % 2}")
         backup.run(500)
     assert TEXT in backup.written[-1] and len(backup.written) == 2
+
+
+def test_a_hello_without_condition_codes_is_accepted():  # compat: 0.10
+    health = bootstrapped(1).node("n1").health
+    health.on_hello({"complaints": []})
+    assert health.guardian_conditions == []
