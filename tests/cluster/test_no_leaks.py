@@ -34,7 +34,7 @@ REPORTS = {
     "status": "foodctl --timeout 2 status; foodctl --timeout 2 --output json status",
     "check": "foodctl --timeout 2 check",
     "metrics": f"{packages.PYTHON} -c {shlex.quote(FETCH)}",
-    "run directory": "find /run/food -type f -exec cat {} +",
+    "run directory": "find /run/food -type f -exec cat -v {} +",
 }
 # Prints the files outside the logs that hold the mark, and that a user other than their owner could read.
 OPEN_FILES = f"find /var/lib/food /var/lib/pacemaker /run/food -type f -perm /077 -exec grep -l {KEY_MARK} {{}} +"
@@ -78,13 +78,16 @@ def damage_memory(pair, observer, node, value):
     observer.run("backup of damaged memory", node, SCHEDULED_BACKUP)
     observer.look("with damaged memory")
     pair.wait_restarted(node, pid)
+    pair.wait(lambda: "damaged" in pair.sh(node, "cibadmin --query"), "the exit reason in the CIB")
     observer.look("after damaged memory")
 
 
 def damage_disk_and_crash(pair, observer, node, value):
     """Damage the database under a frozen daemon, and let that crash, so that its next start finds the damage."""
-    database = pair.lab.path(node, f"{DATA}/food.db")
-    pair.wait(lambda: value.encode() in database.read_bytes(), "a checkpoint")
+    key = marked_key("disk").encode()
+    row = b"\x96\xc4%c%b\xc4%c%b" % (len(key), key, len(value), value.encode())  # as in a segment
+    files = [pair.lab.path(node, f"{DATA}/{name}") for name in ("food.db", "food.db-wal")]
+    pair.wait(lambda: any(row in path.read_bytes() for path in files), "the key in a segment")
     pid = pair.kill(node, signal="STOP")
     flip(pair, node, f"sum(flip_in_file(path, {value.encode()!r}) for path in Path('{DATA}').glob('food.db*'))")
     pair.sh(node, f"kill -ABRT {pid}; kill -CONT {pid}")
@@ -105,6 +108,7 @@ def test_no_mark_reaches_a_log_an_attribute_a_mail_a_metric_or_a_report(tmp_path
         mailbox, observer = Mailbox(pair), Observer(pair)
         mailbox.install(*pair.hosts)
         mailbox.register()
+        mailbox.wait("is primary")
         first, values = pair.primary(), {place: marked_value() for place in ("memory", "disk")}
         for place, value in values.items():
             pair.foodctl("put", marked_key(place), value, code=0)
@@ -114,7 +118,7 @@ def test_no_mark_reaches_a_log_an_attribute_a_mail_a_metric_or_a_report(tmp_path
         deny(pair, first)
         assert observer.run("backup", first, SCHEDULED_BACKUP).returncode == 0
         damage_memory(pair, observer, first, values["memory"])
-        mailbox.wait("failed")
+        pair.wait(lambda: any("damaged" in text for _, text in mailbox.new()), "a mail about the damage")
         takeovers.wait_takeover_ready(pair)
         second = other(pair, pair.primary())
         damage_disk_and_crash(pair, observer, second, values["disk"])
@@ -139,8 +143,6 @@ def test_no_mark_reaches_a_log_an_attribute_a_mail_a_metric_or_a_report(tmp_path
 
         # The search has covered what it is meant to, and the names are where the log says.
         assert "food_denied_total" in outputs[f"metrics after damaged memory on {other(pair, first)}"]
-        assert "damaged" in outputs[f"CIB after damaged memory on {first}"]
-        assert any("damaged" in text for _, text in mailbox.new())
         assert "damage found" in outputs[f"report on {first}"] and RESOURCE in outputs[f"doctor on {first}"]
         for node, place in ((first, "memory"), (second, "disk")):
             assert f"{DATA}/damaged-keys" in outputs[str(pair.lab.path(node, FOOD_LOG))]
