@@ -22,8 +22,9 @@ from food.daemon.scrub import process
 from food.daemon.storage.errors import classify, describe
 from food.foodctl.status.collect import NAMES_KEYS
 from food.gateway.proto.errors import error_for_client
-from food.gateway.serve import report_loop_error
+from food.gateway.serve import describe_failure, report_loop_error
 from food.shared.error_text import describe_bug
+from food.shared.errors import Unavailable
 from food.shared.files.private_output import make_stdout_private
 from food.shared.wire.codec import InvalidFrame, pack
 
@@ -46,6 +47,7 @@ FAILURES = {
     "missing key": lambda: {}[KEY],
     "column": read_blob_as_text,
     "damaged row": lambda: throw(RowDamaged(KEY)),
+    "request": lambda: throw(Unavailable(f"get {KEY!r}: no node answers")),
     "refusal": lambda: throw(InvalidCommand("no_key", f"there is no key {KEY!r}")),
 }
 
@@ -72,6 +74,7 @@ def test_an_exception_is_reported_by_its_type_and_place(fail, capsys, monkeypatc
         "damage": "" if classified is error else str(classified),
         "disk error": describe(path, error),
         "scrubber": repr(process.run_check(path, "failing")),
+        "gateway's exit": describe_failure(ExceptionGroup("tasks", [error])),
         "etcd client": error_for_client(error).text,
     }
     assert not leaks(texts | {"gateway": capsys.readouterr().err})
