@@ -79,6 +79,14 @@ def test_a_lease_ends_when_its_holders_node_is_fenced():
     assert call(sim, REMOTE, "renew", 7) == (0, 0)
 
 
+def test_an_early_end_is_logged_with_a_count_in_place_of_the_keys(monkeypatch):
+    sim, lines = pair_with_lease(), []
+    monkeypatch.setattr(sim.replica("n1").local.outbox, "log", lambda _, text: lines.append(text))
+    sim.power_off("n2", "n1")
+    (line,) = (line for line in lines if line.startswith("lease ended early"))
+    assert "with 1 key:" in line and KEY.decode() not in line
+
+
 def test_a_new_primary_knows_the_owner():
     sim = pair_with_lease()
     hold_lease(sim, OTHER, 8, b"s/other")
