@@ -67,6 +67,7 @@ def test_a_flipped_bit_is_repaired_without_an_operator(pair: Cluster, place: str
 
         assert flip(pair, victim, place, value)
         if place == "memory":
+            assert read_locally(pair, victim, key) in (value, ""), "the flipped bit was served"
             pair.wait_restarted(victim, pid)
         else:
             pair.wait(lambda: database.exists() and database.stat().st_ino != inode, "a new database")

@@ -1,8 +1,7 @@
 """Bits that flip in memory and on disk, and the operator of a pair that has lost a disk.
 
-Each node has at most one flipped bit in memory and one on disk at a time. In memory, the bit is in a row's hash or
-value. Damage that a command copies or acts on is left to scripts, because the model cannot follow it: that is any other
-field, and in runs with applications, whose transactions read values, also the value.
+Each node has at most one flipped bit in memory and one on disk at a time. In memory, the bit is anywhere in a
+row but its lease, with which a deletion would crash. No reply may be wrong because of it.
 """
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ if TYPE_CHECKING:
 
 BOTH_COPIES = 0.3  # share of flips that hit one key both in memory and on disk
 OPERATOR_MS = 1_000
+LEASE_OFFSET = ROW_HEADER_BYTES - 8
 
 
 class Damage:
@@ -47,12 +47,11 @@ class Damage:
         sim, row = self._sim, node.running.local.state.rows[key]
         if node.scrubber.memory_flip:
             return
-        if sim.versions or not row.size or sim.rng.random() < 0.3:
-            sim.count("hash flipped in memory")
-            node.scrubber.flip_in_memory(key, sim.rng.randrange(8 * HASH_BYTES))
-        else:
-            sim.count("value flipped in memory")
-            node.scrubber.flip_in_memory(key, sim.rng.randrange(8 * ROW_HEADER_BYTES, 8 * len(row)))
+        parts = {"hash": (0, HASH_BYTES), "metadata": (HASH_BYTES, LEASE_OFFSET), "value": (ROW_HEADER_BYTES, len(row))}
+        part = sim.rng.choice(["hash", "metadata", *["value"] * (3 if row.size else 0)])
+        start, end = parts[part]
+        sim.count(f"{part} flipped in memory")
+        node.scrubber.flip_in_memory(key, sim.rng.randrange(8 * start, 8 * end))
 
     def _flip_on_disk(self, node: Node, key: bytes) -> None:
         if not node.scrubber.disk_flip and not node.disk.damaged:

@@ -10,15 +10,14 @@ from itertools import count
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-import msgpack
 from support.bit_flips import flip_bit
 from support.commands import copy_of
 
 from food.conditions.catalog import Code
 from food.core.integrity.memory_scrubber import ROW_BYTES
 from food.core.replica import StoreUnusable
-from food.core.state.machine import Changes, Result
-from food.core.state.rows import ROW_HEADER_BYTES, Row
+from food.core.state.machine import Changes
+from food.core.state.rows import HASH_BYTES, Row
 from food.daemon.scrub.pace import Pace
 from food.daemon.scrub.record import DISK
 from food.daemon.scrub.scrubber import DISK_BURST_S, MustRestart, Parts, Scrubber
@@ -105,7 +104,7 @@ class Scrubbing:
         flip_bit(row, bit)
         self.memory_flip = Flip(key, row, bit, self._steps)
         self._was_ever_flipped = self._was_memory_flipped = invariants.has_bit_flips = True
-        if bit >= 8 * ROW_HEADER_BYTES:
+        if bit >= 8 * HASH_BYTES:
             invariants.flipped.add(self._node.disk.member.store)
 
     def flip_on_disk(self, key: bytes, bit: int) -> None:
@@ -150,13 +149,6 @@ class Scrubbing:
 
     def on_flush(self, changes: Changes) -> None:
         self._scrubber.on_flush(changes)
-
-    def may_be_wrong(self, result: Result) -> bool:
-        """Return whether a reply holds a flipped value that the node cannot know of yet, which guarantees.md allows."""
-        flip = self.memory_flip
-        if not flip or flip.bit < 8 * ROW_HEADER_BYTES or self._is_memory_damage_known or result.status != 0:
-            return False
-        return msgpack.packb(flip.row.value) in msgpack.packb(result.value)
 
     def on_iteration_end(self) -> None:
         is_tick = self._sim.now >= self._due_ms

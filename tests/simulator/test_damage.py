@@ -14,7 +14,7 @@ from simulator.simulation import run_without_history
 
 KINDS = {
     FLIPS: {
-        *("value flipped in memory", "hash flipped in memory", "bit flipped on disk", "flipped bit served"),
+        *("value flipped in memory", "hash flipped in memory", "bit flipped on disk", "metadata flipped in memory"),
         *("memory damage healed in place", "reloaded", "disk repaired", "disk repaired from damaged memory"),
         *("both copies damaged", "stopped with both copies damaged"),
     },

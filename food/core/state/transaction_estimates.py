@@ -12,6 +12,7 @@ from itertools import accumulate, islice
 from typing import Any
 
 from food.conditions.refusals import Reason
+from food.core.state.checked_rows import TransactionRows
 from food.core.state.commands import SCAN_MAX, InvalidCommand
 from food.core.state.rows import ROW_HEADER_BYTES, keys_in
 from food.core.state.transaction import (
@@ -35,7 +36,7 @@ def check_compares(state: State, compares: Sequence[Any], *branches: Sequence[An
     return keys
 
 
-def check_chosen(state: State, args: Sequence[Any], chosen: Chosen) -> None:
+def check_chosen(state: State, args: Sequence[Any], chosen: Chosen, rows: TransactionRows) -> None:
     """Raise InvalidCommand if the chosen branch of the transaction `args` cannot run.
 
     That is the case if a key or lease is missing, if it has a `refuse`, or if it would change or read too much.
@@ -48,7 +49,7 @@ def check_chosen(state: State, args: Sequence[Any], chosen: Chosen) -> None:
         if op[0] == "put":
             _, key, value, lease = op
             keeps_value_or_lease = value is None or lease is None
-            if keeps_value_or_lease and key not in state.rows:
+            if keeps_value_or_lease and not rows.get(key):
                 raise InvalidCommand("no_key", f"there is no key {key!r:.80} whose value or lease could be kept")
             if lease:
                 row = state.rows.get(key)
@@ -73,7 +74,7 @@ def check_chosen(state: State, args: Sequence[Any], chosen: Chosen) -> None:
     # A get may also read what this transaction puts. For a short one, assume that each get reads all new values, so
     # that stored logs replay as before. With hundreds of gets and puts, that assumption would refuse even tiny values.
     own_bytes = _bytes_of_own_puts_read(chosen, gets) if size_of(args).is_long else len(gets) * put_bytes
-    _check_reads(state, gets, READ_BYTES_MAX - own_bytes)
+    _check_reads(state, gets, READ_BYTES_MAX - own_bytes, rows)
 
 
 def _bytes_of_own_puts_read(chosen: Chosen, gets: Sequence[Any]) -> int:
@@ -89,7 +90,7 @@ def _bytes_of_own_puts_read(chosen: Chosen, gets: Sequence[Any]) -> int:
     return total
 
 
-def _check_reads(state: State, gets: Sequence[Any], bytes_left: int) -> None:
+def _check_reads(state: State, gets: Sequence[Any], bytes_left: int, rows: TransactionRows) -> None:
     """Raise InvalidCommand if the gets would read more than `bytes_left` of the existing rows."""
     for first, *range_args in gets:
         end, limit, keys_only = range_args or (first + b"\0", 1, False)
@@ -102,3 +103,4 @@ def _check_reads(state: State, gets: Sequence[Any], bytes_left: int) -> None:
         if bytes_left < 0:
             text = f"the transaction would read more than {READ_BYTES_MAX} bytes: read the keys afterwards"
             raise InvalidCommand("too_large", text)
+        rows.check_range(first, end, keys)

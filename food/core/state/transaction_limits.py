@@ -15,22 +15,26 @@ from typing import Any
 
 from food.conditions.refusals import Reason
 from food.core.state import transaction
-from food.core.state.commands import SCAN_MAX, InvalidCommand
+from food.core.state.checked_rows import TransactionRows
+from food.core.state.commands import KEY_BYTES_MAX, SCAN_MAX, InvalidCommand
 from food.core.state.rows import ROW_HEADER_BYTES, keys_in
 from food.core.state.transaction import READ_BYTES_MAX, READ_ROW_BYTES, Chosen, State, span
 
+AFTER_ALL_KEYS = b"\xff" * (KEY_BYTES_MAX + 1)
 
-def check_chosen(state: State, chosen: Chosen) -> None:
+
+def check_chosen(state: State, chosen: Chosen, rows: TransactionRows) -> None:
     """Raise InvalidCommand if the chosen branch of a transaction cannot run.
 
     That is the case if a key or lease is missing, if it has a `refuse`, or if it would change or read too much.
+    Raise RowDamaged if it would read or keep a damaged row.
     """
     steps = [*chosen.steps()]
-    _check_what_puts_need(state, steps)
+    _check_what_puts_need(state, steps, rows)
     for op in steps:
         if op[0] == "refuse":  # only now, because etcd reports a missing key or lease first
             raise InvalidCommand("refused", op[1])
-    dry_run = DryRun(state)
+    dry_run = DryRun(state, rows)
     for name, *args in steps:
         if name == "put":
             dry_run.put(*args)
@@ -43,12 +47,12 @@ def check_chosen(state: State, chosen: Chosen) -> None:
     dry_run.check_writes()
 
 
-def _check_what_puts_need(state: State, steps: Iterable[list[Any]]) -> None:
+def _check_what_puts_need(state: State, steps: Iterable[list[Any]], rows: TransactionRows) -> None:
     """Raise InvalidCommand if a put names a missing lease, or keeps the value or lease of a missing key."""
     for op in steps:
         if op[0] == "put":
             _, key, value, lease = op
-            if (value is None or lease is None) and key not in state.rows:
+            if (value is None or lease is None) and not rows.get(key):
                 raise InvalidCommand("no_key", f"there is no key {key!r:.80} whose value or lease could be kept")
             if lease:
                 state.check_lease(lease, 0)
@@ -60,12 +64,13 @@ class DryRun:
     It relies on the rule that a transaction puts a key at most once, and never both puts and deletes it.
     """
 
-    def __init__(self, state: State):
+    def __init__(self, state: State, rows: TransactionRows):
         self._state = state
+        self._rows = rows
         self._put_bytes: dict[bytes, int] = {}  # the size of each new value
         self._put_leases: dict[bytes, int] = {}  # for the puts that name a lease, which may be 0
         self._created: list[bytes] = []  # sorted
-        self._deleted = Intervals()  # of positions in `state.keys`
+        self._deleted = KeyRanges()
         self._puts = 0
         self._kept_bytes = 0
         self._read_bytes = 0
@@ -82,7 +87,14 @@ class DryRun:
         self._puts += 1
 
     def delete(self, first: bytes, end: bytes | None) -> None:
-        self._deleted.add(*self._positions(first, end))
+        """Record a deletion, from the first key that it deletes to the next key that exists.
+
+        Every gap between the deleted ranges then begins with a key, so a get never goes through many empty ones.
+        """
+        first_deleted = next(keys_in(self._state, first, end), None)
+        if first_deleted is not None:
+            later_keys = iter(()) if end is None else keys_in(self._state, end, None)
+            self._deleted.add(first_deleted, next(later_keys, AFTER_ALL_KEYS))
 
     def get(self, first: bytes, end: bytes | None, limit: int, keys_only: bool) -> None:
         """Count what a get returns. Raise InvalidCommand if that exceeds a limit."""
@@ -98,10 +110,11 @@ class DryRun:
         if self._read_bytes > READ_BYTES_MAX:
             text = f"the transaction would read more than {READ_BYTES_MAX} bytes: read the keys afterward"
             raise InvalidCommand("too_large", text, Reason.READ_SIZE)
+        self._rows.check_range(first, end, keys)
 
     def check_writes(self) -> None:
         """Raise InvalidCommand if the puts and deletions together exceed a limit."""
-        changed_keys = self._puts + sum(stop - start for start, stop in self._deleted)
+        changed_keys = self._puts + sum(starmap(self._state.count, self._deleted))
         limit = transaction.CHANGED_KEYS_MAX
         if changed_keys > limit:
             text = f"the transaction would change {changed_keys} keys, the limit is {limit}: do it in parts"
@@ -113,7 +126,7 @@ class DryRun:
     def _check_leases(self) -> None:
         """Raise InvalidCommand if a lease would have too many keys after the transaction."""
         rows = self._state.rows
-        deleted_keys = chain.from_iterable(starmap(self._state.keys.islice, self._deleted))
+        deleted_keys = self._existing_keys(self._deleted)
         growth = Counter(self._put_leases.values())
         growth.subtract(rows[key].lease for key in chain(self._put_leases, deleted_keys) if key in rows)
         for lease, keys in growth.items():
@@ -124,8 +137,7 @@ class DryRun:
         """Iterate over the keys in [first, end) as they are after the operations so far."""
         existing = keys_in(self._state, first, end)
         if self._deleted:
-            remaining = self._deleted.gaps(*self._positions(first, end))
-            existing = chain.from_iterable(starmap(self._state.keys.islice, remaining))
+            existing = self._existing_keys(self._deleted.gaps(first, AFTER_ALL_KEYS if end is None else end))
         stop = None if end is None else bisect_left(self._created, end)
         created = self._created[bisect_left(self._created, first) : stop]
         return heapq.merge(existing, created) if created else existing
@@ -136,33 +148,30 @@ class DryRun:
         new_bytes = sum(map(self._put_bytes.__getitem__, filter(self._put_bytes.__contains__, keys)))
         return new_bytes + sum(map(len, old_rows)) - ROW_HEADER_BYTES * len(old_rows)
 
-    def _positions(self, first: bytes, end: bytes | None) -> tuple[int, int]:
-        """Return the interval of positions in the state's sorted keys that the range [first, end) covers."""
-        keys = self._state.keys
-        return keys.bisect_left(first), len(keys) if end is None else keys.bisect_left(end)
+    def _existing_keys(self, ranges: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
+        return chain.from_iterable(keys_in(self._state, first, end) for first, end in ranges)
 
 
-class Intervals:
-    """A set of integers, kept as half-open intervals that neither overlap nor touch."""
+class KeyRanges:
+    """A set of keys, kept as half-open ranges that neither overlap nor touch."""
 
     def __init__(self) -> None:
-        self._bounds: list[int] = []  # starts and stops in turn, so an odd index is inside an interval
+        self._bounds: list[bytes] = []  # starts and stops in turn, so an odd index is inside a range
 
     def __bool__(self) -> bool:
         return bool(self._bounds)
 
-    def __iter__(self) -> Iterator[tuple[int, int]]:
+    def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
         return zip(self._bounds[::2], self._bounds[1::2], strict=True)
 
-    def add(self, start: int, stop: int) -> None:
-        if start >= stop:
-            return
+    def add(self, start: bytes, stop: bytes) -> None:
+        assert start < stop
         low = bisect_left(self._bounds, start)
         high = bisect_right(self._bounds, stop)
         self._bounds[low:high] = _outside(start, low) + _outside(stop, high)
 
-    def gaps(self, start: int, stop: int) -> Iterator[tuple[int, int]]:
-        """Return the parts of the interval [start, stop) that are not in the set."""
+    def gaps(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Return the parts of the range [start, stop) that are not in the set."""
         if start >= stop:
             return iter(())
         low = bisect_right(self._bounds, start)
@@ -171,6 +180,6 @@ class Intervals:
         return zip(edges[::2], edges[1::2], strict=True)
 
 
-def _outside(number: int, index: int) -> list[int]:
-    """Return [number] if its index among the bounds shows that it lies outside the intervals, otherwise []."""
-    return [] if index % 2 else [number]
+def _outside(key: bytes, index: int) -> list[bytes]:
+    """Return [key] if its index among the bounds shows that it lies outside the ranges, otherwise []."""
+    return [] if index % 2 else [key]

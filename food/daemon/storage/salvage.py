@@ -126,7 +126,7 @@ class _DiskState(State):
     def count(self, start: bytes, end: bytes | None) -> int:
         return self._disk.count(start, end)
 
-    def _record_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
+    def _record_change(self, key: bytes, old: Row | None, row: Row | None, is_old_verified: bool = False) -> None:
         self._has_written = True
 
     def _record_created(self, rows: dict[bytes, Row]) -> None:

@@ -26,8 +26,8 @@ def needs_no_values(request: Message) -> bool:
 
 
 def is_selective(request: Message) -> bool:
-    """Return whether the response to a range request may omit rows of the range."""
-    return request["limit"] > 0 or request["count_only"] or any(request[name] for name in BOUNDS)
+    """Return whether the response to a range request may omit rows of the range, or their values."""
+    return request["limit"] > 0 or needs_no_values(request) or any(request[name] for name in BOUNDS)
 
 
 def limit_comes_first(request: Message) -> bool:

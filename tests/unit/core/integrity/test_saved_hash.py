@@ -131,7 +131,8 @@ def test_damage_does_not_outlive_a_row_that_was_never_saved(case):
     assert is_contained(node, saved_index)
 
 
-def test_only_the_saved_row_of_a_key_is_hashed_again():
+def test_only_the_saved_row_of_a_key_is_hashed_again(monkeypatch):
+    monkeypatch.setattr("food.core.state.machine.OVERWRITTEN_CHECK_BYTES_MAX", 0)
     state = filled().state
     saved_row = state.rows[b"other"]
     for value in (b"first", b"second", b"third"):

@@ -4,7 +4,7 @@ The oracle runs it on a dictionary, without limits, and measures what it did.
 """
 
 from collections import Counter
-from itertools import pairwise
+from itertools import chain, pairwise
 from random import Random
 
 import pytest
@@ -125,14 +125,14 @@ def test_a_missing_lease_is_reported_before_a_refusal(machine):
     assert machine("txn", [], [["refuse", "no"], ["put", b"k", b"", 1]], []).status == "refused"
 
 
-def test_intervals_behave_like_a_set():
+def test_key_ranges_behave_like_a_set():
     r = Random(SEED)
     for _ in range(300):
-        intervals, numbers = transaction_limits.Intervals(), set()
-        for _ in range(6):
-            added, asked = ((r.randrange(20), r.randrange(20)) for _ in range(2))
-            intervals.add(*added)
-            numbers.update(range(*added))
-            gaps = [range(*gap) for gap in intervals.gaps(*asked)]
-            assert all(gaps) and [n for gap in gaps for n in gap] == [n for n in range(*asked) if n not in numbers]
-            assert all(one[1] < following[0] for one, following in pairwise(intervals))
+        ranges, covered = transaction_limits.KeyRanges(), set()
+        for _ in range(4):
+            added, asked = sorted(r.sample(KEYS, 2)), r.choices(KEYS, k=2)
+            ranges.add(*added)
+            covered.update(keys_of(KEYS, added))
+            gaps = [keys_of(KEYS, gap) for gap in ranges.gaps(*asked)]
+            assert all(gaps) and [*chain(*gaps)] == [key for key in keys_of(KEYS, asked) if key not in covered]
+            assert all(one[1] < following[0] for one, following in pairwise(ranges))
