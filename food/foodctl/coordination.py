@@ -158,19 +158,22 @@ def do_txn(options: argparse.Namespace) -> int:
     with make_client(options, waits_for_restore=True) as client:
         done = client.txn(when, then, otherwise)
     ran = then if done else otherwise
-    answers = [_result_fields(op, answer) for op, answer in zip(ran, done.answers or [], strict=False)]
+    results = [*zip(ran, done.answers or [], strict=False)]
+    answers = [_result_fields(op, answer) for op, answer in results]
     lines = [f"revision {done.revision}; {'the conditions hold' if done else 'a condition does not hold'}"]
-    lines += [", ".join(_format_field(*field) for field in answer.items()) for answer in answers]
+    lines += [_format_result(op, answer) for op, answer in results]
     print_result(options, lines, {"succeeded": bool(done), "revision": done.revision, "answers": answers})
     return 0 if done else COMPARE
 
 
-def _format_field(name: str, value: object) -> str:
-    """Format one JSON field of an operation's result as text."""
-    if not isinstance(value, str):
-        return f"{name} {value}"
-    format_data = format_word if name == "key" else format_value
-    return f"{name} {format_data(value.encode(), whole=True)}"
+def _format_result(op: Operation, answer: Any) -> str:
+    """Format the result of one transaction operation as a line of text."""
+    if not isinstance(op, Get):
+        return ", ".join(f"{name} {value}" for name, value in _result_fields(op, answer).items())
+    key = format_word(cast(bytes, op.key), whole=True)
+    if not isinstance(answer, Item):
+        return f"key {key}, value None"
+    return f"key {key}, value {format_value(answer.value, whole=True)}, revision {answer.revision}"
 
 
 def _parse_condition(text: str) -> Condition:

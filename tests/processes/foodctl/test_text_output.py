@@ -135,13 +135,15 @@ def test_no_command_sends_control_characters_to_a_terminal(foodctl, client, monk
             assert not [one for one in shown if unicodedata.category(one) in ("Cc", "Cf", "Cs")], (words, result)
 
 
-@pytest.mark.parametrize("case", [*RESERVED, *range(size(3, 40, 40))])
+@pytest.mark.parametrize("case", [*RESERVED, "binary", *range(size(3, 40, 40))])
 def test_a_script_can_restore_the_data_from_every_piped_output(foodctl, client, case):
     r = random.Random(f"{SEED} {case}")
     key, value = (generate(r, PIECES + BINARY) for _ in range(2))
     name = generate(r, PIECES[:-1])
     if case in RESERVED:
         key = value = name = case
+    if case == "binary":
+        key, value = key + "".join(BINARY), value + "".join(BINARY)
     lease, before = fill_store(client, key, value, name)
     word, rest = r"([^ \n]+)", r"([^\n]+)"
     readers = [
