@@ -49,7 +49,7 @@ def served(pair):
 def test_setup_names_the_ports_that_a_firewall_blocks_at_the_first_start(pair):
     pair.lab.cut("n2", "food")
     try:
-        done = run(pair, "setup", "--yes", code=OUTCOME_UNKNOWN)
+        done = run(pair, "setup", "--yes", "witness=", code=OUTCOME_UNKNOWN)
         error = done.json()["error"]
         assert re.search(pattern_of(Code.PORTS_UNREACHABLE, nodes="n2", ports="TCP ports 9999 to 10001"), error)
         assert "bootstrap" not in error and "after 300 s" not in error and "waiting: " in done.err
