@@ -137,7 +137,7 @@ def _check_running_versions(installed: str, resources: dict[str, Parameters]) ->
         if not versions and name in running:
             versions = {"this node": installed}
         if too_old := _describe_too_old(versions):
-            stop = f"pcs resource disable {name} --wait"
+            stop = f"pcs resource disable {name} && crm_resource --wait"
             if resources.get(name, {}).get("external", "").lower() in ("true", "yes", "on", "1"):
                 stop += f", and on every node systemctl stop food@{name}"
             yield (
@@ -200,8 +200,8 @@ def _check_etcd_ports(resources: dict[str, Parameters]) -> Iterator[str]:  # com
         if _relies_on_open_port(parameters | _parse_options(parameters.get("args", ""))):
             yield _open_port_refusal(
                 f"the resource {name}",
-                f"run pcs resource update {name} etcd_local=group --wait",
-                f"run pcs resource update {name} etcd_local=open --wait",
+                f"run pcs resource update {name} etcd_local=group && crm_resource --wait",
+                f"run pcs resource update {name} etcd_local=open && crm_resource --wait",
             )
     for path in sorted(UNIT_OPTIONS.glob("food@*")):
         if path.is_file() and _relies_on_open_port(_read_unit_options(path)):

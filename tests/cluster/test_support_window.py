@@ -4,7 +4,7 @@ import platform
 import re
 
 import pytest
-from cluster.operations import Cluster, assert_clean
+from cluster.operations import WAIT_S, Cluster, assert_clean
 from cluster.pairs import wait_served
 from cluster.playbooks import NEWEST, Ansible
 from cluster.recipes import DEFAULT_TOKEN_MS
@@ -128,12 +128,12 @@ def test_an_older_release_is_refused_while_it_runs_and_its_data_opens_after_a_fu
         data = run_client(cluster, "n1", READ)
         assert all(key in data for key in ("key/299", "large", "leased", "after the refusal"))
 
-        cluster.operator(*stop.split())
+        cluster.sh("n1", stop, timeout_s=WAIT_S)
         witness.stop(lab)
         for host in (*lab.nodes, layout.CLIENT):
             install(cluster, host, f"{ROOT}/deploy/install")
         witness.start(lab)
-        cluster.operator(*upgrade_command("pcs resource enable"))
+        cluster.sh("n1", " ".join(upgrade_command("pcs resource enable")), timeout_s=WAIT_S)
         cluster.settle()
         assert set(releases(cluster).values()) == {__version__} and not cluster.failures()
         cluster.assert_converged()
