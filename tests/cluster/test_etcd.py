@@ -128,6 +128,24 @@ def test_an_indented_authority_admits_its_clients_until_it_is_removed(settled: C
 # --- These share the parameters of `with_gateways`, and so come last ---
 
 
+LARGE_DELETION = """
+for batch in $(seq 12); do
+    { echo; seq -f "put job/$batch/%g v" 1000; echo; echo; } | etcdctl txn >/dev/null
+done
+revision() { etcdctl get job --write-out fields | sed -n 's/^"Revision" : //p'; }
+before=$(revision)
+etcdctl del --prefix job/
+echo $(($(revision) - before))
+(etcdctl watch --prefix job/ --rev $((before + 1)) & sleep 5; kill $!) | grep -c DELETE
+"""
+
+
+def test_a_large_deletion_has_one_revision_on_every_node(served: Cluster) -> None:
+    deleted, revisions, events = served.sh(served.hosts[0], f"export ETCDCTL_API=3; {LARGE_DELETION}").split()
+    assert (deleted, revisions, events) == ("12000", "1", "12000")
+    served.assert_converged()
+
+
 def test_etcdctl_watches_and_writes_while_the_primarys_node_dies(served: Cluster) -> None:
     old, (first, second) = served.primary(), served.backups()
     for address in ("127.0.0.1", "[::1]"):

@@ -211,3 +211,17 @@ class FakeCluster:
             "members": members,
             "self": {"store": f"s{node + 1}"},
         }
+
+
+def delete_one_key_at_a_time(monkeypatch):
+    """Make the state refuse a deletion of several keys, so that the client falls back to batches of one key."""
+
+    def any_span(state, args):
+        match args:
+            case [[], [["del", first, end]], []] if state.count(first, end):
+                return first, end
+        return None
+
+    monkeypatch.setattr("food.core.state.deletion.large_span", any_span)
+    monkeypatch.setattr("food.core.state.deletion.KEYS_MAX", 1)
+    monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 1)

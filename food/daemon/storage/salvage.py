@@ -20,6 +20,7 @@ from food.core.raft.messages import COMMAND, MEMBERS, VERSION, Entry, Epoch, Mem
 from food.core.raft.replica_state import LOST_REVISIONS, LogTooNew
 from food.core.requests.restore_guard import has_temporary_root
 from food.core.state.commands import LOG_VERSION
+from food.core.state.deletion import Deletion
 from food.core.state.leases import count_leased_keys
 from food.core.state.machine import State
 from food.core.state.rows import Row, StateBuilder
@@ -128,6 +129,10 @@ class _DiskState(State):
 
     def _record_change(self, key: bytes, old: Row | None, row: Row | None, is_old_verified: bool = False) -> None:
         self._has_written = True
+
+    def _delete_prepared(self, prepared: Deletion) -> None:
+        for key in prepared.keys:
+            self.delete(key)
 
     def _record_created(self, rows: dict[bytes, Row]) -> None:
         pass

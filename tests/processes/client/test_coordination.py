@@ -185,10 +185,9 @@ def test_transactions(food: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(CompareFailed, match="taken/7") as caught:
         food.delete("taken/7", only_if=1)
     assert caught.value.revision == took.revision
-    monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 7)
     before = [food.put(f"many/{number}", "x") for number in range(20)][-1]
     assert (food.delete_all("many/"), food.count("many/")) == (20, 0)
-    assert food.revision() == before + 3, "in three parts"
+    assert food.revision() == before + 1
 
 
 def test_a_job_whose_worker_dies_is_given_to_another(food: Client) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 import pytest
+from support.fake_cluster import delete_one_key_at_a_time
 from support.foodctl import Foodctl
 from support.manual_timeouts import timing_out
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, exited
@@ -143,7 +144,7 @@ def test_an_unknown_outcome_has_its_own_code(foodctl, cluster):
 def test_a_command_that_was_done_in_part_does_not_claim_that_nothing_was_changed(
     foodctl, cluster, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 1)
+    delete_one_key_at_a_time(monkeypatch)
     monkeypatch.setattr("food.foodctl.backups.restore_throttle.FIRST_ROUND_BYTES", 1)
     for key in ("1", "2", "3"):
         foodctl("put", key, "v")

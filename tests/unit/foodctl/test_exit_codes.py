@@ -12,7 +12,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
-from support.fake_cluster import FakeCluster
+from support.fake_cluster import FakeCluster, delete_one_key_at_a_time
 from support.foodctl import Foodctl
 from support.marks import only_long
 from support.paths import ROOT
@@ -39,7 +39,7 @@ def cluster(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> FakeCluste
     monkeypatch.setattr(users, "local_socket", str)
     monkeypatch.setattr(endpoints, "node_target", lambda *_, **__: resolve_target())  # for client-key
     monkeypatch.setattr(users, "request_keys", lambda *_: ClientKeys(bytes(KEY_BYTES), bytes(KEY_BYTES)))
-    monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 1)
+    delete_one_key_at_a_time(monkeypatch)
     reset(cluster, "")
     return cluster
 

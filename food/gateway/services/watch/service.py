@@ -31,7 +31,7 @@ NO_ROOM = Denial(TOO_MANY[1])
 class Watches:
     def __init__(self, daemons: Daemons, identity: Identity, memory: StreamMemory):
         self._identity, self.memory = identity, memory
-        self.history = History(daemons, identity, lambda users: self.permissions.on_users(users))
+        self.history = History(daemons, identity, lambda users: self.permissions.on_users(users), memory.live.bytes_max)
         self.feed = Feed(self.history, identity, memory)
         self.permissions: Permissions = Permissions(daemons, identity.connectivity, self.feed)
 
@@ -39,7 +39,7 @@ class Watches:
         await self.feed.run()
 
     async def watch(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
-        stream = Stream(self.history, self.memory)
+        stream = Stream(self.history, self.memory, self.feed.cancel)
         self.feed.streams[stream] = None
         reader = asyncio.create_task(self._read(stream, requests))
         try:

@@ -12,7 +12,7 @@ from support.commands import Machine
 from support.long import SEED, size
 
 from food.conditions.refusals import Reason
-from food.core.state import transaction, transaction_limits
+from food.core.state import deletion, transaction, transaction_limits
 from food.core.state.commands import LOG_VERSION, InvalidCommand
 from food.core.state.transaction import READ_ROW_BYTES, RELATIONS, span, span_contains
 
@@ -29,6 +29,7 @@ def machine(monkeypatch):
     monkeypatch.setattr(transaction, "COMPARED_KEYS_MAX", LIMITS["compared"])
     monkeypatch.setattr(transaction, "KEPT_BYTES_MAX", LIMITS["kept"])
     monkeypatch.setattr(transaction, "LEASE_KEYS_MAX", LIMITS["leased"])
+    monkeypatch.setattr(deletion, "KEYS_MAX", LIMITS["changed"])
     machine = Machine(log_version=LOG_VERSION)
     for lease in LEASES:
         machine("grant", lease, 5_000)

@@ -386,11 +386,52 @@ def field_order(item):
 
 
 @running
-async def test_without_fragments_a_revision_is_one_response_of_bounded_size(on: Watches, state: StateDaemons) -> None:
+async def test_a_watch_is_canceled_rather_than_losing_previous_values(on: Watches, state: StateDaemons) -> None:
+    client = Client(on)
+    await client.create(**PREFIX, prev_kv=True, filters=[0], watch_id=1)
+    await client.create(key=b"k/later", watch_id=2)
     revision = await delete_many(state, 22)
+    await state.write("put", b"k/later", b"")
+    await state.write("del", b"k/later")
+    await settled()
+    canceled = await anext(client.stream)
+    assert (canceled["watch_id"], canceled["canceled"], canceled["compact_revision"]) == (1, True, revision + 1)
+    await state.write("put", b"k/later", b"last")
+    keys = []
+    while len(keys) < 3:
+        response = await anext(client.stream)
+        assert response["watch_id"] == 2, "a later event of the canceled watch would hide the gap"
+        keys += response["events"]
+
+
+async def delete_more_keys_than_a_transaction_may(state):
+    keys = [b"k/%05d" % number for number in range(11_000)]
+    for at in range(0, len(keys), 1_000):
+        await state.write("txn", [], [["put", key, key, 0] for key in keys[at : at + 1_000]], [])
+    return keys, (await state.write("txn", [], [["del", b"k/", b"k0"]], []))[0]
+
+
+@running
+async def test_a_large_deletion_is_one_response_with_previous_values(on, state):
+    keys, revision = await delete_more_keys_than_a_transaction_may(state)
     stream = watch(on, **PREFIX, start_revision=revision, prev_kv=True)
     assert (await anext(stream))["created"]
-    assert ["prev_kv" in event for event in (await anext(stream))["events"]] == [True] * 19 + [False] * 3
+    found = (await anext(stream))["events"]
+    assert [(one["kv"]["key"], one["prev_kv"]["value"], one.revision) for one in found] == [
+        (key, key, revision) for key in keys
+    ]
+
+
+@running
+async def test_a_deletion_beyond_the_memory_for_events_cancels_only_its_watches(on, state):
+    on.history._events_bytes_max = 10 * MIB
+    client = Client(on)
+    await client.create(**PREFIX, filters=[0], watch_id=1)
+    await client.create(key=b"k/00007", filters=[0], watch_id=2)
+    _, revision = await delete_more_keys_than_a_transaction_may(state)
+    responses = {response["watch_id"]: response for response in [await anext(client.stream) for _ in range(2)]}
+    assert responses[1]["compact_revision"] == revision + 1
+    assert [event.revision for event in responses[2]["events"]] == [revision]
 
 
 def test_oversized_revision_cancels_only_affected_watches(monkeypatch):
