@@ -10,6 +10,7 @@ that it has no keys. A client that names a key uses a Unix socket only if the da
 from __future__ import annotations
 
 import math
+import select
 import time
 from contextlib import suppress
 
@@ -20,6 +21,7 @@ from food.client.endpoints import is_listening, socket_for_keys
 from food.client.errors import Unavailable
 from food.client.key_file import read_key_file
 from food.client.target import Target
+from food.client.waiting import is_patched_by_gevent
 from food.shared.security.encryption_keys import INSECURE, KEY_BYTES, ClientKeys, KeyUnusable
 from food.shared.wire.codec import InvalidFrame, pack, unpack
 from food.shared.wire.credentials import PROOF_BYTES
@@ -154,7 +156,7 @@ def request_keys(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, wait_ms
         socket.setsockopt(zmq.MAXMSGSIZE, REPLY_BYTES_MAX)
         socket.connect(address)
         socket.send(pack([1, "k", None]))
-        if not socket.poll(wait_ms):
+        if not _wait_for_reply(socket, wait_ms):
             raise Unavailable(f"cannot fetch the encryption keys: the daemon at {endpoint} does not reply")
         try:
             return parse_keys_reply(socket.recv())
@@ -163,6 +165,21 @@ def request_keys(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, wait_ms
                 f"food at {endpoint} sent an invalid reply to the request for encryption keys:"
                 " check that the versions match"
             ) from None
+
+
+def _wait_for_reply(socket: zmq.Socket[bytes], wait_ms: int) -> bool:
+    """Return whether a message arrives in time. Under gevent, ZeroMQ's own poll would stall all greenlets."""
+    if not is_patched_by_gevent("select"):
+        return bool(socket.poll(wait_ms))
+    deadline = time.monotonic() + wait_ms / 1000
+    descriptors = select.poll()
+    descriptors.register(int(socket.FD), select.POLLIN)
+    while not socket.poll(0):  # this also rearms the socket's edge-triggered descriptor
+        remaining_s = deadline - time.monotonic()
+        if remaining_s <= 0:
+            return False
+        descriptors.poll(1000 * remaining_s)
+    return True
 
 
 def parse_keys_reply(frame: bytes) -> ClientKeys | None:
