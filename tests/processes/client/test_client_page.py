@@ -130,16 +130,16 @@ def test_cron_example_runs_on_one_machine(alone: Cluster) -> None:
 
 def test_settings_example_stays_up_to_date_through_a_restart(alone: Cluster) -> None:
     with client(alone) as food:
-        food.put("settings/colour", "green")
+        food.put("settings/db/host", "a")
         with Program(alone, example("Watch for changes")) as program:
-            assert program.line() == "{'colour': 'green'}"
-            food.put("settings/size", "7")
-            assert program.line() == "{'colour': 'green', 'size': '7'}"
+            assert program.line() == "{'db/host': 'a'}"
+            food.put("settings/cache/host", "b")
+            assert program.line() == "{'db/host': 'a', 'cache/host': 'b'}"
             alone["n1"].kill()
             alone["n1"].start()
             promote_best(alone)
-            food.delete("settings/colour")
-            assert program.line() == "{'size': '7'}"
+            food.delete("settings/db/host")
+            assert program.line() == "{'cache/host': 'b'}"
 
 
 def test_work_example_does_each_job_once(alone: Cluster) -> None:
