@@ -13,7 +13,7 @@ from typing import cast
 
 from food.gateway.backend.connectivity import Connectivity
 from food.gateway.backend.daemons import Cancel, Daemons
-from food.gateway.backend.identity import Identity
+from food.gateway.backend.identity import Identity, UrlOf
 from food.gateway.memory.budget import Budget
 from food.gateway.memory.request_buffers import BYTES_MAX as REQUEST_BUFFER_BYTES_MAX
 from food.gateway.memory.request_buffers import RequestBuffers
@@ -62,6 +62,7 @@ REQUIRED_ACCESS = {
     **dict.fromkeys(("Maintenance/HashKV", "Maintenance/Snapshot"), BY_DAEMONS),
 }
 MONITORING_BUFFER_BYTES_MAX = 4 * 1024 * 1024
+MEMBER_LIST = "Cluster/MemberList cluster/member/list Empty MemberListResponse"
 
 
 @dataclass(slots=True)
@@ -130,9 +131,11 @@ class Api:
 
     `url_of` returns the URL at which these sockets' clients reach a given node. If it is None, the table is empty and
     only /metrics and the health endpoints are served. That variant is for metrics_port and for refused clients.
+
+    `down_url_of` returns the URL of a member that is down, if `url_of` has none. Only gRPC clients get it.
     """
 
-    def __init__(self, services: Services, url_of: Callable[[str, str], str] | None):
+    def __init__(self, services: Services, url_of: UrlOf | None, down_url_of: UrlOf | None = None):
         self.identity = identity = services.identity
         self.metrics, self.request_buffers, self.budget = services.metrics, services.request_buffers, services.budget
         self.begin_call, self.caller = services.logins.begin_call, services.logins.tokens.caller
@@ -157,7 +160,7 @@ class Api:
             "Lease/LeaseKeepAlive lease/keepalive LeaseRequest LeaseKeepAliveResponse": leases.keep_alive,
             "Lease/LeaseTimeToLive lease/timetolive LeaseRequest LeaseTimeToLiveResponse": leases.time_to_live,
             "Lease/LeaseLeases lease/leases Empty LeaseLeasesResponse": leases.all,
-            "Cluster/MemberList cluster/member/list Empty MemberListResponse": partial(identity.members, url_of),
+            MEMBER_LIST: partial(identity.members, url_of),
             "Maintenance/Status maintenance/status Empty StatusResponse": identity.describe,
             "Maintenance/Alarm maintenance/alarm AlarmRequest AlarmResponse": identity.alarms,
             "Maintenance/Hash maintenance/hash Empty HashResponse": identity.hash,
@@ -193,8 +196,9 @@ class Api:
         }
         fast = services.fast_path
         starts: dict[str, Start] = {"KV/Range": fast.range, "KV/Put": fast.put, "KV/Txn": fast.txn}
-        for line, handler in table.items():
-            name, json_path, request, response = line.split()
+
+        def make_method(line: str, handler: Handler) -> Method:
+            name, _, request, response = line.split()
             service = name.partition("/")[0]
             method = Method(
                 SCHEMAS[request], SCHEMAS[response], waits=name in WAITING, fast_path=starts.get(name), name=name
@@ -211,7 +215,15 @@ class Api:
             for variant in (method, method.leader_variant):  # counted last, so that "no leader" is counted too
                 if self.metrics and variant.unary:
                     variant.unary, variant.count = self.metrics.counted(name, variant.unary), self.metrics.counter(name)
-            self.by_path[f"/{grpc_name(name)}"] = self.by_json_path[json_path] = method
+            return method
+
+        for line, handler in table.items():
+            name, json_path, _, _ = line.split()
+            self.by_path[f"/{grpc_name(name)}"] = self.by_json_path[json_path] = make_method(line, handler)
+        if down_url_of:
+            # Not for JSON: Patroni divides its timeout among all listed URLs, and waits for each of them in turn.
+            with_down_urls = partial(identity.members_with_down_urls, url_of, down_url_of)
+            self.by_path[f"/{grpc_name('Cluster/MemberList')}"] = make_method(MEMBER_LIST, with_down_urls)
         # For load balancers.
         checks = partial(Method, SCHEMAS["HealthCheckRequest"], SCHEMAS["HealthCheckResponse"], name="Health")
         self.by_path["/grpc.health.v1.Health/Check"] = checks(partial(health.check, identity))

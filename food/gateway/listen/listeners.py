@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from food.gateway.api import Api, Services
-from food.gateway.backend.identity import Identity
+from food.gateway.backend.identity import Identity, UrlOf
 from food.gateway.listen import handshakes
 from food.gateway.listen.connection import Connection, ListenerPolicy
 from food.gateway.listen.local_users import LocalUsers, check_kernel
@@ -90,7 +90,8 @@ class Listeners:
 
         `inherit` returns the former gateway's sockets. It is called last, because their clients wait from then on.
         """
-        local, remote = Api(services, self._local_url(services.identity)), Api(services, self._remote_url)
+        local = Api(services, self._local_url(services.identity), down_url_of=self._remote_url)
+        remote = Api(services, self._remote_url, down_url_of=self._remote_url)
         monitoring = Api(services, None)
         own = (services.identity.node.lower(), socket.gethostname().lower())
         listed = (name.lower().removesuffix(".") for name in self._args.hosts.split(","))
@@ -226,7 +227,7 @@ class Listeners:
     def _remote_url(self, node: str, address: str) -> str:
         return f"{'http' if self._plaintext else 'https'}://{address}:{self._port}" if address else ""
 
-    def _local_url(self, identity: Identity) -> Callable[[str, str], str]:
+    def _local_url(self, identity: Identity) -> UrlOf:
         """Return a function that maps a member to its URL for loopback clients: 127.0.0.1 for this node, "" for others.
 
         Loopback clients may lack the certificate that other nodes require.
