@@ -39,8 +39,8 @@ The label `kind` of the metric `food_trouble` has one of these values:
 | `damage` | damaged data in a node's memory or on its disk |
 | `quota` | the size limit of the data |
 | `limits` | a [shared limit](#shared-limits) that is near |
-| `import` | an unfinished import of an etcd snapshot, or `restore --replace` |
-| `restore` | an unfinished restore of a backup |
+| `import` | an unfinished restore, which blocks requests |
+| `restore` | an unfinished restore that foodctl 0.10.0 or older has begun |
 | `backup` | a scheduled backup |
 | `memory`, `space`, `inodes` | a shortage of memory, disk space or inodes |
 | `links` | a Corosync link that food cannot use |

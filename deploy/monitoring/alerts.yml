@@ -132,7 +132,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: An import of an etcd snapshot, or foodctl restore --replace, is unfinished and blocks requests.
+          summary: A restore is unfinished and blocks requests.
           remedy: "`foodctl status` shows its progress. If it was interrupted, run the same `foodctl restore` again, or `foodctl restore --give-up`."
 
       - alert: FoodBackupMissing

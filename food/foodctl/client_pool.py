@@ -1,4 +1,4 @@
-"""Run many clients in one thread, each with its own connections, for `foodctl bench`, restores and load tests.
+"""Run many clients in one thread, each with its own connections, for `foodctl bench` and load tests.
 
 All clients share one PrimaryFinder, so that a thousand waiting clients do not each probe for the primary.
 

@@ -20,6 +20,7 @@ from food.client.client import Client
 from food.client.errors import FoodError, Refused, Unavailable
 from food.client.retry import Request
 from food.client.target import Target
+from food.conditions.refusals import Reason
 from food.etcd_snapshot.spool import NoSpace
 from food.etcd_snapshot.writer import Writer, writer_from_export
 from food.gateway.proto.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED, UNAVAILABLE, to_etcd_error
@@ -72,8 +73,8 @@ def _export(client: Client, tries: int = TRIES_MAX) -> Writer:
         export, users = client.export_with_users(whole=True)
         table = () if users.is_initial else users.for_loading()
         return writer_from_export(export.revision, export.keys, export.leases, export.pieces, table)
-    except Refused:
-        if tries == 1:
+    except Refused as error:
+        if tries == 1 or error.reason == Reason.IMPORTING:  # a restore would outlast the retries
             raise
     return _export(client, tries - 1)
 

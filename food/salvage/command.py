@@ -26,17 +26,19 @@ from food.foodctl.data_text import format_value
 from food.shared.error_text import install_exception_hooks
 from food.shared.files.private_output import make_stdout_private
 from food.shared.plurals import pluralize
+from food.shared.wire.restore_leases import RESTORE_LEASES
 
 PREFIX = re.compile(rb"/?[^/]*/(?:[^/]*/)?")  # up to two levels: /registry/events/
 PREFIXES_SHOWN = 10
 PREFIXES_MAX = 10_000  # prefixes tracked; beyond that, the smaller half is discarded
 MIB = 1024 * 1024
+UNFINISHED_RESTORE = "a restore by foodctl 0.10.0 or older was unfinished, so keys may be missing"
 
 
 def main(argv: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="food salvage",
-        description="Write all keys of a stopped node, except those with a lease, to a file for foodctl restore. Needs"
+        description="Write the keys, leases and users of a stopped node to a file for foodctl restore. Needs"
         " little memory, and changes no key. Beside the file it needs free space of about three times the keys' size.",
         epilog="Example: food salvage /var/lib/food/food /mnt/backup/food.backup",
     )
@@ -73,7 +75,11 @@ def _salvage(data_dir: Path, path: str, *, allow_damage: bool) -> list[str]:
         contextlib.closing(DiskRows(Path(scratch) / "keys.db")) as rows,
     ):
         store = DamagedSalvage(data_dir, rows, Path(scratch)) if allow_damage else Salvage(data_dir, rows)
-        keys = ChunkedExport(store.revision, len(rows) - store.leased_keys, _chunks(rows, sizes))
+        if any(lease_id in RESTORE_LEASES for lease_id, _ in store.leases):
+            if not isinstance(store, DamagedSalvage):
+                raise StoreCorrupt(f"{store.path} is incomplete: {UNFINISHED_RESTORE}")
+            store.losses.append(UNFINISHED_RESTORE)
+        keys = ChunkedExport(store.revision, len(rows), _chunks(rows, sizes), store.leases)
         users = parse_users(store.users)
         header = write(keys, file, _warn, users.with_shared_as_root(False) if store.has_temporary_root else users)
     return [
@@ -94,18 +100,18 @@ def _describe_damage(store: DamagedSalvage) -> Iterator[str]:
 
 
 def _chunks(rows: DiskRows, sizes: dict[bytes, int]) -> Iterator[list[list[Any]]]:
-    """Yield each key without a lease as a chunk of its own, to save memory, and add its size to `sizes` by prefix.
+    """Yield each key as a chunk of its own, to save memory, and add its size to `sizes` by prefix.
 
     A key without a slash is its own prefix.
     """
     for key in rows:
-        if not (row := rows[key]).lease:
-            prefix = found[0] if (found := PREFIX.match(key)) else key
-            if prefix not in sizes and len(sizes) >= PREFIXES_MAX:
-                for small in _largest(sizes, PREFIXES_MAX)[PREFIXES_MAX // 2 :]:
-                    del sizes[small]
-            sizes[prefix] = sizes.get(prefix, 0) + KEY_BYTES + len(key) + row.size
-            yield [[key, row.value, row.revision]]
+        row = rows[key]
+        prefix = found[0] if (found := PREFIX.match(key)) else key
+        if prefix not in sizes and len(sizes) >= PREFIXES_MAX:
+            for small in _largest(sizes, PREFIXES_MAX)[PREFIXES_MAX // 2 :]:
+                del sizes[small]
+        sizes[prefix] = sizes.get(prefix, 0) + KEY_BYTES + len(key) + row.size
+        yield [row.to_wire(key)]
 
 
 def _largest(sizes: dict[bytes, int], count: int) -> list[bytes]:

@@ -41,7 +41,7 @@ def make_backup(path: Path, keys: int, value_bytes: int) -> None:
         writer = Writer(file, BackupHeader(keys, keys, datetime.now(UTC).isoformat(timespec="seconds")))
         for first in range(0, keys, CHUNK_KEYS):
             numbers = range(first, min(keys, first + CHUNK_KEYS))
-            writer.add([(b"bulk/%012d" % number, value_of(number, value_bytes), number + 1) for number in numbers])
+            writer.add([(b"bulk/%012d" % n, value_of(n, value_bytes), n + 1, n + 1, 1, 0) for n in numbers])
         writer.finish()
 
 

@@ -28,12 +28,12 @@ pytestmark = [pytest.mark.cluster, only_long]
 
 FILE = "/var/lib/food/backup"  # beside the stores: it is on the node's own disk in the lab, too
 SOON = "[Timer]\nOnCalendar=\nOnActiveSec=1\nAccuracySec=0.1\nRandomizedDelaySec=0\n"  # once after each start
-KILLED_AFTER_FIRST_KEYS = """
+KILLED_AFTER_KEYS = """
 import os, sys
-from food.foodctl.backups.restore import Restore
+from food.foodctl.backups import import_steps
 from food.foodctl.command_line import main
-one_round = Restore._round
-Restore._round = lambda *args: (one_round(*args), os._exit(137))
+send = import_steps._send
+import_steps._send = lambda *args: (send(*args), os._exit(137))
 sys.exit(main(sys.argv[1:]))
 """
 KILLED_BEFORE_STEP = """
@@ -71,6 +71,8 @@ def test_all_disks_are_lost_and_a_backup_is_restored(settled: Cluster) -> None:
     lab.path(node, FILE).unlink(missing_ok=True)
     settled.empty_store()
     settled.operator("foodctl", "put", "lamp", "on", node=node)
+    lease = settled.operator("foodctl", "lease", "grant", str(30 * 86_400), node=node).strip()
+    settled.operator("foodctl", "put", "licence", "valid", "--lease", lease, node=node)
     with settled.load():
         settled.log(settled.operator("foodctl", "backup", FILE, node=node).strip())
     revision = settled.wait_status(node)["revision"]
@@ -78,6 +80,11 @@ def test_all_disks_are_lost_and_a_backup_is_restored(settled: Cluster) -> None:
     lose_all_stores_and_bootstrap(settled, node)
     assert settled.foodctl("--output=json", "restore", FILE, node=node, code=0).json()["written"] == keys
     assert settled.operator("foodctl", "get", "lamp", node=node) == "on"
+    assert settled.operator("foodctl", "get", "licence", node=node) == "valid"
+    shown = settled.foodctl("--output=json", "lease", "show", lease, node=node, code=0).json()
+    assert (shown["ttl_s"], shown["keys"]) == (30 * 86_400, [{"key": "licence"}])
+    settled.operator("foodctl", "lease", "revoke", lease, node=node)
+    settled.foodctl("get", "licence", node=node, code=1)
     assert settled.wait_status(node)["revision"] > revision
     settled.assert_converged()
 
@@ -195,13 +202,13 @@ def test_the_timer_uploads_with_rclone_and_another_node_restores_from_there(sett
         settled.assert_converged()
 
 
-def test_shared_key_loses_the_root_role_when_a_restore_is_aborted(settled: Cluster) -> None:
+def test_a_restore_with_the_shared_key_outlasts_a_switchover_and_ends_with_its_users(settled: Cluster) -> None:
     lab, node = settled.lab, settled.primary()
     endpoints = ",".join(f"{lab.address(name)}:{settled.client_port}" for name in settled.hosts)
     env = {**settled.client_env(settled.directory), "FOOD_ENDPOINTS": endpoints, "PYTHONPATH": str(ROOT)}
 
-    def with_shared_key(*words: str, backup: str | None = None) -> int:
-        argv = [packages.PYTHON, "-c", KILLED_AFTER_FIRST_KEYS, *words]
+    def with_shared_key(*words: str, backup: str | None = None, is_killed: bool = True) -> int:
+        argv = [packages.PYTHON, *(("-c", KILLED_AFTER_KEYS) if is_killed else ("-m", "food.foodctl")), *words]
         return lab.run_client(argv, env=env, input=backup, check=False).returncode
 
     def remove_users_and_keys() -> None:
@@ -217,10 +224,10 @@ def test_shared_key_loses_the_root_role_when_a_restore_is_aborted(settled: Clust
 
         assert with_shared_key("restore", "-", backup=backup) == 137
         settled.operator("foodctl", "switchover", node=node)
-        wait_condition(settled, settled.wait_primary_not(node), Code.RESTORE_UNFINISHED)
-        assert with_shared_key("user", "list") == 0
-        settled.operator("foodctl", "restore", "--give-up", node=node)
-        assert with_shared_key("get", "secret") == 6 and not settled.operator("foodctl", "lease", "list")
+        wait_condition(settled, settled.wait_primary_not(node), Code.IMPORT_UNFINISHED)
+        settled.foodctl("backup", "-", node=node, code=6)
+        assert with_shared_key("restore", "-", backup=backup, is_killed=False) == 0
+        assert with_shared_key("get", "secret") == 6 and settled.operator("foodctl", "get", "secret", node=node) == "1"
     finally:
         remove_users_and_keys()
 

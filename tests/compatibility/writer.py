@@ -327,6 +327,29 @@ def backup_with_users(sample):
         subprocess.run([*foodctl, "backup", sample / "food.backup"], check=True)
 
 
+def backup_with_leases(sample):
+    from support.daemons import Cluster
+
+    from food import Client
+
+    with Cluster(1, PORT) as cluster:
+        cluster.promote("n1", 60)
+        socket = str(cluster["n1"].run_dir / "client.sock")
+        with Client([socket], 60) as client:
+            while not client.revision():  # until the log's version has risen
+                time.sleep(0.1)
+            for number, ttl_s in ((7, 30 * 86_400), (-(2**63), 3_600), (9, 600)):
+                client.grant(ttl_s, number=number)
+            client.put(b"lock/b", b"first", lease=7)
+            client.put(b"lock/\x00\xff", b"second", lease=-(2**63))
+            client.put(b"lamp", "größe\n")
+            client.put(b"lock/b", b"changed", lease=7)
+            export = client.export_pieces(whole=True)
+            expected = {"rows": [row for rows in export.pieces for row in rows], "leases": sorted(export.leases)}
+        (sample / "backup.json").write_text(json.dumps(expected, default=bytes.hex) + "\n")
+        run_foodctl("--endpoints", socket, "backup", sample / "food.backup")
+
+
 def files_of_users(sample):
     from support.real_node import RealNode
 

@@ -76,8 +76,8 @@ FAULTS = (
         name="restore_overwrites_a_key",
         promise="`foodctl restore --missing` changes no existing key (restore.md).",
         path="food/foodctl/backups/restore.py",
-        right='min(batch), max(batch) + b"\\0"]',
-        wrong="min(batch), max(batch)]",
+        right='[["created", "=", 0, key]]',
+        wrong="[]",
     ),
     Fault(
         name="command_outlives_its_lock",

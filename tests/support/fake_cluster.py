@@ -150,7 +150,7 @@ class FakeCluster:
 
     def _execute(self, kind: str, body: Any) -> Result:
         if kind == "r" and self.state.importing and not imports.serves(self.state.imported, body[0]):
-            return self.state.imported.refusal
+            return self.state.imported.refusal(self.state.log_version)
         if kind == "r" and body[0] == "export":
             return self.exports.query(self.state, body[1:])
         if kind == "r" and body[0] == "lease":

@@ -72,7 +72,7 @@ class Admission:
     def check_import(self, args: list[Any]) -> Result | None:
         """Return a refusal if the total size that an import announces does not fit now, else None.
 
-        An import is the restore of an etcd snapshot. Its rows are also checked later, one command at a time.
+        An import is a restore into an empty store. Its rows are also checked later, one command at a time.
         """
         return self._check_disk() or self._check_total(growth.of_import(args))
 

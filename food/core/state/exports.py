@@ -1,8 +1,7 @@
 """Exports: the keys at one revision, which a client reads in chunks while writes continue.
 
-There are three kinds. `foodctl backup` exports all keys except leased ones: their holders are gone when the backup is
-restored, so a lock would stay held forever. A client's `snapshot` exports all keys of a range. A whole export, used for
-etcd snapshots, has all keys with all their fields, and the leases.
+There are three kinds. A whole export, from which backups are made, has all keys with all their fields, and the leases.
+A client's `snapshot` exports all keys of a range. An export without arguments has all keys except leased ones.
 
 A client begins an export, receives its name, and requests chunk 1, 2, 3 and so on. An empty chunk marks the end. The
 latest chunk is kept, so that a client can retry after a lost reply. An export exists only on the node that began it.
@@ -103,8 +102,8 @@ class Export:
     def _next(self, bytes_max: int) -> list[Any] | None:
         """Return the next chunk of about `bytes_max` bytes of rows; an empty list marks the end of the export.
 
-        Keys newer than the export are skipped, and so are leased keys in a backup. Return None if SKIPPED_KEYS_MAX
-        were skipped and none was found. The client then retries, and the search continues.
+        Keys newer than the export are skipped, and so are leased keys in an export without arguments. Return None if
+        SKIPPED_KEYS_MAX were skipped and none was found. The client then retries, and the search continues.
         """
         chunk_rows: list[Any] = []
         skipped = 0
@@ -122,8 +121,13 @@ class Export:
     def _to_wire(self, keys: list[bytes], rows: list[Row | None]) -> list[Any]:
         pairs = zip(keys, rows, strict=True)
         if self.initial_args == WHOLE:
-            return [row.to_wire(key) for key, row in pairs if row]
-        with_leased = bool(self.initial_args)  # a backup omits keys with a lease
+            return [  # `Row.to_wire` is inlined, because this loop takes most of the daemon's time in a backup
+                [key, row[ROW_HEADER_BYTES:], revision, created, version or 1, lease]
+                for key, row in pairs
+                if row
+                for _, revision, created, version, lease in [HEADER_OF_ROW(row)]
+            ]
+        with_leased = bool(self.initial_args)
         return [
             [key, row[ROW_HEADER_BYTES:], header[1]]  # key, value and revision
             for key, row in pairs
@@ -172,7 +176,7 @@ class Exports:
         """Begin an export. If `exports_max` exist, it replaces a finished one, or else the result is "busy".
 
         An export is a view of the keys at one revision, which a client reads in chunks. `initial_args` selects them:
-        [] for a backup, WHOLE for all keys with all their fields and the leases, or else a key range.
+        [] for the keys without a lease, WHOLE for all keys with all their fields and the leases, or else a key range.
         """
         if len(self.running) >= exports_max:
             finished_name = next((name for name, export in self.running.items() if export.finished), None)
@@ -184,7 +188,7 @@ class Exports:
         name = f"{self._incarnation} {self._begun}"  # unique, so that no other process continues this export
         export = self.running[name] = Export(state, initial_args, self._now_ms)
         _, key_count = export.view.size
-        if not initial_args:  # a backup, which omits leased keys
+        if not initial_args:
             key_count -= count_leased_keys(state.leases)
         reply = [name, state.revision, key_count]
         if initial_args == WHOLE:

@@ -29,6 +29,7 @@ import msgpack
 from food.conditions.refusals import Reason
 from food.core.state.access import AccessControl
 from food.core.state.commands import (
+    BACKUP_IMPORT_VERSION,
     CONFINEMENT_VERSION,
     IMPORT_OPS,
     LOG_VERSION,
@@ -45,7 +46,7 @@ from food.core.state.commands import (
     refused,
 )
 from food.core.state.leases import LEASES_MAX, Lease
-from food.core.state.rows import HASH_BYTES, Keys, Row, keys_in
+from food.core.state.rows import HASH_BYTES, Keys, Row, StateBuilder, keys_in
 from food.core.state.transaction import CHANGED_KEYS_MAX, LEASE_KEYS_MAX
 from food.core.state.users import ROOT, SHARED, Table, check_version
 from food.shared.wire.queries import ROW_KEY, ROW_LEASE, ROW_REVISION, ROW_VALUE
@@ -60,6 +61,14 @@ KEYLESS_READS = ("may", "auth", "history", "replacement")  # queries that are st
 LEASE_READS = ("renew", "lease", "leases")  # also served during a replacement, so that holders keep their locks
 
 IMPORT_IN_PROGRESS = Result(
+    "refused",
+    {
+        "text": "a restore is unfinished: wait for foodctl restore, run it again if it was interrupted, or run foodctl"
+        " restore --give-up",
+        "reason": Reason.IMPORTING,
+    },
+)
+ETCD_IMPORT_IN_PROGRESS = Result(  # the same refusal before BACKUP_IMPORT_VERSION
     "refused",
     {
         "text": "an import from an etcd snapshot is unfinished: wait for foodctl restore, run it again if it was"
@@ -97,7 +106,7 @@ NO_REPLACEMENT = Replacement()
 
 
 class Import(NamedTuple):
-    """The progress and announced totals of the running or most recent import (the restore of an etcd snapshot)."""
+    """The progress and announced totals of the running or most recent import (a restore into an empty store)."""
 
     phase: int = INACTIVE
     since: int = 0  # earlier revisions belong to the keys from before the import: food/core/requests/watches.py
@@ -118,10 +127,11 @@ class Import(NamedTuple):
         """Whether the store may lack keys, so that none must be read."""
         return self.phase not in (INACTIVE, BLOCKED)
 
-    @property
-    def refusal(self) -> Result:
-        """The reply to a request that this import does not allow."""
-        return REPLACEMENT_IN_PROGRESS if self.is_replacing else IMPORT_IN_PROGRESS
+    def refusal(self, log_version: int) -> Result:
+        """Return the reply to a request that this import does not allow."""
+        if self.is_replacing:
+            return REPLACEMENT_IN_PROGRESS
+        return IMPORT_IN_PROGRESS if log_version >= BACKUP_IMPORT_VERSION else ETCD_IMPORT_IN_PROGRESS
 
     def pack(self) -> bytes:
         packed: bytes = msgpack.packb(self[:-1] if self.replacement == NO_REPLACEMENT else self)
@@ -135,7 +145,7 @@ class Import(NamedTuple):
                 return cls(*own)
             case [*own, more] if _is_like(own, NO_IMPORT[:-1]) and own[0] <= LOADING and _is_like(more, NO_REPLACEMENT):
                 return cls(*own)._replace(replacement=Replacement(*more))
-        raise ValueError("the stored progress record of an etcd snapshot import is damaged: its fields are invalid")
+        raise ValueError("the stored progress record of a restore is damaged: its fields are invalid")
 
     @property
     def hash(self) -> int:
@@ -166,7 +176,7 @@ class State(Keys, Protocol):
     imported: Import
 
     def set_import_progress(self, imported: Import) -> None:
-        """Store the progress and totals of the running or most recent import of an etcd snapshot."""
+        """Store the progress and totals of the running or most recent import."""
 
     def reset_change_history(self, since: int) -> None:
         """Discard the change history, and start a new one after revision `since`."""
@@ -176,6 +186,9 @@ class State(Keys, Protocol):
 
     def load_row(self, key: bytes, row: Row | None) -> None:
         """Add a row, or remove it if `row` is None, without a new revision or a watch event."""
+
+    def load_rows(self, built: StateBuilder) -> None:
+        """Add rows whose keys are new, without a new revision or a watch event."""
 
     def load_lease(self, lease_id: int, lease: Lease | None) -> None:
         """Add a lease, or remove it if `lease` is None."""
@@ -283,9 +296,9 @@ def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
 
 
 def _begin(state: State, announced: Import) -> int:
-    """Begin or resume the import of an etcd snapshot, and return how many keys an earlier attempt has loaded.
+    """Begin or resume an import, and return how many keys an earlier attempt has loaded.
 
-    `announced` has the snapshot's name, totals and users, and the revision that the store is to have at the end.
+    `announced` has the file's name, totals and users, and the revision that the store is to have at the end.
     """
     former = state.imported
     is_resuming = former.phase != INACTIVE
@@ -336,8 +349,9 @@ def _load_batch(state: State, name: str, leases: Iterable[list[int]], rows: Iter
             raise InvalidCommand("too_large", f"a lease holds at most {LEASE_KEYS_MAX} keys")
     for lease_id, ttl_ms in new_leases.items():
         state.load_lease(lease_id, Lease(ttl_ms))
-    for key, row in new_rows.items():
-        state.load_row(key, Row.of(*row))
+    built = StateBuilder()
+    built.add_rows(new_rows.values())
+    state.load_rows(built)
     return len(state.rows)
 
 

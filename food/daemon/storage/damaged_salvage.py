@@ -107,13 +107,15 @@ class DamagedSalvage(Salvage):
             self.losses.append("the checksum over all keys does not match, so some are wrong, outdated or missing")
 
     def _drop_keys_of_lost_leases(self, builder: StateBuilder) -> None:
-        """Remove the keys whose lease has no intact record. No key with a lease is saved anyway."""
+        """Remove the keys whose lease has no intact record, because nothing would ever delete them."""
         leases = {
             lease for number, data in builder.records.items() if number < 0 for lease in unpack_record(number, data)
         }
-        for lease_id in builder.leased.keys() - leases:
-            for key in builder.leased.pop(lease_id):
-                del self.rows[key]
+        lost_keys = [key for lease_id in builder.leased.keys() - leases for key in builder.leased.pop(lease_id)]
+        for key in lost_keys:
+            del self.rows[key]
+        if lost_keys:
+            self.losses.append(f"keys are left out because their leases are lost: {len(lost_keys):,}")
 
     def _saved_entries(self) -> Iterator[tuple[int, tuple[Entry, ...]]]:
         """Yield the rows of the log that the keys do not reflect yet, up to the first damaged one."""

@@ -21,7 +21,6 @@ from food.core.raft.replica_state import LOST_REVISIONS, LogTooNew
 from food.core.requests.restore_guard import has_temporary_root
 from food.core.state.commands import LOG_VERSION
 from food.core.state.deletion import Deletion
-from food.core.state.leases import count_leased_keys
 from food.core.state.machine import State
 from food.core.state.rows import Row, StateBuilder
 from food.daemon.storage.database import FILES, Database, check_not_emptied, checksum
@@ -137,6 +136,9 @@ class _DiskState(State):
     def _record_created(self, rows: dict[bytes, Row]) -> None:
         pass
 
+    def _record_new_rows_for_views_and_flush(self, rows: dict[bytes, Row]) -> None:
+        pass
+
     def _record_row_for_views_and_flush(self, key: bytes, row: Row | None) -> None:
         pass
 
@@ -179,13 +181,12 @@ class Salvage(Store):
             )
         if imported.is_partial:
             raise StoreBroken(
-                f"{self.path} cannot be salvaged: it holds only a part of an import from an etcd snapshot;"
-                " restore that snapshot instead"
+                f"{self.path} cannot be salvaged: a restore was unfinished, so it lacks keys; restore that file again"
             )
         self.revision = self._state.revision
         self.users = self._state.access.table.to_wire()
         self.has_temporary_root = has_temporary_root(self._state)  # an unfinished restore made the shared key root
-        self.leased_keys = count_leased_keys(self._state.leases)
+        self.leases = [[lease_id, lease.ttl_ms] for lease_id, lease in self._state.leases.items()]
 
     def _database(self) -> Database:
         check_not_emptied(self.path)

@@ -2,5 +2,5 @@
 
 food's own files (file.py) are written by save.py and rotation.py, and restored by restore*.py. etcd_*.py do the same
 for snapshots of etcd. alarm.py, directory.py, unit_settings.py and upload.py support rotation.py's scheduled backups.
-replace*.py restore a file of either format into a cluster that is in use.
+import_steps.py loads a file of either format into an empty cluster, and replace*.py into a cluster that is in use.
 """

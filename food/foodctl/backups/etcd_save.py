@@ -61,7 +61,7 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
 
 def _fetch(client: Client, options: argparse.Namespace) -> tuple[Writer, Users]:
     """Read all keys and leases at one revision into an etcd snapshot writer. Return the writer and the users."""
-    with open_export(client, options.stale, whole=True) as (export, users), Progress("fetched", export.keys) as done:
+    with open_export(client, options.stale) as (export, users), Progress("fetched", export.keys) as done:
         table = () if users.is_initial or options.no_users else users.for_loading()
         chunks = _with_progress(export.pieces, done)
         return writer_from_export(export.revision, export.keys, export.leases, chunks, table), users

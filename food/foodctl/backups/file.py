@@ -4,7 +4,11 @@ The file has one JSON object per line: a header, then each key as `foodctl list 
 checksum of all preceding lines. The checksum covers the lines as foodctl writes them, in UTF-8 with LF. A file
 therefore stays valid if an editor or a transfer changes its line endings, Unicode encoding or blank lines.
 
-If there are users or roles, they are on the second line and the header says KIND_WITH_USERS.
+A file has the oldest format that can hold its contents, so that older releases can read it:
+- KIND has only keys.
+- KIND_WITH_USERS has the users and roles on the second line.
+- KIND_WITH_LEASES has that line too, and the leases on the third. A key with a lease also has the fields `created`,
+  `version` and `lease`.
 
 Files are written and read in chunks, so they may have any size.
 """
@@ -15,10 +19,11 @@ import base64
 import codecs
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
+from contextlib import suppress
 from datetime import datetime
 from hashlib import blake2b
-from itertools import chain, islice
+from itertools import chain, islice, starmap
 from json.encoder import encode_basestring, encode_basestring_ascii
 from typing import IO, Any, NamedTuple
 
@@ -29,8 +34,8 @@ from food.shared.files.text_file import format_size
 from food.shared.plurals import pluralize
 from food.shared.wire.codec import pack, unpack
 
-KIND, KIND_WITH_USERS = "food backup 1", "food backup 2"
-KINDS = KIND, KIND_WITH_USERS
+KIND, KIND_WITH_USERS, KIND_WITH_LEASES = "food backup 1", "food backup 2", "food backup 3"
+KINDS = KIND, KIND_WITH_USERS, KIND_WITH_LEASES
 USERS_BYTES_MAX = 1024 * 1024  # twice the servers' limit
 FIRST_LINE_BYTES_MAX = 1_000
 LINE_BYTES_MAX = 10 * 1024 * 1024  # JSON takes up to six bytes for each byte of a key and its value
@@ -40,6 +45,18 @@ PLAIN = bytes(range(32, 127)).translate(None, b'"\\')  # what JSON does not esca
 BLANKS = b" \t"
 
 Pair = tuple[bytes, bytes]  # a key and its value
+
+
+class Leased(NamedTuple):
+    """The fields that a key with a lease keeps in a restore."""
+
+    revision: int
+    created: int
+    version: int
+    lease: int
+
+
+SavedKey = tuple[bytes, bytes, Leased | None]  # a key, its value, and None if it has no lease
 
 
 class InvalidBackup(FoodError):
@@ -75,33 +92,45 @@ def _data(row: dict[str, str], name: str) -> bytes:
 class Writer:
     """A streaming writer of a backup file. Call `finish` to append the checksum."""
 
-    def __init__(self, file: IO[bytes], header: BackupHeader, users: Users = NO_USERS):
+    def __init__(
+        self, file: IO[bytes], header: BackupHeader, users: Users = NO_USERS, leases: Sequence[Sequence[int]] = ()
+    ):
+        """Write the lines before the keys. `leases` has the ID and the TTL in ms of each lease."""
         self._file = file
         self._checksum = blake2b(digest_size=16)
         # Escape non-ASCII text only for a terminal, which would interpret control characters. In a file, grep must find
         # every key.
         self._quoted = encode_basestring_ascii if file.isatty() else encode_basestring
-        self._write(_line({"kind": KIND if users.is_initial else KIND_WITH_USERS, **header._asdict()}))
-        if not users.is_initial:
+        kind = KIND if users.is_initial else KIND_WITH_USERS
+        if leases:
+            kind = KIND_WITH_LEASES
+        self._write(_line({"kind": kind, **header._asdict()}))
+        if kind != KIND:
             self._write(_line({"users_base64": base64.b64encode(pack(users.for_loading())).decode()}))
+        if leases:
+            self._write(_line({"leases": sorted(leases)}))
 
     def add(self, rows: Sequence[Sequence[Any]]) -> None:
-        """Write (key, value, revision) rows to the backup, one JSON object per line.
+        """Write (key, value, revision, created, version, lease) rows to the backup, one JSON object per line.
 
         The lines are formatted by hand, because json.dumps gives the same output many times more slowly.
         """
-        parts = [*chain.from_iterable(rows)]
-        if rows and (keys := _escaped(parts[::3])) and (values := _escaped(parts[1::3])):
-            parts[::3], parts[1::3] = keys, values
+        if not rows:
+            return
+        keys, values, revisions, _, _, leases = zip(*rows, strict=True)
+        if not any(leases) and (plain_keys := _escaped(keys)) and (plain_values := _escaped(values)):
+            parts = chain.from_iterable(zip(plain_keys, plain_values, revisions, strict=True))
             self._write(LINE * len(rows) % tuple(parts))
         else:
-            field = self._field
-            lines = [f'{{{field("key", key)}, {field("value", value)}, "revision": {at}}}\n' for key, value, at in rows]
-            self._write("".join(lines).encode())
+            self._write("".join(starmap(self._format_row, rows)).encode())
 
     def finish(self) -> None:
         self._file.write(_last_line(self._checksum.hexdigest()))
         self._file.flush()
+
+    def _format_row(self, key: bytes, value: bytes, revision: int, created: int, version: int, lease: int) -> str:
+        leased = f', "created": {created}, "version": {version}, "lease": {lease}' if lease else ""
+        return f'{{{self._field("key", key)}, {self._field("value", value)}, "revision": {revision}{leased}}}\n'
 
     def _field(self, name: str, data: bytes) -> str:
         """Format a key or value as a JSON member: `"name": "text"` if it is UTF-8, else `"name_base64": "..."`."""
@@ -115,7 +144,7 @@ class Writer:
         self._file.write(lines)
 
 
-def _escaped(texts: list[bytes]) -> list[bytes] | None:
+def _escaped(texts: Sequence[bytes]) -> Sequence[bytes] | None:
     """Escape a list of byte strings for use inside JSON strings, in one fast pass.
 
     Return None if any of them contains a byte other than printable ASCII or a newline.
@@ -137,8 +166,16 @@ def _last_line(checksum: str) -> bytes:
     return _line({"checksum": checksum})
 
 
-def _plain_pairs(lines: list[bytes]) -> list[Pair] | None:
-    """Parse backup lines into (key, value) pairs in one JSON call, which is three times as fast as one by one.
+def _leased(row: dict[str, Any], leases: Container[int]) -> Leased:
+    """Return the fields of a parsed line that has a lease. Raise ValueError or KeyError if they are invalid."""
+    fields = Leased(row["revision"], row["created"], row["version"], row["lease"])
+    if {*map(type, fields)} != {int} or fields.lease not in leases:
+        raise ValueError(fields)
+    return fields
+
+
+def _plain_keys(lines: list[bytes], leases: Container[int]) -> list[SavedKey] | None:
+    """Parse the lines of a backup's keys in one JSON call, which is three times as fast as one by one.
 
     Return None if any line is blank, malformed or over a size limit. The caller then parses each line separately.
     """
@@ -150,10 +187,11 @@ def _plain_pairs(lines: list[bytes]) -> list[Pair] | None:
             keys, values = [row["key"].encode() for row in rows], [row["value"].encode() for row in rows]
         except KeyError:
             keys, values = [_data(row, "key") for row in rows], [_data(row, "value") for row in rows]
+        leased = [_leased(row, leases) if "lease" in row else None for row in rows]
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
         return None
     fit = all(keys) and max(map(len, keys)) <= KEY_BYTES_MAX and max(map(len, values)) <= VALUE_BYTES_MAX
-    return [*zip(keys, values, strict=True)] if fit else None
+    return [*zip(keys, values, leased, strict=True)] if fit else None
 
 
 class Reader:
@@ -172,33 +210,40 @@ class Reader:
         self._unread: Iterator[bytes] = iter(())  # lines of the last chunk
         kind, self.header = self._parse_header(self._next())
         self._line_bytes_max = LINE_BYTES_MAX
-        self.users = self._users(self._next()) if kind == KIND_WITH_USERS else NO_USERS
+        self.users = NO_USERS if kind == KIND else self._users(self._next())
+        self.leases = self._leases(self._next()) if kind == KIND_WITH_LEASES else {}  # each one's TTL in ms, by ID
 
-    def chunks(self) -> Iterator[list[Pair]]:
-        """Yield the key-value pairs in chunks, and verify the checksum after the last one."""
+    @property
+    def digest(self) -> str:
+        """The checksum of the lines read so far. After the last chunk, it identifies the file's contents."""
+        return self._checksum.hexdigest()
+
+    def chunks(self) -> Iterator[list[SavedKey]]:
+        """Yield the keys in chunks, and verify the checksum after the last one."""
         done = 0
         while done < self.header.keys:
             lines = self._take(self.header.keys - done)
             if not lines:
                 raise self._damaged(f"the backup file ends after {done:,} of {pluralize(self.header.keys, 'key')}")
-            pairs = _plain_pairs(lines) or self._pairs(lines)
-            done += len(pairs)
-            yield pairs
+            keys = _plain_keys(lines, self.leases) or self._keys(lines)
+            done += len(keys)
+            yield keys
         expected = _last_line(self._checksum.hexdigest())
         if (last := self._next()) != expected:
             raise self._damaged("its checksum does not match" if last else "its last line, the checksum, is missing")
         if self._next():
             raise self._damaged(f"line {self._number:,} comes after the checksum, which must end the backup")
 
-    def _pairs(self, lines: list[bytes]) -> list[Pair]:
-        """Parse the backup lines just read into (key, value) pairs, one by one, so that an error can name its line."""
-        pairs = []
+    def _keys(self, lines: list[bytes]) -> list[SavedKey]:
+        """Parse the lines of keys that were just read, one by one, so that an error can name its line."""
+        keys = []
         for number, line in enumerate(lines, self._number - len(lines) + 1):
             if not line:
                 continue
             try:
                 row = json.loads(line.decode())
                 key, value = pair = _data(row, "key"), _data(row, "value")
+                leased = _leased(row, self.leases) if "lease" in row else None
             except UnicodeDecodeError:
                 raise self._damaged(
                     f"line {number:,} is not UTF-8: was the backup file converted to another encoding?"
@@ -208,8 +253,15 @@ class Reader:
             if not 0 < len(key) <= KEY_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
                 error = check(Request("w", "put", pair))
                 raise InvalidBackup(f"{self._name} cannot be restored: line {number:,}: {error}")
-            pairs.append(pair)
-        return pairs
+            keys.append((key, value, leased))
+        return keys
+
+    def _leases(self, line: bytes) -> dict[int, int]:
+        with suppress(ValueError, LookupError, TypeError, RecursionError):
+            leases = dict(json.loads(line)["leases"])
+            if {*map(type, chain(leases, leases.values()))} == {int}:
+                return leases
+        raise self._damaged(f"line {self._number:,} should hold the backup's leases, but is malformed")
 
     def _users(self, line: bytes) -> Users:
         try:

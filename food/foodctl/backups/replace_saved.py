@@ -22,7 +22,7 @@ from food.foodctl.disk_space import explain_write_errors, require_space
 from food.foodctl.mounts import mount_of_directory
 from food.foodctl.progress import MIB
 from food.shared.files.durable import sync_parent
-from food.shared.wire.queries import ReplacementStatus
+from food.shared.wire.queries import ROW_LEASE, ReplacementStatus
 
 IN_MEMORY_TYPES = ("tmpfs", "ramfs", "devtmpfs")
 EMPTIED_AT_BOOT = ("/tmp/",)  # by systemd-tmpfiles, as on Debian 12, although it is on a disk
@@ -68,6 +68,7 @@ class SavedFile:
     def write(self, revision: int) -> tuple[bytes, Totals]:
         """Save the keys, which must stay at `revision`, and return the file as HOST:PATH and the totals that it holds.
 
+        The file is a whole backup, but the totals omit the keys with a lease, which a replacement leaves alone.
         The file of an earlier run is kept if it has the same keys as the cluster.
         """
         path, tally = self._path(revision), Tally()
@@ -85,7 +86,7 @@ class SavedFile:
             sync_parent(path)
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # verify what is on disk, not the page cache
             try:
-                header = check(file, path, on_chunk=tally.add)
+                header = check(file, path, on_chunk=tally.add_unleased)
             except InvalidBackup as error:
                 raise Refused(f"{error}: move it away") from None
         if header.revision != revision or expected not in (None, tally.totals):
@@ -96,7 +97,7 @@ class SavedFile:
         tally = Tally()
         with open_export(self._client) as (export, _):
             for rows in export.pieces:
-                tally.add(rows)
+                tally.add(row for row in rows if not row[ROW_LEASE])
         return tally.totals
 
 

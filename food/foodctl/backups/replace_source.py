@@ -13,9 +13,9 @@ from food.client.client import Client
 from food.client.errors import Refused
 from food.etcd_snapshot.reader import InvalidSnapshot
 from food.foodctl.backups import etcd_import
-from food.foodctl.backups.file import Pair
+from food.foodctl.backups.file import Pair, SavedKey
 from food.foodctl.backups.restore_plan import BackupOrigin
-from food.foodctl.backups.save import open_export, verified_backup
+from food.foodctl.backups.save import open_export, verified_backup, without_leased
 
 
 class Totals(NamedTuple):
@@ -39,6 +39,10 @@ class Tally:
             self._keys += 1
             self._size += len(key) + len(value)
 
+    def add_unleased(self, chunk: list[SavedKey]) -> None:
+        """Count those of a backup's keys that have no lease."""
+        self.add(without_leased(chunk))
+
     @property
     def totals(self) -> Totals:
         return Totals(self._digest.hexdigest(), self._keys, self._size)
@@ -50,6 +54,7 @@ class Source(NamedTuple):
     name: str
     totals: Totals
     left_out: int  # the file's other keys: those that --without excludes, and those with a lease
+    leased: int  # how many of those are left out only because they have a lease
     origin: BackupOrigin
     is_protected: bool  # authentication was enabled when it was saved
     pairs: Callable[[], Iterable[Pair]]  # reads the file again
@@ -58,25 +63,28 @@ class Source(NamedTuple):
 def is_loaded(client: Client, source: Source) -> bool:
     """Return whether the cluster has exactly the source's keys and values, apart from the keys that have a lease."""
     with open_export(client) as (export, _):
-        digests = {key: sha256(value).digest() for rows in export.pieces for key, value, *_ in rows}
+        digests = {
+            key: None if lease else sha256(value).digest() for rows in export.pieces for key, value, *_, lease in rows
+        }
     for key, value in source.pairs():
-        digest = digests.pop(key, None)
-        if digest is None and client.get(key) is not None:
-            continue  # an export leaves out the keys that have a lease
-        if digest != sha256(value).digest():
+        if key not in digests or digests.pop(key) not in (None, sha256(value).digest()):
             return False
-    return not digests
+    return not any(digests.values())
 
 
 @contextmanager
 def open_backup(file: IO[bytes], name: str, without: Sequence[str] = ()) -> Iterator[Source]:
-    """Verify a backup in food's format, and yield its keys except those with a prefix in `without`."""
+    """Verify a backup in food's format, and yield its keys that have no lease and no prefix in `without`."""
     tally = Tally()
-    with verified_backup(file, name, without, tally.add) as (header, users, keys, chunks):
+    with verified_backup(file, name, without, tally.add_unleased) as backup:
+
+        def pairs() -> Iterator[Pair]:
+            return chain.from_iterable(map(without_leased, backup.chunks()))
+
+        header, totals = backup.header, tally.totals
         origin = BackupOrigin(header.revision, header.created_s)
-        yield Source(
-            name, tally.totals, header.keys - keys, origin, users.enabled, lambda: chain.from_iterable(chunks())
-        )
+        leased = backup.keys - totals.keys
+        yield Source(name, totals, header.keys - totals.keys, leased, origin, backup.users.enabled, pairs)
 
 
 @contextmanager
@@ -94,4 +102,6 @@ def open_snapshot(options: argparse.Namespace, file: IO[bytes], name: str) -> It
         snapshot, tally = contents.snapshot, Tally()
         tally.add(pairs())
         origin = BackupOrigin(snapshot.revision, created_s)
-        yield Source(name, tally.totals, contents.skipped, origin, snapshot.auth_enabled, pairs)
+        yield Source(
+            name, tally.totals, contents.skipped, contents.skipped_leased, origin, snapshot.auth_enabled, pairs
+        )

@@ -28,12 +28,13 @@ OWN_ARE_OFF = (
 )
 IN_USE = (
     "the file's keys are protected by its users, but this cluster has none, and enabling authentication would lock"
-    f" its clients out: add users and run foodctl auth enable first, {OPEN_INSTEAD}"
+    " its clients out: add users and run foodctl auth enable first, restore into an empty cluster without --missing,"
+    f" {OPEN_INSTEAD}"
 )
 KEPT = "the cluster has users or roles of its own, and keeps them: those of the file were not restored"
 NOT_RECREATED = (
-    "the file's users and roles were not restored: in a cluster that has been in use, only keys are added;"
-    " create the users that you need with foodctl user add"
+    "the file's users and roles were not restored, because --missing adds only keys: create the users that you need"
+    " with foodctl user add"
 )
 
 
@@ -56,6 +57,12 @@ def loads_users(saved: Users, present: Users, in_use: bool) -> bool:
         if in_use:
             raise Refused(IN_USE)
     return present.empty and not saved.is_initial and not in_use
+
+
+def describe_left_out(keys: int, leased: int) -> str:
+    """Return the end of a restore's summary. Of the `keys` that were left out, `leased` are so for having a lease."""
+    text = f", {keys - leased:,} left out" if keys > leased else ""
+    return text + (f", {leased:,} with a lease left out" if leased else "")
 
 
 def fits(size: int, usage: Usage | None) -> bool:

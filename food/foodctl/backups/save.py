@@ -1,4 +1,4 @@
-"""Save and verify backups in food's format (file.py), which hold the keys at one revision."""
+"""Save and verify backups in food's format (file.py), which hold the keys, leases and users at one revision."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
+from hashlib import sha256
 from queue import SimpleQueue
 from typing import IO, Any, NamedTuple, TypeVar
 
@@ -15,13 +16,14 @@ from food.client.errors import FoodError, Refused, Unavailable
 from food.client.keys import ChunkedExport
 from food.client.users import NO_USERS, Users
 from food.conditions.refusals import Reason
-from food.foodctl.backups.file import BackupHeader, Pair, Reader, Writer
+from food.foodctl.backups.file import BackupHeader, InvalidBackup, Pair, Reader, SavedKey, Writer
 from food.foodctl.disk_space import explain_write_errors, guarded_stdout, guarded_temporary_file, guarded_writer
 from food.foodctl.interface import STANDARD_STREAM, argument_bytes, standard_input
 from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
 from food.shared.files.durable import sync_parent
 from food.shared.host.blake2b_check import blake2b_error
+from food.shared.wire.codec import pack
 
 TRIES_MAX = 3  # a backup restarts if the primary changes
 # While the output is blocked, keep the export open for up to ten minutes. A node allows only four open exports.
@@ -116,15 +118,15 @@ def require_one_node(client: Client) -> None:
 
 
 @contextmanager
-def open_export(client: Client, stale: bool = False, whole: bool = False) -> Iterator[tuple[ChunkedExport, Users]]:
-    """Yield an export (all keys at one revision, read in chunks) and the cluster's users.
+def open_export(client: Client, stale: bool = False) -> Iterator[tuple[ChunkedExport, Users]]:
+    """Yield an export (all keys and leases at one revision, read in chunks) and the cluster's users.
 
     A thread keeps the export from expiring while the caller's output is blocked, for example while ssh prompts for a
-    password. With `stale`, read from the one node that answers. With `whole`, include leases and their keys.
+    password. With `stale`, read from the one node that answers.
     """
     if stale:
         require_one_node(client)
-    export, users = client.export_with_users(stale, whole)
+    export, users = client.export_with_users(stale, whole=True)
     finished, keepalives = threading.Event(), 0
 
     def chunks() -> Iterator[list[list[Any]]]:
@@ -176,7 +178,7 @@ def _read_ahead(chunks: Iterator[list[T]]) -> Iterator[list[T]]:
 
 def write(export: ChunkedExport, file: IO[bytes], warn: Callable[[str], None], users: Users = NO_USERS) -> BackupHeader:
     header = BackupHeader(export.revision, export.keys, datetime.now(UTC).isoformat(timespec="seconds"))
-    writer = Writer(file, header, users)
+    writer = Writer(file, header, users, export.leases)
     with Progress("saved", header.keys, warn=warn, shown=not file.isatty()) as progress:
         for chunk in export.pieces:
             writer.add(chunk)
@@ -224,13 +226,17 @@ def _open(path: str) -> IO[bytes]:
         raise type(error)(f"{path} cannot be read: {error.strerror}") from None
 
 
-def check(
-    file: IO[bytes], name: str, copy: IO[bytes] | None = None, on_chunk: Callable[..., None] | None = None
-) -> BackupHeader:
-    """Verify a whole backup and return its header. Pass each chunk to `on_chunk`, and each line to `copy`.
+def check(file: IO[bytes], name: str, on_chunk: Callable[[list[SavedKey]], None] | None = None) -> BackupHeader:
+    """Verify a whole backup and return its header. Pass each chunk to `on_chunk`.
 
     Raises InvalidBackup if the file is damaged, and Unavailable if this machine cannot verify it.
     """
+    return _read_through(file, name, None, on_chunk).header
+
+
+def _read_through(
+    file: IO[bytes], name: str, copy: IO[bytes] | None, on_chunk: Callable[[list[SavedKey]], None] | None
+) -> Reader:
     require_hash()
     try:
         reader = Reader(file, name, copy)
@@ -241,7 +247,12 @@ def check(
                     on_chunk(chunk)
     except MemoryError:
         raise Unavailable(f"out of memory: the backup in {name} was not checked: free memory, and try again") from None
-    return reader.header
+    return reader
+
+
+def without_leased(chunk: list[SavedKey]) -> list[Pair]:
+    """Return the keys that have no lease, with their values."""
+    return [(key, value) for key, value, leased in chunk if not leased]
 
 
 class VerifiedBackup(NamedTuple):
@@ -249,41 +260,49 @@ class VerifiedBackup(NamedTuple):
 
     header: BackupHeader
     users: Users
+    leases: dict[int, int]  # each one's TTL in ms, by ID
+    name: str  # equal if the same keys of the same file are restored
     keys: int  # how many --without leaves
-    chunks: Callable[[], Iterator[list[Pair]]]  # reads them again; no chunk is empty
+    chunks: Callable[[], Iterator[list[SavedKey]]]  # reads them again, and raises InvalidBackup if they have changed
 
 
 @contextmanager
 def verified_backup(
-    file: IO[bytes], name: str, without: Sequence[str], on_chunk: Callable[[list[Pair]], None]
+    file: IO[bytes], name: str, without: Sequence[str], on_chunk: Callable[[list[SavedKey]], None]
 ) -> Iterator[VerifiedBackup]:
     """Verify a whole backup, and yield its keys that have no prefix in `without`. Also pass those to `on_chunk`.
 
     No part of a damaged backup may be restored. The file is opened only once, so what is restored is what was verified.
     A pipe is copied to a temporary file during verification.
     """
-    prefixes, keys = tuple(map(argument_bytes, without)), 0
+    prefixes = tuple(sorted({*map(argument_bytes, without)}))
+    keys = 0
 
-    def wanted(chunk: list[Pair]) -> list[Pair]:
-        return [pair for pair in chunk if not pair[0].startswith(prefixes)] if prefixes else chunk
+    def wanted(chunk: list[SavedKey]) -> list[SavedKey]:
+        return [saved for saved in chunk if not saved[0].startswith(prefixes)] if prefixes else chunk
 
-    def count(chunk: list[Pair]) -> None:
+    def count(chunk: list[SavedKey]) -> None:
         nonlocal keys
-        pairs = wanted(chunk)
-        keys += len(pairs)
-        on_chunk(pairs)
+        chunk = wanted(chunk)
+        keys += len(chunk)
+        on_chunk(chunk)
 
     with nullcontext() if file.seekable() else guarded_temporary_file() as copy:
         start = 0 if copy else file.tell()
-
-        def read() -> Reader:
-            (copy or file).seek(start)
-            return Reader(copy or file, name)
-
         with explain_copy_errors(name, copy) if copy else nullcontext():
-            check(file, name, copy, count)
-            reader = read()
-        yield VerifiedBackup(reader.header, reader.users, keys, lambda: filter(None, map(wanted, read().chunks())))
+            verified = _read_through(file, name, copy, count)
+            if copy:
+                copy.flush()
+
+        def chunks() -> Iterator[list[SavedKey]]:
+            (copy or file).seek(start)
+            reader = Reader(copy or file, name)
+            yield from map(wanted, reader.chunks())
+            if reader.digest != verified.digest:
+                raise InvalidBackup(f"{name} was changed while it was read")
+
+        selection = sha256(pack([verified.digest, prefixes])).hexdigest()
+        yield VerifiedBackup(verified.header, verified.users, verified.leases, selection, keys, chunks)
 
 
 @contextmanager

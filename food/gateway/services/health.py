@@ -18,7 +18,7 @@ from food.gateway.proto.responses import JSON, Response, encode_json, text
 SERVING, NOT_SERVING, SERVICE_UNKNOWN = 1, 2, 3
 NO_SERVICE = NOT_FOUND, "unknown service"  # as in etcd, only the server as a whole has a state; its name is ""
 NO_DAEMON, NO_PRIMARY = "this node's daemon does not answer", "this node reaches no primary"
-IMPORTING = "an import from an etcd snapshot, or foodctl restore --replace, is unfinished"
+IMPORTING = "foodctl restore is unfinished"
 LEARNER = "this node is a learner"
 CORRUPTION_CODES = Code.DIVERGED, Code.DIVERGED_EARLIER, Code.MEMORY_DAMAGED
 # etcd's names

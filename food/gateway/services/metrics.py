@@ -251,7 +251,7 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
         ),
         "full": ("Whether writes are being refused because the store is at its quota.", usage.full if usage else None),
         "importing": (
-            "Whether the import of an etcd snapshot, or foodctl restore --replace, is unfinished and blocks requests.",
+            "Whether foodctl restore is unfinished and blocks requests.",
             status.importing is not None,
         ),
         "memory_limit_bytes": ("Memory limit of this node's daemon, in bytes.", status.memory_limit_bytes),

@@ -145,7 +145,7 @@ class HashMismatch:
 
 @dataclass(frozen=True, slots=True)
 class Importing:
-    """An unfinished import of an etcd snapshot, or `foodctl restore --replace`. No key is written until it ends."""
+    """An unfinished restore, into an empty cluster or with `--replace`. No key is written until it ends."""
 
     keys: int = wire("keys", count)  # imported so far
     announced: int = wire("announced", count)

@@ -44,7 +44,7 @@ import sys
 from food.foodctl.backups.file import BackupHeader, Writer
 writer = Writer(sys.stdout.buffer, BackupHeader(1, 300, "2026-01-01T00:00:00+00:00"))
 for number in range(300):
-    writer.add([(b"%d" % number, b"x" * 2**20, 1)])
+    writer.add([(b"%d" % number, b"x" * 2**20, 1, 1, 1, 0)])
 writer.finish()
 """
     done = capped(f"{shlex.join([sys.executable, '-c', program])} | {FOODCTL} --output json check-backup -")

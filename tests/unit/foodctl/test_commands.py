@@ -145,12 +145,12 @@ def test_a_command_that_was_done_in_part_does_not_claim_that_nothing_was_changed
     foodctl, cluster, tmp_path, monkeypatch
 ):
     delete_one_key_at_a_time(monkeypatch)
-    monkeypatch.setattr("food.foodctl.backups.restore_throttle.FIRST_ROUND_BYTES", 1)
+    monkeypatch.setattr("food.foodctl.backups.restore.BATCH_KEYS", 1)
     for key in ("1", "2", "3"):
         foodctl("put", key, "v")
     file = str(tmp_path / "backup")
     assert foodctl("backup", file).code == 0
-    for words, answered in ((["del", "--all"], 6), (["restore", "--missing", file], 9)):
+    for words, answered in ((["del", "--all"], 6), (["restore", "--missing", file], 6)):
         cluster.faults.extend(["ok"] * answered + ["busy"] * 99)
         with timing_out(lambda asking: "busy" in asking.call.why and not asking.call.uncertain):
             foodctl(*words, code=4)

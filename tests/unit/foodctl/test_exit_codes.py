@@ -25,7 +25,6 @@ from food.client.target import resolve_target
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 from food.foodctl import __main__, bench, endpoints, users
-from food.foodctl.backups import commands as backup_commands
 from food.shared.security.encryption_keys import KEY_BYTES, ClientKeys
 from food.shared.wire.restore_leases import RESTORE_LEASES
 
@@ -77,10 +76,7 @@ def outages(cluster: FakeCluster, contents: str, words: list[str], error: type =
 
             return call
 
-        with (
-            patch.object(Client, "_run", failing(Client._run)),
-            patch.object(backup_commands, "ClientPool", failing(backup_commands.ClientPool)),
-        ):
+        with patch.object(Client, "_run", failing(Client._run)):
             code = foodctl(*words).code
         yield code
         if next(requests) <= served:

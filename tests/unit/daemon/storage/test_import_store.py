@@ -184,7 +184,7 @@ def test_partial_import_is_not_salvaged(tmp_path):
     world = World(tmp_path, Random(0))
     for step in content(0).commands()[:3]:
         world.write(*step, served=None)
-    with pytest.raises(StoreBroken, match="import"):
+    with pytest.raises(StoreBroken, match="restore was unfinished"):
         world.salvaged(tmp_path / "scratch")
 
 

@@ -16,7 +16,7 @@ from food.client.users import NO_USERS
 from food.core.state import commands, growth, imports, leases, transaction, users
 from food.etcd_snapshot import reader
 from food.etcd_snapshot.reader import Permission, User
-from food.foodctl.backups import etcd_contents, etcd_import
+from food.foodctl.backups import etcd_contents, etcd_import, import_steps
 from food.foodctl.backups import etcd_save as etcd_backup
 from food.foodctl.backups.etcd_contents import Contents
 from food.foodctl.backups.file_kind import detect_format
@@ -43,7 +43,7 @@ def test_the_limits_are_the_daemons():
     assert (ours.TTL_MS_MIN, ours.TTL_MS_MAX) == (commands.TTL_MS_MIN, commands.TTL_MS_MAX)
     assert (ours.TABLE_BYTES_MAX, ours.TABLE_ITEMS_MAX) == (users.TABLE_BYTES_MAX, users.ITEMS_MAX)
     assert (ours.KEY_BYTES, ours.LEASE_BYTES) == (growth.KEY_BYTES, growth.LEASE_BYTES)
-    assert ours.REVISION_MAX < commands.RAISED_REVISION_MAX and etcd_import.CHUNK_ITEMS <= imports.ITEMS_MAX
+    assert ours.REVISION_MAX < commands.RAISED_REVISION_MAX and import_steps.CHUNK_ITEMS <= imports.ITEMS_MAX
 
 
 def test_check_backup_says_what_is_in_it(tmp_path):
@@ -94,7 +94,7 @@ def test_a_missing_file_is_named(tmp_path, command):
 
 
 def test_a_backup_for_etcd_says_once_that_an_import_is_unfinished(tmp_path, monkeypatch):
-    def export_pieces(*_):
+    def export_pieces(*_, **__):
         error = etcd_import.Refused("an import is unfinished")
         error.reason = "importing"
         raise error

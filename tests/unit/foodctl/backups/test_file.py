@@ -14,16 +14,29 @@ from food.foodctl.backups import file as backup_file
 ROWS = {"ä\u2028\x85".encode(): b"two\r\nlines ", b"\xff": b""}
 
 
-def saved(rows=ROWS, made="2026-01-01T00:00:00+00:00"):
-    file = io.BytesIO()
-    writer = backup_file.Writer(file, backup_file.BackupHeader(7, len(rows), made))
-    writer.add([(key, value, 7) for key, value in rows.items()])
+LEASES = {-(2**63): 1_000, 5: 10**13}
+
+
+def saved(rows=ROWS, made="2026-01-01T00:00:00+00:00", lease=0):
+    file, leases = io.BytesIO(), [*LEASES.items()] if lease else []
+    writer = backup_file.Writer(file, backup_file.BackupHeader(7, len(rows), made), leases=leases)
+    writer.add([(key, value, 7, 6, 2, lease) for key, value in rows.items()])
     writer.finish()
     return file.getvalue()
 
 
 def restored(data):
-    return dict(pair for piece in backup_file.Reader(io.BytesIO(data), "F").chunks() for pair in piece)
+    return {key: value for piece in backup_file.Reader(io.BytesIO(data), "F").chunks() for key, value, _ in piece}
+
+
+@pytest.mark.parametrize("blank_line", [b"", b"\n"], ids=["in one call", "line by line"])
+@pytest.mark.parametrize("lease", [0, *LEASES])
+def test_leases_and_the_fields_of_their_keys_are_read(lease, blank_line):
+    data = saved(lease=lease).replace(b'{"key_', blank_line + b'{"key_')
+    reader = backup_file.Reader(io.BytesIO(data), "F")
+    assert [leased for piece in reader.chunks() for _, _, leased in piece] == [(7, 6, 2, lease) if lease else None] * 2
+    assert reader.leases == (LEASES if lease else {})
+    assert json.loads(data.splitlines()[0])["kind"] == ("food backup 3" if lease else "food backup 1")
 
 
 @pytest.mark.parametrize("read_bytes", [5, backup_file.READ_BYTES])
@@ -43,11 +56,11 @@ def test_the_lines_of_a_backup_are_what_json_makes_of_its_rows(terminal):
         b"\xed\xa0\x80",
     ]
     for values in ([], odd[-9:], *([b"plain %d", b"", one] for one in odd)):
-        rows, file = [(key, value, 2**62) for key in values for value in values], io.BytesIO()
+        rows, file = [(key, value, 2**62, 1, 1, 0) for key in values for value in values], io.BytesIO()
         file.isatty = lambda: terminal
         backup_file.Writer(file, backup_file.BackupHeader(7, len(rows), "")).add(rows)
         named = backup_file.json_field
-        wanted = [{**named("key", key), **named("value", value), "revision": at} for key, value, at in rows]
+        wanted = [{**named("key", key), **named("value", value), "revision": at} for key, value, at, *_ in rows]
         assert file.getvalue().splitlines()[1:] == [json.dumps(row, ensure_ascii=terminal).encode() for row in wanted]
 
 
@@ -61,7 +74,10 @@ BAD_BACKUPS = [
     ("empty", b""),
     ("not a backup.* unpack it", gzip.compress(saved(), mtime=0)),
     ("not a backup.* `foodctl backup`", b"SQLite format 3\0" + bytes(4080)),
-    ("food backup 3", b'{"kind": "food backup 3"}\n'),
+    ("food backup 4", b'{"kind": "food backup 4"}\n'),
+    ("line 3 .*leases", saved(lease=5).replace(b"1000]", b'"1 s"]')),
+    (f"line 4 .*{NO_ROW}", saved(lease=6)),
+    (f"line 4 .*{NO_ROW}", saved(lease=5).replace(b'"created": 6', b'"created": null')),
     ("line 2 .*UTF-8", saved().replace("ä".encode(), b"\xe4")),
     (f"line 2 .*{NO_ROW}", saved().replace(b'"value"', b'"Value"')),
     (f"line 5 .*{NO_ROW}", saved().replace(b'7}\n{"key_', b'7}\r\n\r \n{}{"key_')),

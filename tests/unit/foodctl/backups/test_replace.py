@@ -2,7 +2,7 @@
 
 import os
 import shlex
-from contextlib import chdir, contextmanager, nullcontext
+from contextlib import chdir, nullcontext
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -12,6 +12,7 @@ import pytest
 from support.fake_primary import FakePrimary
 from support.foodctl import Foodctl
 from support.imports import Content, before_replace_step
+from support.interruptions import Killed, at_point, kill
 from support.long import size
 from support.manual_timeouts import fake_cluster_with_long_timeouts
 from support.marks import only_long
@@ -25,9 +26,10 @@ from food.core.state.callers import ROOT
 from food.core.state.exports import Exports
 from food.core.state.machine import Result
 from food.foodctl import coordination
-from food.foodctl.backups import etcd_import, replace_saved
+from food.foodctl.backups import etcd_import, import_steps, replace_saved
 from food.foodctl.backups.file import BackupHeader, Reader, Writer
 from food.foodctl.backups.replace_saved import EMPTIED_AT_BOOT
+from food.foodctl.backups.save import without_leased
 from food.foodctl.interface import OperatorClient
 from food.foodctl.mounts import Mount
 
@@ -35,10 +37,6 @@ OLD = {b"a": b"old", b"b": b"old", b"z": b"old"}
 NEW = {b"a": b"new", b"c": b"new", b"lock": b"the file's"}
 HELD = {b"lock": b"held"}
 REPLACE = "restore", "--replace", "--yes", "--output=json"
-
-
-class Killed(BaseException):
-    """The end of foodctl's process, which none of its handlers catches."""
 
 
 class World:
@@ -68,7 +66,7 @@ class World:
     def backup(self, name, pairs):
         with (self.directory / name).open("wb") as file:
             writer = Writer(file, BackupHeader(2, len(pairs), "2026-01-01T00:00:00+00:00"))
-            writer.add([(*pair, 2) for pair in pairs.items()])
+            writer.add([(*pair, 2, 2, 1, 0) for pair in pairs.items()])
             writer.finish()
         return self.directory / name
 
@@ -100,30 +98,9 @@ class World:
             self.foodctl(*words)
 
 
-def kill():
-    raise Killed
-
-
-@contextmanager
-def at_point(point, action):
-    points, real = count(), Client._run
-
-    def run(self, *args):
-        if next(points) == point:
-            action()
-        result = real(self, *args)
-        if next(points) == point:
-            action()
-        return result
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Client, "_run", run)
-        yield
-
-
 def saved_keys(location):
     with open(str(location).rpartition(":")[2], "rb") as file:
-        return dict(pair for chunk in Reader(file, "the saved file").chunks() for pair in chunk)
+        return dict(pair for chunk in Reader(file, "the saved file").chunks() for pair in without_leased(chunk))
 
 
 @pytest.fixture(scope="module")
@@ -140,7 +117,7 @@ def world(fake_primary, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(replace_saved, "mount_of_directory", lambda _: None)  # tmp_path may be on a tmpfs
     monkeypatch.setattr(replace_saved, "EMPTIED_AT_BOOT", ())
-    monkeypatch.setattr(etcd_import, "CHUNK_ITEMS", 2)
+    monkeypatch.setattr(import_steps, "CHUNK_ITEMS", 2)
     monkeypatch.setattr(replacement, "CHANGED_KEYS_MAX", 3)
     return World(fake_primary, tmp_path)
 
@@ -161,7 +138,8 @@ def test_snapshot_of_etcd_loses_its_leases_and_their_keys(world):
     path, before = Content("", rows, {7: 1_000, 8: 1_000}).save(world.directory / "db"), world.cluster.state.revision
     for words, code in ((), 6), (("--missing",), 2):
         assert etcd_import.REPLACE_OMITS in world.foodctl("restore", path, *words, code=code).err
-    assert world.foodctl(*REPLACE, path, code=0).json()["left_out"] == 2
+    done = world.foodctl(*REPLACE, path, "--without", "other", code=0).json()
+    assert (done["left_out"], done["leased"]) == (2, 1)
     state = world.cluster.state
     assert world.keys == {b"a": b"new"} | HELD and state.rows[b"a"].created > before
     assert {number: lease.ttl_ms for number, lease in state.leases.items()} == {7: 60_000}
@@ -330,8 +308,8 @@ def test_writes_resume_if_the_keys_cannot_be_saved(world, monkeypatch):
     with saved.open("rb") as file:
         header = Reader(file, "").header
     with saved.open("wb") as file:  # intact, with the right revision and size
-        writer = Writer(file, header)
-        writer.add([(key, b"OLD", 2) for key in OLD])
+        writer = Writer(file, header._replace(keys=len(OLD)))
+        writer.add([(key, b"OLD", 2, 2, 1, 0) for key in OLD])
         writer.finish()
     for data in (saved.read_bytes(), b"damaged"):
         saved.write_bytes(data)

@@ -21,6 +21,7 @@ from support.waiting import HANG_TIMEOUT_S
 from food.client.client import Client
 from food.client.errors import Refused
 from food.core.state import exports
+from food.core.state.commands import LOG_VERSION
 from food.foodctl import disk_space, progress
 from food.foodctl.backups import save as backup
 from food.foodctl.backups.file import InvalidBackup
@@ -44,8 +45,7 @@ def file(tmp_path):
 
 
 def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(foodctl, file, monkeypatch):
-    for module in ("food.client.channels", "food.foodctl.backups.restore"):
-        monkeypatch.setattr(f"{module}.CLOSE_WAIT_S", HANG_TIMEOUT_S)
+    monkeypatch.setattr("food.client.channels.CLOSE_WAIT_S", HANG_TIMEOUT_S)
     assert "revision 4" in foodctl("backup", file, code=0).out
     assert file.stat().st_mode & 0o777 == 0o600
     assert foodctl("backup", file).code == 6, "it never overwrites a file"
@@ -53,7 +53,7 @@ def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(foodctl, 
     revisions = []
     for later_s in (0, 1):
         with fake_cluster_with_long_timeouts(1) as new, mock.patch("time.time", return_value=time.time() + later_s):
-            new.state.log_version = 2  # this version allows raising the revision
+            new.state.log_version = LOG_VERSION
             assert "4 keys" in Foodctl(new.endpoints)("restore", file, code=0).out
         assert {key: row.value for key, row in new.state.rows.items()} == KEYS
         assert not new.state.sessions and not new.state.leases
@@ -80,7 +80,7 @@ def test_without_a_primary_one_nodes_keys_are_saved(cluster, foodctl, file):
     cluster.stopped |= {1, 2}
     one("backup", "--stale", file, code=0)
     saved = foodctl("check-backup", file, "--output=json", code=0).json()
-    assert (saved["keys"], saved["revision"]) == (4, 5)
+    assert (saved["keys"], saved["revision"]) == (5, 5)
 
 
 def test_without_any_node_there_is_nothing_to_save(cluster, foodctl, file):
@@ -111,7 +111,7 @@ def test_restore_continues_after_stderr_is_closed(foodctl, file, monkeypatch):
     with open(writer, "w") as nobody, fake_cluster_with_long_timeouts(1) as new:
         with redirect_stderr(nobody):
             assert main(foodctl.arguments("backup", file)) == 0 and file.exists()
-            new.state.log_version = 2
+            new.state.log_version = LOG_VERSION
             assert main(Foodctl(new.endpoints).arguments("restore", file)) == 0
         assert len(new.state.rows) == len(KEYS)
         with suppress(BrokenPipeError):
@@ -185,6 +185,7 @@ def test_backup_gets_final_name_only_when_complete(cluster, tmp_path, monkeypatc
 
 def test_a_flipped_or_missing_byte_is_found(foodctl, file):
     foodctl("del", "large", code=0)
+    foodctl("put", "lock", "held", "--lease", foodctl("lease", "grant", 60, code=0).out.strip(), code=0)
     foodctl("backup", file, code=0)
     whole = file.read_bytes()
     damaged = [whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :] for at in range(len(whole))]

@@ -1,0 +1,206 @@
+"""Import a file of either format into an empty cluster. The daemon's side is in food/core/state/imports.py.
+
+The cluster serves no key until the last step. Every step is idempotent, so after an interruption the same command
+simply sends everything again.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
+from typing import Any, NamedTuple
+
+from food.client.client import Client
+from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
+from food.client.users import Users
+from food.conditions.refusals import Reason
+from food.etcd_snapshot.reader import InvalidSnapshot
+from food.foodctl.backups import restore_markers
+from food.foodctl.backups import restore_plan as plan
+from food.foodctl.backups.file import InvalidBackup
+from food.foodctl.interface import after_change, make_client, print_result
+from food.foodctl.messages import warn
+from food.foodctl.progress import Progress
+from food.foodctl.shared_user import report_shared_user
+from food.shared.plurals import pluralize
+from food.shared.wire.codec import pack
+from food.shared.wire.restore_leases import RESTORE_LEASES
+
+CHUNK_BYTES, CHUNK_ITEMS = 256 * 1024, 4_000  # a chunk ends with the row that reaches either limit
+ROW_BYTES = 40  # of a packed row, besides its key and value
+
+UNFINISHED = "the import is unfinished: run the same command again, or foodctl restore --give-up"
+ABORTED = "the import was aborted: the cluster is empty, and serves again"
+ABORTED_OTHER = "an earlier, unfinished restore was aborted, but the import has not begun: run the same command again"
+IMPORTED_WITHOUT_USERS = (
+    "this file has been imported already, but without its users and roles, so the cluster is open: add them with"
+    " foodctl user and foodctl role, or delete all keys and leases and restore again"
+)
+
+
+class Source(NamedTuple):
+    """The contents to import from a file that was verified completely."""
+
+    name: str  # equal if the same keys are imported
+    keys: int
+    size: int  # bytes of keys and values
+    leases: list[tuple[int, int]]  # ID and TTL in ms
+    users: Users
+    revision: int  # the cluster's revision afterward, which is above every row's
+    rows: Callable[[], Iterable[Sequence[Any]]]  # reads the file again: (key, value, revision, created, version, lease)
+    if_not_empty: str  # the remedy if the cluster has keys or leases
+
+
+class Imported(NamedTuple):
+    """The outcome of an import."""
+
+    earlier_keys: int  # how many keys an earlier run had loaded
+    former_users: Users
+    users: Users
+
+
+def run(client: Client, source: Source, present: Users) -> Imported:
+    """Begin or resume an import into a cluster that has the users `present`, and finish it."""
+    loads_users = plan.loads_users(source.users, present, in_use=False)
+    has_aborted = restore_markers.remove_if_nothing_written(client)
+    with after_change(ABORTED_OTHER) if has_aborted else nullcontext():
+        earlier_keys = _import(client, source, source.users if loads_users else None)
+    return Imported(earlier_keys, present, source.users if loads_users else present)
+
+
+def report(
+    options: argparse.Namespace, source: Source, done: Imported, text: str, fields: dict[str, Any], left_out: int
+) -> None:
+    """Print the summary `text` or the `fields`, with what all imports add to them, and warn about the users."""
+    has_users = not source.users.is_initial and done.users == source.users
+    fields = {"written": source.keys - done.earlier_keys, "present": done.earlier_keys, **fields}
+    if has_users:
+        text += ", and the users and roles"
+        fields["users"] = True
+    if options.without:
+        text += f", {left_out:,} left out"
+        fields["left_out"] = left_out
+    if done.earlier_keys:
+        text += f"; an earlier run had imported {done.earlier_keys:,} of the keys"
+    print_result(options, text, fields)
+    if not source.users.is_initial and not has_users:
+        warn(plan.KEPT)
+    if done.users.enabled:
+        report_shared_user(done.former_users, done.users)
+
+
+def _import(client: Client, source: Source, users: Users | None) -> int:
+    """Send all steps of an import, and return how many of its keys the cluster already had from an earlier run."""
+    packed_users = pack(users.for_loading()) if users else b""
+    announced = source.keys, len(source.leases), source.size, source.revision, packed_users
+    try:
+        earlier_keys = client.import_step("begin", source.name, *announced)
+    except OutcomeUnknown as error:
+        raise OutcomeUnknown(
+            f"{error}: it is unknown whether the restore began, so run the same command again"
+        ) from None
+    except Refused as error:
+        if error.reason == Reason.IMPORTED:
+            if users and not users.empty and client.users().empty:
+                raise Refused(IMPORTED_WITHOUT_USERS) from None
+            return source.keys
+        if error.reason == Reason.NOT_EMPTY:
+            raise Refused(f"{_describe_contents(client)}. {source.if_not_empty}") from None
+        if users and error.reason in (Reason.PLAINTEXT, Reason.OLDER_MEMBER):
+            raise Refused(f"{error}; or restore without the file's users and roles, with --no-users") from None
+        raise
+    try:
+        with _with_remedy(UNFINISHED):
+            _send(client, source)
+            client.import_step("end", source.name)
+    except (InvalidBackup, InvalidSnapshot) as error:
+        # Rows that differ from the verified ones may be loaded already, and a later run would keep them.
+        with _with_remedy(f"{error}, so run foodctl restore --give-up"):
+            left = client.import_step("give_up")
+        _finish_abort(client, left)
+        raise Refused(f"{error}; {ABORTED}") from None
+    return earlier_keys
+
+
+def _describe_contents(client: Client) -> str:
+    """Say what keeps an import from beginning. The daemon's own refusal takes every file for an etcd snapshot."""
+    keys, leases = client.count(), client.leases()
+    text = f"the cluster has {pluralize(keys, 'key')} and {pluralize(len(leases), 'lease')}"
+    if any(lease in RESTORE_LEASES for lease in leases):
+        text += ", from an unfinished restore of another file (see foodctl status)"
+    elif not keys:
+        text += " (see foodctl lease list)"
+    return f"{text}, but this restore needs one without any"
+
+
+def _send(client: Client, source: Source) -> None:
+    none = pack([])
+    for at in range(0, len(source.leases), CHUNK_ITEMS):
+        client.import_step("rows", source.name, pack(source.leases[at : at + CHUNK_ITEMS]), none)
+    with Progress("imported", source.keys) as progress:
+        for chunk in in_chunks(source.rows()):
+            client.import_step("rows", source.name, none, pack(chunk))
+            progress.add(len(chunk))
+
+
+def in_chunks(rows: Iterable[Sequence[Any]], items_max: int | None = None) -> Iterator[list[Any]]:
+    """Group rows that begin with a key and its value into lists that each fit into one command."""
+    items_max = items_max or CHUNK_ITEMS
+    chunk, size = list[Any](), 0
+    for row in rows:
+        chunk.append(row)
+        size += ROW_BYTES + len(row[0]) + len(row[1])
+        if size >= CHUNK_BYTES or len(chunk) >= items_max:
+            yield chunk
+            chunk, size = [], 0
+    if chunk:
+        yield chunk
+
+
+@contextmanager
+def _with_remedy(remedy: str) -> Iterator[None]:
+    """Add the text `remedy` to an error in the block, or print it on Ctrl-C.
+
+    A timeout becomes OutcomeUnknown. A refusal that another foodctl's import or abort has caused is left unchanged.
+    An interrupted import leaves a cluster that serves no requests, so the operator must learn how to continue.
+    """
+    try:
+        yield
+    except KeyboardInterrupt:
+        warn(remedy)
+        raise
+    except InvalidBackup:
+        raise  # `_import` aborts
+    except (Unavailable, OutcomeUnknown) as error:  # Unavailable would wrongly say that nothing was changed
+        raise OutcomeUnknown(f"{error}; {remedy}") from None
+    except (FoodError, OSError) as error:
+        interference = Reason.IMPORTED, Reason.NO_IMPORT, Reason.GIVING_UP, Reason.OTHER_IMPORT
+        if isinstance(error, Refused) and error.reason in interference:
+            raise  # another foodctl has interfered
+        raise Refused(f"{error}; {remedy}") from None
+
+
+def abort_import(options: argparse.Namespace) -> int:
+    with make_client(options) as client:
+        try:
+            left = client.import_step("give_up")
+        except Refused as error:
+            if error.reason != Reason.NO_IMPORT or not restore_markers.give_up(client):
+                raise
+            print_result(options, "the restore was aborted: the keys that it has written remain", {"given_up": True})
+            return 0
+        _finish_abort(client, left)
+    print_result(options, ABORTED, {"given_up": True})
+    return 0
+
+
+def _finish_abort(client: Client, left: int) -> None:
+    """Delete the `left` keys that remain of an import whose abort has begun."""
+    with (
+        _with_remedy("the import is only partly aborted: run foodctl restore --give-up"),
+        Progress("deleted", left) as done,
+    ):
+        while left:
+            before, left = left, client.import_step("give_up")
+            done.add(before - left)
