@@ -6,6 +6,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from food.conditions.quota import DiskSpace
+from food.core.state.commands import LOG_VERSION
 from food.shared.wire.witness import NO_WITNESS
 
 # The most that the core's clock advances per loop iteration (food/daemon/clock.py). A message that arrives during an
@@ -41,7 +42,7 @@ class Environment(NamedTuple):
     adopted: bool = True  # a Pacemaker resource owns this daemon. If not, it must not be promoted
     agent_broken: bool = False  # the resource agent could not promote or demote this node
     no_space: DiskSpace | None = None  # set while the disk is so full that commands that need space are refused
-    log_version: int = 1  # the newest log version that this release can apply: food/core/state/commands.py
+    log_version: int = LOG_VERSION  # the newest log version that this release can apply
     plaintext: bool = False  # there are no encryption keys, so connections are not authenticated
     sweep_due: bool = False  # the store holds many outdated rows, which the next flush removes
     had_store: bool = False  # this node once held a cluster's data, so it bootstraps only on request

@@ -57,7 +57,7 @@ from food.core.roles.probation import Probation
 from food.core.roles.transitions import TRANSITIONS, Event, RoleState
 from food.core.roles.two_members import MembershipUpdater
 from food.core.state import kept_results, transaction
-from food.core.state.commands import decode
+from food.core.state.commands import decode_committed
 from food.core.state.leases import Countdown, LeaseClock
 from food.core.state.machine import Result, Session, State
 from food.core.state.recent_changes import RecentChanges
@@ -76,12 +76,12 @@ DEFECTS: dict[str, Defect] = {}
 
 
 def any_reply_counts():
-    """Let a peer that answers polls hold writes up, as version 0.9.0 does (O14)."""
+    """Let a peer that answers polls hold writes up (O14)."""
     return patch.object(Probation, "is_member_holding_writes_up", lambda *_: False)
 
 
 def no_probation():
-    """Readmit a dropped peer at once, as version 0.9.0 does (O15)."""
+    """Readmit a dropped peer at once (O15)."""
     return patch.object(Probation, "node", lambda *_: "")
 
 
@@ -702,7 +702,7 @@ def reads_served_on_step_down(original: Any, self: Primary) -> None:
 
 @defect(State, "apply")
 def unknown_session_executed(original: Any, self: State, index: int, command: bytes) -> Any:
-    number, seq, _, _, _ = decode(command)
+    number, seq, _, _, _ = decode_committed(command)
     if number:
         self.sessions.setdefault(number, Session(seq - 1, index))
     return original(self, index, command)
@@ -710,7 +710,7 @@ def unknown_session_executed(original: Any, self: State, index: int, command: by
 
 @defect(State, "apply")
 def later_sequences_do_not_wait(original: Any, self: State, index: int, command: bytes) -> Any:
-    number, seq, _, _, _ = decode(command)
+    number, seq, _, _, _ = decode_committed(command)
     if (session := self.sessions.get(number)) and seq > session.seq:
         session.seq = seq - 1
     return original(self, index, command)
@@ -718,7 +718,7 @@ def later_sequences_do_not_wait(original: Any, self: State, index: int, command:
 
 @defect(State, "apply")
 def duplicates_get_a_new_result(original: Any, self: State, index: int, command: bytes) -> Any:
-    number, seq, _, _, _ = decode(command)
+    number, seq, _, _, _ = decode_committed(command)
     session = self.sessions.get(number)
     duplicate = session is not None and seq in session.results
     result = original(self, index, command)
@@ -742,7 +742,7 @@ def writes_in_flight_reported_as_refused(original: Any, self: Primary) -> None:
 
 @defect(State, "apply")
 def duplicates_applied_again(original: Any, self: State, index: int, command: bytes) -> Any:
-    number, seq, _, _, _ = decode(command)
+    number, seq, _, _, _ = decode_committed(command)
     if (session := self.sessions.get(number)) and seq <= session.seq:
         session.seq = seq - 1
     return original(self, index, command)
@@ -760,7 +760,7 @@ def a_key_forgotten_on_one_node(original: Any, self: ReplicaState, commit: int) 
         for index in range(before + 1, commit + 1):
             entry = self.log.entry(index)
             if entry.kind == Kind.COMMAND and index % 20 == 0:
-                _, _, _, op, args = decode(entry.data)
+                _, _, _, op, args = decode_committed(entry.data)
                 if op == "put" and (row := self.state.rows.pop(args[0], None)):
                     self.state.keys.remove(args[0])
                     self.state.hash ^= row.hash

@@ -12,7 +12,6 @@ from typing import Any
 
 import msgpack
 
-from food.core.state.commands import USERS_VERSION
 from simulator.invariants import must
 from simulator.limits import SMALL, bounded
 from simulator.model import Model
@@ -63,7 +62,7 @@ class Importer:
 class ImportSimulation:
     def __init__(self, seed: int) -> None:
         self.rng = rng = Random(seed)
-        self.sim = bootstrapped(rng.choice([1, 3, 3, 5]), USERS_VERSION)
+        self.sim = bootstrapped(rng.choice([1, 3, 3, 5]))
         self.model: Model = self.sim.invariants.model
         self.model.keeps_served = True
         self.sim.send("n1", "open")

@@ -33,7 +33,7 @@ def events(sim: ScriptedSimulation, name: str, after: int, first: bytes = b"", e
 
 def lease_expires_everywhere() -> None:
     """K1: when a lease expires, a log entry deletes its keys on every node."""
-    sim = bootstrapped(3, log_version=2)
+    sim = bootstrapped(3)
     sim.send("n1", "grant", 7, TTL_MS)
     sim.send("n1", "txn", [], [["put", b"lock", b"me", 7]], [])
     sim.run(TTL_MS - 100)
@@ -45,7 +45,7 @@ def lease_expires_everywhere() -> None:
 
 def lease_is_kept() -> None:
     """K2: each renewal restores the full TTL."""
-    sim = bootstrapped(3, log_version=2)
+    sim = bootstrapped(3)
     sim.send("n1", "grant", 7, TTL_MS)
     for _ in range(3):
         sim.run(800)
@@ -56,7 +56,7 @@ def lease_is_kept() -> None:
 
 def new_primary_gives_full_time() -> None:
     """K2: a new primary grants the full TTL, because it does not know which renewals the former one confirmed."""
-    sim = bootstrapped(3, log_version=2)
+    sim = bootstrapped(3)
     sim.send("n1", "grant", 7, 2 * TTL_MS)
     sim.run(1_500)
     sim.demote("n1")
@@ -69,7 +69,7 @@ def new_primary_gives_full_time() -> None:
 
 def replaced_primary_renews_nothing() -> None:
     """K3: a replaced primary confirms no renewal, although it does not know that another node now times the lease."""
-    sim = bootstrapped(3, log_version=2)
+    sim = bootstrapped(3)
     sim.send("n1", "grant", 7, TTL_MS)
     sim.run(200)
     sim.promote("n2", "n2", "n3")
@@ -81,7 +81,7 @@ def replaced_primary_renews_nothing() -> None:
 
 def expired_lease_is_not_renewed() -> None:
     """K4: a renewal fails if the revoke is already in the log, even if the renewal's round is confirmed first."""
-    sim = bootstrapped(3, log_version=2)
+    sim = bootstrapped(3)
     sim.send("n1", "grant", 7, TTL_MS)
     sim.run(200)
     for _ in range(TTL_MS // 50):
@@ -96,7 +96,7 @@ def expired_lease_is_not_renewed() -> None:
 def snapshot_carries_leases() -> None:
     """S2: a node that catches up from a snapshot gets the leases and their keys."""
     with limited(small=True):
-        sim = bootstrapped(3, log_version=2)
+        sim = bootstrapped(3)
         sim.node("n3").crash()
         sim.send("n1", "grant", 7, 60 * TTL_MS)
         sim.send("n1", "txn", [], [["put", b"lock", b"me", 7]], [])
@@ -114,7 +114,7 @@ def snapshot_carries_leases() -> None:
 
 def written() -> ScriptedSimulation:
     """Return a cluster with revisions 2 to 5: put b, put a and c together, delete b, put a."""
-    sim = bootstrapped(3, log_version=2)
+    sim = bootstrapped(3)
     sim.send("n1", "put", b"b", b"1")
     sim.send("n1", "txn", [], [["put", b"c", b"2", 0], ["put", b"a", b"2", 0]], [])
     sim.send("n1", "del", b"b")
@@ -192,7 +192,7 @@ def history_outlives_a_restart() -> None:
 
 def full_history_reports_compacted() -> None:
     """W2: a full history evicts its oldest changes, and reports them as compacted."""
-    sim = bootstrapped(3, log_version=2)
+    sim = bootstrapped(3)
     local = sim.replica("n3").local
     local.budget = local.budget._replace(history=600)
     sim.run(100)
@@ -248,7 +248,7 @@ def cut_off_node_ends_its_watches() -> None:
 
 def version_waits_for_the_last_member() -> None:
     """V1: the log version rises only when all members support it, including any that may return with an old release."""
-    sim = bootstrapped(3)
+    sim = bootstrapped(3, log_version=1)
     sim.upgrade("n2", 2)
     sim.upgrade("n1", 2)
     sim.promote("n1")
@@ -261,7 +261,7 @@ def version_waits_for_the_last_member() -> None:
 
 def rows_stay_as_they_were_written() -> None:
     """V2: an upgrade does not convert old rows, so a restarted node has the same hash as the others."""
-    sim = bootstrapped(3)
+    sim = bootstrapped(3, log_version=1)
     sim.propose("n1", b"old")
     sim.run(1_500)
     for name in ("n3", "n2", "n1"):
@@ -275,7 +275,7 @@ def rows_stay_as_they_were_written() -> None:
 
 def first_write_follows_the_empty_stores_revision() -> None:
     """V2: a client that reads an empty store and then watches it misses nothing."""
-    sim = bootstrapped(3, log_version=2)
+    sim = bootstrapped(3)
     assert sim.replica("n2").local.state.revision == 1
     sim.propose("n1", b"first")
     sim.run(200)

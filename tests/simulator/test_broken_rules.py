@@ -43,9 +43,9 @@ def heartbeat_over_an_old_tail() -> None:
     sim.drop()
     sim.tick("n2", ms=200)
     sim.deliver_next("n2", "n1", Heartbeat)
-    assert sim.deliver_next("n1", "n2", Ack).matched == 1
+    assert sim.deliver_next("n1", "n2", Ack).matched == 2
     sim.run(500)
-    assert sim.values("n1") == ["list", "barrier"]
+    assert sim.values("n1") == ["list", "version", "barrier"]
 
 
 def commit_over_an_old_tail() -> None:
@@ -69,9 +69,9 @@ def commit_over_an_old_tail() -> None:
         sim.deliver_next("n2", "n1", Heartbeat)
         sim.deliver_next("n1", "n2", Fetch)
         sim.deliver_next("n2", "n1", FetchReply)
-        assert sim.replica("n1").local.commit == 2
+        assert sim.replica("n1").local.commit == 3
         sim.run(500)
-    assert sim.values("n1") == ["list", b"a", "barrier", b"new 4"]
+    assert sim.values("n1") == ["list", "version", b"a", "barrier", b"new 4"]
 
 
 def restart_in_the_own_epoch() -> None:
@@ -84,12 +84,12 @@ def restart_in_the_own_epoch() -> None:
     sim.drop()
     sim.start("n1")
     assert sim.role("n1") == "backup"
-    assert sim.values("n1") == ["list"]
+    assert sim.values("n1") == ["list", "version"]
     # A backup that still follows it gets no entries, because its shorter log would truncate matched entries.
     backup = sim.replica("n2").backup
     assert backup
-    assert backup.matched == 2
-    backup._fetcher.request(1, sim.now)
+    assert backup.matched == 3
+    backup._fetcher.request(2, sim.now)
     sim.run_iteration("n2")
     sim.deliver_next("n2", "n1", Fetch)
     assert not [in_flight for in_flight in sim.wire if isinstance(in_flight.message, FetchReply)]
@@ -142,7 +142,7 @@ def donor_dies() -> None:
     sim.start("n1")
     sim.run(2_000, "n1", "n3")
     assert sim.role("n3") == "primary"
-    assert sim.values("n3")[1] == b"a"
+    assert sim.values("n3")[2] == b"a"
 
 
 def majority_of_outdated_membership() -> None:
@@ -219,16 +219,16 @@ def figure_8() -> None:
         sim.deliver_next("n1", "n2", Append)
         sim.deliver_next("n2", "n1", Fetch)
         sim.deliver_next("n1", "n2", FetchReply)
-        assert sim.values("n2") == ["list", b"x"]
-        assert sim.deliver_next("n2", "n1", Ack).matched == 2
+        assert sim.values("n2") == ["list", "version", b"x"]
+        assert sim.deliver_next("n2", "n1", Ack).matched == 3
     counted = sim.replica("n1").local.commit
     sim.node("n1").crash()
     sim.drop()
     sim.start("n3")
     sim.promote("n3", "n2", "n3")
-    assert counted == 1
+    assert counted == 2
     assert sim.role("n3") == "primary"
-    assert sim.values("n2") == ["list", "barrier", "barrier"]
+    assert sim.values("n2") == ["list", "version", "barrier", "barrier"]
 
 
 def read_joins_only_a_round_not_yet_sent() -> None:
@@ -258,8 +258,8 @@ def replay_ends_at_the_saved_commit() -> None:
     saved = sim.node("n1").disk.commit
     sim.restart("n1")
     local = sim.replica("n1").local
-    assert local.log.last.index == 3
-    assert local.commit == local.state.applied == saved <= 2
+    assert local.log.last.index == 4
+    assert local.commit == local.state.applied == saved <= 3
 
 
 def acknowledged_only_when_saved() -> None:
@@ -269,11 +269,11 @@ def acknowledged_only_when_saved() -> None:
     sim.node("n2").armed = "saved"
     sim.deliver_next("n1", "n2", Append)
     assert not sim.node("n2").up
-    assert sim.node("n2").disk.last.index == 2
+    assert sim.node("n2").disk.last.index == 3
     assert not [in_flight for in_flight in sim.wire if isinstance(in_flight.message, Ack)]
     sim.node("n3").armed = "save"
     sim.deliver_next("n1", "n3", Append)
-    assert sim.node("n3").disk.last.index == 1
+    assert sim.node("n3").disk.last.index == 2
     assert not [in_flight for in_flight in sim.wire if isinstance(in_flight.message, Ack)]
 
 
@@ -384,7 +384,7 @@ def log_of_a_newer_epoch_is_better() -> None:
     sim.start("n1")
     sim.promote("n1", "n1", "n3")
     assert sim.role("n1") == "primary"
-    assert sim.values("n1") == ["list", "barrier", b"new 3", "barrier"]
+    assert sim.values("n1") == ["list", "version", "barrier", b"new 3", "barrier"]
 
 
 def ack_of_a_former_epoch() -> None:
@@ -399,14 +399,14 @@ def ack_of_a_former_epoch() -> None:
     acks = []
     while sim.is_in_flight("n2", "n1", Ack):
         acks.append(sim.intercept("n2", "n1", Ack))
-    assert Ack(Epoch(1, "n1.1"), 3, 0) in [in_flight.message for in_flight in acks]
+    assert Ack(Epoch(1, "n1.1"), 4, 0) in [in_flight.message for in_flight in acks]
     sim.drop()
     sim.start("n1")
     sim.promote("n3", "n1", "n3")
     sim.demote("n3")
     sim.begin_promotion("n1")
     sim.flow_until("n1", "n3", Append, "n1", "n3")
-    assert sim.values("n1") == ["list", "barrier", "barrier"]
+    assert sim.values("n1") == ["list", "version", "barrier", "barrier"]
     for in_flight in acks:
         sim.deliver_late(in_flight)
     assert sim.role("n1") == "candidate"
@@ -433,7 +433,7 @@ def reply_of_a_former_epoch() -> None:
     sim.deliver_next("n1", "n2", Heartbeat)
     sim.deliver_late(late)
     sim.run(500)
-    assert sim.values("n2") == ["list", "barrier", "barrier"]
+    assert sim.values("n2") == ["list", "version", "barrier", "barrier"]
 
 
 def own_promise_first() -> None:
@@ -455,7 +455,7 @@ def late_reply_of_restarted_primary() -> None:
     sim.drop()
     sim.node("n1").crash()
     sim.promote("n2", "n2", "n3")
-    assert sim.values("n3") == ["list", "barrier"]
+    assert sim.values("n3") == ["list", "version", "barrier"]
     sim.start("n1")
     sim.begin_promotion("n1")
     sim.flow_until("n2", "n1", FetchReply, "n1", "n2")
@@ -465,14 +465,14 @@ def late_reply_of_restarted_primary() -> None:
     sim.drop()
     sim.start("n1")
     backup = sim.replica("n3").backup
-    assert backup and backup.matched == 3
-    backup._fetcher.request(1, sim.now)
+    assert backup and backup.matched == 4
+    backup._fetcher.request(2, sim.now)
     sim.run_iteration("n3")
     sim.deliver_next("n3", "n1", Fetch)
     if given := sim.is_in_flight("n1", "n3", FetchReply):
         sim.deliver_next("n1", "n3", FetchReply)
     assert not given
-    assert sim.values("n3") == ["list", "barrier", "barrier"]
+    assert sim.values("n3") == ["list", "version", "barrier", "barrier"]
 
 
 def entries_after_a_snapshot() -> None:
@@ -493,11 +493,11 @@ def entries_after_a_snapshot() -> None:
             sim.deliver_next("n3", "n1", Ack)
         assert sim.write_status(b"24") == 0
         sim.drop()
-        assert sim.replica("n3").local.commit == 1
+        assert sim.replica("n3").local.commit == 2
         sim.node("n1").crash()
         sim.start("n1")
         local = sim.replica("n1").local
-        assert local.log.base.index > 1 and local.commit < local.log.last.index == 26
+        assert local.log.base.index > 2 and local.commit < local.log.last.index == 27
         sim.begin_promotion("n1")
         sim.flow_until("n1", "n2", Append, "n1", "n2")
         sim.drop()
@@ -506,8 +506,8 @@ def entries_after_a_snapshot() -> None:
         sim.drop(kind=Append)
         sim.flow_until("n1", "n3", Chunk, "n1", "n3")
         sim.run(1_000, "n1", "n3")
-    assert sim.replica("n3").local.log.base.index > 1
-    assert sim.replica("n3").local.log.last.index >= 27
+    assert sim.replica("n3").local.log.base.index > 2
+    assert sim.replica("n3").local.log.last.index >= 28
 
 
 def candidate_that_was_removed() -> None:
@@ -634,7 +634,7 @@ def learner_is_no_candidate() -> None:
     sim.node("n3").wipe()
     sim.node("n3").start()
     sim.run(3_000)
-    assert sim.replica("n3").local.log.last.index == 1
+    assert sim.replica("n3").local.log.last.index == 2
     assert sim.replica("n3").desired_score.score is None
 
 
@@ -667,7 +667,7 @@ def gap_at_the_tail() -> None:
     sim.drop(kind=Append)
     sim.run(500)
     assert sim.write_status(b"a") == 0
-    assert sim.values("n2") == sim.values("n3") == ["list", b"a"]
+    assert sim.values("n2") == sim.values("n3") == ["list", "version", b"a"]
 
 
 def session_that_nobody_opened() -> None:
@@ -687,7 +687,7 @@ def write_in_flight_when_a_leadership_ends() -> None:
     sim.drop()
     sim.promote("n2", "n2", "n3")
     sim.run(500)
-    assert sim.values("n1") == ["list", b"a", "barrier"]
+    assert sim.values("n1") == ["list", "version", b"a", "barrier"]
     assert sim.write_status(b"a") == "unknown"
 
 
@@ -769,7 +769,7 @@ def test_corosync_does_not_change_who_votes() -> None:
     assert sim.role("n4") == "candidate"
     sim.run(2_000, "n3", "n4", "n5")
     assert sim.role("n4") == "primary"
-    assert sim.values("n4")[1] == b"a"
+    assert sim.values("n4")[2] == b"a"
 
 
 def test_chunks_of_two_snapshots_never_mix() -> None:

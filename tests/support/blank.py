@@ -7,6 +7,7 @@ from food.core.memory_budget import LARGE
 from food.core.raft.log import Log, pack_members, pack_version
 from food.core.raft.messages import NO_EPOCH, Entry, Kind, Member, MemberList
 from food.core.raft.replica_state import Recovered, ReplicaState
+from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 
 FIRST_MEMBER = Member("n1", FIRST_EPOCH.candidate)
@@ -23,11 +24,11 @@ def blank_state(member=FIRST_MEMBER, nodes=1, budget=LARGE, isolation_ms=1_000, 
     return ReplicaState(blank(member), "incarnation", Environment(names, isolation_ms, **environment), budget)
 
 
-def sole_member_state(budget=LARGE):
-    """Return the replica state of the only member of the cluster "c", with log version 2 and no keys."""
-    local = blank_state(budget=budget, log_version=2)
+def sole_member_state(budget=LARGE, log_version=LOG_VERSION):
+    """Return the replica state of the only member of the cluster "c", without keys."""
+    local = blank_state(budget=budget)
     commit(local, Kind.MEMBERS, pack_members(MemberList(1, "c", (FIRST_MEMBER,))))
-    commit(local, Kind.VERSION, pack_version(2))
+    commit(local, Kind.VERSION, pack_version(log_version))
     return local
 
 

@@ -7,6 +7,7 @@ from typing import Any
 import msgpack
 
 from food.core.raft.messages import Entry, Epoch, Kind
+from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import Result, State
 from food.core.state.rows import StateBuilder
 
@@ -29,7 +30,7 @@ def put_entry(index: int, epoch: Epoch = FIRST_EPOCH, value: bytes = b"v") -> En
 class Machine:
     """A state machine for tests. Calling it validates a command, as a primary does, and applies it."""
 
-    def __init__(self, log_version: int = 1) -> None:
+    def __init__(self, log_version: int = LOG_VERSION) -> None:
         self.state = State()
         if log_version > 1:
             self.state.raise_log_version(1, log_version)

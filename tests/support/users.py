@@ -5,7 +5,6 @@ from support.commands import Machine, command
 
 from food.core.state import callers
 from food.core.state.callers import Caller
-from food.core.state.commands import LOG_VERSION
 from food.core.state.users import READ, READ_WRITE, WRITE
 
 ALICES_KEY = b"a" * 32
@@ -30,7 +29,7 @@ WITH_ALICE = (
 
 class MachineWithAuth(Machine):
     def __init__(self, changes=WITH_ALICE):
-        super().__init__(LOG_VERSION)
+        super().__init__()
         for change in changes:
             assert self.auth(*change).status == 0
 

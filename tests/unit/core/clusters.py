@@ -11,6 +11,8 @@ from types import CellType, FunctionType
 
 from simulator import scripted
 
+from food.core.state.commands import LOG_VERSION
+
 SHARED = {}  # by ID: the functions and enum members that all copies share
 
 
@@ -54,12 +56,11 @@ def pickled(sim):
     return file.getvalue()
 
 
-USUAL = ((2, 1), (3, 1), (4, 1), (3, 2), (3, 3), (3, 4))  # nodes and log version
-BOOTSTRAPPED = {form: pickled(scripted.bootstrapped(*form)) for form in USUAL}
+BOOTSTRAPPED = {(size, LOG_VERSION): pickled(scripted.bootstrapped(size)) for size in (2, 3, 4)}
 PAIRED = pickled(scripted.paired())
 
 
-def bootstrapped(size, log_version=1):
+def bootstrapped(size, log_version=LOG_VERSION):
     """Return a cluster in which n1 is primary in epoch 1 and all logs are equal."""
     original = BOOTSTRAPPED.get((size, log_version))
     return Unpickler(io.BytesIO(original)).load() if original else scripted.bootstrapped(size, log_version)

@@ -66,7 +66,7 @@ def test_a_refused_command_is_no_consent() -> None:
     assert why(sim, "n1").code is Code.ALL_STORES_LOST
 
 
-def test_emptied_node_sends_no_node_list_that_a_legacy_node_could_bootstrap_with() -> None:
+def test_emptied_node_sends_no_node_list_that_a_peer_could_bootstrap_with() -> None:
     sim = emptied(2, "n2")
     sim.begin_promotion("n1", 1_000)
     sim.flow_until("n2", "n1", PollReply)

@@ -87,7 +87,7 @@ def test_single_node_bootstrap_takes_one_iteration() -> None:
     assert replica.role == "primary"
     assert shell.take()[:2] == ["save", "publish Heartbeat"]
     assert [bool(save.promise) for save in shell.saves][:2] == [True, False]
-    assert [entry.kind for entry in shell.saves[1].entries] == [Kind.MEMBERS]
+    assert [entry.kind for entry in shell.saves[1].entries] == [Kind.MEMBERS, Kind.VERSION]
 
 
 def test_a_change_of_state_is_reported_whatever_its_severity_and_a_log_line_is_not() -> None:
@@ -232,7 +232,7 @@ def test_messages_about_two_epochs_leave_after_both_promises() -> None:
 
 def test_poll_reply_needs_no_save() -> None:
     replica, shell = backup()
-    answer = ["send PollReply", "send Digest"]
+    answer = ["send PollReply", "send Digest", "send SupportedVersion"]
     for expected in (["save", *answer], answer):  # the first save records the start itself
         replica.step(OTHER, Poll("incarnation", 1), 0)
         finish_iteration(replica, shell, 0)
@@ -268,7 +268,7 @@ def test_iteration_with_too_many_saves_fails_an_assertion(monkeypatch: pytest.Mo
 
 @pytest.mark.parametrize(
     ("point", "durable", "published"),
-    [("publish", 1, 0), ("save", 1, 1), ("saved", 2, 1)],
+    [("publish", 2, 0), ("save", 2, 1), ("saved", 3, 1)],
 )
 def test_a_crash_inside_the_iteration_of_a_primary(point: str, durable: int, published: int) -> None:
     sim = bootstrapped(3)

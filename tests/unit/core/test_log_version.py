@@ -42,7 +42,7 @@ def hashes(sim: ScriptedSimulation) -> set[tuple[int, int, int]]:
 
 def test_the_primary_raises_the_version_once_every_member_knows_it() -> None:
     """All states have the same hash before, at and after that entry, although older rows stay as they were."""
-    sim = bootstrapped(3)
+    sim = bootstrapped(3, log_version=1)
     sim.propose("n1", b"old", b"a")
     sim.propose("n1", b"old", b"b")
     sim.run(200)
@@ -132,7 +132,7 @@ def test_a_made_up_operation_is_refused_until_every_member_knows_it() -> None:
 
 def test_while_a_member_is_away_the_version_stays() -> None:
     """The absent member may return with an older release."""
-    sim = bootstrapped(3)
+    sim = bootstrapped(3, log_version=1)
     sim.upgrade("n3", 2)
     sim.node("n2").crash()
     sim.upgrade("n1", 2)
@@ -142,7 +142,7 @@ def test_while_a_member_is_away_the_version_stays() -> None:
 
 
 def test_restarted_member_announces_its_supported_version_again() -> None:
-    sim = bootstrapped(3)
+    sim = bootstrapped(3, log_version=1)
     for name in ("n2", "n3"):
         sim.upgrade(name, 2)
     sim.run(500)
@@ -196,4 +196,4 @@ def test_invalid_version_is_refused() -> None:
         with pytest.raises(ValueError, match="malformed"):
             unpack_version(data)
     with pytest.raises(InvalidCommand, match="log version"):
-        Machine()("grant", 1, 5_000)
+        Machine(log_version=1)("grant", 1, 5_000)

@@ -30,6 +30,7 @@ from food.core.raft.messages import (
     Sealed,
 )
 from food.core.raft.peers import ROUNDS_KEPT_MAX
+from food.core.state.commands import LEASE_OWNERS_VERSION, LOG_VERSION
 
 
 def messages(sim: ScriptedSimulation, source: str, target: str) -> list[str]:
@@ -211,7 +212,7 @@ def test_an_older_epoch_is_refused_with_the_promise(kind: type) -> None:
     sim.promote("n3", "n2", "n3")
     sim.deliver_late(next(in_flight for in_flight in late if isinstance(in_flight.message, kind)))
     assert sim.intercept("n2", "n1", Refused).message == Refused(Epoch(2, "n3.1"), True)
-    assert sim.values("n2") == ["list", "barrier"]
+    assert sim.values("n2") == ["list", "version", "barrier"]
 
 
 def test_one_refusal_per_sender_and_iteration() -> None:
@@ -363,14 +364,14 @@ def test_a_chunk_of_an_older_epoch_is_ignored() -> None:
     assert backup
     sim.propose("n1", b"a")
     sim.drop()
-    backup._fetcher.request(1, sim.now)
+    backup._fetcher.request(2, sim.now)
     sim.run_iteration("n2")
     sim.deliver_next("n2", "n1", Fetch)
     late = sim.intercept("n1", "n2", FetchReply)
     sim.promote("n3", "n2", "n3")
     before = sim.values("n2")
     sim.deliver_late(late)
-    assert sim.values("n2") == before == ["list", "barrier"]
+    assert sim.values("n2") == before == ["list", "version", "barrier"]
 
 
 def test_a_donors_chunk_that_comes_after_the_promotion_failed_is_ignored() -> None:
@@ -387,7 +388,7 @@ def test_a_donors_chunk_that_comes_after_the_promotion_failed_is_ignored() -> No
     sim.drop()
     sim.deliver_late(late)
     assert sim.role("n3") == "backup"
-    assert sim.values("n3") == ["list"]
+    assert sim.values("n3") == ["list", "version"]
 
 
 def test_a_fetch_beyond_the_catch_up_budget_is_answered_in_a_later_tick(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -399,7 +400,7 @@ def test_a_fetch_beyond_the_catch_up_budget_is_answered_in_a_later_tick(monkeypa
         sim.flow("n1", "n2")
     sim.tick("n1", ms=200)
     sim.flow()
-    assert sim.values("n3") == ["list", b"a" * 200]
+    assert sim.values("n3") == ["list", "version", b"a" * 200]
     sim.tick("n1")
     sim.deliver_next("n1", "n3", FetchReply)
     assert sim.values("n3") == sim.values("n1")
@@ -417,7 +418,7 @@ def test_a_restarted_primary_is_a_backup_and_may_be_promoted_again() -> None:
     sim.promote("n1")
     assert sim.role("n1") == "primary"
     assert sim.replica("n1").local.promise.number == 2
-    assert sim.values("n1") == ["list", b"a", "barrier"]
+    assert sim.values("n1") == ["list", "version", b"a", "barrier"]
 
 
 def test_acks_to_a_former_incarnation_do_not_count() -> None:
@@ -428,7 +429,7 @@ def test_acks_to_a_former_incarnation_do_not_count() -> None:
     sim.restart("n1")
     sim.drop()
     sim.deliver_late(late)
-    assert sim.replica("n1").local.commit == 1
+    assert sim.replica("n1").local.commit == 2
 
 
 def test_only_the_epochs_primary_or_its_donors_give_entries() -> None:
@@ -638,7 +639,7 @@ def test_any_node_serves_stale_reads() -> None:
     sim.run(300)
     sim.replica("n3").read_stale("r", "get", [b"k"])
     sim.run_iteration("n3")
-    assert sim.replies[-1][1].value == [b"a", 1]
+    assert sim.replies[-1][1].value == [b"a", 2]
 
 
 def test_any_node_exports_what_it_has() -> None:
@@ -649,10 +650,10 @@ def test_any_node_exports_what_it_has() -> None:
     sim.replica("n3").read_stale("r", "export", [])
     sim.run_iteration("n3")
     name, revision, keys = sim.replies[-1][1].value
-    assert (revision, keys) == (1, 1)
+    assert (revision, keys) == (2, 1)
     sim.replica("n3").read_stale("r", "export", [name, 1])
     sim.run_iteration("n3")
-    assert sim.replies[-1][1].value == [[b"k", b"a", 1]]
+    assert sim.replies[-1][1].value == [[b"k", b"a", 2]]
 
 
 def test_an_empty_node_serves_no_stale_reads() -> None:
@@ -684,7 +685,7 @@ def test_a_linearizable_read_after_a_failover_sees_every_acknowledged_write() ->
     sim.flow("n2", "n3")
     found = sim.read_result(number)
     assert found
-    assert found.value == [b"a", 1]
+    assert found.value == [b"a", 2]
 
 
 def test_every_change_of_role_is_one_log_line() -> None:
@@ -720,8 +721,9 @@ def test_stale_range_reads_are_refused_once_the_iteration_budget_is_spent(monkey
 # --- Leases and watches ---
 
 
-def test_primary_renews_a_lease_on_request_and_then_expires_it() -> None:
-    sim = bootstrapped(3, log_version=2)
+@pytest.mark.parametrize("log_version", [LEASE_OWNERS_VERSION - 1, LOG_VERSION])
+def test_primary_renews_a_lease_on_request_and_then_expires_it(log_version: int) -> None:
+    sim = bootstrapped(3, log_version)
     sim.send("n1", "grant", 7, 1_000)
     for _ in range(2):
         sim.run(800)
@@ -735,7 +737,7 @@ def test_primary_renews_a_lease_on_request_and_then_expires_it() -> None:
 
 
 def test_any_node_answers_a_watch_unless_its_state_diverged() -> None:
-    sim = bootstrapped(3, log_version=2)
+    sim = bootstrapped(3)
     backup = sim.replica("n3")
     backup.watch("w", [b"", None], sim.now)
     backup.divergence.reason = Code.UNSPECIFIED(detail="it diverged")
@@ -746,7 +748,7 @@ def test_any_node_answers_a_watch_unless_its_state_diverged() -> None:
 
 
 def test_a_subscription_ends_at_the_next_tick_after_the_state_has_diverged() -> None:
-    sim = bootstrapped(3, log_version=2)
+    sim = bootstrapped(3)
     backup = sim.replica("n3")
     backup.watch("s", [backup.local.log.members.cluster, b"", None, backup.local.state.revision, False, True], sim.now)
     sim.run(100)
@@ -758,7 +760,7 @@ def test_a_subscription_ends_at_the_next_tick_after_the_state_has_diverged() -> 
 
 def test_a_node_that_follows_no_primary_does_not_say_where_a_watch_begins() -> None:
     """The node may be far behind, so the watch would begin with old changes."""
-    sim = bootstrapped(3, log_version=2)
+    sim = bootstrapped(3)
     sim.restart("n3")
     sim.replica("n3").watch("too early", [b"", None], sim.now)
     sim.run(200)
@@ -784,7 +786,7 @@ def test_entries_beyond_the_iteration_budget_are_applied_later(monkeypatch: pyte
         answered.append(len(sim.replies))
     assert answered == [4, 8, 9]
     sim.run(1_000)
-    assert {node.running.local.state.revision for node in sim.nodes} == {9}
+    assert {node.running.local.state.revision for node in sim.nodes} == {10}
 
 
 def test_a_new_epoch_finds_a_backup_that_has_more_to_apply(monkeypatch: pytest.MonkeyPatch) -> None:

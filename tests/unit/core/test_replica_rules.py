@@ -38,7 +38,7 @@ def hear(sim, name, sender, **changes):
 
 
 def test_a_primary_does_nothing_for_clients_or_operators_before_its_barrier_is_committed():
-    sim = bootstrapped(3, log_version=2)
+    sim = bootstrapped(3)
     sim.send("n1", "grant", 7, 2_000)
     sim.run(500)
     sim.begin_promotion("n2")

@@ -165,7 +165,7 @@ def test_a_stranded_follower_blocks_a_failover_unless_another_backup_could_run_i
     assert not sim.replica("n1").peers.known["n2.1"].reply.failover_blocker
 
 
-def test_legacy_peer_is_assessed_by_its_score() -> None:
+def test_a_peer_without_a_score_blocks_the_failover_even_if_it_names_no_reason() -> None:
     sim = paired()
     peers = sim.node("n1").running.peers.known
     peers["n2.1"] = peers["n2.1"]._replace(reply=peers["n2.1"].reply._replace(score=None, failover_blocker=""))

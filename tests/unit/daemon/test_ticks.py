@@ -49,7 +49,7 @@ def test_a_member_that_hears_the_others_sleeps_long(size, name):
 
 
 def test_new_lease_makes_a_tick_due():
-    sim = bootstrapped(1, log_version=2)
+    sim = bootstrapped(1)
     ticks, now_ms = ticked(sim, "n1"), sim.node("n1").now
     sim.send("n1", "grant", 7, 1_000)
     ticks.begin_iteration(now_ms + IDLE_CHECK_MS)

@@ -11,7 +11,7 @@ from food.conditions.catalog import Code
 from food.core.catch_up import in_sync, join_throttle
 from food.core.catch_up.donor import BACKPRESSURE_TIMEOUT_MS
 from food.core.failover.promotion_score import SCORE_IN_SYNC
-from food.core.raft.messages import Append, FetchReply, PollReply
+from food.core.raft.messages import Append, FetchReply
 from food.daemon.failover import failover_blockers
 from food.daemon.status import node_status
 
@@ -89,9 +89,9 @@ def test_a_batch_on_its_way_leaves_a_backup_in_sync():
     assert row(sim, "n1", "n2").in_sync
 
 
-def test_a_backup_of_an_older_primary_is_in_sync_only_with_every_entry():
+def test_a_backup_whose_primary_names_no_index_is_in_sync_only_with_every_entry():
     sim = bootstrapped(3)
-    sim.replica("n1").add_health = lambda reply: PollReply(*reply[: PollReply._fields.index("in_sync_index")])
+    sim.replica("n1").add_health = lambda reply: reply._replace(in_sync_index=0)
     sim.run(1_500)
     assert row(sim, "n2", "n3").in_sync
     sim.propose("n1", b"new")

@@ -281,7 +281,7 @@ def test_a_new_disk_is_a_learner_that_waits_for_the_log() -> None:
     assert sim.score_code("n3") is Code.EMPTY_AWAITING_LOG
     sim.run(500)
     assert sim.score_code("n3") is Code.LEARNER
-    assert sim.replica("n3").local.commit == 1
+    assert sim.replica("n3").local.commit == 2
 
 
 def test_a_backup_that_catches_up_may_be_promoted_but_is_not_preferred() -> None:

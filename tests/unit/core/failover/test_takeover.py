@@ -185,7 +185,7 @@ def test_a_backup_that_is_cut_off_from_the_primary_alone_does_not_take_over():
 
 @pytest.mark.parametrize("make", [three, two])
 @pytest.mark.parametrize("how", ["demoted", "stopped", "refused", "unknown", "not enabled"])
-def test_no_takeover_happens_against_pacemaker_or_an_older_member(make, how):
+def test_no_takeover_happens_against_pacemaker_or_a_member_without_the_parameter(make, how):
     sim = make()
     if how == "demoted":
         sim.demote("n1")
@@ -464,6 +464,7 @@ def test_only_the_node_that_may_continue_may_fence_at_once_and_it_then_keeps_the
     sim.cut_from_witness = set()
     sim.run(4_500)
     assert sim.invariants.members.away and not sim.replica("n1").gate.permit_fencing("n2", 5_000, sim.now)
+    sim.show_running("n2", "n1")  # and no pending fencing
     sim.run(CALL_INTERVAL_MS)
     assert not sim.invariants.members.away
 

@@ -131,7 +131,7 @@ def test_a_change_that_is_made_already_is_answered_as_done() -> None:
     again = sim.command("n1", "remove", "n3.1", number=1)
     result = sim.result(again)
     assert result and result.status == 0 and result.value.number == 2
-    assert len(sim.values("n1")) == 2  # one list from the bootstrap, one from the change
+    assert sim.values("n1").count("list") == 2  # one list from the bootstrap, one from the change
 
 
 def test_a_late_repetition_does_not_undo_what_was_done_since() -> None:

@@ -31,7 +31,7 @@ KEYS = 20  # of one bulk command, which alone exceeds the limits below
 def sim() -> Iterator[ScriptedSimulation]:
     limits = {(iteration_budget, "COMMAND_WORK_MAX"): 5, (iteration_budget, "LAG_STEP_WORK"): 1}
     with bounded(limits | {(bulk_writes, "UNAPPLIED_WORK_MAX"): 10, (leases, "EXPIRED_KEYS_MAX"): 10}):
-        yield bootstrapped(3, log_version=2)
+        yield bootstrapped(3)
 
 
 def puts(group: int, lease: int = 0) -> list[list[object]]:
@@ -163,7 +163,7 @@ def test_only_a_caller_that_may_close_a_session_withdraws_its_commands(with_user
 def test_a_sole_member_releases_deferred_commands_once_per_iteration() -> None:
     # It applies each command right after the save. If that is cheaper than expected, the log has room again.
     with bounded({(bulk_writes, "UNAPPLIED_WORK_MAX"): 10}):
-        sim = bootstrapped(1, log_version=2)
+        sim = bootstrapped(1)
         sim.replies.clear()
         for number in range(2 * SAVES_MAX):
             submit(sim, number, "txn", [["version", "=", 1, b"absent"]], puts(0), [])

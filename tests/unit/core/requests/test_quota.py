@@ -3,7 +3,7 @@
 from unit.core.clusters import bootstrapped, paired
 
 from food.conditions.quota import QuotaLimit
-from food.core.memory_budget import LARGE, MIB
+from food.core.memory_budget import MIB
 
 
 def limit(sim, name="n1"):
@@ -38,12 +38,6 @@ def test_the_parameter_holds_whatever_the_members_memory():
     sim.set_budget("n1", configured_quota=5 * MIB)
     found = limit(sim)
     assert found.bytes == 5 * MIB and "quota_mib" in found.reason and "quota_mib" in found.remedy
-
-
-def test_legacy_peer_is_assumed_to_have_the_local_quota():
-    sim = bootstrapped(3)
-    sim.set_budget("n3", default_quota=0)  # what its answer decodes to
-    assert limit(sim) == QuotaLimit(LARGE.quota, "n1")
 
 
 def test_one_of_two_counts_while_it_is_away():

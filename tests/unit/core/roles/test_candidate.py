@@ -168,7 +168,7 @@ def test_a_cluster_of_one() -> None:
     number = sim.read_key("n1")
     answer = sim.read_result(number)
     assert answer
-    assert answer.value == [b"a", 1]
+    assert answer.value == [b"a", 2]
 
 
 # --- Polling ---
@@ -319,7 +319,7 @@ def test_the_best_log_is_adopted_and_all_of_it() -> None:
     sim = lagging_n3()
     sim.promote("n3", "n2", "n3")
     assert sim.role("n3") == "primary"
-    assert sim.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
+    assert sim.values("n3") == ["list", "version", b"a", b"b", b"c", "barrier"]
 
 
 def test_a_half_filled_log_is_saved_and_valid() -> None:
@@ -330,11 +330,11 @@ def test_a_half_filled_log_is_saved_and_valid() -> None:
         sim.deliver_next("n3", "n2", Fetch)
         sim.flow_until("n3", "n2", Fetch, "n2", "n3")
     assert sim.role("n3") == "candidate"
-    assert sim.node("n3").disk.last.index == 2
+    assert sim.node("n3").disk.last.index == 3
     sim.restart("n3")
     sim.start("n1")
     sim.promote("n3")
-    assert sim.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
+    assert sim.values("n3") == ["list", "version", b"a", b"b", b"c", "barrier"]
 
 
 def test_the_greatest_epoch_beats_the_longest_log() -> None:
@@ -350,8 +350,8 @@ def test_the_greatest_epoch_beats_the_longest_log() -> None:
     sim.demote("n2")
     sim.drop()
     sim.promote("n1", "n1", "n2")
-    assert sim.values("n1") == ["list", "barrier", "barrier"]
-    assert sim.epochs("n1") == [1, 2, 3]
+    assert sim.values("n1") == ["list", "version", "barrier", "barrier"]
+    assert sim.epochs("n1") == [1, 1, 2, 3]
 
 
 def test_another_donor_is_asked_when_one_falls_silent() -> None:
@@ -368,7 +368,7 @@ def test_another_donor_is_asked_when_one_falls_silent() -> None:
     sim.drop(target=asked[0].target)
     sim.run(DONOR_TIMEOUT_MS + 500)
     assert sim.role("n3") == "primary"
-    assert sim.values("n3")[:3] == ["list", b"a", b"b"]
+    assert sim.values("n3")[:4] == ["list", "version", b"a", b"b"]
 
 
 def fetching_n3() -> tuple[ScriptedSimulation, InFlight]:
@@ -392,7 +392,7 @@ def test_a_donor_that_is_only_slow_gets_more_time() -> None:
                 break
             sim.deliver_next("n3", "n2", Fetch)
             piece = sim.intercept("n2", "n3", FetchReply)
-    assert sim.values("n3")[:4] == ["list", b"a", b"b", b"c"]
+    assert sim.values("n3")[:5] == ["list", "version", b"a", b"b", b"c"]
 
 
 def test_chunk_that_conflicts_with_matched_entries_is_not_adopted() -> None:
@@ -402,12 +402,12 @@ def test_chunk_that_conflicts_with_matched_entries_is_not_adopted() -> None:
         sim.deliver_next("n3", "n2", Fetch)
         piece = sim.intercept("n2", "n3", FetchReply)
         assert isinstance(piece.message, FetchReply)
-        sim.node("n3").take((piece.sender, piece.message._replace(prev=Position(Epoch(1, "n2.1"), 2))))
+        sim.node("n3").take((piece.sender, piece.message._replace(prev=Position(Epoch(1, "n2.1"), 3))))
         sim.run_iteration("n3")
-        assert sim.values("n3") == ["list", b"a"]
+        assert sim.values("n3") == ["list", "version", b"a"]
         assert sim.role("n3") == "candidate"
         sim.run(DONOR_TIMEOUT_MS, "n2", "n3")
-    assert sim.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
+    assert sim.values("n3") == ["list", "version", b"a", b"b", b"c", "barrier"]
 
 
 def test_chunks_count_from_the_donor_that_was_asked_only() -> None:
@@ -418,10 +418,10 @@ def test_chunks_count_from_the_donor_that_was_asked_only() -> None:
     for forged in (piece.message, Chunk(epoch, at, 0, True, b"")):
         sim.node("n3").take((other, forged))
     sim.run_iteration("n3")
-    assert sim.values("n3") == ["list"]
+    assert sim.values("n3") == ["list", "version"]
     assert not [line for line in sim.log if "snapshot" in line]
     sim.deliver_late(piece)
-    assert sim.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
+    assert sim.values("n3") == ["list", "version", b"a", b"b", b"c", "barrier"]
 
 
 def test_a_donor_that_compacted_gives_a_snapshot() -> None:
@@ -522,7 +522,7 @@ def test_membership_in_a_partly_adopted_log_decides_nothing() -> None:
         sim.start("n4")
         sim.promote("n4", "n2", "n3", "n4")
         assert sim.role("n4") == "primary"
-        assert sim.values("n4") == ["list", "list", "list", "barrier"]
+        assert sim.values("n4") == ["list", "version", "list", "list", "barrier"]
 
 
 # --- One candidate, driven by hand ---

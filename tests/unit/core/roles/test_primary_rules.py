@@ -10,6 +10,7 @@ from food.core.requests.quota import Quota
 from food.core.roles import primary as primary_module
 from food.core.roles.primary import PLAINTEXT_REFUSAL, READ_MS_MAX, Primary
 from food.core.state.commands import LOG_VERSION, MIN_LOG_VERSION
+from food.core.state.users import Table
 from food.core.two_nodes.fenced_leases import FencedBoot
 
 EPOCH = Epoch(2, N1.store)
@@ -190,3 +191,9 @@ def test_large_writes_are_limited_only_for_a_learner_that_lacks_the_membership()
     leader.primary.on_ack(N3, Ack(EPOCH, leader.local.log.members_index, 0), 0)
     leader.primary.throttle_for_learners([N2.store, N3.store], 0)
     assert ticks == [{N3.store: 0}, {}]
+
+
+@pytest.mark.parametrize("users", [b"", Table().pack()], ids=["without users", "with users"])
+def test_without_encryption_an_import_is_refused_only_if_it_brings_users(users):
+    reply = Leader(log_version=LOG_VERSION, plaintext=True).ask("import_begin", "name", 0, 0, 0, 1, users)
+    assert reply == (PLAINTEXT_REFUSAL if users else None)

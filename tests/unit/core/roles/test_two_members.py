@@ -108,6 +108,14 @@ def test_a_decided_membership_is_renewed_once():
     assert leader.update() is None
 
 
+def test_a_membership_names_a_witness_only_from_its_log_version_on():
+    leader = decided_pair()
+    leader.local.state.log_version = WITNESS_VERSION - 1
+    assert leader.update() is None
+    leader.local.state.log_version = WITNESS_VERSION
+    assert leader.update().witness == WITNESSED.witness
+
+
 def test_a_renewal_waits_for_the_barrier_and_the_fence_gate():
     assert decided_pair(is_serving=False).update() is None
     leader = decided_pair()

@@ -108,3 +108,12 @@ def test_the_role_of_the_shared_key_alone_does_not_keep_an_import_from_bringing_
     for machine, status in ((MachineWithAuth([REVOKE]), 0), (MachineWithAuth([GRANT]), 0), (older(REVOKE), "refused")):
         assert parse_users(machine.table).empty
         assert machine.state.apply(machine.state.applied + 1, begin).status == status
+
+
+@pytest.mark.parametrize(
+    ("end", "shown"), [(b"s\xff\xff", "the keys that begin with 's'"), (b"t", "the keys from 's' to 't'")]
+)
+def test_a_denial_describes_the_range(end, shown):
+    """Denials are replicated, so their texts must not change."""
+    result = MachineWithAuth().by(ALICE, "txn", [], [["del", b"s", end]], [])
+    assert result.status == "denied" and f"may not write {shown}:" in result.value["text"]

@@ -56,7 +56,7 @@ def test_chunks_show_one_revision_and_the_latest_can_be_repeated(state: State, e
 def test_leased_keys_are_skipped_however_many_are_adjacent(exports: Exports, monkeypatch: pytest.MonkeyPatch) -> None:
     """A restored lock would never be released, because no client holds its lease."""
     monkeypatch.setattr(module, "SKIPPED_KEYS_MAX", 4)
-    machine = Machine(log_version=2)
+    machine = Machine()
     machine("grant", 7, 5_000)
     for number in range(10):
         machine("txn", [], [["put", b"%d" % number, b"old", 0 if number in (0, 9) else 7]], [])
@@ -70,7 +70,7 @@ def test_leased_keys_are_skipped_however_many_are_adjacent(exports: Exports, mon
 
 def test_range_export_includes_leased_keys_and_retains_only_its_range(exports: Exports) -> None:
     """A snapshot of a few keys must stay cheap, whatever else is written meanwhile."""
-    machine = Machine(log_version=2)
+    machine = Machine()
     machine("grant", 7, 5_000)
     for number in range(10):
         machine("txn", [], [["put", b"%d" % number, b"old", 7 if number == 3 else 0]], [])
@@ -131,7 +131,7 @@ def test_completed_export_frees_its_slot_at_once(exports: Exports) -> None:
 
 
 def test_a_whole_export_has_all_fields_and_the_leases_of_its_moment(exports: Exports) -> None:
-    machine = Machine(log_version=2)
+    machine = Machine()
     machine("grant", 7, 5_000)
     machine("put", b"a", b"1")
     machine("txn", [], [["put", b"a", b"2", 7], ["put", b"c", b"3", 0]], [])
@@ -158,7 +158,7 @@ def test_chunks_of_any_size_are_consistent_despite_concurrent_writes(
 ) -> None:
     monkeypatch.setattr(food.core.state.rows, "VIEW_STRIDE_KEYS", stride)
     monkeypatch.setattr(module, "CHUNK_BYTES", 150)
-    machine, chance, exports = Machine(log_version=2), random.Random(stride), Exports("this process")
+    machine, chance, exports = Machine(), random.Random(stride), Exports("this process")
     keys = [b"%02d" % number for number in range(40)]
     for _ in range(40):
         for key in chance.sample(keys, 20):

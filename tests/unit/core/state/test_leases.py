@@ -21,7 +21,7 @@ TTL_MS = 5_000
 @pytest.fixture
 def machine() -> Machine:
     """Return a state machine that has lease 7 with the keys a and b."""
-    machine = Machine(log_version=2)
+    machine = Machine()
     machine("grant", 7, TTL_MS)
     machine("txn", [], [["put", b"b", b"", 7], ["put", b"a", b"", 7]], [])
     return machine

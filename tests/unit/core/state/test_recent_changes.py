@@ -17,7 +17,7 @@ from food.core.state.recent_changes import RecentChanges, SavedHistory
 @pytest.fixture
 def machine() -> Machine:
     """Return a state machine whose key k has the values 1 to 4 at revisions 2 to 5."""
-    machine = Machine(log_version=2)
+    machine = Machine()
     for number in range(1, 5):
         machine("put", b"k", b"%d" % number)
     return machine
@@ -111,7 +111,7 @@ def changed_at_random(machine: Machine, rng: Random, commands: int) -> dict[int,
 
 @pytest.mark.parametrize("seed", range(10))
 def test_historical_pages_and_counts_match_past_states(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    rng, machine = Random(seed), Machine(log_version=2)
+    rng, machine = Random(seed), Machine()
     machine.state.recent._block_bytes = rng.choice((1, 2_000, 20_000))
     monkeypatch.setattr(historical_reads, "FORMER_ROWS_MAX", rng.choice((1, 50, 20_000)))
     monkeypatch.setattr(historical_reads, "PAGE_KEYS_MIN", rng.choice((1, 500)))
@@ -132,7 +132,7 @@ def test_historical_pages_and_counts_match_past_states(seed: int, monkeypatch: p
 
 @pytest.mark.parametrize("query", [["count", b"", None], ["rows", b"", None, 99, True]])
 def test_a_long_history_is_sorted_in_ticks(query: list[object], monkeypatch: pytest.MonkeyPatch) -> None:
-    machine = Machine(log_version=2)
+    machine = Machine()
     machine.state.recent._block_bytes = 1
     for number in range(20):
         machine("put", b"%d" % number, b"")
@@ -161,7 +161,7 @@ def saved_parts(recent: RecentChanges, revision: int, bytes_max: int) -> list[Sa
 @pytest.mark.parametrize("bytes_max", [20_000, 10**6])
 @pytest.mark.parametrize("compacted", [0, 30])
 def test_history_is_rebuilt_from_previous_rows(bytes_max: int, compacted: int) -> None:
-    machine = Machine(log_version=2)
+    machine = Machine()
     state, recent = machine.state, machine.state.recent
     recent._block_bytes = 1_000
     changed_at_random(machine, Random(1), 60)
@@ -175,7 +175,7 @@ def test_history_is_rebuilt_from_previous_rows(bytes_max: int, compacted: int) -
 
 
 def test_the_whole_history_can_be_saved_again() -> None:
-    machine = Machine(log_version=2)
+    machine = Machine()
     state, recent = machine.state, machine.state.recent
     recent._block_bytes = 1_000
     changed_at_random(machine, Random(1), 60)

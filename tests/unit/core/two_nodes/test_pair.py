@@ -683,7 +683,7 @@ def test_survive_command_starts_a_new_cluster_without_the_lost_disk() -> None:
     assert members(sim, "n2") == (["n2"], ("n1",))
     found = sim.replica("n2").local.log.members
     assert found and found.cluster.startswith("n2.1-") and found.replaces[0].startswith("n1.1-")
-    assert sim.replica("n2").local.state.revision == 1 + 10**9, "both had one write"
+    assert sim.replica("n2").local.state.revision == 1 + 2 * 10**9, "the second node skips two ranges"
     assert sim.replica("n2").local.state.session_base not in (0, numbered_from)
 
 

@@ -192,7 +192,7 @@ def test_after_an_early_report_the_state_names_the_remedy():
 
 
 def test_evicted_node_rejoins_only_after_a_restart():
-    """An older release does not understand the eviction verdict."""
+    """That holds even if the node never learns of its eviction."""
     sim = pair_with_evicted_peer()
     for _ in range(40):
         sim.tick()

@@ -112,7 +112,7 @@ def test_an_empty_node_has_nothing_that_could_survive(node: Node) -> None:
 
 
 def test_a_member_list_is_answered_in_three_parts(node: Node) -> None:
-    """Older clients understand only these three fields."""
+    """The wire protocol promises clients exactly these three fields."""
     members = MemberList(3, "cluster", (Member("n1", "a"),), away=("n2",), replaces=("former",))
     node.requests.reply(ClientRequest(node.clients, [b"route"], 5), Result(0, members))
     assert node.answers == [[5, 0, [3, "cluster", [["n1", "a"]]]]]

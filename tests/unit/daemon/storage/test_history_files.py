@@ -36,9 +36,7 @@ class Node:
         if self.store:
             self.store.close()
         self.store = Store(self.directory, "n1", budget=self.budget)
-        self.local = ReplicaState(
-            self.store.recovered, "nonce", Environment(("n1",), 1_000, log_version=2), self.budget
-        )
+        self.local = ReplicaState(self.store.recovered, "nonce", Environment(("n1",), 1_000), self.budget)
         self.recent = self.local.state.recent
         self.local._flushed_ms = self.now_ms
         assert [*self.recent.after(self.recent.since)] == [one for one in self.changes if one[0] > self.recent.since]
