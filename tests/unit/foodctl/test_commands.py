@@ -220,8 +220,9 @@ def test_json_list_reports_truncation_and_is_invalid_if_interrupted(foodctl, clu
         foodctl("put", key, "v")
     cut = foodctl("list", "--output", "json", "--limit", "1")
     assert len(cut.json()) == 1 and "--from 2" in cut.err
-    monkeypatch.setattr("food.client.keys.PAGE_KEYS", 2)
-    cluster.faults.extend(["ok", "too_large"])
+    monkeypatch.setattr("food.client.range_reader.PAGE_KEYS", 2)
+    monkeypatch.setattr("food.client.keys.READ_AHEAD_BYTES_MAX", 1)
+    cluster.faults.extend(["ok", "ok", "refused", "ok", "too_large"])  # without the export, it reads page by page
     interrupted = foodctl("list", "--output", "json")
     assert interrupted.code == 6 and interrupted.out.startswith('[{"key": "1"')
     with pytest.raises(ValueError, match="delimiter"):

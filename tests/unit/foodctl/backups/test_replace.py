@@ -2,11 +2,12 @@
 
 import os
 import shlex
-from contextlib import chdir, nullcontext
+from contextlib import chdir
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from support.fake_primary import FakePrimary
@@ -19,7 +20,7 @@ from support.marks import only_long
 from support.users import SHARED, WITH_ALICE
 
 from food.client.client import Client
-from food.client.errors import Compacted, OutcomeUnknown
+from food.client.errors import Compacted, OutcomeUnknown, Unavailable
 from food.core.requests.admission import Admission
 from food.core.state import replacement
 from food.core.state.callers import ROOT
@@ -357,9 +358,17 @@ def test_foodctl_keeps_waiting_for_a_lock_while_writes_are_blocked(world, monkey
         assert term.held and world.keys == NEW | HELD | {b"free": b"waiter"}
 
 
+@pytest.fixture
+def page_by_page(world, monkeypatch):
+    """Make listings fetch one key at a time, as a long one does that gets no export."""
+    monkeypatch.setattr("food.client.range_reader.PAGE_KEYS", 1)
+    monkeypatch.setattr("food.client.keys.READ_AHEAD_BYTES_MAX", 1)
+    monkeypatch.setattr("food.client.range_reader.RangeReader.begin_export", Mock(side_effect=Unavailable("busy")))
+
+
+@pytest.mark.usefixtures("page_by_page")
 @pytest.mark.parametrize("stale", [False, True])
-def test_slow_listing_does_not_continue_with_the_new_keys(world, monkeypatch, stale):
-    monkeypatch.setattr("food.client.keys.PAGE_KEYS", 1)
+def test_slow_listing_does_not_continue_with_the_new_keys(world, stale):
     with Client(world.cluster.endpoints) as client:
         items = client.items(stale=stale)
         assert next(items).value == b"old"
@@ -370,17 +379,16 @@ def test_slow_listing_does_not_continue_with_the_new_keys(world, monkeypatch, st
             next(items)
 
 
+@pytest.mark.usefixtures("page_by_page")
 @pytest.mark.parametrize("has_missed_restore", [False, True])
-def test_stale_listing_moves_to_a_lagging_node_only_if_that_has_the_same_keys(world, monkeypatch, has_missed_restore):
-    monkeypatch.setattr("food.client.keys.PAGE_KEYS", 2)
+def test_stale_listing_does_not_continue_at_a_lagging_node(world, has_missed_restore):
     if has_missed_restore:
-        world.foodctl(*REPLACE, world.file, "--without", "c", code=0)  # the first page also has the old lock
-        world.write("put", b"z", b"new")
+        world.foodctl(*REPLACE, world.file, code=0)
     else:
         world.write("put", b"a", b"new")
     with Client(world.cluster.endpoints) as client:
         items = client.items(stale=True)
-        assert next(items).value == b"new" and next(items)
+        assert next(items).value == b"new"
         world.reset()  # the state of a node that has none of these changes
-        with pytest.raises(Compacted) if has_missed_restore else nullcontext():
-            assert [item.key for item in items] == [b"lock", b"z"]
+        with pytest.raises(Compacted):
+            next(items)
