@@ -24,10 +24,12 @@ from weakref import WeakValueDictionary
 
 from food.aio.keys import Keys
 from food.aio.waiting import RENEWERS, Flag, Work, start
-from food.client.conditions import Checkable, Condition, Text, absent, to_bytes
+from food.client.arguments import as_key, as_seconds, as_ttl_s, as_value, invalid
+from food.client.conditions import Checkable, Condition, Text, absent
 from food.client.defaults import RENEWALS, TTL_S
 from food.client.errors import Compacted, FoodError, LeaseLost, Taken, Unavailable
 from food.client.listing import Item
+from food.client.retry import KEY_BYTES_MAX
 from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put, Txn
 
@@ -36,6 +38,7 @@ FREE_BACKOFF_S = 0.1  # delay before each attempt to delete an orphaned lock key
 RECHECK_S = 1.0  # the longest that a waiter sleeps before it checks whether its lease is still held
 GRANT_POLL_S = 0.01  # how often a caller of `begin` checks whether another one has obtained the lease
 GRANTER = "granter"  # the only key of `Lease._granter`
+QUEUE_NAME_BYTES_MAX = KEY_BYTES_MAX - len("/waiting/") - 28  # a job's key ends with an ID of that length
 
 
 def now_s() -> float:
@@ -117,7 +120,8 @@ class Lease:
 
     @ttl_s.setter
     def ttl_s(self, seconds: float | None) -> None:
-        vars(self)["ttl_s"] = seconds  # like a plain attribute, so that `mock.patch.object` can restore it
+        # Stored like a plain attribute, so that `mock.patch.object` can restore it.
+        vars(self)["ttl_s"] = None if seconds is None else as_ttl_s("lease", seconds)
 
     @property
     def _given_ttl_s(self) -> float | None:
@@ -256,7 +260,7 @@ class Lease:
         again, a lock that its holder considers lost would never be released.
         """
         sent = now_s()
-        await self.food.renew(self, self.remaining_s)
+        await self.food.renew(self, max(0.0, self.remaining_s))
         expires_at = sent + self.ttl_s
         if ended.is_set() or not self.held:
             raise LeaseLost("this client's lease is lost: it expired before its renewal was confirmed")
@@ -338,6 +342,12 @@ class Lease:
                 return
 
 
+def as_lease(op: str, given: object) -> Lease:
+    if not isinstance(given, Lease):
+        raise invalid(op, "lease", "the result of this kind of client's `lease` method", given)
+    return given
+
+
 class Term:
     """One holding of a lock, or one period as an election's leader. It is unrelated to Raft's term.
 
@@ -358,7 +368,7 @@ class Term:
         If that lease was lost meanwhile, the lock counts as lost at once. Earlier holdings of the same key are marked
         as lost.
         """
-        self.key: bytes = to_bytes(key)
+        self.key = as_key("Term", key)
         self.token = token
         self.lease_number = number
         self._lease = lease
@@ -384,6 +394,7 @@ class Term:
         Returns:
             Whether it is still held, which means that the wait timed out.
         """
+        seconds = as_seconds("wait", "seconds", seconds)
         return await wait_while(lambda: self.held, self._over, math.inf if seconds is None else seconds)
 
     async def end(self) -> None:
@@ -488,7 +499,7 @@ async def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = No
     """
     claim = Claim(lease)
     try:
-        term = await claim.acquire(to_bytes(key), name, wait_s)
+        term = await claim.acquire(as_key("lock", key), name, wait_s)
         assert term
         return term
     except BaseException:
@@ -500,7 +511,10 @@ class Locking:
     """The context manager that `Client.lock` returns. It acquires the lock on entry and releases it on exit."""
 
     def __init__(self, key: Text, name: Text, lease: Lease, wait_s: float | None):
-        self._key, self._name, self._lease, self._wait_s = key, name, lease, wait_s
+        self._key = as_key("lock", key)
+        self._name = as_value("lock", self._key, name, "name")
+        self._lease = as_lease("lock", lease)
+        self._wait_s = as_seconds("lock", "wait_s", wait_s)
         self._term: Term | None = None
 
     async def __aenter__(self) -> Term:
@@ -526,14 +540,14 @@ class Locking:
             self._lease.free(term.key, term.token)
 
 
-async def terms(key: Text, name: Text, lease: Lease) -> AsyncIterator[Term]:
+async def terms(key: bytes, name: bytes, lease: Lease) -> AsyncIterator[Term]:
     """Campaign in the election `key`, and yield a `Term` (one period as the leader) each time this process wins.
 
     After each period ends, campaign again, replacing a lost lease, until the lease is ended. Breaking out of the
     iteration does not resign. So a later call with the same lease, key and name yields the ongoing period again,
     instead of waiting forever for its own key to disappear.
     """
-    which = to_bytes(key), to_bytes(name)
+    which = key, name
     lease.stopped = False
     while not lease.stopped:
         claim = Claim(lease)
@@ -544,7 +558,7 @@ async def terms(key: Text, name: Text, lease: Lease) -> AsyncIterator[Term]:
             else:
                 known = None
                 await lease.renew_lost()
-                term = await claim.acquire(which[0], name, give_up=lambda: which in lease.left)
+                term = await claim.acquire(key, name, give_up=lambda: which in lease.left)
             if term:
                 yield (known := term)  # one step, so that no exception finds `known` set before the hand-over
                 await term.wait()
@@ -623,7 +637,7 @@ class Queue:
 
     def __init__(self, food: Keys, name: Text):
         self._food = food
-        self._name: bytes = to_bytes(name) + b"/"
+        self._name = as_key("queue", name, "name", 0, QUEUE_NAME_BYTES_MAX) + b"/"
 
     async def add(self, value: Text) -> None:
         """Add a job, and return once it is durable. Only jobs that are added concurrently may be reordered.
@@ -634,6 +648,7 @@ class Queue:
         Raises:
             NoSpace: The store has reached its quota, or the primary's disk is nearly full.
         """
+        value = as_value("add", self._name, value)
         number = f"{await self._food.revision():019}-{random.getrandbits(32):08x}"
         await self._food.put(self._name + b"waiting/" + number.encode(), value, only_if=0)
 
@@ -649,6 +664,7 @@ class Queue:
         Raises:
             LeaseLost: A job could not be reserved because the lease has ended or was never started.
         """
+        lease = as_lease("jobs", lease)
         while True:
             taken, revision = await self._food.snapshot(self._name + b"taken/")
             ids = {item.id for item in taken}

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from operator import index
 from typing import Any, Literal, NamedTuple, Protocol, SupportsIndex, TypeAlias
 
+from food.client.arguments import as_choice, as_key, as_lease_number, as_value, invalid
+
 Text: TypeAlias = str | bytes  # a str is encoded as UTF-8
-
-
-def to_bytes(text: Any) -> Any:
-    """Encode a str as UTF-8, and return any other value unchanged.
-
-    retry.py rejects values of the wrong type later, when it can name the argument.
-    """
-    return text.encode() if isinstance(text, str) else text
+TARGETS = ("value", "revision", "created", "version", "lease")
+RELATIONS = ("=", "!=", "<", ">")
 
 
 class Condition(NamedTuple):
@@ -47,14 +42,15 @@ class Condition(NamedTuple):
         return self
 
     def packed(self) -> list[Any]:
-        """Return the condition in its wire format."""
-        operand = self.operand
-        return [
-            self.target,
-            self.relation,
-            to_bytes(operand) if isinstance(operand, str | bytes) else index(operand),
-            to_bytes(self.key),
-        ]
+        """Check the fields, and return the condition in its wire format."""
+        key = as_key("Condition", self.key)
+        target = as_choice("Condition", "target", self.target, TARGETS)
+        relation = as_choice("Condition", "relation", self.relation, RELATIONS)
+        if target == "value":
+            return [target, relation, as_value("Condition", key, self.operand, "operand"), key]
+        if not hasattr(type(self.operand), "__index__"):
+            raise invalid("Condition", "operand", f"an integer, to be compared with the key's {target}", self.operand)
+        return [target, relation, as_lease_number("Condition", self.operand, "operand"), key]
 
 
 class Checkable(Protocol):
@@ -64,6 +60,15 @@ class Checkable(Protocol):
     """
 
     def unchanged(self) -> Condition: ...
+
+
+def as_condition(op: str, name: str, given: object) -> Condition:
+    """Return the condition of a `Checkable`. Raise BadRequest for any other object."""
+    unchanged = None if isinstance(given, type) else getattr(given, "unchanged", None)
+    condition = unchanged() if callable(unchanged) else None
+    if not isinstance(condition, Condition):
+        raise invalid(op, name, "a Condition, an Item or a Term", given)
+    return condition
 
 
 def at_revision(key: Text, revision: int) -> Condition:

@@ -11,7 +11,9 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from food.client.arguments import as_list, invalid
 from food.client.endpoints import local_socket, require_linux, split_endpoints
+from food.client.errors import BadRequest
 from food.shared.host.inherited import ENDPOINTS_VARIABLE, KEY_FILE_VARIABLE
 
 NO_VARIABLES: Mapping[str, str] = {}  # for a client that belongs to this machine's store, whatever it has inherited
@@ -43,6 +45,29 @@ def resolve_target(
     key_file = named_key_file(key_file, variables)
     endpoints = named_endpoints(endpoints, node_id, variables)
     return Target(endpoints or [local_socket(node_id)], node_id, key_file)
+
+
+def as_target_arguments(
+    endpoints: object, node_id: object, key_file: object
+) -> tuple[list[str] | None, str | None, str | None]:
+    """Check the types of an application's arguments for `resolve_target`, and convert paths to str."""
+    if endpoints == "":
+        endpoints = []  # `resolve_target` explains how to get the default
+    if isinstance(endpoints, str):
+        raise BadRequest(f"endpoints must be a list, not a string: write [{endpoints!r}]")
+    listed = None if endpoints is None else as_list("Client", "endpoints", endpoints)
+    return (
+        None if listed is None else [_as_setting("endpoints", endpoint) for endpoint in listed],
+        None if node_id is None else _as_setting("node_id", node_id),
+        None if key_file is None else _as_setting("key_file", key_file),
+    )
+
+
+def _as_setting(name: str, given: object) -> str:
+    setting = os.fspath(given) if isinstance(given, os.PathLike) else given
+    if not isinstance(setting, str):
+        raise invalid("Client", name, "a list of str" if name == "endpoints" else "a str", given)
+    return setting
 
 
 def named_endpoints(

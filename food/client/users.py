@@ -10,6 +10,22 @@ ROOT = "root"  # the role with all permissions, and the user that must have it w
 SHARED = "shared"  # the built-in user for clients that use the shared key or are in the group food
 KINDS = ("read", "write", "readwrite")  # indexed by `Permission.kind`
 TO_END = b"\0"
+CHANGES: dict[str, list[type]] = {  # the types of each change's arguments, as in wire-protocol.md
+    "enable": [],
+    "disable": [],
+    "add_user": [str, bytes],
+    "delete_user": [str],
+    "set_password": [str, bytes],
+    "add_key": [str, bytes],
+    "remove_key": [str, bytes],
+    "grant_role": [str, str],
+    "revoke_role": [str, str],
+    "add_role": [str],
+    "delete_role": [str],
+    "grant": [str, bytes, bytes, int],
+    "revoke": [str, bytes, bytes],
+    "load": [bytes],
+}
 
 
 class Permission(NamedTuple):
