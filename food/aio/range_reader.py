@@ -13,14 +13,11 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 from food.client.errors import Compacted, Refused, Unavailable
 from food.client.listing import PAGE_KEYS, ROW, Item, Selection, parse_export, parse_page, parse_rows
 from food.client.retry import Request
-
-if TYPE_CHECKING:
-    from food.aio.keys import Keys
 
 READ_AHEAD_BYTES_MAX = 8 * 1024 * 1024  # for an iterator, whose keys need not fit into memory
 ITEM_BYTES = 200  # the memory that an item takes besides its key and value
@@ -29,11 +26,17 @@ SPARE_EXPORT_WAIT_S = 1.0  # how long a listing that can go on without an export
 KEEP_EXPORT_S = 3.0  # a node drops an export 10 s after its last request
 
 
+class Run(Protocol):
+    """A function that sends a request, and returns its raw reply."""
+
+    async def __call__(self, request: Request, timeout_s: float | None = None) -> Any: ...
+
+
 class RangeReader:
     """One attempt to read the selected keys at one revision: `revision`, or the current one if that is 0."""
 
-    def __init__(self, food: Keys, selection: Selection, revision: int = 0):
-        self._food = food
+    def __init__(self, run: Run, selection: Selection, revision: int = 0):
+        self._run = run
         self._selection = selection
         self._is_revision_given = bool(revision)
         self.revision = revision
@@ -51,9 +54,8 @@ class RangeReader:
     async def begin_export(self, timeout_s: float | None = None) -> None:
         """Make a node retain the keys at its current revision. Call this before the first fetch."""
         assert not self.revision, "the export would have another revision"
-        selection = self._selection
-        request = Request("s" if selection.stale else "r", "export", (selection.start, selection.end))
-        self._export, self.revision, _ = parse_export(await self._food._run(request, timeout_s))
+        reply = await self._query("export", (self._selection.start, self._selection.end), timeout_s)
+        self._export, self.revision, _ = parse_export(reply)
 
     async def read_ahead(self, bytes_max: float) -> None:
         """Fetch keys until there are no more, or until they take `bytes_max` of memory."""
@@ -67,8 +69,8 @@ class RangeReader:
             while self.fetched:
                 yield self.fetched.popleft()
                 if self._export and not self.has_fetched_all and time.monotonic() > self._requested_at + KEEP_EXPORT_S:
-                    self._requested_at = time.monotonic()
-                    await self._food.keep_export(self._export, self._selection.stale)
+                    with suppress(Refused):  # chunk 0 does not exist, but requesting it resets the export's timer
+                        await self._query("export", (self._export, 0))
             if self.has_fetched_all:
                 return
             await self._fetch()
@@ -83,9 +85,8 @@ class RangeReader:
 
     async def _fetch_chunk(self) -> list[Item]:
         self._chunk_number += 1
-        self._requested_at = time.monotonic()
         try:
-            reply = await self._food._list("export", (self._export, self._chunk_number), self._selection.stale)
+            reply = await self._query("export", (self._export, self._chunk_number))
         except Refused:  # the export is lost, but the history may still have its revision
             self._export = ""
             return []
@@ -98,7 +99,7 @@ class RangeReader:
         selection = self._selection
         args = self._next_key, selection.end, min(self._items_left, PAGE_KEYS), selection.keys_only, self.revision
         try:
-            page = parse_page(await self._food._list("rows", args, selection.stale), self._next_key)
+            page = parse_page(await self._query("rows", args), self._next_key)
         except Refused as error:
             if error.code != "future" or self._is_revision_given:
                 raise
@@ -108,28 +109,32 @@ class RangeReader:
         self._next_key = page.next
         return page.items
 
+    async def _query(self, op: str, args: tuple[Any, ...], timeout_s: float | None = None) -> Any:
+        self._requested_at = time.monotonic()
+        return await self._run(Request("s" if self._selection.stale else "r", op, args), timeout_s)
 
-async def begin_listing(food: Keys, selection: Selection, read_ahead_bytes_max: float) -> RangeReader:
+
+async def begin_listing(run: Run, selection: Selection, read_ahead_bytes_max: float) -> RangeReader:
     """Return a reader that has fetched all selected keys, or the first `read_ahead_bytes_max` of them."""
     with suppress(Compacted):
-        paged = RangeReader(food, selection)
+        paged = RangeReader(run, selection)
         await paged.read_ahead(read_ahead_bytes_max)
         if paged.has_fetched_all:
             return paged
         try:
-            return await _begin_with_export(food, selection, read_ahead_bytes_max, SPARE_EXPORT_WAIT_S)
+            return await _begin_with_export(run, selection, read_ahead_bytes_max, SPARE_EXPORT_WAIT_S)
         except Unavailable:  # other clients are using all exports
             return paged
     for _ in range(EXPORT_TRIES - 1):
         with suppress(Compacted):
-            return await _begin_with_export(food, selection, read_ahead_bytes_max)
-    return await _begin_with_export(food, selection, read_ahead_bytes_max)
+            return await _begin_with_export(run, selection, read_ahead_bytes_max)
+    return await _begin_with_export(run, selection, read_ahead_bytes_max)
 
 
 async def _begin_with_export(
-    food: Keys, selection: Selection, read_ahead_bytes_max: float, wait_s: float | None = None
+    run: Run, selection: Selection, read_ahead_bytes_max: float, wait_s: float | None = None
 ) -> RangeReader:
-    reader = RangeReader(food, selection)
+    reader = RangeReader(run, selection)
     await reader.begin_export(wait_s)
     await reader.read_ahead(read_ahead_bytes_max)
     return reader
