@@ -20,7 +20,8 @@ pytestmark = [pytest.mark.cluster, only_long]
 
 
 def version_of(package: Path) -> str:
-    return package.name.split("_")[1]
+    """Return the version that food reports. A package has a tilde before `dev`, so that it sorts before the release."""
+    return package.name.split("_")[1].replace("~", ".")
 
 
 def test_the_pages_lead_from_no_food_to_the_first_write_to_a_newer_package_and_back(tmp_path: Path) -> None:
