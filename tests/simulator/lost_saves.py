@@ -20,7 +20,7 @@ DISTURB_MS_MAX = 700
 def lose_saves(node: Node, checkpoint: Disk, evidence: Disk | None = None) -> None:
     """Crash a node, and take its disk back to `checkpoint`. The watermark describes `evidence`, by default all saves.
 
-    A start is always evident, because the first save of a process renames the watermark file at once.
+    A start is always evident, because the first save of a process renames the watermark file.
     """
     starts, last = node.disk.starts, (evidence or node.disk).last
     node.crash()

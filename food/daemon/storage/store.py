@@ -399,7 +399,7 @@ class Store:
         except ValueError as error:
             raise classify(self.path, error) from error
         self.sync_time.observe(time.monotonic() - commit_started_s, self._db.uncheckpointed_bytes - former_bytes)
-        self._watermark.on_saved(save, self._db.checkpoints)
+        self._watermark.on_saved(save)
         self._db.uncheckpointed_bytes += SAVE_BYTES_MIN
         self.save_latency.observe(time.monotonic() - started_s)
 
@@ -501,11 +501,10 @@ class Store:
     # --- Between saves ---
 
     def checkpoint_if_due(self) -> None:
-        """Update the watermark and checkpoint the write-ahead log if they are due; delete an obsolete history file.
+        """Checkpoint the write-ahead log if that is due, and delete an obsolete history file.
 
         Call this after a loop iteration's saves, when nothing is waiting for the disk. Raises StoreBroken.
         """
-        self._watermark.rename_if_due()
         self._db.checkpoint_if_due()
         self.history.delete_one_obsolete_file()
 

@@ -53,7 +53,7 @@ def _save_in_two(store: Store, save: Save) -> None:
 
 
 def _save_after_watermark(store: Store, save: Save) -> None:
-    store._watermark.on_saved(save, store._db.checkpoints)
+    store._watermark.on_saved(save)
     _save(store, save)
 
 

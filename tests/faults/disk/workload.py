@@ -27,7 +27,7 @@ from food.core.raft.replica_state import Recovered, ReplicaState
 from food.core.raft.snapshot import SnapshotReceiver, SnapshotSender
 from food.core.state.machine import State
 from food.core.state.rows import Row, StateBuilder, StateMetadata
-from food.daemon.storage import database, segments, staging, store, watermark
+from food.daemon.storage import database, segments, staging, store
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.store import Store, quarantine
 
@@ -126,7 +126,6 @@ def small_limits(rng: Random) -> Iterator[None]:
         patch.object(staging, "DELETE_ROWS_MAX", 2),
         patch.object(segments, "SEGMENT_ROWS_MAX", 4),
         patch.object(segments, "SLACK_BYTES", 2_000),
-        patch.object(watermark, "RENAME_INTERVAL_S", 0),  # the calls must not depend on the time
     ):
         yield
 

@@ -3,7 +3,8 @@
 import os
 import shutil
 import sqlite3
-from contextlib import closing
+from contextlib import closing, suppress
+from random import Random
 
 import pytest
 from support.scrubbed_node import ScrubbedNode
@@ -14,14 +15,13 @@ from food.core.raft.ready import Save
 from food.core.raft.replica_state import FLUSH_MS
 from food.daemon.former_store import FormerStore
 from food.daemon.storage import history_files, watermark
-from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.store import Store
 
 
 @pytest.fixture
-def store(tmp_path, monkeypatch):
-    """An open store whose database file has the entries 1 to 3. No rename is ever due by time."""
-    monkeypatch.setattr(watermark, "RENAME_INTERVAL_S", float("inf"))
+def store(tmp_path):
+    """An open store whose database file has the entries 1 to 3."""
     (tmp_path / "live").mkdir()
     with closing(Store(tmp_path / "live", "n1")) as opened:
         opened.save(Save(entries=[bootstrap_entry(), *put_entries(2, 2)], promise=ONE, commit=1))
@@ -55,24 +55,41 @@ def test_the_first_save_after_a_checkpoint_is_missed_at_once(store, save):
     assert lost_saves(found) and (found.member.store, found.log.last.index) == (store_id, 3)
 
 
-def test_later_saves_are_missed_after_the_interval_and_cost_no_sync(store, monkeypatch):
+def test_the_watermark_costs_no_sync(store, monkeypatch):
     for name in ("fsync", "fdatasync"):
         monkeypatch.setattr(os, name, lambda _: pytest.fail("a sync besides SQLite's"))
-    store.save(Save(entries=put_entries(4, 1), commit=1))
-    wal_bytes = (wal := store.path.with_name("food.db-wal")).read_bytes()
-    store.save(Save(entries=put_entries(5, 1), commit=1))
-    assert watermark.read(wal.parent, store.recovered.member.store).last_index == 4
-    monkeypatch.setattr(watermark, "RENAME_INTERVAL_S", 0)
-    store.checkpoint_if_due()
-    monkeypatch.undo()
-    ((copy := crashed(store)) / wal.name).write_bytes(wal_bytes)
-    assert len(watermark.files(copy)) == 1 and lost_saves(reopen(copy)) == (1, 5)
+    for index in (4, 5):
+        store.save(Save(entries=put_entries(index, 1), commit=1))
+        assert watermark.read(store.path.parent, store.recovered.member.store).last_index == index
+    assert len(watermark.files(store.path.parent)) == 1
 
 
-def test_a_new_membership_is_missed_at_once(store):
-    store.save(Save(entries=put_entries(4, 1), commit=1))
-    store.save(Save(entries=[bootstrap_entry()._replace(index=5)], commit=1))
-    assert lost_saves(reopen(crashed(store, "food.db-wal"))) == (1, 5)
+@pytest.mark.parametrize("seed", range(3))
+def test_no_save_vanishes_unnoticed_if_the_log_is_cut_or_damaged_after_a_crash(store, seed):
+    rng = Random(seed)
+    last_index = 3
+    noticed_losses = 0
+    for _ in range(12):
+        if rng.random() < 0.15:
+            store.database.checkpoint()
+        entries = put_entries(last_index + 1, rng.randint(1, 3))
+        store.save(Save(entries=entries, commit=1))
+        last_index = entries[-1].index
+
+        wal = crashed(store) / "food.db-wal"
+        content = bytearray(wal.read_bytes())
+        offset = len(content) - 1 - rng.randrange(min(len(content), rng.choice((4_000, 40_000))))
+        if rng.random() < 0.5:
+            del content[offset:]
+        else:
+            content[offset] ^= 1 << rng.randrange(8)
+        wal.write_bytes(content)
+
+        with suppress(StoreCorrupt):
+            found = reopen(wal.parent)
+            assert lost_saves(found) == (None if found.log.last.index == last_index else (1, last_index))
+            noticed_losses += found.log.last.index < last_index
+    assert noticed_losses
 
 
 def test_a_longer_log_of_an_older_epoch_does_not_make_up_for_lost_commits(tmp_path):
