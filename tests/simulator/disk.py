@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from food.core.memory_budget import LARGE
-from food.core.raft.log import Log, unpack_members
+from food.core.raft.log import EpochStarts, Log, unpack_members
 from food.core.raft.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import Recovered
@@ -21,6 +21,7 @@ class Disk:
         self.promise: Epoch = NO_EPOCH
         self.base: Position = START
         self.base_members: MemberList | None = None
+        self.epoch_starts: EpochStarts = ()  # up to `base`
         self.entries: list[Entry] = []
         self.commit = 0
         self.metadata_rows: dict[str, tuple[int, str]] = {}
@@ -74,6 +75,7 @@ class Disk:
         if save.snapshot:
             snapshot = save.snapshot
             self.base, self.base_members, self.entries = snapshot.at, snapshot.members, []
+            self.epoch_starts = snapshot.epoch_starts
             self.applied, self.metadata = snapshot.at.index, snapshot.metadata
             builder = build_staged(self.staged)
             self.rows, self.records, self.staged = builder.rows, builder.records, []
@@ -102,6 +104,7 @@ class Disk:
                     self.records[number] = packed
         if save.compact:
             self._compact(*save.compact)
+            self.epoch_starts = save.epoch_starts
         self.commit = save.commit
         if former.epoch == self.promise:  # the real store's watermark would take a shorter log for lost saves
             assert self.last >= former, f"the log's end fell from {former} to {self.last} within the promised epoch"
@@ -153,7 +156,7 @@ class Disk:
         del self.history[whole:], self.marks[whole:]
         state.recent.resize(history_bytes)
         state.recent.restore(reversed(self.history), state.rows, state.compacted)
-        log = Log(self.base, self.base_members, self.entries)
+        log = Log(self.base, self.base_members, self.entries, self.epoch_starts)
         return Recovered(self.member, self.starts, self.promise, log, self.commit, state, dict(self.metadata_rows))
 
 

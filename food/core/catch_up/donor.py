@@ -232,7 +232,8 @@ class Donor:
         local = self._local
         members = local.committed_members
         assert members is not None, "a committed log has a membership"
-        return SnapshotSender(local.log.position(local.commit), members, local.state.open_view())
+        at = local.log.position(local.commit)
+        return SnapshotSender(at, members, local.state.open_view(), local.log.epoch_starts(at.index))
 
     def _close_snapshot(self) -> None:
         if self._snapshot:

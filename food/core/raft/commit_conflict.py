@@ -11,6 +11,7 @@ from food.conditions.catalog import Code, Condition
 from food.core.raft.local_metadata import DivergenceRecord
 from food.core.raft.messages import Append, Chunk, FetchReply, Heartbeat, Member, Position
 from food.core.raft.replica_state import ReplicaState
+from food.core.raft.snapshot import unpack_header
 
 LogMessage = Append | Heartbeat | FetchReply | Chunk
 
@@ -23,6 +24,8 @@ def contradicts_commit(local: ReplicaState, message: LogMessage) -> bool:
     if isinstance(message, Heartbeat):
         position = message.last
     elif isinstance(message, Chunk):
+        if message.number == 0 and message.at.index > local.commit:
+            return _snapshot_lacks(message, local.log.position(local.commit))
         position = message.at
     elif message.entries and message.prev.index < local.commit:
         entry = message.entries[min(len(message.entries), local.commit - message.prev.index) - 1]
@@ -34,6 +37,19 @@ def contradicts_commit(local: ReplicaState, message: LogMessage) -> bool:
     if position.index < local.log.base.index:  # compacted here, but epochs never fall along a log
         return position.epoch > local.log.base.epoch
     return not local.log.has(position)
+
+
+def _snapshot_lacks(header: Chunk, committed: Position) -> bool:
+    """Return whether a snapshot's header shows that its log had another entry in the place of `committed`."""
+    try:
+        starts = unpack_header(header.at, header.data).epoch_starts or (header.at,)
+    except ValueError:
+        return False  # the fetcher rejects this snapshot, and says why
+    for start in reversed(starts):
+        if start.index <= committed.index:
+            return start.epoch != committed.epoch
+    # The list does not reach back that far, but epochs never fall along a log.
+    return starts[0].epoch < committed.epoch
 
 
 class CommitConflict:

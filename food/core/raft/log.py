@@ -6,18 +6,25 @@ epochs never decrease; the last membership in the log is in effect, whether or n
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable, Sequence
-from itertools import islice
+from itertools import islice, pairwise
+from operator import attrgetter
 from typing import Any
 
 import msgpack
 
-from food.core.raft.messages import MEMBERS, START, Entry, Member, MemberList, Position, data_bytes
+from food.core.raft.messages import MEMBERS, START, Entry, Epoch, Member, MemberList, Position, data_bytes
 from food.shared.wire.unpack import is_uint63, new, unpack_one
 
 MEMBERS_MAX = 1_000  # when decoding; Corosync's node lists are far shorter
 VERSION_DIGITS_MAX = 9
 ENTRY_BYTES = 160  # memory overhead per entry
+EPOCH_STARTS_MAX = 1_000  # about 45 bytes each, on disk and in a snapshot's header
+
+# The first position of each of a log's latest epochs, ascending and without a gap. They give the epoch of any entry
+# from the first position on, even a compacted one. Only that first position may lie after its epoch's real start.
+EpochStarts = tuple[Position, ...]
 
 
 def pack_members(members: MemberList) -> bytes:
@@ -55,6 +62,33 @@ def unpack_version(data: bytes) -> int:
     return int(data)
 
 
+def pack_epoch_starts(starts: EpochStarts) -> bytes:
+    packed: bytes = msgpack.packb([[*epoch, index] for epoch, index in starts])
+    return packed
+
+
+def unpack_epoch_starts(data: bytes) -> EpochStarts:
+    """Decode the result of `pack_epoch_starts`; raise ValueError if it is malformed."""
+    match unpack_one(data, EPOCH_STARTS_MAX):
+        case [_, *_] as values:
+            starts = tuple(map(_epoch_start, values))
+            if all(one.epoch < later.epoch and one.index < later.index for one, later in pairwise(starts)):
+                return starts
+    raise ValueError("malformed list of epochs: expected at least one, in ascending order")
+
+
+def _epoch_start(value: Any) -> Position:
+    match value:
+        case [number, str(candidate), index] if is_uint63(number) and is_uint63(index):
+            return Position(Epoch(number, candidate), index)
+    raise ValueError("malformed list of epochs: each must be [number, store ID, first index]")
+
+
+def leads_to(starts: EpochStarts, position: Position) -> bool:
+    """Return whether `position` lies in the last epoch of `starts`."""
+    return starts[-1].epoch == position.epoch and starts[-1].index <= position.index
+
+
 def _member(value: Any) -> Member:
     match value:
         case [str(node), str(store)]:
@@ -65,8 +99,16 @@ def _member(value: Any) -> Member:
 class Log:
     """Entries from `base.index` + 1 to `last.index`. The first index is 1."""
 
-    def __init__(self, base: Position = START, members: MemberList | None = None, entries: Iterable[Entry] = ()):
+    def __init__(
+        self,
+        base: Position = START,
+        members: MemberList | None = None,
+        entries: Iterable[Entry] = (),
+        epoch_starts: EpochStarts = (),
+    ):
+        """Create a log that continues after `base`. `epoch_starts` are those up to there, if they are known."""
         self.base = self.last = base
+        self._compacted_starts = epoch_starts or (base,)
         self._entries: list[Entry] = []
         self.appended_bytes = self._removed_bytes = 0  # of memory, approximately
         self._set_lists([(base.index, members)] if members else [])
@@ -107,6 +149,16 @@ class Log:
     def position(self, index: int) -> Position:
         """Return the (epoch, index) position of the entry at `index`, which may be the compacted base."""
         return self.base if index == self.base.index else new(Position, (self.entry(index).epoch, index))
+
+    def epoch_starts(self, index: int) -> EpochStarts:
+        """Return where the latest epochs begin, up to that of the entry at `index`, which may be the compacted base."""
+        starts = self._compacted_starts
+        assert leads_to(starts, self.base), f"the compacted log ends in {self.base}, not after {starts[-1]}"
+        last_epoch = self.position(index).epoch
+        while starts[-1].epoch < last_epoch:
+            first = self._entries[bisect_right(self._entries, starts[-1].epoch, key=attrgetter("epoch"))]
+            starts = (*starts, Position(first.epoch, first.index))[-EPOCH_STARTS_MAX:]
+        return starts
 
     def members_at(self, index: int) -> MemberList | None:
         """Return the membership in effect at log index `index`."""
@@ -168,6 +220,7 @@ class Log:
         """Discard the entries through `index`, which the state machine has already applied."""
         position, members = self.position(index), self.members_at(index)
         assert members is not None, "a committed log has a membership"
+        self._compacted_starts = self.epoch_starts(index)
         self._remove(0, index - self.base.index)
         self.base = position
         self._set_lists([(index, members), *((since, later) for since, later in self._lists if since > index)])
@@ -189,7 +242,7 @@ class Log:
             index, size = entry.index, size - ENTRY_BYTES - len(entry.data)
         return index
 
-    def reset(self, base: Position, members: MemberList) -> Sequence[Entry]:
+    def reset(self, base: Position, members: MemberList, epoch_starts: EpochStarts = ()) -> Sequence[Entry]:
         """Reset the log to start after a snapshot at position `base`, and return the entries that were kept.
 
         The entries after `base` are kept only if the log contains that position.
@@ -197,6 +250,7 @@ class Log:
         suffix = self._entries[base.index - self.base.index :] if self.has(base) else []
         self._remove(0, len(self._entries))
         self.base = self.last = base
+        self._compacted_starts = epoch_starts or (base,)
         self._set_lists([(base.index, members)])
         self.append(suffix)
         return suffix

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from food.core.raft.local_metadata import MetadataRows
+from food.core.raft.log import EpochStarts
 from food.core.raft.messages import COMMAND, Entry, Epoch, FetchChunk, MemberList, Message, Position
 from food.core.raft.promotions import Promotion
 from food.core.raft.snapshot import SnapshotHeader, StagedChunk
@@ -37,6 +38,7 @@ class Save:
     changes: Changes | None = None  # to the state tables
     promotions: tuple[Promotion, ...] = ()  # the promotion history, if it changed; never forces a transaction
     compact: tuple[Position, MemberList] | None = None  # remove entries through this position; the membership there
+    epoch_starts: EpochStarts = ()  # up to the position in `compact`, and saved only with it
     commit: int = 0  # saved with every transaction; only a committed membership change forces one
     commit_epoch: int = 0  # the epoch number of that entry, for the watermark
     members_committed: bool = False

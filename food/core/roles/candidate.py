@@ -294,6 +294,8 @@ class Candidate:
         self._count_votes(now_ms)
 
     def on_chunk(self, sender: Member, chunk: Chunk, now_ms: int) -> None:
+        if contradicts_commit(self._local, chunk):
+            return  # such a snapshot would overwrite committed entries: the fetch times out, and another voter is tried
         if self._fetcher and self._fetcher.source == sender:
             installed: Position | None = self._fetcher.on_chunk(chunk, now_ms)
             self.progress_ms = self._fetcher.progress_ms

@@ -10,7 +10,7 @@ import contextlib
 
 import msgpack
 
-from food.core.raft.log import unpack_members
+from food.core.raft.log import EPOCH_STARTS_MAX, unpack_members
 from food.core.raft.messages import MEMBERS, Entry, Epoch, Position
 from food.core.raft.replica_state import Recovered
 from food.core.state.rows import Row
@@ -60,6 +60,7 @@ class MendedStore(Store):
         applied = self._get_meta("state")[0]
         (epoch, base_index), packed_members = self._get_meta("base")
         position, base = Position(Epoch(*epoch), base_index), None
+        epoch_starts = self._get_epoch_starts(position)
         for first, last, data, stored_sum in self._db.execute("SELECT first, last, data, sum FROM log ORDER BY first"):
             entries = unpack_log_row(first, data)[1]
             is_damaged = stored_sum != checksum(first, data)
@@ -70,9 +71,11 @@ class MendedStore(Store):
             for entry in entries:
                 if entry.index > base_index and entry.kind == MEMBERS:
                     packed_members = entry.data
+                if entry.index > base_index and entry.epoch != epoch_starts[-1].epoch:
+                    epoch_starts = (*epoch_starts, Position(entry.epoch, entry.index))[-EPOCH_STARTS_MAX:]
             position = max(position, Position(entries[-1].epoch, last))
             if is_damaged:
-                base = position, unpack_members(packed_members)
+                base = position, unpack_members(packed_members), epoch_starts
         if base:
             self._db.execute("DELETE FROM log WHERE last <= ?", base[0].index)
             self._put_base(*base)

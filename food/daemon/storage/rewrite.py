@@ -256,6 +256,7 @@ class Rewrite(Store):
                 metadata_rows=local.metadata.to_rows(local.store),
                 promotions=local.promotion_history,
                 compact=(log.position(self._applied), members) if members else None,
+                epoch_starts=log.epoch_starts(self._applied),
                 commit=local.commit,
             )
         )

@@ -22,7 +22,16 @@ import msgpack
 
 from food.core.memory_budget import LARGE, MemoryBudget
 from food.core.raft.local_metadata import LocalMetadata, MetadataRows
-from food.core.raft.log import Log, pack_members, unpack_members, unpack_version
+from food.core.raft.log import (
+    EpochStarts,
+    Log,
+    leads_to,
+    pack_epoch_starts,
+    pack_members,
+    unpack_epoch_starts,
+    unpack_members,
+    unpack_version,
+)
 from food.core.raft.messages import (
     KIND_OF_ENTRY,
     NO_EPOCH,
@@ -86,6 +95,7 @@ SCHEMA = (
 )
 META_DEFAULTS = {"starts": 0, "promise": NO_EPOCH, "commit": 0, "base": [START, None], "state": [0, 0, "0"]}
 PROMOTION_HISTORY = "promotions"  # in `meta`: the most recent promotions, for operators
+EPOCH_STARTS = "epochs"  # in `meta`: where the epochs of the compacted log began (protocol.md, L8)
 REWRITE_DIRECTORY = "rewriting"  # holds the unfinished result of food/daemon/storage/rewrite.py
 METADATA_PREFIX = "seen "  # in `meta`, before each key of the local metadata: food/core/raft/local_metadata.py
 
@@ -131,6 +141,7 @@ class Store:
         self._flushed_bytes = 0  # the part of `written_bytes` that the state's tables reflect
         self._format = FORMAT
         self._base_index = 0  # the log on disk begins after it. After a rewrite, the log in memory begins earlier
+        self._epoch_starts: EpochStarts = ()  # as this process has last saved them
         self._finish_replacement()
         self.recovered = self._open(node)
         self.flushed_index = self.recovered.state.applied  # the state's tables reflect the log up to here
@@ -305,7 +316,8 @@ class Store:
         kept_bytes = 0 if self.low_memory else self.budget.kept_log
         (base_epoch, base_index), packed_members = self._get_meta("base")
         base_members = unpack_members(packed_members) if packed_members else None
-        log = Log(Position(Epoch(*base_epoch), base_index), base_members)
+        base = Position(Epoch(*base_epoch), base_index)
+        log = Log(base, base_members, epoch_starts=self._get_epoch_starts(base))
         commit = self._get_meta("commit")
         for row_commit, entries in self._saved_entries():
             commit = max(commit, row_commit)
@@ -315,6 +327,14 @@ class Store:
             if compact_to > log.base.index:
                 log.compact(compact_to)
         return log, commit
+
+    def _get_epoch_starts(self, base: Position) -> EpochStarts:
+        """Return where the epochs began in the log that is compacted up to `base`, as far as that is recorded."""
+        if self._db.execute("SELECT 1 FROM meta WHERE name = ?", EPOCH_STARTS).fetchone():
+            starts = unpack_epoch_starts(self._get_meta(EPOCH_STARTS))
+            if leads_to(starts, base):  # after a downgrade, 0.10.0 compacts the log without updating the row
+                return starts
+        return (base,)
 
     def _saved_entries(self) -> Iterator[tuple[int, tuple[Entry, ...]]]:
         """Verify each row of the log table, and yield (commit index when it was saved, its entries)."""
@@ -425,7 +445,7 @@ class Store:
             position, members = save.compact
             # The condition on `last` would suffice, but only `first` is indexed. Rows do not overlap.
             self._db.execute("DELETE FROM log WHERE first <= ?1 AND last <= ?1", position.index)
-            self._put_base(position, members)
+            self._put_base(position, members, save.epoch_starts)
         if save.changes or not save.entries:  # otherwise the log row has the commit index, which saves a page write
             self._put_meta("commit", save.commit)
         self._staging.cleanup_step()
@@ -468,7 +488,7 @@ class Store:
         self._db.execute("DELETE FROM log")
         self._segments = self._staging.install(snapshot)
         self._put_state(snapshot.at.index, snapshot.metadata)
-        self._put_base(snapshot.at, snapshot.members)
+        self._put_base(snapshot.at, snapshot.members, snapshot.epoch_starts)
 
     def _put_state(self, applied: int, metadata: StateMetadata) -> None:
         fields = [applied, metadata.revision, f"{metadata.hash:x}"]
@@ -478,9 +498,13 @@ class Store:
         self._put_meta("state", fields)
         self.flushed_index = applied
 
-    def _put_base(self, position: Position, members: MemberList) -> None:
+    def _put_base(self, position: Position, members: MemberList, epoch_starts: EpochStarts) -> None:
         self._put_meta("base", [position, pack_members(members)])
         self._base_index = position.index
+        epoch_starts = epoch_starts or (position,)
+        if epoch_starts != self._epoch_starts:  # the row can have many pages, and changes only after an election
+            self._put_meta(EPOCH_STARTS, pack_epoch_starts(epoch_starts))
+            self._epoch_starts = epoch_starts
 
     def _put_metadata_rows(self, rows: MetadataRows) -> None:
         for key, value in rows.items():
@@ -614,6 +638,7 @@ class Store:
         except (sqlite3.Error, OSError) as error:
             raise StoreBroken(f"replacing the damaged database failed: {describe(self.path, error)}") from error
         self._format, self._base_index = rewritten._format, rewritten._base_index
+        self._epoch_starts = rewritten._epoch_starts
         self.flushed_index = rewritten.flushed_index
         self._discard_repair_files()
 
