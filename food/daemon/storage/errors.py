@@ -57,7 +57,9 @@ class StoreOutOfMemory(StoreBroken):
 class StoreCorrupt(StoreBroken):
     """The disk returned data that food did not write. This node must not vote with it."""
 
-    keys: tuple[bytes, ...] = ()  # those in the damaged part, as far as they are known
+    def __init__(self, text: str, keys: tuple[bytes, ...] = ()):
+        super().__init__(text)
+        self.keys = keys  # those in the damaged part, as far as they are known
 
 
 class SegmentDamaged(ValueError):
@@ -110,9 +112,7 @@ def classify(path: Path, error: Exception) -> Exception:
     if isinstance(error, OSError) or (name and not name.startswith(DAMAGE)):
         return StoreBroken(describe(path, error))
     if isinstance(error, SegmentDamaged):
-        corrupt = StoreCorrupt(f"{path} is corrupt: {error}")
-        corrupt.keys = error.keys
-        return corrupt
+        return StoreCorrupt(f"{path} is corrupt: {error}", error.keys)
     if isinstance(error, sqlite3.Error | ValueError | TypeError | LookupError | AssertionError | ArithmeticError):
         return StoreCorrupt(f"{path} is corrupt: {describe_bad_data(error)}")
     return error

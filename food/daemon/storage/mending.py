@@ -29,6 +29,7 @@ class MendedStore(Store):
         if (stored_format := self._get_meta("format")) < FORMAT_SEGMENTS or stored_format not in FORMATS_READ:
             raise ValueError(f"a store of format {stored_format} cannot be mended")
         self._format = stored_format
+        self._db.begin_first_write()
         self._drop_damaged_applied_entries()
         damaged: dict[int, list[StateRow]] = {}
         for number, is_intact, rows in damaged_segments.read_newest_first(self._db):

@@ -26,6 +26,7 @@ def add_checksums(db: Database, defaults: Mapping[str, Any], known_start_prefix:
     """
     if "remembers" not in db.tables():  # only that variant has this table
         return
+    db.begin_first_write()
     for first, data, stored_sum in db.execute("SELECT first, data, sum FROM log").fetchall():
         if stored_sum != blake2b(data, digest_size=8, key=first.to_bytes(8, "big")).digest():
             raise ValueError(
@@ -47,6 +48,7 @@ def add_checksums(db: Database, defaults: Mapping[str, Any], known_start_prefix:
 
 def convert_to_segments(db: Database, segments: Segments) -> None:
     """Move the keys of a store of format 1 or 2 from one SQLite row each into segments."""
+    db.begin_first_write()
     for name in {*db.tables()} - {"meta", "log", "state", "sessions"}:  # staged and discarded tables
         db.execute(f"DROP TABLE {name}")
     db.execute(f"CREATE TABLE {SEGMENTS}")

@@ -58,7 +58,7 @@ from food.core.state.machine import IMPORT, Changes, State
 from food.core.state.rows import StateBuilder, StateMetadata
 from food.daemon.latency import Latency
 from food.daemon.net.wire import pack_runs, unpack_runs
-from food.daemon.storage import defragmenter, migrations, watermark
+from food.daemon.storage import defragmenter, migrations, sqlite_wal, watermark
 from food.daemon.storage.database import FILES, Database, checksum, verify
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, describe, is_damage
 from food.daemon.storage.history_files import HistoryFiles
@@ -185,17 +185,43 @@ class Store:
         # SQLite also reports corruption when a read fails (SQLITE_IOERR_CORRUPTFS). Then the data may be whole, and a
         # storage network can fail on every node at once. So only data that could be read, twice, counts as corrupt.
         self._db.check_readable()
-        return self._try_to_open(node)
+        try:
+            return self._try_to_open(node)
+        except StoreCorrupt as error:
+            damage = str(error)
+            keys = error.keys
+        with contextlib.suppress(StoreCorrupt):
+            if recovered := self._open_without_last_transaction(node):
+                return recovered
+        raise StoreCorrupt(damage, keys)
 
-    def _try_to_open(self, node: str) -> Recovered:
-        """Open the database and load it in one transaction. Raises StoreBroken or StoreCorrupt."""
+    def _open_without_last_transaction(self, node: str) -> Recovered | None:
+        """Drop the last transaction if a power loss may have torn it, and open the store. Return None if it was synced.
+
+        Raises StoreBroken or StoreCorrupt, and keeps the transaction, unless the rest is intact and has lost no saves.
+        """
+        wal = self.path.with_name(FILES[1])
+        try:
+            offset = sqlite_wal.find_unconfirmed_commit(wal)
+            if offset is None:
+                return None
+            with sqlite_wal.dropping_commit(wal, offset):
+                return self._try_to_open(node, may_lack_saves=False)
+        except OSError as error:
+            raise StoreBroken(describe(wal, error)) from error
+
+    def _try_to_open(self, node: str, *, may_lack_saves: bool = True) -> Recovered:
+        """Open the database, load it, and record this start in one transaction. Raises StoreBroken or StoreCorrupt."""
         self._db = Database(self.path)
         self._segments, self._staging = Segments(self._db), Staging(self._db)
         try:
-            self._db.open()
-            self._db.execute("BEGIN EXCLUSIVE")
+            self._db.open_for_reading()
             recovered = self._load(node)
-            if saved := self._watermark_above(recovered):
+            saved = self._watermark_above(recovered)
+            if saved and not may_lack_saves:
+                raise ValueError("the store is below its watermark")
+            self._record_start(recovered.starts)
+            if saved:
                 recovered = self._record_lost_saves(recovered, saved)
             self._db.execute("COMMIT")
             # SQLite syncs the directory for a new write-ahead log, but ignores a failure.
@@ -212,8 +238,9 @@ class Store:
             raise classify(self.path, error) from error
 
     def _load(self, node: str) -> Recovered:
-        """Create or upgrade the tables if necessary, count this start, and return the store's content."""
+        """Create or upgrade the tables if necessary, and return the store's content. Otherwise, this only reads."""
         if not self._db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
+            self._db.begin_first_write()
             self._create()
         migrations.add_checksums(self._db, META_DEFAULTS, METADATA_PREFIX)
         stored_format = self._get_meta("format")
@@ -225,16 +252,18 @@ class Store:
             )
         if stored_format < FORMAT_SEGMENTS:
             migrations.convert_to_segments(self._db, self._segments)
-        self._staging.discard()  # a partly received snapshot
         starts = self._get_meta("starts") + 1
-        self._put_meta("starts", starts)
         self._format = FORMAT
         if type(store := self._get_meta("store")) is not str:
             raise ValueError("the store ID saved in the database is invalid: it must be a string")
         with self._db.scanning():
-            recovered = self._recover(Member(node, store), starts)
+            return self._recover(Member(node, store), starts)
+
+    def _record_start(self, starts: int) -> None:
+        self._db.begin_first_write()
+        self._staging.discard()  # a partly received snapshot
+        self._put_meta("starts", starts)
         self._put_meta("format", self._format)  # only known after the log was read
-        return recovered
 
     def _watermark_above(self, recovered: Recovered) -> Watermark | None:
         """Return the store's watermark if it proves that the database has lost saves, else None."""
@@ -361,7 +390,8 @@ class Store:
         """
         if version >= CONFINEMENT_VERSION and self._format < FORMAT_CONFINEMENT:
             self._format = FORMAT_CONFINEMENT
-            self._put_meta("format", self._format)
+            if self._db.in_transaction:  # a start only reads at first, and leaves this to `_record_start`
+                self._put_meta("format", self._format)
 
     def _recover_state(self) -> State:
         state = State()

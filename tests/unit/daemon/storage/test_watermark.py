@@ -78,7 +78,8 @@ def test_no_save_vanishes_unnoticed_if_the_log_is_cut_or_damaged_after_a_crash(s
 
         wal = crashed(store) / "food.db-wal"
         content = bytearray(wal.read_bytes())
-        offset = len(content) - 1 - rng.randrange(min(len(content), rng.choice((4_000, 40_000))))
+        newest_write = content.index(entries[-1].data)
+        offset = rng.choice((newest_write, rng.randrange(newest_write)))
         if rng.random() < 0.5:
             del content[offset:]
         else:
