@@ -19,7 +19,7 @@ from simulator.disk import Disk
 
 from food.core.environment import Environment
 from food.core.raft import replica_state, snapshot
-from food.core.raft.log import pack_members
+from food.core.raft.log import EpochStarts, pack_members
 from food.core.raft.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.raft.peers import Peers
 from food.core.raft.ready import Save
@@ -47,6 +47,7 @@ class Contents(NamedTuple):
     promise: Epoch
     base: Position
     base_members: MemberList | None
+    epoch_starts: EpochStarts  # up to `base`
     entries: tuple[Entry, ...]
     commit: int
     metadata_rows: dict[str, tuple[int, str]]
@@ -63,11 +64,11 @@ class Contents(NamedTuple):
         return self._replace(member=found.member if self.member is None else self.member) == found
 
 
-BLANK = Contents(None, 0, NO_EPOCH, START, None, (), 0, {}, (0, StateMetadata(0, 0)), {}, {})
+BLANK = Contents(None, 0, NO_EPOCH, START, None, (START,), (), 0, {}, (0, StateMetadata(0, 0)), {}, {})
 
 
 def contents_of(disk: Disk) -> Contents:
-    log = disk.base, disk.base_members, tuple(disk.entries), disk.commit
+    log = disk.base, disk.base_members, disk.epoch_starts or (disk.base,), tuple(disk.entries), disk.commit
     state = (disk.applied, disk.metadata), dict(disk.rows), dict(disk.records)
     return Contents(disk.member, disk.starts, disk.promise, *log, dict(disk.metadata_rows), *state)
 
@@ -81,6 +82,7 @@ def to_disk(contents: Contents) -> Disk:
         dict(contents.rows),
         dict(contents.records),
     )
+    disk.epoch_starts = contents.epoch_starts
     disk.applied, disk.metadata = contents.applied
     return disk
 
@@ -94,6 +96,7 @@ def recovered_contents(found: Recovered) -> Contents:
         found.promise,
         log.base,
         log.members_at(log.base.index),
+        log.epoch_starts(log.base.index),
         entries,
         found.commit,
         found.metadata_rows,
