@@ -801,6 +801,13 @@ def lost_saves(sample):
         compress_store(Path(name), sample / "marked")
 
 
+def epoch_starts(sample):
+    """Write a store whose whole log is compacted, so that only the row `epochs` shows where its epoch began."""
+    with scrubbed_node() as node:
+        rewrite(node)
+        compress_store(node.store.path.parent, sample / "compacted")
+
+
 def scrub_record(sample):
     """Write two findings, a check that ended a minute earlier, and the position of the next check."""
     from food.daemon.scrub.record import DISK, MEMORY, ScrubRecord
