@@ -77,6 +77,7 @@ class Save:
             or self.metadata_rows
             or self.truncate_from is not None
             or self.compact
+            or self.epoch_starts
             or self.members_committed
         )
 

@@ -134,6 +134,7 @@ SAVED_FIELDS = [
     ("truncate_from", 6, True),
     *((name, Mock(), True) for name in ("promise", "metadata_rows", "members_committed", "snapshot")),
     *((name, Mock(), False) for name in ("staged", "history", "changes", "compact", "promotions", "commit_epoch")),
+    ("epoch_starts", Mock(), False),
 ]
 
 
