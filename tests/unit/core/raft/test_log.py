@@ -5,7 +5,18 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from food.core.raft.log import ENTRY_BYTES, Log, pack_members, pack_version, unpack_members, unpack_version
+from food.core.raft.log import (
+    ENTRY_BYTES,
+    EPOCH_STARTS_MAX,
+    Log,
+    leads_to,
+    pack_epoch_starts,
+    pack_members,
+    pack_version,
+    unpack_epoch_starts,
+    unpack_members,
+    unpack_version,
+)
 from food.core.raft.messages import START, Entry, Epoch, Kind, Member, MemberList, Position
 
 ONE, TWO = Epoch(1, "a"), Epoch(2, "b")
@@ -258,3 +269,52 @@ def test_a_log_version_is_a_decimal_number_of_at_most_nine_digits() -> None:
 
 def test_a_log_begins_with_the_membership_of_its_compacted_part() -> None:
     assert Log(Position(ONE, 1), FIRST).members == FIRST
+
+
+def test_the_starts_of_epochs_outlast_compactions_and_snapshots() -> None:
+    log = Log(entries=[members(1, FIRST), command(2), command(3, TWO), command(4, TWO)])
+    starts = (START, Position(ONE, 1), Position(TWO, 3))
+    assert [log.epoch_starts(index) for index in range(5)] == [starts[:count] for count in (1, 2, 2, 3, 3)]
+    for index in (2, 3, 4):
+        log.compact(index)
+        assert log.epoch_starts(4) == starts
+    assert Log(log.base, FIRST, epoch_starts=starts).epoch_starts(4) == starts
+    assert Log(log.base, FIRST).epoch_starts(4) == (log.base,)
+
+    log.reset(Position(TWO, 8), FIRST, starts)
+    assert log.epoch_starts(8) == starts
+    log.reset(Position(TWO, 9), FIRST)
+    assert log.epoch_starts(9) == (Position(TWO, 9),)
+
+
+def test_only_the_latest_starts_of_epochs_are_kept_and_can_be_encoded() -> None:
+    last_index = EPOCH_STARTS_MAX + 5
+    later = [command(index, Epoch(index, "a")) for index in range(2, last_index + 1)]
+    starts = Log(entries=[members(1, FIRST), *later]).epoch_starts(last_index)
+    assert [start.index for start in starts] == [*range(6, last_index + 1)]
+    assert unpack_epoch_starts(pack_epoch_starts(starts)) == starts
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        7,
+        [],
+        [[2, "b"]],
+        [[2, b"b", 3]],
+        [[-2, "b", 3]],
+        [[2, "b", -3]],
+        [[2, "b", 2], [2, "b", 3]],
+        [[1, "a", 3], [2, "b", 3]],
+        [[1, "a", 1], [2, "b", 3], [1, "c", 4]],
+    ],
+)
+def test_malformed_starts_of_epochs_are_refused(value: object) -> None:
+    with pytest.raises(ValueError, match="malformed list of epochs"):
+        unpack_epoch_starts(msgpack.packb(value))
+
+
+def test_starts_of_epochs_lead_only_to_a_position_in_their_last_epoch() -> None:
+    starts = (Position(ONE, 1), Position(TWO, 3))
+    assert [leads_to(starts, Position(TWO, index)) for index in (2, 3, 4)] == [False, True, True]
+    assert not leads_to(starts, Position(ONE, 3))
