@@ -96,7 +96,7 @@ DEFECT_SEEDS: dict[str, DefectSeed] = {
     "alone_in_memory_only": DefectSeed(0, "pair", "Violation: the saved commit index is in the saved log"),
     "alone_without_a_new_list": DefectSeed(0, "pair", "Violation: a committed entry is on the disks of a major"),
     "alone_in_the_former_primarys_epoch": DefectSeed(5, "pair", "AssertionError: "),
-    "sole_member_leads_at_once": DefectSeed(4, "pair", "Violation: log matching: one position, one entry"),
+    "sole_member_leads_at_once": DefectSeed(19, "pair", "Violation: log matching: one position, one entry"),
     "any_stop_counts": DefectSeed(12, "pair", "Violation: one of two members continues alone only afte"),
     "another_operation_is_enough": DefectSeed(12, "pair", "Violation: one of two members continues alone only afte"),
     "fenced_although_it_never_left_corosync": DefectSeed(

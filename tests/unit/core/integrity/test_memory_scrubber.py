@@ -21,7 +21,7 @@ KEYS = [b"key %d" % number for number in range(8)]
 
 
 def scrubber_of(machine):
-    return MemoryScrubber(SimpleNamespace(state=machine.state, state_hashes={1_000: 1}))
+    return MemoryScrubber(SimpleNamespace(state=machine.state, state_hashes={1_000: 1}, recent_hashes=[(1_001, 2)]))
 
 
 def filled(log_version=3):
@@ -140,6 +140,7 @@ def test_a_row_that_is_overwritten_after_its_hash_was_damaged_loses_nothing():
     assert copy_of(machine.state).hash == wrong_hash ^ 1
     assert run_pass(scrubber) and scrubber.take_findings()
     assert machine.state.hash == wrong_hash ^ 1 and not scrubber._local.state_hashes
+    assert not scrubber._local.recent_hashes
 
 
 def test_two_wrong_bits_in_the_state_hash_are_damage():

@@ -39,6 +39,7 @@ class Leader(LocalMember):
     def hear_with_ack(self, sender=N2):
         self.hear(sender, membership_number=self.members.number)
         self.primary.on_ack(sender, Ack(EPOCH, self.local.commit, 0), self.now)
+        self.updater.on_digest_compared(sender, self.local.commit)
 
     def update(self, after_ms=0):
         """Return the membership that the primary appends after this time, or None."""
@@ -71,6 +72,24 @@ def waiting_to_rejoin(members=PLAIN_ALONE, sender=N2, is_serving=True):
 )
 def test_only_a_node_that_is_away_rejoins_by_itself(members, sender, is_serving, rejoins):
     assert bool(waiting_to_rejoin(members, sender, is_serving).update(1)) == rejoins
+
+
+@pytest.mark.parametrize(("offset", "rejoins"), [(-1, False), (0, True)])
+def test_the_states_must_have_agreed_at_or_after_the_entry_that_dropped_the_peer(offset, rejoins):
+    leader = waiting_to_rejoin()
+    leader.updater.on_digest_compared(N2, leader.local.log.members_index + offset)
+    assert bool(leader.update(1)) == rejoins
+
+
+def test_a_digest_without_a_poll_reply_belongs_to_no_process():
+    leader = Leader(PLAIN_ALONE)
+    leader.check(RUNNING)
+    leader.updater.on_digest_compared(N2, leader.local.commit)
+    leader.hear()
+    leader.primary.on_ack(N2, Ack(EPOCH, leader.local.commit, 0), leader.now)
+    assert leader.update() is None
+    leader.hear_with_ack()
+    assert leader.update()
 
 
 def test_nodes_rejoin_one_at_a_time():
