@@ -2,7 +2,7 @@
 
 The guardian persists this across restarts (food/guardian/startup/bootstrap_record.py). A quarantined store is also
 evidence, even without a guardian, and so is the store of a resource that was renamed or deleted. The core then never
-bootstraps automatically (food/core/failover/promotion_score.py).
+bootstraps automatically (food/core/raft/bootstrap.py).
 """
 
 from __future__ import annotations
@@ -68,7 +68,8 @@ class FormerStore:
         if not self._recorded and (self._had_own_store or health.replica.local.log.members):
             self._recorded = True
             pipe.send(had_store=True)
-        if self.recovery_commands and not self._logged and health.score_reason.code.has(Trait.AWAITS_OPERATOR):
+        is_empty = health.replica.local.log.members is None
+        if is_empty and not self._logged and health.score_reason.code.has(Trait.AWAITS_OPERATOR):
             self._logged = True
             log(health.score_reason.text)
 

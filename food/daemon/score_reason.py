@@ -6,9 +6,10 @@ from food.conditions.catalog import SILENT_PEER_CLAUSE, Code, Condition
 from food.conditions.entry import Kind
 from food.core.failover.promotion_score import Blocked, Obstacle, ScoreInputs, backup_score
 from food.core.raft import quorum
-from food.core.raft.bootstrap import HAD_STORE
+from food.core.raft.bootstrap import HAD_STORE, Evidence
 from food.core.raft.messages import START, Member, MemberList
 from food.core.two_nodes.peer_checks import FencingOutlook
+from food.shared.cluster.cluster_options import HAD_DATA
 from food.shared.wire.roles import Role
 
 PEER_SILENT = {
@@ -18,6 +19,7 @@ PEER_SILENT = {
     FencingOutlook.UNPROVEN: Code.PEER_SILENT_FENCING_UNPROVEN,
     FencingOutlook.LEFT: Code.PEER_SILENT_PACEMAKER_STOPPED,
 }
+RECORD_NAMES = {Evidence.CLONE: f"the clone's meta attribute {HAD_DATA}", Evidence.WITNESS: "the witness's record"}
 
 
 def explain(reason: Condition | Blocked, recovery_commands: str, orphan_commands: str = "") -> Condition:
@@ -53,6 +55,10 @@ def _explain_bootstrap(inputs: ScoreInputs, recovery_commands: str, orphan_comma
         code = Code.EMPTY_AWAITING_LOG if may_lead else Code.EMPTY_AWAITING_PRIMARY
         return code(node=with_data[0].member.node)
     missing = ", ".join(sorted({*nodes} - inputs.responsive_nodes))
+    if inputs.refuses_bootstrap in RECORD_NAMES and missing:
+        return Code.EMPTY_CLUSTER_AWAITING_PEERS(missing=missing)
+    if inputs.refuses_bootstrap in RECORD_NAMES:
+        return Code.CLUSTER_HAD_DATA(record=RECORD_NAMES[inputs.refuses_bootstrap], nodes=" ".join(nodes))
     if inputs.refuses_bootstrap and missing:
         return Code.EMPTY_AWAITING_PEERS(missing=missing)
     if inputs.refuses_bootstrap and orphan_commands:
@@ -64,8 +70,10 @@ def _explain_bootstrap(inputs: ScoreInputs, recovery_commands: str, orphan_comma
     if missing:
         code = Code.BOOTSTRAP_NEEDS_ALL if nodes == inputs.environment.nodes else Code.BOOTSTRAP_NEEDS_NAMED
         return code(nodes=", ".join(nodes), missing=missing)
-    differing = next(peer for peer in peers if peer.reply.nodes != nodes)
-    return Code.BOOTSTRAP_NODES_DIFFER(node=differing.member.node, nodes=", ".join(differing.reply.nodes))
+    if differing := next((peer for peer in peers if peer.reply.nodes != nodes), None):
+        return Code.BOOTSTRAP_NODES_DIFFER(node=differing.member.node, nodes=", ".join(differing.reply.nodes))
+    assert inputs.awaited_record is not None
+    return Code.BOOTSTRAP_AWAITS_RECORD(record=RECORD_NAMES[inputs.awaited_record], nodes=" ".join(nodes))
 
 
 def _explain_isolated_primary(inputs: ScoreInputs, members: MemberList) -> Condition:

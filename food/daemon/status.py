@@ -110,7 +110,7 @@ def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeSt
         witness_offered=replica.witness.offered_id,
         witness_address=health.witness_address or None,
         set_aside=None if members and local.store in members.stores else health.set_aside or None,
-        had_store=None if members else environment.had_store,
+        had_store=None if members else local.bootstrap.evidence is not None,
         members=tuple(replace(row, endpoint=_endpoint(row, local, transport)) for row in status.members),
         score=replica.desired_score.score,
         why=reason.text,

@@ -59,6 +59,7 @@ class DaemonLink:
         self.addresses: Addresses = {}  # of all nodes; empty until the hello packet is sent
         self.keys: Keys = None  # the encryption keys
         self._witness: Witness | None = None
+        self._clone_had_data: bool | None = None
         self._conditions: list[Condition] = []  # health problems
         self._cert_expiries: object = None
         self._is_gateway_starting = False
@@ -185,6 +186,7 @@ class DaemonLink:
         error = self._adoption.adopt()
         if error is None:
             self._reload(parameters)
+            self.send_clone_record()  # first, or the daemon could bootstrap on what it knew of an earlier resource
             self._daemon.send({"adopted": self._instance.resource})
         self._reconciler.outbox.reply(request_id, error)
 
@@ -202,6 +204,7 @@ class DaemonLink:
             "complaint_codes": [str(condition.code) for condition in conditions],
             "failures": self._files.failures,
             "had_store": self._bootstrap_record.had_store,
+            "clone_had_data": self._clone_had_data,
             "orphaned_stores": self._bootstrap_record.orphaned_stores,
             "witness": witness,
         }
@@ -218,6 +221,12 @@ class DaemonLink:
         if self.addresses and witness != self._witness:
             self._witness = witness
             self._daemon.send({"witness": witness})
+
+    def send_clone_record(self) -> None:
+        had_data = self._reconciler.clone_record.had_data
+        if self.addresses and had_data != self._clone_had_data:
+            self._clone_had_data = had_data
+            self._daemon.send({"clone_had_data": had_data})
 
     def send_health_changes(
         self, conditions: list[Condition], expiries: object, is_gateway_starting: bool, is_port_kept: bool

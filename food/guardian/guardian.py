@@ -416,6 +416,7 @@ class Guardian:
         """Carry out the reconciler's decisions: update the daemon, supervise the children and run the due jobs."""
         self.send_hello()  # only once: the daemon's initial settings
         self.daemon_link.send_addresses()
+        self.daemon_link.send_clone_record()
         if self.daemon.pid:
             self.witness_watch.begin_if_due(now)
         self.daemon_link.send_witness(self.witness_watch.witness)

@@ -15,6 +15,7 @@ from food.guardian.controllers import corosync
 from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import RETRY_S_MAX, Job, JobResult, Outbox
 from food.guardian.controllers.cib_version import CibReading, CibVersionController, get_cib_version, parse_cib_version
+from food.guardian.controllers.clone_record import CloneRecordController, get_clone, parse_clone, set_clone_record
 from food.guardian.controllers.cluster_status import ClusterStatusController, get_crm_mon
 from food.guardian.controllers.corosync import NodeListController
 from food.guardian.controllers.default_score import DefaultScoreController
@@ -60,6 +61,8 @@ CONCURRENT_KINDS = (
     "get_plan",
     "get_default_score",
     "set_default_score",
+    "get_clone",
+    "set_clone_record",
     "get_stall_successor",
     "get_stall_score",
     "get_fencing",
@@ -124,6 +127,7 @@ class Reconciler:
         self.cluster_status = ClusterStatusController(self.outbox, instance, CibReading(self.cib_version))
         # Maintains the permanent score of -INFINITY, which applies to a node while it has no other.
         self.default_score = DefaultScoreController(self.outbox, instance, self.nodes, self.attributes)
+        self.clone_record = CloneRecordController(self.outbox, self.attributes, CibReading(self.cib_version))
         self.stalls = StallController(self.outbox, instance, self.nodes, self.score, self.watchdog)
         self._controllers = (
             self.nodes,
@@ -134,6 +138,7 @@ class Reconciler:
             self.peer_checks,
             self.cluster_status,
             self.default_score,
+            self.clone_record,
             self.stalls,
         )
         self.other_members: list[str] = []  # node names, including members that were dropped while they are down
@@ -150,6 +155,8 @@ class Reconciler:
             "get_score": JobKind(QUERIES, tools.get_score, parse_score, score.on_checked),
             "set_default_score": JobKind(SETS, tools.set_default_score, parse_change, default_score.on_written),
             "get_default_score": JobKind(QUERIES, tools.get_default_score, parse_score, default_score.on_checked),
+            "get_clone": JobKind(QUERIES, get_clone, parse_clone, self.clone_record.on_read),
+            "set_clone_record": JobKind(SETS, set_clone_record, parse_change, self.clone_record.on_written),
             "set_attribute": JobKind(SETS, tools.set_attribute, parse_change, attributes.on_written),
             "delete_attribute": JobKind(DELETES, tools.delete_attribute, parse_deletion, attributes.on_written),
             "get_attribute": JobKind(QUERIES, tools.get_attribute, parse_attribute, attributes.on_checked),
@@ -187,6 +194,8 @@ class Reconciler:
         if role != "starting" and self.phase == "starting":
             self.phase = "up"
         self.stalls.is_primary = role == "primary"
+        if role == "primary":
+            self.clone_record.on_primary()
         self.default_score.set_peers(self.other_members if role == "primary" else [])
 
     def members_changed(self, voters: list[str], needed: int, away: list[str]) -> None:
@@ -269,6 +278,7 @@ class Reconciler:
         self.adopted = True
         self.score.reset()
         self.default_score.reset()
+        self.clone_record.reset()
 
     def finish_release(self, now: float) -> bool:
         """Finish detaching the daemon from its resource, if that is pending, and return whether it has just succeeded.
@@ -464,6 +474,7 @@ class Reconciler:
         is_running = self.phase == "up" and self.adopted and not self._killed
         if is_running:
             yield from self.cib_version.jobs(now)
+            yield from self.clone_record.jobs(now)
         if self.daemon_alive:
             yield from self.nodes.jobs(now)
         yield from self.score.jobs(now)  # only queries; the writes came above

@@ -1,4 +1,4 @@
-"""Tests the loss of both data directories: no empty cluster forms, and the commands in food-state restore all keys."""
+"""Tests the loss of all data: no empty cluster forms, and the commands in food-state restore all keys."""
 
 from __future__ import annotations
 
@@ -7,18 +7,23 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from cluster.operations import DATA, FOOD_LOG, RESOURCE, Cluster, assert_clean, new_cluster, pattern_of
+from cluster import recipes, takeovers
+from cluster.operations import CLONE, DATA, FOOD_LOG, RESOURCE, Cluster, assert_clean, new_cluster, pattern_of
 from cluster.outside import Units
 from cluster.pairs import assert_writes_wait, times_logged, wait_served
+from lab import layout
 from support.marks import only_long
 
 from food.conditions.catalog import Code
+from food.foodctl.interface import REFUSED
+from food.shared.cluster.cluster_options import HAD_DATA
 
 pytestmark = pytest.mark.cluster
 
 OLD = f"{DATA}.old"
 NOTE = f"/etc/food/{RESOURCE}.founded"
 WAITS = pattern_of(Code.ALL_STORES_LOST)
+REINSTALL = f"rm -r {DATA} /etc/food/{RESOURCE}.* /run/food/{RESOURCE}"
 NO_HISTORY = "can no longer be watched here"
 
 
@@ -34,6 +39,67 @@ def commands(cluster: Cluster) -> list[str]:
 def noted(cluster: Cluster) -> None:
     notes = [cluster.lab.path(node, NOTE) for node in cluster.hosts]
     cluster.wait(lambda: all("true" in note.read_text() for note in notes), "the notes of the founding")
+
+
+def wait_for_clone_record(cluster: Cluster) -> None:
+    query = ["cibadmin", "--query", "--xpath", f"//clone[@id='{CLONE}']/meta_attributes/nvpair[@name='{HAD_DATA}']"]
+    cluster.wait(lambda: cluster.lab.run(cluster.on()[0], query, check=False).returncode == 0, "the clone's record")
+
+
+def assert_nothing_is_served(cluster: Cluster, record: str, *nodes: str) -> None:
+    for node in nodes:
+        cluster.wait_state(node, Code.CLUSTER_HAD_DATA, record=record)
+        assert cluster.score(node) is None
+    assert "once had data" in cluster.foodctl("--timeout=2", "check", node=nodes[0], code=2).out
+    cluster.foodctl("member", "bootstrap", *nodes, node=nodes[0], code=REFUSED)
+
+
+def test_the_clone_records_that_it_has_had_data(settled_pair: Cluster) -> None:
+    wait_for_clone_record(settled_pair)
+    recipes.assert_sane(settled_pair)
+
+
+@only_long
+def test_the_default_setup_never_starts_empty_without_a_command(tmp_path: Path) -> None:
+    with takeovers.cluster_for("pair", tmp_path) as cluster:
+        cluster.operator("foodctl", "put", "lamp", "on")
+        wait_for_clone_record(cluster)
+        before = recipes.undisturbed(cluster)
+        for delete in (f"pcs resource meta {CLONE} {HAD_DATA}=", f"crm resource meta {CLONE} delete {HAD_DATA}"):
+            cluster.sh("n1", delete)
+            wait_for_clone_record(cluster)
+        cluster.settle()
+        assert recipes.undisturbed(cluster) == before
+        assert f"{HAD_DATA}=true" in cluster.operator("pcs", "resource", "config", CLONE)
+        cluster.sh("n1", "crm configure show >/run/shown && crm configure load update /run/shown")
+        cluster.sh("n1", "crm configure verify && pcs cluster verify --full")
+        assert HAD_DATA not in cluster.foodctl("doctor", code=0).out
+
+        # Both nodes are reinstalled, and the configuration is written anew. Only the witness remembers.
+        cluster.operator("pcs", "resource", "disable", RESOURCE, "--wait=60")
+        for node in cluster.hosts:
+            cluster.sh(node, REINSTALL)
+        cluster.sh("n1", f"pcs resource meta {CLONE} {HAD_DATA}= && pcs resource enable {RESOURCE}")
+        assert_nothing_is_served(cluster, "the witness's record", *cluster.hosts)
+        cluster.operator("foodctl", "member", "bootstrap", *cluster.hosts, "--yes")
+        cluster.wait_primary_not()
+        cluster.operator("foodctl", "put", "lamp", "off")
+        wait_for_clone_record(cluster)
+
+        # n2 is reinstalled, and n1 is removed before n2 has the data.
+        cluster.standby("n2")
+        cluster.operator("crm_resource", "--wait")
+        cluster.sh("n2", REINSTALL)
+        cluster.lab.shut_down("n1")
+        text = cluster.sh("n2", f"cat {layout.COROSYNC_CONF}")
+        text = re.sub(r"node \{[^}]*name: n1\b[^}]*\}|two_node: 1", "", text)
+        cluster.lab.run("n2", ["tee", layout.COROSYNC_CONF], input=text)
+        cluster.sh("n2", "corosync-cfgtool -R")
+        cluster.wait(lambda: "Quorate:          Yes" in cluster.sh("n2", "corosync-quorumtool || true"), "quorum")
+        cluster.sh("n2", "crm_node --force --remove n1 && pcs node unstandby n2")
+        assert_nothing_is_served(cluster, f"the clone's meta attribute {HAD_DATA}", "n2")
+        cluster.operator("foodctl", "member", "bootstrap", "n2", "--yes", node="n2")
+        cluster.wait(lambda: cluster.foodctl("put", "lamp", "new", node="n2").code == 0, "a write")
 
 
 @only_long

@@ -5,6 +5,7 @@ calls           one line for each call
 score           the promotion score of node n1; score.NODE is another node's
 floor           its permanent promotion score; floor.NODE is another node's
 attribute.NAME  a node attribute of n1; attribute.NAME.NODE is another node's
+clone           the clone's XML; without it, the CIB has no clone
 nodelist        Corosync's node list
 output.TOOL     what that tool prints first
 hang.TOOL       makes that tool hang; slow.TOOL makes it take 1.2 s; fail.TOOL makes it fail with the file's text
@@ -21,6 +22,7 @@ echo "$tool $*" >>calls
 [ ! -e "hang.$tool" ] || exec sleep 300
 [ ! -e "slow.$tool" ] || sleep 1.2
 if [ -e "fail.$tool" ]; then cat "fail.$tool" >&2; exit 1; fi
+case $* in *self::clone*) [ -e clone ] || exit 105; exec cat clone ;; esac
 [ ! -e "output.$tool" ] || cat "output.$tool"
 action= name= node= value= file=score
 while [ $# -gt 0 ]; do

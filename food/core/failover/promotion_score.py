@@ -16,6 +16,7 @@ from food.core.environment import Environment
 from food.core.failover.commit_stall import YIELD_MS, CommitStall
 from food.core.failover.slow_disk import SlowDisk
 from food.core.raft import quorum
+from food.core.raft.bootstrap import Evidence
 from food.core.raft.membership import RESPONSIVE_MS, is_learners_copy
 from food.core.raft.messages import START, Member, MemberList, TakeoverFlag
 from food.core.raft.peers import Peer, Peers
@@ -100,7 +101,8 @@ class ScoreInputs(NamedTuple):
     peers: Mapping[str, Peer]  # by store: those that replied recently. Empty for a primary that is not isolated
     environment: Environment
     unpaired_reason: str = ""  # why this member lost its pairing
-    refuses_bootstrap: bool = False  # this node had a store, and no operator has requested a bootstrap
+    refuses_bootstrap: Evidence | None = None  # shows that there was data, unless an operator has requested a bootstrap
+    awaited_record: Evidence | None = None  # this node must read it before it may bootstrap
     yield_reason: Condition | None = None  # why this primary offers its role although not isolated
     has_yielded: bool = False  # it gave up the role because it could not write, and no other node has taken it yet
     witness_refusal: Condition | None = None  # why the witness would not let this member continue alone
@@ -238,10 +240,12 @@ def _may_bootstrap(inputs: ScoreInputs) -> bool:
     If an operator has shortened that list, an omitted empty node that replies anyway blocks the bootstrap, because it
     reports the full list. Omitting it is then unnecessary: it is running, and can take part.
     """
+    if inputs.refuses_bootstrap or inputs.awaited_record:
+        return False
     all_agree = all(
         peer.reply.last == START and peer.reply.nodes == inputs.bootstrap_nodes for peer in inputs.peers.values()
     )
-    return all_agree and not inputs.refuses_bootstrap and {*inputs.bootstrap_nodes} <= inputs.responsive_nodes
+    return all_agree and {*inputs.bootstrap_nodes} <= inputs.responsive_nodes
 
 
 class ScoreKeeper:
@@ -339,6 +343,7 @@ class ScoreKeeper:
         isolated = primary is not None and leads and primary.is_isolated(now_ms)
         # Collect the peers that have replied recently, except for a healthy primary, whose score does not use them.
         peers = {} if leads and not isolated else self._countable_peers(now_ms)
+        is_empty = local.log.members is None
         return ScoreInputs(
             role=Role.BACKUP if as_backup else raft.role,
             lost_role=lost_role,
@@ -359,7 +364,8 @@ class ScoreKeeper:
             member=local.member,
             members=local.log.members,
             bootstrap_nodes=local.bootstrap.nodes,
-            refuses_bootstrap=local.bootstrap.refused,
+            refuses_bootstrap=local.bootstrap.evidence if is_empty and local.bootstrap.refused else None,
+            awaited_record=local.bootstrap.awaited_record if is_empty else None,
             peers=peers,
             environment=local.environment,
             unpaired_reason=self._pair.unpaired_reason,

@@ -237,7 +237,11 @@ class Candidate:
             return
         if sorted(member.node for member in votes) != list(nodes):
             return  # with a node missing, two groups of nodes could each bootstrap a cluster
-        assert not local.bootstrap.refused, "a node that had a store bootstraps only on request"
+        if local.bootstrap.refused:  # it has read a record since its own vote
+            self.failure = advice.VOTER_HAD_STORE.format(node=local.member.node)
+            return
+        if local.bootstrap.awaited_record:
+            return  # that record may show that the cluster has had data (M10)
         cluster_id = f"{local.store}-{local.incarnation}"
         self.first_membership = MemberList(number=1, cluster=cluster_id, members=tuple(sorted(votes)))
         self.won = True

@@ -300,10 +300,17 @@ class Witness:
 
     def start_due_call(self, now_ms: int) -> WitnessCall | None:
         """Return the call to make now, or None. The caller carries it out, and passes the result to `on_reply`."""
-        if self._id in (NO_WITNESS, UNKNOWN_WITNESS) or self._call or not (members := self._consulting_members()):
+        if self._id in (NO_WITNESS, UNKNOWN_WITNESS) or self._call:
             return None
-        record = self._next_record(members)
-        if self._called_ms is not None and now_ms - self._called_ms < self._interval_ms(members, record):
+        if members := self._consulting_members():
+            record = self._next_record(members)
+            interval_ms = self._interval_ms(members, record)
+        elif self._local.log.members is None and self._local.bootstrap.consults_witness:
+            record = None  # an empty node only reads whether the cluster has had data (M10)
+            interval_ms = CALL_INTERVAL_MS
+        else:
+            return None
+        if self._called_ms is not None and now_ms - self._called_ms < interval_ms:
             return None
         self._call_count = self._call_count + 1
         self._called_ms = now_ms
@@ -369,6 +376,7 @@ class Witness:
         former = self._record
         self._record = record
         self._revision = revision
+        self._local.bootstrap.on_witness_record(self._id, had_data=bool(record and record.cluster))
         members = self._local.committed_members
         if members and members.replaces and self._own_record(members) and not self._has_closed(members):
             self._local.save_metadata(self._local.metadata._replace(closed_cluster=members.cluster))

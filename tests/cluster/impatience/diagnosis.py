@@ -27,7 +27,7 @@ NODE_OFF = {
     "witness_refuses",
 }
 DISK_REPLACED = {"store_missing", "last_store"}
-ALL_DISKS_REPLACED = {"all_stores_lost"}
+ALL_DISKS_REPLACED = {"all_stores_lost", "cluster_had_data"}
 CAUSES = NO_QUORUM | NODE_OFF | DISK_REPLACED | ALL_DISKS_REPLACED
 
 

@@ -7,6 +7,7 @@ from math import inf
 
 from food.guardian.cli_runner import CliProcess
 from food.pacemaker.tools import EXIT_NO_SUCH
+from food.shared.cluster.cluster_options import HAD_DATA
 
 NAMES = (
     "crm_master",
@@ -26,6 +27,7 @@ class NodeState:
 
     attributes: dict = field(default_factory=dict)
     default_score: str = ""
+    clone_had_data: bool = False  # the clone's meta attribute, in this node's copy of the CIB
     role: str = "stopped"  # or "backup", "promoted"
     failed: int = 0  # how often the current failure was reported to Pacemaker
     lost: bool = False
@@ -60,6 +62,12 @@ def run_command(cib, own, argv):
                 return (0, node.attributes[name]) if name in node.attributes else (EXIT_NO_SUCH, "")
             node.attributes.pop(name, None)
             node.attributes |= {} if "-D" in options else {name: options.get("-v") or options["-U"]}
+        case "crm_resource" if "--meta" in options:
+            for state in cib.values():
+                state.clone_had_data = True
+        case "cibadmin" if "self::clone" in argv[-1]:
+            record = f'<nvpair name="{HAD_DATA}" value="true"/>' if node.clone_had_data else ""
+            return 0, f'<clone id="food-clone"><meta_attributes>{record}</meta_attributes></clone>'
         case "crm_resource":
             node.failed += node.role != "stopped"
         case "cibadmin" if argv[-1] == "/cib":

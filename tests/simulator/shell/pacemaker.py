@@ -81,7 +81,12 @@ class Pacemaker:
         yield from self._sim.sleep(self._sim.rng.uniform(1, 5))
         state = self._cib[name]
         self._cib[name] = NodeState(
-            default_score=state.default_score, lost=True, fenced=True, fencings=state.fencings + 1, last=state.last
+            default_score=state.default_score,
+            clone_had_data=state.clone_had_data,
+            lost=True,
+            fenced=True,
+            fencings=state.fencings + 1,
+            last=state.last,
         )
 
     def _start(self, name):

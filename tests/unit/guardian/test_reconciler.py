@@ -54,13 +54,15 @@ def run(reconciler: Reconciler, now: float, found: dict[str, Any] | None = None,
         usual = True if job.kind == "get_history" else reconciler.score.desired
         end(reconciler, job, now, (found or {}).get(job.kind + job.name, usual), fails=job.kind == fails)
         assert len(done) < 50
-    return [name for name in done if name not in ("list_nodes", "get_cib_version") and "_default_score" not in name]
+    routine = ("list_nodes", "get_cib_version", "get_clone")
+    return [name for name in done if name not in routine and "_default_score" not in name]
 
 
 def first_job_after_the_version(reconciler: Reconciler, now: float) -> Job | None:
-    """Begin the query of the CIB's version, which delays no other job, and return the next job."""
+    """Begin the queries of the CIB's version and of the clone, which delay no other job, and return the next job."""
     assert reconciler.next_job(now).kind == "get_cib_version"
-    return reconciler.next_job(now)
+    job = reconciler.next_job(now)
+    return reconciler.next_job(now) if job and job.kind == "get_clone" else job
 
 
 def others_run(reconciler: Reconciler, now: float) -> None:
@@ -75,7 +77,7 @@ def end(reconciler: Reconciler, job: Job, now: float, found: Any = "", *, fails:
         reconciler.on_job_done(job, 1, "", "tool: broken", now)
     elif job.kind == "list_nodes":
         reconciler.on_job_done(job, 0, NODES, "", now)
-    elif found is None or found is False:
+    elif found is None or found is False or job.kind == "get_clone":
         reconciler.on_job_done(job, EXIT_NO_SUCH if "get" in job.kind else 0, "", "", now)
     else:
         reconciler.on_job_done(job, 0, f"{found}\n", "", now)
