@@ -130,7 +130,7 @@ def _describe_contents(client: Client) -> str:
     if any(lease in RESTORE_LEASES for lease in leases):
         text += ", from an unfinished restore of another file (see foodctl status)"
     elif not keys:
-        text += " (see foodctl lease list)"
+        text += " (end them with foodctl lease list and foodctl lease revoke)"
     return f"{text}, but this restore needs one without any"
 
 
