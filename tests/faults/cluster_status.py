@@ -12,7 +12,7 @@ from support.paths import ROOT
 CIBADMIN = """#!/bin/sh
 [ "$*" = --query ] && exec cat "$FAKE_TOOLS/cib.xml"
 case $* in *--no-children*"@uname='n1'"*) suffix= ;; *--no-children*"@uname='n2'"*) suffix=.n2 ;;
-    *--no-children*"@uname='n3'"*) suffix=.n3 ;; *) exit 0 ;; esac
+    *--no-children*"@uname='n3'"*) suffix=.n3 ;; *self::clone*) exit 105 ;; *) exit 0 ;; esac
 cd "$FAKE_TOOLS" || exit 1
 read -r operation <operation$suffix
 echo "<xpath-query><node_state in_ccm='true' crmd='online' join='member' expected='member'/>"
