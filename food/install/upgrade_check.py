@@ -26,6 +26,7 @@ from food import PREVIOUS_RELEASE
 RUN = Path("/run/food")
 WITNESS_LOCK = Path("/var/lib/food-witness/run/daemon.lock")  # of food-witness.service
 UNIT_OPTIONS = Path("/etc/default")
+BACKUP_SUFFIXES = ("~", ".bak", ".old", ".orig", ".save")  # of copies made while editing such a file  # compat: 0.10
 # Where `food install`, a deb package and an RPM package put the library. The first one hides the others.
 LIBRARIES = ("usr/local/lib/food", "usr/lib/python3/dist-packages", "usr/lib/python3.*/site-packages")
 COMMAND_PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -204,7 +205,8 @@ def _check_etcd_ports(resources: dict[str, Parameters]) -> Iterator[str]:  # com
                 f"run pcs resource update {name} etcd_local=open && crm_resource --wait",
             )
     for path in sorted(UNIT_OPTIONS.glob("food@*")):
-        if path.is_file() and _relies_on_open_port(_read_unit_options(path)):
+        is_backup = path.name.endswith(BACKUP_SUFFIXES) and path.name.removeprefix("food@") not in resources
+        if path.is_file() and not is_backup and _relies_on_open_port(_read_unit_options(path)):
             yield _open_port_refusal(
                 str(path),
                 "add --etcd-local group to FOOD_OPTIONS on every node",

@@ -132,3 +132,10 @@ def test_a_units_options_are_checked_even_without_the_cib(node, tmp_path, text, 
     refusal, warning = check()
     assert ("--etcd-local group" in refusal and "--etcd-local open" in refusal) if is_refused else not refusal
     assert "etcd_local=open" in warning
+
+
+@pytest.mark.parametrize("suffix", ["~", ".bak"])
+def test_the_backup_of_an_edited_options_file_is_not_refused(node, tmp_path, suffix):  # compat: 0.10
+    (tmp_path / f"food@a{suffix}").write_text("FOOD_OPTIONS=--etcd-port 2379\n")
+    (tmp_path / "food@a").write_text("FOOD_OPTIONS=--etcd-port 2379 --etcd-local group\n")
+    assert check() == Outcome()
