@@ -10,7 +10,7 @@ from support.blank import blank, blank_state
 from support.commands import FIRST_EPOCH, Machine, put_entry
 from support.next_version import NEXT, with_replace
 from unit.core.clusters import bootstrapped
-from unit.core.roles.test_primary_rules import Leader
+from unit.core.roles.leader import Leader
 
 from food.core.catch_up.fetcher import Fetcher
 from food.core.environment import Environment
@@ -139,6 +139,22 @@ def test_while_a_member_is_away_the_version_stays() -> None:
     sim.promote("n1", "n1", "n3")
     sim.run(2_000, "n1", "n3")
     assert sim.replica("n1").local.state.log_version == 1
+
+
+def test_a_stopped_member_may_go_back_although_it_has_reported_the_newer_version() -> None:
+    sim = bootstrapped(3, log_version=1)
+    for name in ("n1", "n2"):
+        sim.upgrade(name, 2)
+    sim.promote("n1")
+    sim.run(500)
+    sim.node("n2").crash()
+    sim.run(2_000, "n1", "n3")
+    sim.upgrade("n3", 2)
+    sim.run(1_000, "n1", "n3")
+    assert sim.replica("n1").local.state.log_version == 1
+    sim.upgrade("n2", 2)
+    sim.run(1_000)
+    assert sim.replica("n1").local.state.log_version == 2
 
 
 def test_restarted_member_announces_its_supported_version_again() -> None:

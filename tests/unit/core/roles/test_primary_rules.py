@@ -2,51 +2,18 @@
 
 import pytest
 from simulator.node import NO_SPACE
-from support.commands import command, put
-from unit.core.member import N1, N2, N3, PLAIN, PLAIN_ALONE, LocalMember
+from support.commands import put
+from unit.core.member import N2, N3, PLAIN, PLAIN_ALONE, LocalMember
+from unit.core.roles.leader import EPOCH, Leader
 
-from food.core.raft.messages import Ack, Append, Epoch
-from food.core.requests.quota import Quota
+from food.core.raft.messages import Ack, Append
 from food.core.roles import primary as primary_module
-from food.core.roles.primary import PLAINTEXT_REFUSAL, READ_MS_MAX, Primary
+from food.core.roles.primary import PLAINTEXT_REFUSAL, READ_MS_MAX
 from food.core.state.commands import LOG_VERSION, MIN_LOG_VERSION
 from food.core.state.users import Table
 from food.core.two_nodes.fenced_leases import FencedBoot
 
-EPOCH = Epoch(2, N1.store)
 LEASE, TTL_MS = 7, 5_000
-
-
-class Leader(LocalMember):
-    def __init__(self, members=PLAIN, is_serving=True, log_version=2, **environment):
-        super().__init__(members, nodes=3)
-        self.local.replace_environment(self.local.environment._replace(**environment))
-        self.local.promise_epoch(EPOCH)
-        self.quota = Quota(self.local)
-        self.primary = Primary(self.local, EPOCH, 0, self.quota)
-        self.primary.begin(None)
-        if log_version > 1:
-            self.primary.raise_log_version(log_version)
-        if is_serving:
-            self.commit_all()
-
-    @property
-    def last_index(self):
-        return self.local.log.last.index
-
-    def commit_all(self):
-        self.primary.commit_and_reply(self.last_index)
-        self.local.outbox.take()
-
-    def ask(self, *args):
-        """Propose a command, and return its reply if that comes at once."""
-        self.primary.propose("request", command(*args))
-        return dict(self.local.outbox.take().replies).get("request")
-
-    def count_revokes(self, now_ms):
-        former_index = self.last_index
-        self.primary.revoke_due_leases(now_ms)
-        return self.last_index - former_index
 
 
 def test_entries_after_a_membership_are_not_published_before_it():
