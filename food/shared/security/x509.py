@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 BARE_BASE64 = re.compile(rb"M[A-Za-z0-9+/\s]{40,}={0,2}")
 QUOTING = re.compile(rb"(?m)^[^-\r\n\0]+(?=-----BEGIN)|[^\w\s\0+/=-]")  # text before a block, or signs that PEM lacks
 VERSION_TAG = b"\xa0"  # of a certificate's first field, which is optional
+SEQUENCE_TAG, PRINTABLE_STRING_TAG, TELETEX_STRING_TAG = b"\x30", b"\x13", b"\x14"
+ISSUER, SUBJECT = 1, 3  # their positions among the signed fields that are sequences
 INVALID_CERTIFICATE = "a certificate is damaged, or is not X.509 as in RFC 5280: replace it"
 DAY_S = 86_400
 WARNING_S = 30 * DAY_S  # before a certificate expires
@@ -44,8 +46,8 @@ def validity_periods(pem: bytes) -> list[tuple[float, float]]:
     try:
         # The library warns about deviations from RFC 5280 that OpenSSL accepts, such as some roots' serial number 0.
         with warnings.catch_warnings(action="ignore"):
-            loaded = [x509.load_der_x509_certificate(der) for der in found]
-    except (ValueError, x509.InvalidVersion) as error:
+            loaded = [x509.load_der_x509_certificate(_relax_names(der, ISSUER, SUBJECT)) for der in found]
+    except (IndexError, ValueError, x509.InvalidVersion) as error:
         raise ValueError(f"{INVALID_CERTIFICATE} ({error})") from None
     return [(_unix_time(one, "not_valid_before"), _unix_time(one, "not_valid_after")) for one in loaded]
 
@@ -93,6 +95,23 @@ def parse_certificate(der: bytes) -> Certificate:
     return Certificate(int.from_bytes(_content(serial), signed=True), issuer, subject, public_key)
 
 
+def _relax_names(der: bytes, *positions: int) -> bytes:
+    """Return a certificate or revocation list in which these names have the string type that allows any byte.
+
+    cryptography refuses a PrintableString with `*`, `&`, `_` or `@`, which OpenSSL accepts and some authorities issue.
+    The signature no longer matches, so use the result only to read other fields.
+    """
+    signed = _split_der(_content(der))[0]
+    sequences = [field for field in _split_der(_content(signed)) if field.startswith(SEQUENCE_TAG)]
+    for position in positions:
+        for part in _split_der(_content(sequences[position])):
+            for attribute in _split_der(_content(part)):
+                kind, value = _split_der(_content(attribute))
+                if value.startswith(PRINTABLE_STRING_TAG):
+                    der = der.replace(kind + value, kind + TELETEX_STRING_TAG + value[1:])
+    return der
+
+
 def _split_der(der: bytes) -> list[bytes]:
     """Split consecutive DER elements. Raise ValueError if the last one is cut off."""
     elements = []
@@ -129,8 +148,9 @@ def revoked_serials(data: bytes) -> frozenset[int]:
         # A list counts even if it is commented out or quoted, because skipping it would admit revoked clients.
         lists = [der for _, der in parse_pem(QUOTING.sub(b"", data), REVOCATION_LIST)]
     try:
-        return frozenset(entry.serial_number for der in lists for entry in x509.load_der_x509_crl(der))
-    except (ValueError, x509.InvalidVersion):
+        loaded = [x509.load_der_x509_crl(_relax_names(der, ISSUER)) for der in lists]
+        return frozenset(entry.serial_number for one in loaded for entry in one)
+    except (IndexError, ValueError, x509.InvalidVersion):
         raise ValueError(
             "the file is damaged, or is not a certificate revocation list in PEM or DER format:"
             " make one with openssl ca -gencrl"
