@@ -11,6 +11,7 @@ import stat
 
 CONFIG_BYTES_MAX = 1024 * 1024  # of a configuration file: food's, the unit's, or Corosync's
 SAVE_AS_UTF8 = "save it as UTF-8"
+BINARY = f"the file is binary: if it is text, {SAVE_AS_UTF8}"
 
 
 class UnreadableFile(ValueError):
@@ -59,14 +60,17 @@ def decode_text(data: bytes, *, strict: bool = True) -> str:
     encoding.
     """
     encoding = json.detect_encoding(data)
+    is_guessed = encoding.endswith(("-be", "-le"))  # from NUL bytes, which a binary file has too
     try:
-        text = io.TextIOWrapper(io.BytesIO(data), encoding, "strict" if strict else "replace").read()
+        text = io.TextIOWrapper(io.BytesIO(data), encoding, "strict" if strict or is_guessed else "replace").read()
     except UnicodeDecodeError as error:
+        if is_guessed:
+            raise UnreadableFile(BINARY) from None
         line = error.object[: error.start].decode(encoding, "replace").count("\n") + 1
         name = encoding.removesuffix("-sig").upper()
         raise UnreadableFile(f"line {line} is not {name} text: {SAVE_AS_UTF8}") from None
     if "\0" in text:
-        raise UnreadableFile(f"the file is binary: if it is text, {SAVE_AS_UTF8}")
+        raise UnreadableFile(BINARY)
     return text
 
 
