@@ -155,6 +155,8 @@ def do_txn(options: argparse.Namespace) -> int:
         )
     when = [_parse_condition(text) for text in options.when]
     then, otherwise = ([_parse_operation(text) for text in texts] for texts in (options.then, options.otherwise))
+    if any(isinstance(op, Get) for op in (*then, *otherwise)):
+        make_stdout_private()
     with make_client(options, waits_for_restore=True) as client:
         done = client.txn(when, then, otherwise)
     ran = then if done else otherwise

@@ -8,7 +8,7 @@ import sys
 def make_stdout_private() -> None:
     """Take the group's and others' permissions from standard output, if that is a regular file. Raises OSError.
 
-    Call this before printing a secret, or data in bulk. The shell has created the file, usually readable by everyone.
+    Call this before printing a secret or stored data. The shell has created the file, usually readable by everyone.
     """
     try:
         descriptor = sys.stdout.fileno()

@@ -7,6 +7,7 @@ import json
 import os
 import re
 import resource
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -122,14 +123,16 @@ def test_no_process_with_keys_would_dump_them_but_a_program_under_a_lock_keeps_i
         ("backup --format etcd -", 0o600),
         ("list", 0o600),
         (f"get --prefix {KEY_MARK}", 0o600),
+        (f"get {marked_key('kept')}", 0o600),
+        (f"txn --then 'get {KEY_MARK}'", 0o600),
         ("watch --after=0 --count=1", 0o600),
         ("lease show {lease}", 0o600),
         ("list --count", 0o644),
     ],
 )
-def test_secrets_and_data_in_bulk_make_a_redirected_file_private(dev, tmp_path, command, mode):
+def test_secrets_and_stored_data_make_a_redirected_file_private(dev, tmp_path, command, mode):
     path = tmp_path / "output"
     with path.open("w") as file:
         path.chmod(0o644)
-        foodctl(dev, *command.format(lease=dev.lease).split(), stdout=file)
+        foodctl(dev, *shlex.split(command.format(lease=dev.lease)), stdout=file)
     assert path.stat().st_size and path.stat().st_mode & 0o777 == mode
