@@ -351,5 +351,6 @@ def test_gateway_exits_if_tls_listener_fails(remote, monkeypatch: pytest.MonkeyP
         raise MemoryError
 
     monkeypatch.setattr(Listeners, "_accept_tls", fail)
-    with pytest.RaisesGroup(MemoryError):
+    with pytest.raises(ExceptionGroup) as raised:
         visit(lambda port: None, **remote)
+    assert {*map(type, raised.value.exceptions)} == {MemoryError}  # once for each address
