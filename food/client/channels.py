@@ -67,7 +67,6 @@ class Channel:
         return self._run_until_done(self._requester.submit(request, started, timeout_s))
 
     def status(self, started: float, timeout_s: float, start_query: Callable[[Sockets], StatusQuery]) -> Outcome:
-        self.sockets.deadline = started + timeout_s
         query = start_query(self.sockets)
         while query.should_continue():
             self._receive()
@@ -98,7 +97,6 @@ class Channel:
             now = time.monotonic()
             outcome = self._requester.expire(now)
             if outcome is None:
-                self.sockets.deadline = self._requester.deadline
                 self.sockets.send_due(self._requester, now)
                 self.sockets.send_probes(now)
                 outcome = self._receive()

@@ -103,6 +103,7 @@ class PrimaryFinder:
         self.needs_primary = True  # a request waits for a primary, so probe the nodes
         self.infos: dict[str, dict[str, Any]] = {}  # each endpoint's latest raw probe reply
         self.failed: dict[str, str] = {}  # endpoints that cannot be connected to, and why
+        self.key_errors: dict[str, str] = {}  # endpoints that the client may not use without another key, and why
         self._statuses: dict[str, tuple[float, NodeStatus]] = {}  # `infos` parsed, each with its time of arrival
         self._announcements: dict[str, PrimaryAnnouncement] = {}
         self._refused: dict[str, float] = {}  # when an endpoint last said that it is not primary

@@ -21,6 +21,7 @@ import zmq
 
 from food.client.connection import Connection
 from food.client.discovery import PROBE_EVERY_S, PrimaryFinder
+from food.client.key_requests import KeyRequests
 from food.client.keyring import Keyring, NotAdmitted
 from food.client.retry import Outcome, Request, Requester
 from food.client.target import Target
@@ -45,9 +46,14 @@ class PooledConnection(Connection):
     """
 
     def __init__(
-        self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, keyring: Keyring, client: PooledClient | None
+        self,
+        context: zmq.Context[zmq.Socket[bytes]],
+        endpoint: str,
+        keyring: Keyring,
+        key_requests: KeyRequests,
+        client: PooledClient | None,
     ):
-        super().__init__(context, endpoint, keyring, monitor=client is None)
+        super().__init__(context, endpoint, keyring, key_requests, monitor=client is None)
         self.client = client
         self.fd = int(self.socket.FD)
         self.usable_at = time.monotonic()  # time of the last successful send
@@ -96,6 +102,7 @@ class ClientPool:
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._context.set(zmq.MAX_SOCKETS, clients_max * 4 + FILES_SPARE)
         self._keyring = Keyring(target)
+        self._key_requests = KeyRequests(self._context)
         self._epoll = select.epoll()
         self._by_fd: dict[int, PooledConnection] = {}
         self._for_probes: dict[str, PooledConnection] = {}
@@ -180,7 +187,7 @@ class ClientPool:
             if failure := connection.failure():
                 self.finder.on_failed(connection.endpoint, failure.text, now)
                 if failure.reached:
-                    self._keyring.renew(now, self._context)
+                    self._keyring.renew(now, self._key_requests)
             if self._must_reopen(connection, now):
                 self._close(self._for_probes.pop(connection.endpoint))
                 self._request_probe(connection.endpoint)
@@ -224,11 +231,14 @@ class ClientPool:
 
     def _open(self, endpoint: str, client: PooledClient | None) -> PooledConnection | None:
         """Open and record a connection for a client, or for the probes. Return None if the keyring refuses it."""
+        self.finder.key_errors.pop(endpoint, None)
         try:
-            connection = PooledConnection(self._context, endpoint, self._keyring, client)
+            connection = PooledConnection(self._context, endpoint, self._keyring, self._key_requests, client)
         except NotAdmitted as refusal:
             if refusal.reason:
                 self.finder.on_failed(endpoint, refusal.reason, time.monotonic())
+            if refusal.is_final:
+                self.finder.key_errors[endpoint] = refusal.reason
             return None
         if client:
             client.connections[endpoint] = connection

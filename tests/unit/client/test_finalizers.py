@@ -179,8 +179,7 @@ def test_wait_for_the_encryption_keys_ends_with_the_request(cluster, monkeypatch
     path = str(tmp_path / "s")
     monkeypatch.setattr("food.client.keyring.socket_for_keys", lambda *_: path)
     monkeypatch.delenv("FOOD_KEY_FILE")
-    for name in ("LOCAL_WAIT_MS", "LOCAL_WAIT_MS_MAX"):
-        monkeypatch.setattr(f"food.client.keyring.{name}", 2_000 * HANG_TIMEOUT_S)
+    monkeypatch.setattr("food.client.key_requests.LOCAL_WAIT_MS_MAX", 2_000 * HANG_TIMEOUT_S)
     cluster.primary, started = None, time.monotonic()
     with socket.socket(socket.AF_UNIX) as hung_daemon, Client(cluster.endpoints, timeout_s=0.1) as client:
         hung_daemon.bind(path)

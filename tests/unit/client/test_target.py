@@ -2,12 +2,14 @@
 
 import asyncio
 import os
+import socket
 import tempfile
 from pathlib import Path
 
 import pytest
+import zmq
 from support.fake_cluster import FakeCluster
-from support.waiting import HANG_TIMEOUT_S, eventually
+from support.waiting import HANG_TIMEOUT_S
 
 from food import Client, Unavailable, aio
 from food.client.endpoints import local_socket
@@ -48,12 +50,15 @@ def dev(monkeypatch):
 
 
 def assert_refused(put, remedy, **target):
-    def names_remedy():
-        with pytest.raises(Unavailable) as refused:
-            put(0.2, **target)
-        return remedy in str(refused.value)
+    with pytest.raises(Unavailable, match=remedy) as refused:
+        put(**target)
+    assert "no primary answered" not in str(refused.value), "it must not wait for the timeout"
 
-    eventually(f"the error says {remedy}", names_remedy)
+
+def write_key_file(path, keys):
+    path.touch(0o600)
+    path.write_text(format_key_file(keys, "of the test"))
+    return str(path)
 
 
 def test_arguments_take_precedence_over_variables(dev):
@@ -84,6 +89,7 @@ def test_an_empty_variable_selects_no_default(dev, put, name, monkeypatch):
 @both_clients
 def test_a_client_without_a_key_sends_nothing_unless_it_chooses_plaintext(put, monkeypatch, tmp_path):
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    monkeypatch.setattr("food.client.keyring.clones_on_machine", set)
     with FakeCluster(1) as listener:
         del os.environ["FOOD_KEY_FILE"]
         assert_refused(put, "foodctl client-key", endpoints=listener.endpoints)
@@ -101,14 +107,60 @@ def test_a_local_daemon_without_keys_allows_plaintext(dev, put):
 @both_clients
 @pytest.mark.parametrize("keys", [THEIRS, None], ids=["other keys", "no keys"])
 def test_a_unix_socket_of_another_cluster_than_the_key_files_gets_no_request(dev, put, keys, tmp_path):
-    path = tmp_path / "key"
-    path.touch(0o600)
-    path.write_text(format_key_file(OURS, "of the test"))
+    path = write_key_file(tmp_path / "key", OURS)
     dev.keys = keys
-    assert_refused(put, "another cluster", key_file=str(path))
+    assert_refused(put, "another cluster", key_file=path)
     assert not dev.requests
     dev.keys = OURS
-    assert put(key_file=str(path)) == 1
+    assert put(key_file=path) == 1
+
+
+@both_clients
+def test_a_client_without_a_key_waits_for_a_local_clone_that_is_down(put, monkeypatch, tmp_path):
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    monkeypatch.delenv("FOOD_KEY_FILE", raising=False)
+    monkeypatch.setattr("food.client.keyring.clones_on_machine", lambda: {"food"})
+    monkeypatch.setattr("food.client.retry.KEY_ERROR_AFTER_S", 0)
+    with pytest.raises(Unavailable, match="no primary answered"):
+        put(0.1, endpoints=["127.0.0.1:1"])
+
+
+@pytest.mark.parametrize("client_class", [Client, aio.Client])
+def test_each_daemon_at_a_unix_socket_is_compared_with_the_key_file(client_class, tmp_path):
+    def finish(result):
+        return runner.run(result) if asyncio.iscoroutine(result) else result
+
+    key_file = write_key_file(tmp_path / "key", OURS)
+    with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as directory, asyncio.Runner() as runner:
+        endpoints = [f"{directory}/client.sock"]
+        client = client_class(endpoints, key_file=key_file, timeout_s=HANG_TIMEOUT_S)
+        try:
+            for keys in (OURS, OURS, THEIRS, OURS):
+                daemon = FakeCluster(1, endpoints)
+                daemon.keys = keys
+                with daemon:
+                    if keys is OURS:
+                        assert finish(client.get("k")) is None
+                        continue
+                    with pytest.raises(Unavailable, match="another cluster"):
+                        finish(client.get("k"))
+                    assert not daemon.requests
+        finally:
+            finish(client.close())
+
+
+@pytest.mark.parametrize("names_key", [False, True])
+def test_a_frozen_local_daemon_does_not_block_the_event_loop(names_key, monkeypatch, tmp_path):
+    waits_ms, poll = [], zmq.Socket.poll
+    monkeypatch.setattr(zmq.Socket, "poll", lambda socket, wait_ms: waits_ms.append(wait_ms) or poll(socket, wait_ms))
+    monkeypatch.delenv("FOOD_KEY_FILE", raising=False)
+    key_file = write_key_file(tmp_path / "key", OURS) if names_key else None
+    with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as directory, socket.socket(socket.AF_UNIX) as frozen:
+        frozen.bind(f"{directory}/client.sock")
+        frozen.listen()
+        with pytest.raises(Unavailable):
+            asyncio_put(0.3, endpoints=[frozen.getsockname(), "127.0.0.1:1"], key_file=key_file)
+    assert 0 < max(waits_ms) <= 50
 
 
 def test_food_dev_of_another_user_is_not_chosen(dev, monkeypatch, tmp_path):

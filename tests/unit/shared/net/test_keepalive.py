@@ -17,6 +17,7 @@ import zmq
 from support.marks import only_long
 
 from food.client.connection import Connection
+from food.client.key_requests import KeyRequests
 from food.client.keyring import Keyring
 from food.client.target import Target
 from food.daemon.net.transport import Transport
@@ -55,9 +56,8 @@ def a_client_that_does_not_read(directory: Path) -> None:
             node.setsockopt(zmq.ROUTER_MANDATORY, 1)
             node.bind(endpoint)
             place = endpoint.removeprefix("tcp://")
-            connection = Connection(
-                context, place, PLAINTEXT if endpoint.startswith("tcp") else Keyring(Target([])), monitor=False
-            )
+            keyring = PLAINTEXT if endpoint.startswith("tcp") else Keyring(Target([]))
+            connection = Connection(context, place, keyring, KeyRequests(context), monitor=False)
             connection.socket.setsockopt(zmq.SNDTIMEO, 60_000)
             connection.socket.send(b"hello")
             route, _hello = node.recv_multipart()
@@ -84,7 +84,7 @@ def test_no_socket_sends_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
         tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as directory,
         closing(Transport(HERE, PORT, Path(directory), keys=None)) as node,
         zmq.Context() as context,
-        closing(Connection(context, node.endpoint, PLAINTEXT, monitor=False)) as client,
+        closing(Connection(context, node.endpoint, PLAINTEXT, KeyRequests(context), monitor=False)) as client,
     ):
         node.set_peers({"itself": HERE})
         assert {node.clients, node.peers, client.socket} < {*sockets}
