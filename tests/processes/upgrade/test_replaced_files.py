@@ -12,14 +12,13 @@ from support.gateways import Endpoint
 from support.marks import only_long
 from support.older_versions import PREVIOUS, source_tree
 from support.paths import ROOT
-from support.real_node import RealNode
+from support.real_node import ADDRESS, RealNode
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Client, __version__
 from food.guardian import locks
 
 ETCD_PORT = 19_295
-GATEWAY = Endpoint(f"127.0.0.1:{ETCD_PORT}")
 
 
 @pytest.fixture
@@ -32,6 +31,7 @@ def runs_todays_daemon(client):
 
 
 def test_the_previous_food_dev_runs_todays_daemon_and_gateway(tree, tmp_path):
+    gateway = Endpoint(f"127.0.0.1:{ETCD_PORT}")
     code = (
         "import sys; from food import dev; from food.guardian import standalone;"
         f" standalone.PYTHON_PATH = {str(ROOT)!r}; sys.exit(dev.main(sys.argv[1:]))"
@@ -41,8 +41,8 @@ def test_the_previous_food_dev_runs_todays_daemon_and_gateway(tree, tmp_path):
     with subprocess.Popen(argv, cwd=tree, env=environment, stdout=subprocess.PIPE, text=True) as dev:
         try:
             assert "put lamp on" in dev.stdout.readline()
-            eventually("the gateway serves", GATEWAY.ready)
-            GATEWAY.etcdctl("put", "lamp", "on")
+            eventually("the gateway serves", gateway.ready)
+            gateway.etcdctl("put", "lamp", "on")
             with Client([f"{tmp_path}/food/dev/client.sock"], timeout_s=HANG_TIMEOUT_S) as client:
                 assert client.get("lamp").text == "on"
                 eventually("today's daemon", lambda: runs_todays_daemon(client))
@@ -53,6 +53,7 @@ def test_the_previous_food_dev_runs_todays_daemon_and_gateway(tree, tmp_path):
 @only_long
 @pytest.mark.parametrize("is_daemon_todays", [True, False])
 def test_the_previous_guardian_runs_todays_daemon_and_gateway(tree, tmp_path, is_daemon_todays):
+    gateway = Endpoint(f"{ADDRESS}:{ETCD_PORT}")
     with closing(RealNode(tmp_path)) as node:
         launcher = tmp_path / "food"
         launcher.write_text(launcher.read_text().replace(repr(str(ROOT)), repr(str(tree))))
@@ -60,16 +61,16 @@ def test_the_previous_guardian_runs_todays_daemon_and_gateway(tree, tmp_path, is
             node.set_daemon_constants({})
         node.environment["OCF_RESKEY_etcd_port"] = str(ETCD_PORT)
         node.up()
-        eventually("the gateway serves", GATEWAY.ready)
-        GATEWAY.etcdctl("put", "lamp", "on")
+        eventually("the gateway serves", gateway.ready)
+        gateway.etcdctl("put", "lamp", "on")
         guardian, former_gateway = node.pid(locks.GUARDIAN_LOCK), node.gateway()
 
         shutil.rmtree(tree / "food")
         shutil.copytree(ROOT / "food", tree / "food")
         os.kill(former_gateway, signal.SIGKILL)
         eventually("the former gateway has exited", lambda: former_gateway not in node.running("food.gateway"))
-        eventually("today's gateway serves", GATEWAY.ready)
-        GATEWAY.etcdctl("put", "lamp", "off")
+        eventually("today's gateway serves", gateway.ready)
+        gateway.etcdctl("put", "lamp", "off")
         with node.client() as client:
             assert client.get("lamp").text == "off"
         assert (node.report()["self"]["version"] == __version__) == is_daemon_todays
