@@ -92,14 +92,26 @@ def test_a_refusal_names_the_older_member_whose_restart_raises_the_version(versi
     assert sim.status(request) == 0
 
 
+def test_a_refusal_says_how_to_remove_a_member_that_has_never_answered() -> None:
+    sim = bootstrapped(3, USERS_VERSION - 1)
+    sim.node("n3").crash()
+    for name in ("n1", "n2"):
+        sim.upgrade(name, LOG_VERSION)
+    sim.promote("n1", "n1", "n2")
+    sim.run(500, "n1", "n2")
+    code, refusal = sim.result(sim.send("n1", "auth", "add_role", ["r"]))
+    assert code == "refused"
+    assert refusal["text"].endswith(" on n3; if n3 is lost for good, run foodctl member remove n3")
+
+
 def test_the_first_requests_of_a_new_cluster_wait_for_the_members_versions() -> None:
     leader = Leader(log_version=1)
     need = NeedsVersion("the command txn", 2)
     versions = dict.fromkeys(leader.local.voters, LOG_VERSION)
-    assert leader.primary.version_refusal(need, {}).status == "busy"
-    assert leader.primary.version_refusal(need, versions).status == "busy"
+    assert leader.primary.version_refusal(need, {}, answered={}).status == "busy"
+    assert leader.primary.version_refusal(need, versions, answered=versions).status == "busy"
     leader.primary.negotiate_log_version(versions)
-    assert leader.primary.version_refusal(need, {}).status == "busy"
+    assert leader.primary.version_refusal(need, {}, answered={}).status == "busy"
 
 
 def test_a_primary_adopts_a_version_that_a_former_one_has_appended() -> None:
