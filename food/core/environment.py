@@ -9,9 +9,6 @@ from food.conditions.quota import DiskSpace
 from food.core.state.commands import LOG_VERSION
 from food.shared.wire.witness import NO_WITNESS
 
-# The most that the core's clock advances per loop iteration (food/daemon/clock.py). A message that arrives during an
-# iteration may be this much newer than the iteration's timestamp.
-ITERATION_MS_MAX = 400
 UNBOUNDED = 2**63
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from food.core.environment import ITERATION_MS_MAX
+from food.core.state.leases import ITERATION_MS_MAX
 
 
 def monotonic_ms() -> int:

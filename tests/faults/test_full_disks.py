@@ -28,8 +28,8 @@ from support.waiting import eventually
 from food.client.client import Client
 from food.client.errors import NoSpace, OutcomeUnknown, Unavailable
 from food.conditions.catalog import Code
-from food.core.environment import ITERATION_MS_MAX
 from food.core.raft.replica_state import FLUSH_MS
+from food.core.state.leases import ITERATION_MS_MAX
 from food.daemon.daemon import SPACE_CHECK_IDLE_MS
 from food.guardian import locks
 

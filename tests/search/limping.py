@@ -11,8 +11,8 @@ from random import Random
 from simulator.limping import STEP_MS, Connections, Limp, ServiceOracle
 from simulator.node import NEVER
 
-from food.core.environment import ITERATION_MS_MAX
 from food.core.raft.messages import Append, Heartbeat
+from food.core.state.leases import ITERATION_MS_MAX
 from search.actions import Action, action, perform
 from search.end_games import end_game
 from search.harm import PoorService

@@ -19,11 +19,13 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from food.core.environment import ITERATION_MS_MAX
 from food.core.state.rows import HASH_BYTES
 from food.shared.wire import queries
 from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
 
+# The most that the core's clock advances per loop iteration (food/daemon/clock.py). A message that arrives during an
+# iteration may be this much newer than the iteration's timestamp.
+ITERATION_MS_MAX = 400
 LEASES_MAX = 16_000  # all of them must fit in one reply
 EXPIRY_OF = attrgetter("expires_ms")
 EXPIRY_CHECK_MS = 100  # how often the primary checks for expired leases

@@ -11,10 +11,11 @@ from random import Random
 import msgpack
 from support.setups import TAKEOVER_MS
 
-from food.core.environment import ITERATION_MS_MAX, Promotability
+from food.core.environment import Promotability
 from food.core.failover.handover import Outlook
 from food.core.raft.messages import Ack, Heartbeat
 from food.core.state.commands import LOG_VERSION
+from food.core.state.leases import ITERATION_MS_MAX
 from food.daemon.keepalive import Keepalive
 from food.daemon.storage.sync_time import SyncTime
 from food.shared.wire.witness import NO_WITNESS

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from food.core.environment import ITERATION_MS_MAX
+from food.core.state.leases import ITERATION_MS_MAX
 from food.daemon import clock as clock_module
 from food.daemon.clock import Clock
 

@@ -6,12 +6,11 @@ import msgpack
 import pytest
 from support.commands import Machine, copy_of
 
-from food.core.environment import ITERATION_MS_MAX
 from food.core.state import leases as leases_module
 from food.core.state import machine as state_machine
 from food.core.state import transaction
 from food.core.state.commands import InvalidCommand
-from food.core.state.leases import EXPIRY_CHECK_MS, LEASES_PER_MS, Lease, LeaseClock
+from food.core.state.leases import EXPIRY_CHECK_MS, ITERATION_MS_MAX, LEASES_PER_MS, Lease, LeaseClock
 from food.core.state.machine import State
 from food.core.state.rows import StateBuilder
 
