@@ -124,3 +124,16 @@ def test_a_header_with_invalid_epochs_is_rejected_and_proves_no_conflict(starts)
     with pytest.raises(ValueError, match="list of epochs"):
         unpack_header(at, data)
     assert not contradicts_commit(local, Chunk(NEWER, at, 0, False, data))
+
+
+def test_only_the_header_of_a_snapshot_beyond_the_commit_index_is_searched_for_it():
+    local = LocalMember(PLAIN).local
+    local.append([put_entry(2, FIRST_EPOCH), put_entry(3, NEWER)])
+    local.advance(3)
+    assert not contradicts_commit(local, header_of(local.log, 2))
+    assert not contradicts_commit(local, header_of(Log(Position(NEWER, 9), local.log.members), 9))
+    assert contradicts_commit(local, Chunk(NEWER, Position(FIRST_EPOCH, 3), 0, False, b""))
+
+    header = header_of(Log(Position(FIRST_EPOCH, 9), local.log.members), 9)
+    assert contradicts_commit(local, header)
+    assert not contradicts_commit(local, header._replace(number=1))
