@@ -53,7 +53,7 @@ LONG_SCENARIOS = (
 STRIDE = size(4, 4, 1)  # between the points of a sweep that are outside API_FILES
 POLL_S = 0.001
 TRANSPORT_FILES = ("channels.py", "shared_channel.py", "sockets.py")
-API_FILES = ("keys.py", "leases.py", "client.py", "waiting.py")
+API_FILES = ("range_reader.py", "keys.py", "leases.py", "client.py", "waiting.py")
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore::ResourceWarning"),  # an interrupted constructor drops what it has opened
