@@ -41,7 +41,7 @@ def assert_only_a_new_store_rejoins(sim, writes):
     began_ms = sim.now
     while is_alone(sim):
         assert sim.now - began_ms < 10_000
-        step(sim, writes)
+        step(sim, writes if sim.now - began_ms < 3_000 else 0)  # n2 notices once the writes pause
     assert {*sim.replica("n1").local.voters} == {"n1.1", "n2.2"}
 
 
