@@ -16,11 +16,21 @@ from food.foodctl.facts.gather import from_status
 from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker.temporary_constraints import Purpose, command_in_progress, delete_leftovers
-from food.foodctl.promoted_role import CatchingUp, choose_target, describe_interim, end_probation, move, read_clone
+from food.foodctl.promoted_role import (
+    CatchingUp,
+    NotAnswering,
+    choose_target,
+    describe_interim,
+    end_probation,
+    has_probation,
+    move,
+    read_clone,
+)
 from food.pacemaker.cib import Resource
 from food.pacemaker.facts.queries import read_cluster
 
 CHECK_EVERY_S = 0.5  # while the target is catching up
+LATE_REPLY_S_MAX = 5.0  # a target that is catching up on a slow disk may be silent for this long
 
 
 def do_switchover(options: argparse.Namespace) -> int:
@@ -42,10 +52,15 @@ def do_switchover(options: argparse.Namespace) -> int:
 def _wait_for_target(client: Client, resource: Resource, named: str | None, deadline: float) -> tuple[str, str, bool]:
     """Return the primary, the node to promote, and whether that node first had to catch up."""
     has_waited = False
+    reply_due_at = -math.inf
     while True:
         try:
             return *_choose_move(client, resource, named), has_waited
+        except NotAnswering:
+            if time.monotonic() >= min(reply_due_at, deadline):
+                raise
         except CatchingUp as error:
+            reply_due_at = time.monotonic() + LATE_REPLY_S_MAX
             if time.monotonic() >= deadline:
                 raise Refused(f"nothing was moved within the timeout: {error}") from None
             if not has_waited:
@@ -75,4 +90,9 @@ def _choose_move(client: Client, resource: Resource, named: str | None) -> tuple
         facts = read_cluster()
     end_probation(client, status)
     food = food._replace(members=[member.node for member in primary.stores if member.voting])
-    return source, choose_target(replace(facts, foods=[food]), resource, primary, named)
+    try:
+        return source, choose_target(replace(facts, foods=[food]), resource, primary, named)
+    except NotAnswering as error:
+        if has_probation(status):  # such a node runs, but often replies late
+            raise CatchingUp(str(error)) from None
+        raise

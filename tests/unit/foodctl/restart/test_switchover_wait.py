@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from xml.etree import ElementTree
 
 import pytest
@@ -47,6 +48,16 @@ def test_it_does_not_wait_for_a_node_that_cannot_catch_up(monkeypatch, state):
     vars(model.nodes["n2"]).update(state, behind=1_000)
     Foodctl()("switchover", "n2", "--timeout=60", code=REFUSED)
     assert model.point < 10
+
+
+@pytest.mark.parametrize(("silent_points", "code"), [(range(15, 18), 0), (range(15, 1_000), REFUSED)])
+def test_it_waits_only_briefly_for_a_target_that_falls_silent_while_it_catches_up(monkeypatch, silent_points, code):
+    model = Model(monkeypatch, 2)
+    model.nodes["n2"].behind = 30
+    row = model._row
+    model._row = lambda name: replace(row(name), answers=name != "n2" or model.point not in silent_points)
+    Foodctl()("switchover", "--timeout=600", code=code)
+    assert model.point < 100
 
 
 class ModelWithFollower(Model):
