@@ -50,6 +50,7 @@ class Source(NamedTuple):
     revision: int  # the cluster's revision afterward, which is above every row's
     rows: Callable[[], Iterable[Sequence[Any]]]  # reads the file again: (key, value, revision, created, version, lease)
     if_not_empty: str  # the remedy if the cluster has keys or leases
+    if_imported: str = ""  # the refusal if the cluster already holds exactly this file; without one, that is a success
 
 
 class Imported(NamedTuple):
@@ -104,6 +105,8 @@ def _import(client: Client, source: Source, users: Users | None) -> int:
         if error.reason == Reason.IMPORTED:
             if users and not users.empty and client.users().empty:
                 raise Refused(IMPORTED_WITHOUT_USERS) from None
+            if source.if_imported:
+                raise Refused(source.if_imported) from None
             return source.keys
         if error.reason == Reason.NOT_EMPTY:
             raise Refused(f"{_describe_contents(client)}. {source.if_not_empty}") from None

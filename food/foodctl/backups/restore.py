@@ -29,6 +29,7 @@ from food.foodctl.progress import Progress
 from food.shared.plurals import pluralize
 
 BATCH_KEYS = 64  # per transaction of --missing: the servers keep no more results for a retry
+IF_RESTORED = "this backup has already been restored completely, and no key has changed since: nothing is left to do"
 IF_NOT_EMPTY = (
     "To add only the missing keys, use --missing. To undo all later writes, use --replace. Both leave out the backup's"
     " users, roles and keys with a lease"
@@ -87,6 +88,7 @@ def _import(options: argparse.Namespace, client: Client, backup: VerifiedBackup,
         revision=revision,
         rows=rows,
         if_not_empty=IF_NOT_EMPTY,
+        if_imported=IF_RESTORED,
     )
     done = import_steps.run(client, source, present)
     contents, fields = pluralize(backup.keys, "key"), {}

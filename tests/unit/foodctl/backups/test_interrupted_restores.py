@@ -59,6 +59,7 @@ class Scenario:
         if kind == "empty" and (seed == SEED or self.dice.random() < 0.5):  # they lock the shared key out
             for change, *args in WITH_ALICE:
                 self._write("auth", change, args)
+        self.file_format = file_format
         self.saved, file = self.stored(), directory / "saved"
         self.run(ROOT, "backup", "--format", file_format, file, code=0)
         self.command = "restore", file, "--output=json", *OPTIONS[kind]
@@ -153,7 +154,9 @@ class Scenario:
     def finish(self):
         # Once the file's users are loaded, the shared key has no rights.
         caller = ROOT if self.stored().users.enabled else SHARED
-        result = self.run(caller, *self.command, code=0).json()
+        is_complete = self.kind == "empty" and not self.cluster.state.importing and self.stored() == self.after
+        is_refused = is_complete and self.file_format == "food"  # as in any cluster that has keys
+        result = self.run(caller, *self.command, code=6 if is_refused else 0).json()
         assert self.served() == self.after and not self.cluster.state.importing
         if self.kind != "empty" and result.get("changed", True):
             assert result["leased"] == result["left_out"] == len(self.saved.leased)
