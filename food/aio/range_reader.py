@@ -22,6 +22,7 @@ from food.client.retry import Request
 READ_AHEAD_BYTES_MAX = 8 * 1024 * 1024  # for an iterator, whose keys need not fit into memory
 ITEM_BYTES = 200  # the memory that an item takes besides its key and value
 EXPORT_TRIES = 4  # a failover ends an export
+STALE_CHUNK_TRIES = 8  # if a reply is late, a stale read also goes to a node that lacks the export, and is refused
 SPARE_EXPORT_WAIT_S = 1.0  # how long a listing that can go on without an export waits for one
 KEEP_EXPORT_S = 3.0  # a node drops an export 10 s after its last request
 
@@ -85,14 +86,15 @@ class RangeReader:
 
     async def _fetch_chunk(self) -> list[Item]:
         self._chunk_number += 1
-        try:
-            reply = await self._query("export", (self._export, self._chunk_number))
-        except Refused:  # the export is lost, but the history may still have its revision
-            self._export = ""
-            return []
-        rows = parse_rows(reply, ROW)
-        self._next_key = rows[-1][0] + b"\0" if rows else None
-        return [Item(key, b"" if self._selection.keys_only else value, revision) for key, value, revision in rows]
+        for _ in range(STALE_CHUNK_TRIES if self._selection.stale else 1):
+            try:
+                rows = parse_rows(await self._query("export", (self._export, self._chunk_number)), ROW)
+            except Refused:
+                continue
+            self._next_key = rows[-1][0] + b"\0" if rows else None
+            return [Item(key, b"" if self._selection.keys_only else value, revision) for key, value, revision in rows]
+        self._export = ""  # the export is lost, but the history may still have its revision
+        return []
 
     async def _fetch_page(self) -> list[Item]:
         assert self._next_key is not None

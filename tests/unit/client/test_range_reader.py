@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from food import Client, Compacted, Delete, Item, Put
+from food import Client, Compacted, Delete, Item, Put, Refused
 from food.client import range_reader
 from food.core.state.exports import EXPORTS_MAX, IDLE_MS
 
@@ -124,4 +124,22 @@ def test_long_listing_continues_in_the_history_after_a_failover(client, cluster,
     client.delete(writer.states[0][-1].key)
     drop_exports(cluster)
     cluster.promote(1)
+    assert [first, *items] == writer.states[0]
+
+
+@pytest.mark.usefixtures("no_read_ahead")
+def test_stale_listing_keeps_its_export_if_another_node_refuses_a_chunk(client, writer, monkeypatch):
+    run, is_refused = client._run, False
+
+    def refuse_every_other_chunk(request, timeout_s):
+        nonlocal is_refused
+        is_refused = isinstance(request.args[0], str) and not is_refused
+        if is_refused:
+            raise Refused("this node has no such export")
+        return run(request, timeout_s)
+
+    monkeypatch.setattr(client, "_run", refuse_every_other_chunk)
+    items = client.items(stale=True)
+    first = next(items)
+    writer.rename_and_compact()
     assert [first, *items] == writer.states[0]
