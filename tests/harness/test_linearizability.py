@@ -151,6 +151,8 @@ def test_a_whole_history_accounts_for_every_revision() -> None:
     doubled = [put("a", 1, 0, 1), put("a", 3, 2, 3)]
     assert check(doubled) is None
     assert "done twice" in str(check(doubled, whole=True))
+    assert "done twice" in str(check([put("a", 2, 0, 1), put("a", 4, 2, 3)], whole=True, empty_revision=1))
+    assert check([put("a", 2, 0, 1), put("a", 3, 2, 3)], whole=True, empty_revision=1) is None
     assert check([*doubled, put("b", None, 0)], whole=True) is None
 
 

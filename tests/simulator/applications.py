@@ -1,6 +1,6 @@
 """Simulated applications that watch keys, read older revisions, hold leases and manage users.
 
-They exist only in runs that have `versions`. The other runs stay at log version 1, like a cluster before an upgrade.
+They exist only in runs that have `versions`. The other runs have only plain clients, which see every revision.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 
 from food.core.state.callers import NODE, ROOT, Caller
+from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import Result
 from simulator.node import TICK_MS, Frame, Node
 
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 WATCHED: list[list[bytes | None]] = [[b"", None], [b"a", b"c"], [b"t", b"u"], [b"l", None], [b"a", b"a\0"]]
 KEYS = [b"t1", b"t2", b"t3"]  # written only by transactions
 READ = [b"a", b"ab", b"b"]  # also read and written by the ordinary clients
+OLDER_LOG_VERSIONS = (1, 2, 3, LOG_VERSION - 1)
 STEP_MS = 80
 TIMEOUT_MS = 1_300  # after this, the reply counts as lost
 TTL_MS = 1_000
@@ -242,25 +244,28 @@ class Applications:
 
 
 class Versions:
-    """A rolling upgrade: nodes may start with an older release, and are upgraded one at a time."""
+    """A rolling upgrade: nodes may start with an older log version, and are upgraded one at a time.
+
+    No supported release is limited to the earliest versions, but stores still hold logs and rows of them.
+    """
 
     def __init__(self, sim: Simulation, seed: int) -> None:
         self.sim = sim
         self.rng = Random(seed + 1)
         older = self.rng.random() < 0.5
         for node in sim.nodes:
-            node.log_version = 1 + seed % 2 if older else self.sim.newest_log
+            node.log_version = OLDER_LOG_VERSIONS[seed % len(OLDER_LOG_VERSIONS)] if older else LOG_VERSION
 
     def begin(self) -> None:
         delay_ms = 0
         for node in self.rng.sample(self.sim.nodes, len(self.sim.nodes)):
             delay_ms += self.rng.randrange(2_000)
-            if node.log_version < self.sim.newest_log:
+            if node.log_version < LOG_VERSION:
                 self.sim.after(delay_ms, self.upgrade, node)
 
     def upgrade(self, node: Node) -> None:
-        if node.log_version < self.sim.newest_log:
-            node.log_version = self.sim.newest_log
+        if node.log_version < LOG_VERSION:
+            node.log_version = LOG_VERSION
             self.sim.count("upgraded")
             node.stop()
             self.sim.after(self.rng.randrange(4 * TICK_MS), node.start)

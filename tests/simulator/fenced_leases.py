@@ -11,7 +11,7 @@ from collections import defaultdict
 import msgpack
 
 from food.core.raft.messages import Entry, Kind
-from food.core.state.commands import LEASE_OWNERS_VERSION
+from food.core.state.commands import LEASE_OWNERS_VERSION, LOG_VERSION
 from food.core.state.machine import Result
 from food.shared.wire.queries import ReplacementStatus
 from simulator.applications import TTL_MS, ApplicationRequest, Versions
@@ -213,11 +213,11 @@ class FencedLeases(Simulation):
         self._tokens = 0
         # A multiple of 100 selects none of the variants with users, quotas or small histories.
         super().__init__(100 * seed, trace, PROFILE)
-        self.chaos_ms, self.newest_log = CHAOS_MS, LEASE_OWNERS_VERSION
+        self.chaos_ms = CHAOS_MS
         self.boots = {name: Boot(self._new_token()) for name in self.names} | {"remote": Boot()}
         self.applications, self.versions = LeaseClients(self, seed), Versions(self, seed)
         for node in self.nodes:
-            node.log_version = LEASE_OWNERS_VERSION if seed % 4 else LEASE_OWNERS_VERSION - 1
+            node.log_version = LOG_VERSION if seed % 4 else LEASE_OWNERS_VERSION - 1
         self.acknowledged: list[int] = []  # filled by `Writers`
         self.offered: list[tuple[int, Boot]] = []  # leases that guests may use, each with the boot that granted it
         self.undisturbed: dict[Boot, list[int]] = defaultdict(list)  # leases that must end when that boot is fenced

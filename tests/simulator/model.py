@@ -60,6 +60,7 @@ class Model:
         self.index = 0
         self.revision = 0
         self.log_version = 1
+        self.empty_revision = 0  # 1 if the log version has given the store its first revision
         self.compacted = 0
         self.skipped: list[range] = []  # the revisions that never existed, and that cannot be read
         self.rows: dict[bytes, Row] = {}
@@ -104,7 +105,9 @@ class Model:
         From version 2 on, rows have a create revision, version and lease, and an empty store is at revision 1.
         """
         self.index += 1
-        self.log_version, self.revision = max(version, self.log_version), max(1, self.revision)
+        self.log_version = max(version, self.log_version)
+        if not self.revision:
+            self.revision = self.empty_revision = 1
         self.fingerprints.append(self._fingerprint())
 
     def apply(self, command: bytes) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 import msgpack
 
 from food.core.state import replacement
-from food.core.state.commands import LOG_VERSION, USERS_VERSION
+from food.core.state.commands import USERS_VERSION
 from food.core.state.machine import Result
 from food.shared.wire.queries import ReplacementStatus
 from simulator.applications import TTL_MS, Application, ApplicationRequest, Applications, Versions
@@ -280,7 +280,6 @@ class Replacing(Simulation):
         limits = SMALL | {(replacement, "CHANGED_KEYS_MAX"): CLEARED_KEYS}
         # A multiple of 100 selects none of the variants with users, quotas or small histories.
         super().__init__(100 * seed, trace, REPLACE_PAIR if seed % 4 == 3 else REPLACE, limits)
-        self.newest_log = LOG_VERSION
         self.applications, self.versions = Scripts(self, seed), Versions(self, seed)
         for node in self.nodes:
             node.log_version = max(node.log_version, USERS_VERSION)

@@ -14,7 +14,6 @@ from support.setups import TAKEOVER_MS, Setup
 from food.core.environment import Promotability
 from food.core.failover.handover import Outlook
 from food.core.roles.transitions import RoleState
-from food.core.state.commands import LOG_VERSION
 from food.shared.wire.witness import NO_WITNESS, WitnessCall, WitnessReply, unpack_record
 from simulator import lost_saves, profiles
 from simulator.cluster import CLI_MS
@@ -50,9 +49,6 @@ class SetupRun(Simulation):
         self._states: dict[str, RoleState] = {}
         self._banned = self._without_parameter = ""  # node names
         self.in_standby = ""
-        self.newest_log = LOG_VERSION
-        for node in self.nodes:
-            node.log_version = LOG_VERSION
 
     def _new_invariants(self) -> WitnessedInvariants:
         return WitnessedInvariants(self)

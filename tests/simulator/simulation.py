@@ -13,10 +13,9 @@ from support import linearizability as linear
 
 from food.core.catch_up import donor
 from food.core.raft.messages import Message
-from food.core.state.commands import LOG_VERSION, USERS_VERSION
 from food.daemon.net.wire import decode, encode
 from simulator import histories
-from simulator.applications import EVENTS_WITHIN_TICKS, LEASES_EXPIRE_WITHIN_TICKS, Applications, Versions, has_users
+from simulator.applications import EVENTS_WITHIN_TICKS, LEASES_EXPIRE_WITHIN_TICKS, Applications, Versions
 from simulator.budget import Budget
 from simulator.clients import Clients, Seen
 from simulator.cluster import Cluster
@@ -44,7 +43,7 @@ PAIR_WITHIN_TICKS = 80
 LATE_COMMAND_MS = 500  # by then the last of the operators' commands has arrived
 REPAIR_MS = 100
 RESTORED = 0.1  # share of survivors whose disk is later restored from a copy
-OLD_LOGS = 50  # percentage of runs with log version 1 and no applications: tests/simulator/applications.py
+PLAIN_RUNS = 50  # percentage of runs without applications: tests/simulator/applications.py
 SMALL_HISTORIES = (0, 4, 7)  # values of seed % 8 that give a run with applications small histories
 FRAMED = 0.05  # fraction of runs that encode and decode their messages as on the wire, which is slow
 
@@ -89,7 +88,7 @@ class Simulation:
         self.network = Network(self.rng)
         small = self.rng.random() < self.profile.small
         self._limits = limits or (SMALL if small else MEDIUM)
-        small_histories = seed % 100 >= OLD_LOGS and seed % 8 in SMALL_HISTORIES and not limits
+        small_histories = seed % 100 >= PLAIN_RUNS and seed % 8 in SMALL_HISTORIES and not limits
         self.histories = histories.Histories(self, seed, small_histories)
         if self.histories.small:
             self._limits = self._limits | histories.SMALL
@@ -98,10 +97,8 @@ class Simulation:
         self.cluster = self._new_cluster()
         self.nodes = [Node(self, name) for name in self.names]
         self._by_name = {node.name: node for node in self.nodes}
-        # A newer version would change the recorded runs, but authentication needs one.
-        self.newest_log = LOG_VERSION if has_users(seed) else USERS_VERSION - 1
         self.applications = Applications(self, seed)
-        self.versions = Versions(self, seed) if seed % 100 >= OLD_LOGS else None
+        self.versions = Versions(self, seed) if seed % 100 >= PLAIN_RUNS else None
         self.quotas = Quotas(self, seed) if has_quota(seed) else None
         self.clients = self._new_clients()
         self.manager = Manager(self)
@@ -182,10 +179,9 @@ class Simulation:
                 expected = isinstance(error, Violation)
                 self.note(self.invariants.at, broken if expected else "".join(traceback.format_exception(error)))
         history = self.clients.history.rows()
-        # Applications write too, and log version 2 gives an empty store a revision.
-        is_whole = self.versions is None and all(node.log_version == 1 for node in self.nodes)
-        is_whole &= not self.invariants.survived_revision
-        if broken is None and (why := linear.check(history, whole=is_whole)):
+        is_whole = self.versions is None and not self.invariants.survived_revision  # applications write too
+        empty_revision = self.invariants.model.empty_revision
+        if broken is None and (why := linear.check(history, whole=is_whole, empty_revision=empty_revision)):
             broken = f"Violation: what clients saw is not linearizable: {why}"
             self.note("", broken)
         network = self.network

@@ -26,7 +26,7 @@ from simulator.profiles import BY_NAME
 from simulator.rules import RULES
 from simulator.search import broken_by
 from simulator.seed_runs import missing_faults, run_checked
-from simulator.simulation import OLD_LOGS, run, run_without_history
+from simulator.simulation import PLAIN_RUNS, run, run_without_history
 from simulator.trace import USEFUL_LINES
 from simulator.watching import Watching
 
@@ -64,7 +64,7 @@ KINDS = {
 
 
 def test_a_sample_of_the_default_seeds_violates_no_rule() -> None:
-    """The sample has runs with an old log version, with applications, with users and with a quota."""
+    """The sample has plain runs, and runs with applications, with users and with a quota."""
     for seed in DEFAULT_SEEDS[::3]:
         outcome = run_checked(seed, None)
         assert outcome.acknowledged and outcome.reads and outcome.faults.keys() <= KINDS, f"seed {seed}"
@@ -155,7 +155,7 @@ def test_linearizability_check_alone_detects_defect(name: str) -> None:
     """With the invariants disabled, the clients' history still fails the linearizability check."""
     with DEFECTS[name](), patch.object(invariants, "must", lambda *_: None):
         assert any(
-            "not linearizable" in str(run_without_history(seed).broken) for seed in range(OLD_LOGS, CLIENTS_SEEDS_MAX)
+            "not linearizable" in str(run_without_history(seed).broken) for seed in range(PLAIN_RUNS, CLIENTS_SEEDS_MAX)
         )
 
 

@@ -437,13 +437,14 @@ def _describe(mismatch: Mismatch, window: Iterable[Step]) -> str:
     return "\n    ".join(observed)
 
 
-def check(history: Iterable[Sequence[Any]], *, whole: bool = False) -> str | None:
+def check(history: Iterable[Sequence[Any]], *, whole: bool = False, empty_revision: int = 0) -> str | None:
     """Return None if the history is linearizable, or else a description with a minimal window of operations.
 
-    Set `whole` if the history holds every change ever made to the store: each revision must then be accounted for.
+    Set `whole` if the history holds every change ever made to the store: each revision must then be accounted for,
+    except those up to `empty_revision`, which the store had before its first change.
     """
     steps = [step for number, op in enumerate(history) for step in _steps(number, Op(*op))]
-    if mismatch := _narrow(steps) or (_check_revision_count(steps) if whole else None):
+    if mismatch := _narrow(steps) or (_check_revision_count(steps, empty_revision) if whole else None):
         return _describe(mismatch, [mismatch.step, *mismatch.others])
     keys: dict[Any, list[Step]] = defaultdict(list)
     for step in steps:
@@ -455,14 +456,14 @@ def check(history: Iterable[Sequence[Any]], *, whole: bool = False) -> str | Non
     return None
 
 
-def _check_revision_count(steps: Sequence[Step]) -> Mismatch | None:
+def _check_revision_count(steps: Sequence[Step], empty_revision: int) -> Mismatch | None:
     """Return a Mismatch if there are more revisions than known changes plus changes of unknown outcome."""
     observed = [step for step in steps if step.revision and step.revision > 0]
     known = {step.revision for step in observed if step.change}
     unknown = {id(step.source) for step in steps if step.change and step.revision is None}
     last = max(observed, key=lambda step: step.revision or 0, default=None)
-    if last and last.revision and last.revision - len(known) > len(unknown):
-        why = f"{last.revision} changes were made: {len(known)} known, {len(unknown)} of unknown outcome"
+    if last and last.revision and (change_count := last.revision - empty_revision) > len(known) + len(unknown):
+        why = f"{change_count} changes were made: {len(known)} known, {len(unknown)} of unknown outcome"
         return Mismatch(last, why + ": something was done twice")
     return None
 
