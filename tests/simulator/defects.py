@@ -843,9 +843,9 @@ def each_operation_has_a_revision(original: Any, state: Any, *args: Any) -> Any:
     return result
 
 
-@defect(transaction, "choose")
-def then_and_else_both_run(original: Any, state: Any, compares: Any, then: Any, otherwise: Any) -> Any:
-    chosen = original(state, compares, then, otherwise)
+@defect(transaction.Comparer, "choose")
+def then_and_else_both_run(original: Any, self: Any, compares: Any, then: Any, otherwise: Any) -> Any:
+    chosen = original(self, compares, then, otherwise)
     return chosen._replace(ops=[*then, *otherwise])
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import starmap
+
 from food.core.memory_budget import LARGE
 from food.core.raft.log import EpochStarts, Log, unpack_members
 from food.core.raft.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
@@ -10,7 +12,7 @@ from food.core.raft.replica_state import Recovered
 from food.core.raft.snapshot import StagedChunk
 from food.core.state.machine import State
 from food.core.state.recent_changes import SavedHistory, UnsavedHistory
-from food.core.state.rows import Row, StateBuilder, StateMetadata
+from food.core.state.rows import Row, StateBuilder, StateMetadata, is_intact
 
 
 class Disk:
@@ -155,7 +157,13 @@ class Disk:
             whole = 0
         del self.history[whole:], self.marks[whole:]
         state.recent.resize(history_bytes)
-        state.recent.restore(reversed(self.history), state.rows, state.compacted)
+        try:
+            state.recent.restore(reversed(self.history), state.rows, state.compacted)
+        except ValueError:  # the daemon then starts without a history, but only a flipped bit may cause that
+            old_rows = [(key, Row(row)) for part in self.history for _, key, row in part.changes if row]
+            if all(starmap(is_intact, old_rows)):
+                raise
+            self.history, self.marks = [], []
         log = Log(self.base, self.base_members, self.entries, self.epoch_starts)
         return Recovered(self.member, self.starts, self.promise, log, self.commit, state, dict(self.metadata_rows))
 
