@@ -144,9 +144,10 @@ class DryRun:
 
     def _value_bytes(self, keys: list[bytes]) -> int:
         """Return the total size of the values of `keys` after the operations so far."""
-        old_rows = [*map(self._state.rows.__getitem__, filterfalse(self._put_bytes.__contains__, keys))]
+        unchanged_keys = [*filterfalse(self._put_bytes.__contains__, keys)]
+        row_bytes = sum(map(len, map(self._state.rows.__getitem__, unchanged_keys)))  # salvage reads these from disk
         new_bytes = sum(map(self._put_bytes.__getitem__, filter(self._put_bytes.__contains__, keys)))
-        return new_bytes + sum(map(len, old_rows)) - ROW_HEADER_BYTES * len(old_rows)
+        return new_bytes + row_bytes - ROW_HEADER_BYTES * len(unchanged_keys)
 
     def _existing_keys(self, ranges: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
         return chain.from_iterable(keys_in(self._state, first, end) for first, end in ranges)

@@ -19,10 +19,11 @@ from food.core.raft.log import unpack_members, unpack_version
 from food.core.raft.messages import COMMAND, MEMBERS, VERSION, Entry, Epoch, MemberList, Position
 from food.core.raft.replica_state import LOST_REVISIONS, LogTooNew
 from food.core.requests.restore_guard import has_temporary_root
-from food.core.state.commands import LOG_VERSION
-from food.core.state.deletion import Deletion
+from food.core.state import deletion
+from food.core.state.commands import LOG_VERSION, Result
 from food.core.state.machine import State
 from food.core.state.rows import Row, StateBuilder
+from food.core.state.transaction import Span
 from food.daemon.storage.database import FILES, Database, check_not_emptied, checksum
 from food.daemon.storage.errors import StoreBroken, classify
 from food.daemon.storage.segments import Segments, StateRow
@@ -129,9 +130,19 @@ class _DiskState(State):
     def _record_change(self, key: bytes, old: Row | None, row: Row | None, is_old_verified: bool = False) -> None:
         self._has_written = True
 
-    def _delete_prepared(self, prepared: Deletion) -> None:
-        for key in prepared.keys:
+    def _run_large_deletion(self, keys: Span) -> Result:
+        """Delete the keys one by one, because a preparation would hold all their values in memory."""
+        count = self.count(*keys)
+        deletion.check_size(count, sum(map(len, self._disk.between(*keys))))
+        for key in [*self._disk.between(*keys)]:
             self.delete(key)
+        return Result(0, [self._end_revision(), True, [count]])
+
+    def page(
+        self, start: bytes, end: bytes | None, limit: int, keys_only: bool, page_bytes: int = 0
+    ) -> tuple[list[Any], bytes | None]:
+        """Return no rows for a transaction's get. Nobody receives its result, and the rows may not fit into memory."""
+        return [], None
 
     def _record_created(self, rows: dict[bytes, Row]) -> None:
         pass
@@ -164,7 +175,7 @@ class Salvage(Store):
         self._members: MemberList | None = None
         with contextlib.closing(self._db):
             try:
-                self._db.open()
+                self._db.open_for_reading()  # after a checkpoint, a start could no longer drop a torn last save
                 self._db.execute("BEGIN EXCLUSIVE")
                 self._read_state()
                 self.last = self._apply_log()

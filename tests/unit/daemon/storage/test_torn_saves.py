@@ -16,6 +16,7 @@ from food.core.raft.ready import Save
 from food.core.state.machine import State
 from food.daemon.storage import sqlite_wal
 from food.daemon.storage.errors import StoreCorrupt
+from food.daemon.storage.salvage import DiskRows, Salvage
 from food.daemon.storage.store import Store
 
 SECTOR_BYTES = 512
@@ -72,6 +73,15 @@ def test_a_torn_save_above_the_watermark_is_dropped(store):
     for starts in (2, 3):
         found = reopen(crashed)
         assert (found.log.last.index, found.starts, lost_saves(found)) == (2, starts, None)
+
+
+def test_a_salvage_does_not_make_a_torn_save_permanent(store, tmp_path):
+    crashed, offset, sector = tear_entry_3(store)
+    write_torn_wal(crashed, store, offset, sector)
+    with closing(DiskRows(tmp_path / "keys.db")) as rows, pytest.raises(StoreCorrupt):
+        Salvage(crashed, rows)
+    found = reopen(crashed)
+    assert (found.log.last.index, lost_saves(found)) == (2, None)
 
 
 @pytest.mark.parametrize("evidence", ["the watermark", "a later transaction", "a part of a later transaction"])
