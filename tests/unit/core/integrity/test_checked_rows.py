@@ -13,9 +13,10 @@ from support.long import SEED, size
 from unit.core.sole_node import Node
 
 from food.conditions.refusals import Reason
-from food.core.state import checked_rows
+from food.core.state import checked_rows, transaction
+from food.core.state import machine as machine_module
 from food.core.state.commands import EXACT_LIMITS_VERSION, LOG_VERSION
-from food.core.state.rows import HASH_BYTES, RowDamaged
+from food.core.state.rows import HASH_BYTES, ROW_HEADER_BYTES, RowDamaged
 
 NAMES = [f"key{number}" for number in range(4)]
 ALL = [b"", None]
@@ -96,6 +97,38 @@ def test_a_blind_put_inherits_no_flipped_bit():
         flip_bit(damaged.state.rows[b"key0"], bit)
         assert damaged("put", b"key0", b"v") == twin("put", b"key0", b"v")
         assert damaged.state.rows == twin.state.rows and damaged.state.hash == twin.state.hash
+
+
+@pytest.mark.parametrize("lease", [0, 1, 3, -(2**63)])
+@pytest.mark.parametrize(
+    "write",
+    [
+        ("put", b"key0", b"v"),
+        ("del", b"key0"),
+        ("txn", [], [["del", b"key0", b"key1"]], []),
+        ("txn", [], [["del", *ALL]], []),
+    ],
+    ids=["put over a large row", "deletion", "deletion of a range", "large deletion"],
+)
+def test_a_blind_write_takes_a_key_from_its_true_lease(write, lease, monkeypatch):
+    monkeypatch.setattr(transaction, "CHANGED_KEYS_MAX", 2)
+    monkeypatch.setattr(machine_module, "OVERWRITTEN_CHECK_BYTES_MAX", 0)
+
+    def after_write(flipped_bit):
+        machine = Machine(LOG_VERSION)
+        for lease_id in (1, 3, -(2**63)):
+            machine("grant", lease_id, 5_000)
+        machine("txn", [], [["put", b"key0", b"old", lease]], [])
+        machine("txn", [], [["put", b"key1", b"old", 1], ["put", b"key2", b"old", 0]], [])
+        state = machine.state
+        if flipped_bit:
+            flip_bit(state.rows[b"key0"], flipped_bit)
+        assert machine(*write).status == 0
+        return state.rows, state.hash, state.leased_bytes, [held.keys for held in state.leases.values()]
+
+    expected = after_write(None)
+    for bit in range(8 * ROW_HEADER_BYTES - 64, 8 * ROW_HEADER_BYTES):
+        assert after_write(bit) == expected
 
 
 @pytest.mark.parametrize("query", [("get", [b"key1"]), ("txn", [[["version", "=", 0, b"key1"]], [], []])])
