@@ -23,6 +23,16 @@ REPORT_LOAD_AFTER_S = 1.0  # a test that fails faster than this did not fail bec
 QUICK_FOLDERS = ("unit/core", "unit/guardian")
 
 
+@pytest.fixture(autouse=True)
+def restored_key_file_variable() -> Iterator[None]:
+    """Restore FOOD_KEY_FILE after each test, because a cluster and `monkeypatch` may undo it in the wrong order."""
+    before = os.environ.get("FOOD_KEY_FILE")
+    yield
+    os.environ.pop("FOOD_KEY_FILE", None)
+    if before is not None:
+        os.environ["FOOD_KEY_FILE"] = before
+
+
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Yield three daemons on the test module's PORT, with n1 promoted."""

@@ -22,7 +22,7 @@ from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 from simulator.seed_runs import missing_faults, run_checked
 
 # A quarter of the runs have a third node, which joins and leaves the membership.
-DEFAULT_SEEDS = range(0, 280, size(42, 21, 21))
+DEFAULT_SEEDS = range(size(21, 0, 0), 280, size(42, 21, 21))
 ADDITIONAL_RUNS, BATCH = size(0, 400, 400), 50
 RARE_SEEDS_MAX = 600
 RARE = (

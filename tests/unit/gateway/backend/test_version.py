@@ -68,6 +68,7 @@ async def test_a_watch_from_the_revision_of_a_compaction_gets_its_deletion(servi
     assert (await anext(stream))["created"]
     (event,) = (await anext(stream))["events"]
     assert (event["type"], event["kv"]["mod_revision"]) == (1, deleted)
+    assert event["prev_kv"]["value"] == b"1"
 
 
 @served

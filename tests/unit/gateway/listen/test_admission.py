@@ -276,7 +276,9 @@ def test_a_plain_port_elsewhere_takes_any_host_but_no_origin(monkeypatch):
 
 def test_no_call_at_the_metrics_port_reaches_a_key(monkeypatch):
     apis, begin = [], api.Api.__init__
-    monkeypatch.setattr(api.Api, "__init__", lambda self, *args: apis.append(self) or begin(self, *args))
+    monkeypatch.setattr(
+        api.Api, "__init__", lambda self, *args, **more: apis.append(self) or begin(self, *args, **more)
+    )
 
     def client(port):
         calls = {path for one in apis for path in one.by_json_path}
