@@ -134,7 +134,7 @@ def test_one_emptied_node_is_refilled_and_never_advised_to_bootstrap(settled_pai
     (backup,) = cluster.backups()
     told, pid = times_logged(cluster, backup, "member bootstrap"), cluster.daemon(backup)
     with cluster.load() as load:
-        cluster.operator("sh", "-c", f"rm -r {DATA}/*", node=backup)
+        cluster.operator("sh", "-c", f"rm -r {DATA}/* || rm -rf {DATA}/*", node=backup)  # a save renames one file
         cluster.wait_restarted(backup, pid)
         cluster.repair()
     assert_clean(load)

@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import shutil
+import subprocess
 import time
 from pathlib import Path
 from typing import NamedTuple
@@ -54,8 +55,10 @@ def type_in(cluster, node, command):
     return done.returncode, done.stdout.replace("[y/N] ", "[y/N] y\n")  # the terminal has echoed it too early
 
 
-def packages_for_empty_host(cluster, package: Path):
-    plan = cluster.sh(layout.CLIENT, f"apt-get --simulate -o Dir::State::status=/dev/null install {package}")
+def packages_for_empty_host(package: Path):
+    """Ask this machine's apt, because `speed_up_apt` hides the archive's packages from the hosts."""
+    argv = ["apt-get", "--simulate", "-o", "Dir::State::status=/dev/null", "install", package]
+    plan = subprocess.check_output(argv, text=True)
     return set(re.findall(r"^Inst (\S+)", plan, re.M))
 
 
@@ -77,12 +80,11 @@ def followed(tmp_path_factory):
         hide_cluster_software(cluster)
         reader.follow(SETUP, "Install the Debian package")
         pulled_in = {
-            name: packages_for_empty_host(cluster, *checkout.glob(f"{name}_*.deb")) for name in ("food", "food-witness")
+            name: packages_for_empty_host(*checkout.glob(f"{name}_*.deb")) for name in ("food", "food-witness")
         }
 
         (_, _, first), *steps = blocks(SETUP, "Start the witness")
         install, start = first.splitlines()
-        cluster.sh(layout.CLIENT, "mount -n -t tmpfs lists /var/lib/apt/lists")  # apt would index them again
         reader.run(layout.CLIENT, install)  # before `with_systemd` hides dpkg's database
         files = cluster.sh(layout.CLIENT, "dpkg --listfiles food-witness").splitlines()
         (unit,) = (path for path in files if path.endswith(".service"))
