@@ -43,9 +43,9 @@ def printed_time(process: subprocess.Popen) -> float:
 
 @only_long
 def test_an_invalid_value_changes_nothing(settled_pair: Cluster) -> None:
-    before = settled_pair.operator("cibadmin", "--query", "--scope", "configuration")
+    before = settled_pair.configuration()
     assert "'/locks/*'" in settled_pair.foodctl("setup", "--yes", "fenced_leases=/locks/*", code=USAGE).err
-    assert settled_pair.operator("cibadmin", "--query", "--scope", "configuration") == before
+    assert settled_pair.configuration() == before
 
 
 @only_long

@@ -43,9 +43,7 @@ def setup(cluster, *words, code=0, node="n1"):
 
 def configuration(cluster):
     """Return the configuration without the nodes' section, in which food keeps its default scores."""
-    return [
-        cluster.operator("cibadmin", "--query", "--scope", one) for one in ("crm_config", "resources", "constraints")
-    ]
+    return [cluster.configuration(one) for one in ("crm_config", "resources", "constraints")]
 
 
 def assert_ready(cluster):

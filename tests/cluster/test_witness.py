@@ -105,7 +105,7 @@ def test_setup_refuses_an_unusable_witness_before_anything_changes(plain):
     witness.start(lab)
     text, removed = witness.new_file(lab, next(NAMES)), witness.new_file(lab, "removed")
     lab.run_client(["food", "witness", "remove", witness.DIRECTORY, "removed"])
-    configuration = plain.sh("n1", "cibadmin --query --scope configuration")
+    configuration = plain.configuration()
     address = f"{layout.CLIENT_ADDRESS}:10001"
     for content, code in (
         (text[:-9], USAGE),
@@ -116,7 +116,7 @@ def test_setup_refuses_an_unusable_witness_before_anything_changes(plain):
         witness.install_file(lab, content, "n1")
         print(plain.foodctl(*SETUP, code=code).err)
     print(plain.foodctl("setup", "--yes", "witness=/etc/food/missing", code=USAGE).err)
-    assert plain.sh("n1", "cibadmin --query --scope configuration") == configuration
+    assert plain.configuration() == configuration
 
     witness.install_file(lab, text, "n1")  # only n2 can tell that its file is missing
     plain.sh("n2", f"rm -f {witness.FILE}")
