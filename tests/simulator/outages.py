@@ -130,6 +130,9 @@ class Outages:
             return node.disk.member not in members.members
         if not members.witness or sim.witnesses.claimant(members):
             return False
+        # Until a poll has paired both nodes, and neither is about to claim, the pair has not recovered.
+        if any(not n.running.pair.paired_peer() or n.running.takeover.is_peer_suspected for n in sim.nodes):
+            return False
         return all(
             n.disk.members == members and n.running.local.metadata.confirmed.number == members.number for n in sim.nodes
         )

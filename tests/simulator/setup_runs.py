@@ -13,13 +13,14 @@ from support.setups import TAKEOVER_MS, Setup
 
 from food.core.environment import Promotability
 from food.core.failover.handover import Outlook
+from food.core.roles.probation import PROBATION_MS_MAX
 from food.core.roles.transitions import RoleState
 from food.shared.wire.witness import NO_WITNESS, WitnessCall, WitnessReply, unpack_record
 from simulator import lost_saves, profiles
 from simulator.cluster import CLI_MS
 from simulator.disk import Disk
 from simulator.moves import Move, Moves
-from simulator.node import Node
+from simulator.node import TICK_MS, Node
 from simulator.outages import InformedClients, Outages
 from simulator.profiles import Profile
 from simulator.simulation import PAIR_WITHIN_TICKS, Outcome, Simulation
@@ -86,7 +87,13 @@ class SetupRun(Simulation):
             members = survivor.running.local.log.members
             return not (members.witness and self.witnesses.claimant(members))
 
-        self._must_within(2 * PAIR_WITHIN_TICKS, is_ready, "a claimed membership is not renewed")
+        def has_probation() -> bool:
+            return any(node.up and node.running.probation.node(node.now) for node in self.nodes)
+
+        failure = "a claimed membership is not renewed"
+        self._must_within(2 * PAIR_WITHIN_TICKS, lambda: is_ready() or has_probation(), failure)
+        if has_probation():  # Excuse.PROBATION
+            self._must_within(PROBATION_MS_MAX // TICK_MS + 2 * PAIR_WITHIN_TICKS, is_ready, failure)
         super()._await_pairing(survivor, dead)
 
     def _step(self) -> None:
