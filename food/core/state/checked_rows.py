@@ -1,6 +1,6 @@
 """Give rows to readers and commands only after checking them against their hashes (protocol.md, D3).
 
-Invariant: a row leaves the state, or decides a command, only after it has passed here. A command passes all its rows
+Invariant: a row leaves the state, or decides a command, only after its hash was checked. A command checks all its rows
 before it changes anything, so damage is never its result. A blind put or deletion needs no check.
 """
 
@@ -15,11 +15,11 @@ from food.core.state.rows import (
     Row,
     RowDamaged,
     RowPage,
-    check_rows,
     cut_page,
     has_flipped_bit,
     is_intact,
     is_key_damaged,
+    split_intact,
 )
 
 CHECKED_BYTES_MAX = 32 * 1024 * 1024  # for one transaction or page: about 40 ms
@@ -50,7 +50,7 @@ def checked_page(keys: list[bytes], rows: Mapping[bytes, Row], bytes_max: int, k
     if keys_only:
         keys = cut_page(keys, rows, CHECKED_BYTES_MAX, keys_only=False).keys
     page = cut_page(keys, rows, bytes_max, keys_only)
-    check_rows(page.keys, page.rows)
+    split_intact(page.keys, page.rows)
     return page
 
 
