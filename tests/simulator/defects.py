@@ -929,7 +929,7 @@ def a_watch_misses_the_first_change(original: Any, self: RecentChanges, revision
 def events_delivered_twice(original: Any, self: Watches, keys: Any, found: Any) -> None:
     """Resend events that the client already has, when the node was behind that client."""
     for watch in [*self._waiting[keys]]:
-        self._reply(watch, self._result(found.select(keys), self._local.state.revision, watch.prev_kv_after))
+        self._reply(watch, self._result(found.select(keys), self._local.state.revision, watch.wants_previous))
 
 
 @defect(Watches, "_result")
