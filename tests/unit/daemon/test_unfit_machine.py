@@ -131,7 +131,7 @@ import sqlite3, sys
 from pathlib import Path
 from food.daemon.storage.store import Store
 limiter = sqlite3.connect(":memory:")
-for limit in range(400_000, 0, -2_000):
+for limit in range(600_000, 0, -2_000):
     try:
         limiter.execute(f"PRAGMA hard_heap_limit={limit}")
     except MemoryError:
