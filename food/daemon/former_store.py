@@ -15,8 +15,8 @@ from typing import Any
 from food.conditions.entry import Trait
 from food.core.raft.local_metadata import LocalMetadata
 from food.core.raft.replica_state import Recovered
-from food.daemon.food_state import NodeHealth
-from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.control.guardian_pipe import GuardianPipe
+from food.daemon.health.food_state import NodeHealth
 from food.daemon.storage import watermark
 from food.daemon.storage.errors import StoreBroken, salvage_advice
 from food.shared.files.quarantine import latest_quarantined

@@ -15,7 +15,7 @@ from support.marks import only_long, only_release
 from support.problems import is_stated
 
 from food.conditions.catalog import Code
-from food.daemon.cluster_status import FAST_INTERVAL_MS
+from food.daemon.control.cluster_status import FAST_INTERVAL_MS
 
 NOBODY_PROMOTED = Code.UNPROMOTED.value.message.partition(":")[0]  # begins several conditions
 

@@ -75,7 +75,7 @@ STAGING = "food.daemon.storage.staging:Staging."
 GUARDIAN, CLI_START = "food.guardian.guardian:Guardian.", "food.guardian.cli_runner:CliProcess.__init__"
 CLI_DONE, CHILD = "food.guardian.reconciler:Reconciler.on_job_done", "food.guardian.daemon_process:DaemonProcess."
 ADOPTION, LINK = "food.guardian.adoption:Adoption.", "food.guardian.daemon_link:DaemonLink."
-RUN_DIR, PIPE = "food.guardian.run_directory:RunDirectory.", "food.daemon.guardian_pipe:GuardianPipe."
+RUN_DIR, PIPE = "food.guardian.run_directory:RunDirectory.", "food.daemon.control.guardian_pipe:GuardianPipe."
 EXECUTE, REPORTER = DATABASE + "execute", "food.guardian.crash_reporter:CrashReporter."
 SEND_PART = "food.daemon.net.transport:_send_part"
 # A lone command's statement is a transaction of its own.
@@ -128,9 +128,9 @@ POINTS = [
         ("seal", DAEMON + "send", "promote", r"Seal\("),
         ("sealed", DAEMON + "send", "promote another", r"Sealed\("),
         ("score-order", PIPE + "request", "promote", "'score': 1000"),
-        ("promoted", "food.daemon.agent_requests:send_reply", "promote"),
+        ("promoted", "food.daemon.control.agent_requests:send_reply", "promote"),
         ("demote", "food.core.failover.leadership:Leadership.demote", "demote"),
-        ("demoted", "food.daemon.agent_requests:send_reply", "demote"),
+        ("demoted", "food.daemon.control.agent_requests:send_reply", "demote"),
     ),
     # --- A takeover ---
     *_sides(
@@ -223,7 +223,7 @@ POINTS = [
     Point("daemon", "acknowledge", DAEMON + "send", "write at backup", "Ack", "after", "both"),
     Point("daemon", "promise", STORE + "_put_meta", "promote", "'promise'", "after", "both"),
     Point("daemon", "score-order", PIPE + "request", "promote", "'score': 1000", "after", "both"),
-    Point("daemon", "demoted", "food.daemon.agent_requests:send_reply", "demote", "", "after", "both"),
+    Point("daemon", "demoted", "food.daemon.control.agent_requests:send_reply", "demote", "", "after", "both"),
     Point("daemon", "install", STORE + "_install_snapshot", "fall behind", "", "after", "both"),
     Point("daemon", "close-store", STORE + "close", "stop", "", "after", "both"),
     Point("daemon", "publish", DAEMON + "publish", "write at primary", "Append", "after", "all"),
@@ -233,7 +233,7 @@ POINTS = [
     Point("daemon", "answer", DAEMON + "reply", "write at primary", "Result", "after", "all"),
     Point("daemon", "compact", EXECUTE, "write at primary", "AND last <=", "after", "all"),
     Point("daemon", "promise", STORE + "_put_meta", "promote", "'promise'", "before", "all"),
-    Point("daemon", "promoted", "food.daemon.agent_requests:send_reply", "promote", "", "after", "all"),
+    Point("daemon", "promoted", "food.daemon.control.agent_requests:send_reply", "promote", "", "after", "all"),
     # --- Calls that fail ---
     *_failures(
         "daemon",

@@ -17,8 +17,8 @@ from simulator.scripted import ScriptedSimulation
 from support.statuses import health_of
 
 from food.core.raft.messages import Append, Chunk, FetchReply, Message
-from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, OCF_SUCCESS, AgentRequests
-from food.daemon.guardian_client import GuardianClient
+from food.daemon.control.agent_requests import OCF_RUNNING_PROMOTED, OCF_SUCCESS, AgentRequests
+from food.daemon.control.guardian_client import GuardianClient
 from food.guardian.guardian import Guardian
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory

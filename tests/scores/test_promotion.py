@@ -24,8 +24,8 @@ from support.long import SEED, size
 
 from food.core.environment import Promotability
 from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_INTERIM, SCORE_PRIMARY
-from food.daemon.cluster_status import _promotion_blocker
-from food.daemon.promotion_outlook import (
+from food.daemon.control.cluster_status import _promotion_blocker
+from food.daemon.control.promotion_outlook import (
     interim_successor,
     leadership_question,
     offer_outlook,

@@ -22,7 +22,7 @@ from food.core.failover import promotion_score
 from food.core.failover.promotion_score import SCORE_IN_SYNC, DesiredScore
 from food.core.raft import quorum
 from food.core.replica import Replica
-from food.daemon.score_reason import explain
+from food.daemon.health.score_reason import explain
 from food.guardian.controllers.base import Job
 from food.guardian.controllers.default_score import DefaultScoreController
 from food.guardian.reconciler import Reconciler

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from food.core.failover.promotion_score import SCORE_PRIMARY
-from food.daemon.cluster_status import ClusterStatusPoller
-from food.daemon.food_state import NodeHealth
-from food.daemon.successor_wait import SuccessorWait
+from food.daemon.control.cluster_status import ClusterStatusPoller
+from food.daemon.control.successor_wait import SuccessorWait
+from food.daemon.health.food_state import NodeHealth
 from food.shared.cluster.cluster_options import INFINITY
 from food.shared.wire.guardian_packets import ClusterStatus, Plan, Question
 

@@ -66,7 +66,7 @@ from food.core.two_nodes.pair import Pair
 from food.core.two_nodes.peer_checks import ABSENT_MS, PeerChecks
 from food.core.two_nodes.proof import Baseline, PeerCheck, ProcessId, Termination, TerminationProofs
 from food.core.two_nodes.survivor import Survivor
-from food.daemon.score_reason import explain
+from food.daemon.health.score_reason import explain
 from food.daemon.scrub import scrubber
 from simulator import node as sim_node
 from simulator.disk import Disk

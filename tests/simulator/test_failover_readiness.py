@@ -20,8 +20,8 @@ from food.client.status import Status
 from food.core.raft.messages import PollReply
 from food.core.two_nodes import witness
 from food.core.two_nodes.proof import ProcessId
-from food.daemon.failover import is_indispensable
-from food.daemon.food_state import conditions_for_peers
+from food.daemon.health.failover import is_indispensable
+from food.daemon.health.food_state import conditions_for_peers
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.facts.gather import from_status
 from food.foodctl.health.evaluation import OK, evaluate_status

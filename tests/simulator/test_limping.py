@@ -10,7 +10,7 @@ from support.marks import only_long
 from food.core.failover.slow_disk import SlowDisk
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.roles.probation import Probation
-from food.daemon import guardian_client, successor_wait
+from food.daemon.control import guardian_client, successor_wait
 from food.daemon.keepalive import Keepalive
 from simulator.defects import any_reply_counts, no_probation, probation_never_ends, replaced
 from simulator.shell.limping import play

@@ -6,7 +6,7 @@ from support.marks import only_long
 
 from food.core.failover.commit_stall import CommitStall
 from food.core.two_nodes.peer_checks import ABSENT_MS, PeerChecks
-from food.daemon import status
+from food.daemon.health import status
 from food.guardian import adaptive_timeout
 from food.guardian.controllers.peer_check import PeerCheckController
 from food.guardian.reconciler import Reconciler

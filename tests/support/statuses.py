@@ -1,7 +1,7 @@
 """Status documents of replicas that run without a daemon."""
 
-from food.daemon.food_state import NodeHealth
-from food.daemon.status import node_status
+from food.daemon.health.food_state import NodeHealth
+from food.daemon.health.status import node_status
 from food.shared.wire.schema import to_wire
 
 

@@ -1,7 +1,7 @@
 """Compute this node's Pacemaker promotion score, with hysteresis against flapping.
 
 Pacemaker promotes the node with the highest score. A score is only a hint: a wrong one costs availability, never an
-acknowledged write. food/daemon/score_reason.py explains a score to operators.
+acknowledged write. food/daemon/health/score_reason.py explains a score to operators.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ from food.core.replica import Replica
 from food.core.requests.watches import WATCHES_MAX
 from food.core.state.leases import LEASES_MAX
 from food.core.state.users import TABLE_BYTES_MAX
-from food.daemon.food_state import NodeHealth
+from food.daemon.health.food_state import NodeHealth
 from food.daemon.memory.request_memory import RequestMemory
 from food.daemon.net.transport import Transport
 from food.shared.limits import SAMPLE_INTERVAL_MS, Limit, LimitUsage, NearLimits

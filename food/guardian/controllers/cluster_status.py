@@ -1,8 +1,8 @@
 """Poll Pacemaker to learn whether it would promote this node, and whether it is about to promote any node.
 
 A poll runs crm_mon. It then asks the scheduler the daemon's question, and reads the fencing history if a node is
-unclean. food/daemon/cluster_status.py evaluates the result. A repeated question gets the last answer instead, if a
-query that began after the request finds the CIB unchanged.
+unclean. food/daemon/control/cluster_status.py evaluates the result. A repeated question gets the last answer instead,
+if a query that began after the request finds the CIB unchanged.
 
 This module does no I/O; base.py explains how controllers are driven.
 """

@@ -198,7 +198,7 @@ def parse_store_attribute(text: str) -> tuple[Process | None, str]:
 
     The process is the daemon's (store ID, start number), or None if the text names none. The state is "external"
     (started outside Pacemaker), "ended" (exited) or "".
-    The daemon writes the attribute: `store_text` in food/daemon/status.py.
+    The daemon writes the attribute: `store_text` in food/daemon/health/status.py.
     """
     store, _, rest = text.partition(", start ")
     start, _, process_state = rest.partition(", ")

@@ -10,7 +10,7 @@ START_LIMIT_S = 50.0
 START_MARGIN_S = 10.0
 STOP_LIMIT_S = 3.0  # for the exit, from the stop request or from a later heartbeat
 # Heartbeats extend a stop by at most this much. The loop of an interim primary may go on for 3 s
-# (food/daemon/successor_wait.py), and closing the store takes up to a dozen syncs, which may be slow.
+# (food/daemon/control/successor_wait.py), and closing the store takes up to a dozen syncs, which may be slow.
 STOP_DELAY_S_MAX = 9.0
 # If a kill would not help the other nodes, the daemon may stall for about as long as its recovery would take. That is
 # less than a monitor's timeout.

@@ -1,8 +1,8 @@
 """The status document: a node's reply to a request of kind "i".
 
-food/daemon/status.py fills these classes in, and clients parse them (food/client/status.py). To add a field, declare it
-here. Never change the place or the shape of an existing one: clients of the previous release read them, and so do
-scripts. That is why a condition's code has a field of its own, next to its text.
+food/daemon/health/status.py fills these classes in, and clients parse them (food/client/status.py). To add a field,
+declare it here. Never change the place or the shape of an existing one: clients of the previous release read them, and
+so do scripts. That is why a condition's code has a field of its own, next to its text.
 """
 
 # ruff: noqa: RUF009  # `wire` returns a `dataclasses.field`

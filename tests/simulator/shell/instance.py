@@ -4,8 +4,8 @@ import json
 from unittest.mock import patch
 
 from food.conditions.catalog import Code
-from food.daemon.agent_requests import AgentRequests
-from food.daemon.guardian_client import GuardianClient
+from food.daemon.control.agent_requests import AgentRequests
+from food.daemon.control.guardian_client import GuardianClient
 from food.guardian import cli_runner
 from food.guardian.guardian import Guardian
 from food.guardian.reconciler import Reconciler

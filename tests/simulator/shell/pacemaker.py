@@ -3,7 +3,7 @@
 tests/scores checks the scores against the real scheduler, which is too slow for thousands of runs.
 """
 
-from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, OCF_SUCCESS
+from food.daemon.control.agent_requests import OCF_RUNNING_PROMOTED, OCF_SUCCESS
 from simulator.shell.cli import NodeState
 from simulator.shell.instance import Instance
 

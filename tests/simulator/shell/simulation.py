@@ -22,8 +22,8 @@ from support.statuses import report
 
 from food.client.status import Status
 from food.core.raft.messages import Append, FetchReply
-from food.daemon.health_summary import JUDGE_INTERVAL_MS
-from food.daemon.status import health_status
+from food.daemon.health.health_summary import JUDGE_INTERVAL_MS
+from food.daemon.health.status import health_status
 from food.foodctl.health.evaluation import CRITICAL, NO_PROMOTION_HINT, OK, evaluate_status
 from food.shared.health import draw_conclusions, member_reports
 from simulator.scripted import ScriptedSimulation

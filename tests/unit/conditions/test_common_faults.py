@@ -18,10 +18,10 @@ from support.statuses import report
 from food.client.status import Status
 from food.core.environment import Promotability
 from food.core.two_nodes.witness import CALL_INTERVAL_MS
-from food.daemon import health_summary
-from food.daemon.cluster_status import _promotion_blocker, _unpromoted_reason
-from food.daemon.food_state import conditions_for_peers
-from food.daemon.slow_parts import SLOW_SECONDS_MIN
+from food.daemon.control.cluster_status import _promotion_blocker, _unpromoted_reason
+from food.daemon.health import health_summary
+from food.daemon.health.food_state import conditions_for_peers
+from food.daemon.health.slow_parts import SLOW_SECONDS_MIN
 from food.foodctl.doctor import diagnosis
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.command import as_text

@@ -10,7 +10,7 @@ from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 from support.long import size
 
 from food.conditions.catalog import Code
-from food.daemon.food_state import core_conditions
+from food.daemon.health.food_state import core_conditions
 
 SETTLE_MS = size(4_000, 10_000, 10_000)
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from food.daemon.control.successor_wait import INTERIM_STOP_MS_MAX
 from food.daemon.storage.sync_progress import SYNC_LIMIT_S
-from food.daemon.successor_wait import INTERIM_STOP_MS_MAX
 from food.guardian.adaptive_timeout import BASE_TIMEOUT_S
 from food.guardian.controllers.base import Job
 from food.guardian.controllers.failure_report import HISTORY_RETRY_S, REPEAT_FIRST_S, ROLE_MOVE_LIMIT_S

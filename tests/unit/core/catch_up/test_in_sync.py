@@ -12,8 +12,8 @@ from food.core.catch_up import in_sync, join_throttle
 from food.core.catch_up.donor import BACKPRESSURE_TIMEOUT_MS
 from food.core.failover.promotion_score import SCORE_IN_SYNC
 from food.core.raft.messages import Append, FetchReply
-from food.daemon.failover import failover_blockers
-from food.daemon.status import node_status
+from food.daemon.health.failover import failover_blockers
+from food.daemon.health.status import node_status
 
 VALUE_BYTES = 2_000
 TRANSPORT = SimpleNamespace(

@@ -23,7 +23,7 @@ from food.core.failover.promotion_score import (
 from food.core.raft.messages import START, Epoch, Member, MemberList, Position
 from food.core.raft.peers import Peer
 from food.core.two_nodes.peer_checks import FencingOutlook
-from food.daemon.score_reason import explain
+from food.daemon.health.score_reason import explain
 
 # --- The cases ---
 

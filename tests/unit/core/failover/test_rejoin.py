@@ -12,7 +12,7 @@ from food.core.failover.rejoin import READMIT_AFTER_MS
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.raft.messages import COMMAND
 from food.core.roles.transitions import RoleState
-from food.daemon.promotion_outlook import Purpose, leadership_question
+from food.daemon.control.promotion_outlook import Purpose, leadership_question
 
 pytestmark = pytest.mark.quick
 

@@ -25,8 +25,8 @@ from food.core.roles.primary import HEARTBEAT_MS
 from food.core.roles.probation import PROBATION_MS_MIN
 from food.core.roles.transitions import RoleState
 from food.core.two_nodes.witness import CALL_INTERVAL_MS
-from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, AgentRequests
-from food.daemon.successor_wait import SuccessorWait
+from food.daemon.control.agent_requests import OCF_RUNNING_PROMOTED, AgentRequests
+from food.daemon.control.successor_wait import SuccessorWait
 
 pytestmark = pytest.mark.quick
 

@@ -18,8 +18,8 @@ from food.core.roles.probation import (
     REPLY_SYNCS_MAX,
     WAIVER_MS,
 )
-from food.daemon.failover import is_bypassable
-from food.daemon.successor_wait import SuccessorWait
+from food.daemon.control.successor_wait import SuccessorWait
+from food.daemon.health.failover import is_bypassable
 
 pytestmark = pytest.mark.quick
 

@@ -7,7 +7,7 @@ from food.core.environment import Promotability
 from food.core.raft import replica_state
 from food.core.raft.messages import Append, Digest, FetchReply, Heartbeat, Poll
 from food.core.raft.peers import POLL_INTERVAL_MS
-from food.daemon.successor_wait import INTERIM_STOP_MS_MAX, SuccessorWait
+from food.daemon.control.successor_wait import INTERIM_STOP_MS_MAX, SuccessorWait
 
 STEP_MS = 50
 

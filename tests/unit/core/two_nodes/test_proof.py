@@ -10,7 +10,7 @@ from food.core.two_nodes import proof
 from food.core.two_nodes.pair import DeclaredDead
 from food.core.two_nodes.peer_checks import LONG_SILENT_MS, PEER_CHECK_IDLE_MS
 from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId, TerminationProofs
-from food.daemon.food_state import FALSE_PROOF_WARNING_MS, false_proof_warning
+from food.daemon.health.food_state import FALSE_PROOF_WARNING_MS, false_proof_warning
 
 PROCESS = ProcessId("store", 3)
 NOTHING = PeerCheck("n2", None, False, False, False, False, (1,), operation=(100, 16), joins=1)

@@ -14,8 +14,8 @@ from food.core.raft.log import pack_members, unpack_members
 from food.core.raft.messages import Fetch, FetchReply, Heartbeat
 from food.core.two_nodes.peer_checks import FencingOutlook
 from food.core.two_nodes.witness import CALL_INTERVAL_MS, CALL_TIMEOUT_MS, UNCHANGED_READS_MAX
-from food.daemon.failover import failover_blockers
-from food.daemon.score_reason import explain
+from food.daemon.health.failover import failover_blockers
+from food.daemon.health.score_reason import explain
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, Record, WitnessReply, pack_record
 
 pytestmark = pytest.mark.quick

@@ -21,7 +21,7 @@ from food.daemon.clients import requests as client_requests
 from food.daemon.clients.requests import ClientRequest, ClientRequests
 from food.daemon.clock import Clock
 from food.daemon.daemon import Daemon
-from food.daemon.food_state import NodeHealth
+from food.daemon.health.food_state import NodeHealth
 from food.daemon.keepalive import Keepalive
 from food.daemon.latency import Latency
 from food.daemon.memory.reply_backlog import ReplyBacklog

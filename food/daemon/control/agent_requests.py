@@ -18,11 +18,11 @@ from typing import Any, NamedTuple
 from food.conditions.catalog import Code
 from food.core.failover.promotion_score import SCORE_IN_SYNC
 from food.core.replica import Replica
-from food.daemon import fence_gate
-from food.daemon.food_state import state_summary
-from food.daemon.guardian_client import GuardianClient
-from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.successor_wait import SuccessorWait
+from food.daemon.control import fence_gate
+from food.daemon.control.guardian_client import GuardianClient
+from food.daemon.control.guardian_pipe import GuardianPipe
+from food.daemon.control.successor_wait import SuccessorWait
+from food.daemon.health.food_state import state_summary
 from food.shared.wire.codec import REQUEST_ITEMS_MAX, InvalidFrame, pack, short_repr, unpack
 from food.shared.wire.roles import Role
 

@@ -14,14 +14,14 @@ from __future__ import annotations
 from food.conditions.catalog import Code, Condition
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.replica import Replica
-from food.daemon.food_state import NodeHealth
-from food.daemon.promotion_outlook import (
+from food.daemon.control.promotion_outlook import (
     PromotionOutlook,
     leadership_question,
     may_be_replaced,
     offer_question,
     successor_question,
 )
+from food.daemon.health.food_state import NodeHealth
 from food.shared.cluster.deliberate_bans import is_deliberate_ban
 from food.shared.wire.guardian_packets import ClusterStatus, Question, Scenario
 from food.shared.wire.roles import Role

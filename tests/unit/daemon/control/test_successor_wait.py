@@ -9,7 +9,7 @@ from support.long import size
 from food.conditions.catalog import Code
 from food.core.raft.membership import RESPONSIVE_MS
 from food.core.raft.peers import POLL_INTERVAL_MS
-from food.daemon.successor_wait import FIRST_REPLY_MS, PAIRING_ROUNDS, SuccessorWait
+from food.daemon.control.successor_wait import FIRST_REPLY_MS, PAIRING_ROUNDS, SuccessorWait
 
 STEP_MS = 50
 

@@ -1,11 +1,11 @@
-"""The warnings about slow disks and links: food/daemon/slow_parts.py."""
+"""The warnings about slow disks and links: food/daemon/health/slow_parts.py."""
 
 from collections.abc import Iterable
 
 import pytest
 
 from food.conditions.catalog import Code, Condition
-from food.daemon.slow_parts import PROBE_INTERVAL_MS, SLOW_SYNC_MS, WINDOW_S, SlowParts
+from food.daemon.health.slow_parts import PROBE_INTERVAL_MS, SLOW_SYNC_MS, WINDOW_S, SlowParts
 
 NODES = ("n1", "n2")
 

@@ -5,7 +5,7 @@ from simulator.fence_race import FenceRace
 from simulator.scripted import bootstrapped, paired
 from simulator.witness import witnessed_pair
 
-from food.daemon.fence_gate import deserves_vote, may_fence
+from food.daemon.control.fence_gate import deserves_vote, may_fence
 
 pytestmark = pytest.mark.quick
 

@@ -36,14 +36,20 @@ from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
 from food.core.state.machine import Result
 from food.core.two_nodes.proof import PeerCheck, ProcessId
-from food.daemon.agent_requests import DRAIN_MS_MAX, HANDOVER_SHARE, PENDING_MAX, PROMOTE_SHARE, AgentRequests
-from food.daemon.food_state import NodeHealth
-from food.daemon.guardian_client import ATTRIBUTE_QUIET_MS, FAIL_AGAIN_MS, RESTART_MS, ROLE_MOVE_MS, GuardianClient
-from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.successor_wait import SuccessorWait
+from food.daemon.control.agent_requests import DRAIN_MS_MAX, HANDOVER_SHARE, PENDING_MAX, PROMOTE_SHARE, AgentRequests
+from food.daemon.control.guardian_client import (
+    ATTRIBUTE_QUIET_MS,
+    FAIL_AGAIN_MS,
+    RESTART_MS,
+    ROLE_MOVE_MS,
+    GuardianClient,
+)
+from food.daemon.control.guardian_pipe import GuardianPipe
+from food.daemon.control.successor_wait import SuccessorWait
+from food.daemon.health.food_state import NodeHealth
 from food.shared.wire.codec import pack, unpack
 
-GOLDEN = json.loads((Path(__file__).parents[2] / "support/agent_requests.json").read_text())
+GOLDEN = json.loads((Path(__file__).parents[3] / "support/agent_requests.json").read_text())
 TURN_MS = 20
 SUPERSEDED = r"n2.* epoch 9"
 DONE = {"v": 1, "rc": 0, "reason": ""}

@@ -16,14 +16,14 @@ from food.core.failover.promotion_score import DesiredScore
 from food.core.raft import quorum
 from food.core.raft.messages import MemberList
 from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId
-from food.daemon import food_state
-from food.daemon.cluster_status import ClusterStatusPoller
-from food.daemon.condition_log import ConditionLog
-from food.daemon.failover import is_bypassable, is_indispensable
-from food.daemon.food_state import NodeHealth
-from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.health_summary import HealthSummary
-from food.daemon.status import store_text
+from food.daemon.control.cluster_status import ClusterStatusPoller
+from food.daemon.control.guardian_pipe import GuardianPipe
+from food.daemon.health import food_state
+from food.daemon.health.condition_log import ConditionLog
+from food.daemon.health.failover import is_bypassable, is_indispensable
+from food.daemon.health.food_state import NodeHealth
+from food.daemon.health.health_summary import HealthSummary
+from food.daemon.health.status import store_text
 from food.shared.wire import guardian_packets
 from food.shared.wire.roles import Role
 

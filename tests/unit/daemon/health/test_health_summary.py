@@ -15,8 +15,9 @@ from food.conditions.catalog import Code
 from food.conditions.entry import Kind, Severity, Trait
 from food.conditions.quota import QuotaLimit
 from food.core.state import growth
-from food.daemon import guardian_client, health_summary
-from food.daemon.guardian_client import GuardianClient
+from food.daemon.control import guardian_client
+from food.daemon.control.guardian_client import GuardianClient
+from food.daemon.health import health_summary
 from food.foodctl.health.evaluation import LEVEL_NAMES, evaluate_status
 
 STEP_MS = 250

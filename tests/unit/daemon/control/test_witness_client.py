@@ -7,7 +7,7 @@ import pytest
 from simulator.witness import witnessed_pair
 
 from food.conditions.catalog import Code
-from food.daemon.witness_client import WitnessClient
+from food.daemon.control.witness_client import WitnessClient
 from food.shared.security.encryption_keys import ClientKeys
 from food.shared.security.witness_file import WitnessFile
 

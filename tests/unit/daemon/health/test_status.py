@@ -39,7 +39,7 @@ from food.core.raft.replica_state import Recovered, ReplicaState
 from food.core.raft.snapshot import SnapshotSender
 from food.core.replica import Replica
 from food.core.state.machine import State
-from food.daemon.food_state import core_conditions, state_summary
+from food.daemon.health.food_state import core_conditions, state_summary
 from food.daemon.net.transport import Transport
 from food.shared.security.encryption_keys import derive
 

@@ -12,8 +12,8 @@ from food.core.raft.messages import Member, MemberList
 from food.core.raft.peers import Peer
 from food.core.replica import Replica
 from food.core.roles.primary import Primary
-from food.daemon.food_state import NodeHealth, write_stall_condition
-from food.daemon.score_reason import join_command
+from food.daemon.health.food_state import NodeHealth, write_stall_condition
+from food.daemon.health.score_reason import join_command
 from food.shared.wire.roles import Role
 
 

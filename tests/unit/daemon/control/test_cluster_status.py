@@ -10,9 +10,9 @@ from food.conditions.catalog import Code, Condition
 from food.core.environment import Promotability
 from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_INTERIM, SCORE_PRIMARY
 from food.core.failover.silence import LOSS_NOTICED_MS
-from food.daemon import cluster_status, promotion_outlook
-from food.daemon.cluster_status import FAST_INTERVAL_MS, ClusterStatusPoller
-from food.daemon.promotion_outlook import ANSWER_AGE_MS_MAX
+from food.daemon.control import cluster_status, promotion_outlook
+from food.daemon.control.cluster_status import FAST_INTERVAL_MS, ClusterStatusPoller
+from food.daemon.control.promotion_outlook import ANSWER_AGE_MS_MAX
 from food.shared.wire.guardian_packets import ClusterStatus
 
 IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban="")

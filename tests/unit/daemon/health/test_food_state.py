@@ -14,8 +14,8 @@ from food.conditions.catalog import Code
 from food.conditions.entry import Severity
 from food.core.two_nodes.pair import FalseProof
 from food.core.two_nodes.proof import ProcessId
-from food.daemon.food_state import conditions_for_peers, format_food_state
-from food.daemon.guardian_client import ATTRIBUTE_DELAY_MS_MAX, GuardianClient
+from food.daemon.control.guardian_client import ATTRIBUTE_DELAY_MS_MAX, GuardianClient
+from food.daemon.health.food_state import conditions_for_peers, format_food_state
 from food.foodctl.health.evaluation import OK, WARNING, evaluate_status
 from food.foodctl.health.status_text import describe
 

@@ -1,7 +1,7 @@
 """Tests that the daemon logs a lasting condition once, at the catalog's severity."""
 
 from food.conditions.catalog import Code
-from food.daemon.condition_log import LASTING_MS, ConditionLog
+from food.daemon.health.condition_log import LASTING_MS, ConditionLog
 
 
 def test_only_a_lasting_condition_is_logged_and_then_its_end():

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from food.daemon.guardian_pipe import (
+from food.daemon.control.guardian_pipe import (
     EXIT_REASON_MS,
     HEARTBEAT_MS,
     TEXT_CHARS_MAX,
@@ -131,7 +131,7 @@ def test_long_texts_are_shortened_to_fit_a_packet(ends: tuple[GuardianPipe, Guar
 def test_the_exit_reason_waits_for_a_slow_guardian(
     ends: tuple[GuardianPipe, Guardian], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("food.daemon.guardian_pipe.EXIT_REASON_MS", 3_600_000)
+    monkeypatch.setattr("food.daemon.control.guardian_pipe.EXIT_REASON_MS", 3_600_000)
     pipe, guardian = ends
     fill(pipe)
     received: list[dict[str, Any]] = []
@@ -144,7 +144,7 @@ def test_the_exit_reason_waits_for_a_slow_guardian(
 
 def test_the_exit_reason_does_not_wait_forever(ends, monkeypatch) -> None:
     assert EXIT_REASON_MS < 2_000
-    monkeypatch.setattr("food.daemon.guardian_pipe.EXIT_REASON_MS", 10)
+    monkeypatch.setattr("food.daemon.control.guardian_pipe.EXIT_REASON_MS", 10)
     pipe, _ = ends
     fill(pipe)
     pipe.send_exit_reason("nobody listens")

@@ -15,8 +15,8 @@ from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Severity
 from food.conditions.problems import Report, combine
 from food.core.replica import Replica
-from food.daemon.food_state import TEXT_CHARS_MAX, NodeHealth, format_food_state
-from food.daemon.status import health_status
+from food.daemon.health.food_state import TEXT_CHARS_MAX, NodeHealth, format_food_state
+from food.daemon.health.status import health_status
 from food.shared.health import blocker_reports, draw_conclusions, health_level, member_reports
 from food.shared.wire.roles import Role
 from food.shared.wire.status import NodeStatus

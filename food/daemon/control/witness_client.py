@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence, Set
 
-from food.daemon.food_state import NodeHealth
+from food.daemon.health.food_state import NodeHealth
 from food.daemon.net.transport import Transport
 from food.shared.net.witness_host import find_witness_host
 from food.shared.security.witness_file import WitnessFile

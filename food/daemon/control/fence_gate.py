@@ -9,7 +9,7 @@ from food.conditions.catalog import Code
 from food.core.replica import Replica
 from food.core.two_nodes.pair import SILENT_MS
 from food.core.two_nodes.record_history import RecordActivity
-from food.daemon.food_state import NodeHealth
+from food.daemon.health.food_state import NodeHealth
 from food.shared.wire.roles import Role
 
 WAIT_REPORT_MS = 2_000  # a gate repeats its report several times within this, and may be killed at any moment

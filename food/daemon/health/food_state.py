@@ -17,10 +17,10 @@ from food.core.replica import Replica
 from food.core.roles.probation import LIMPING_REPLY_MS_MAX
 from food.core.roles.transitions import RoleState
 from food.core.two_nodes.pair import SILENT_MS
+from food.daemon.health.score_reason import explain
+from food.daemon.health.slow_parts import SlowParts
 from food.daemon.net.peer_releases import PeerReleases
-from food.daemon.score_reason import explain
 from food.daemon.scrub.record import ScrubRecord
-from food.daemon.slow_parts import SlowParts
 from food.shared.wire.guardian_packets import Hello, ToDaemon
 from food.shared.wire.restore_leases import RESTORE_LEASES
 from food.shared.wire.roles import Role

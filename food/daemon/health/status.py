@@ -19,8 +19,8 @@ from food.core.roles.transitions import Mandate, RoleState
 from food.core.state import growth
 from food.core.state.imports import ABORTING
 from food.core.state.machine import State
-from food.daemon.failover import failover_blockers
-from food.daemon.food_state import (
+from food.daemon.health.failover import failover_blockers
+from food.daemon.health.food_state import (
     NodeHealth,
     away_nodes,
     conditions_for_peers,
@@ -30,8 +30,8 @@ from food.daemon.food_state import (
     renamed_members,
     write_stall_condition,
 )
+from food.daemon.health.score_reason import join_command
 from food.daemon.net.transport import Transport
-from food.daemon.score_reason import join_command
 from food.shared.host import memory
 from food.shared.security.encryption_keys import DaemonKeys
 from food.shared.wire.roles import Role

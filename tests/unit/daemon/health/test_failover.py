@@ -11,7 +11,7 @@ from simulator.witness import witnessed_pair
 
 from food.conditions.catalog import Code, Condition
 from food.core.environment import Environment
-from food.daemon.failover import failover_blockers, is_bypassable
+from food.daemon.health.failover import failover_blockers, is_bypassable
 
 
 def no_majority(*causes: Condition) -> str:

@@ -1,0 +1,1 @@
+"""What the daemon decides with the agent, the guardian, the witness and the fence gate."""
