@@ -15,6 +15,7 @@ from typing import Any
 from food.conditions.entry import Trait
 from food.core.raft.local_metadata import LocalMetadata
 from food.core.raft.replica_state import Recovered
+from food.core.replica import Replica
 from food.daemon.control.guardian_pipe import GuardianPipe
 from food.daemon.health.food_state import NodeHealth
 from food.daemon.storage import watermark
@@ -60,15 +61,17 @@ class FormerStore:
     def of(cls, hello: Hello, current: Recovered) -> FormerStore:
         return cls(hello["settings"], bool(hello.get("had_store")), hello.get("orphaned_stores", {}), current)
 
-    def record_had_store(self, health: NodeHealth, pipe: GuardianPipe, log: Callable[[str], None]) -> None:
+    def record_had_store(
+        self, replica: Replica, health: NodeHealth, pipe: GuardianPipe, log: Callable[[str], None]
+    ) -> None:
         """Have the guardian (the supervisor) persist that this node has held a cluster's data, once that is true.
 
         Also log the recovery commands, once, if every node has lost its data.
         """
-        if not self._recorded and (self._had_own_store or health.replica.local.log.members):
+        is_empty = replica.local.log.members is None
+        if not self._recorded and (self._had_own_store or not is_empty):
             self._recorded = True
             pipe.send(had_store=True)
-        is_empty = health.replica.local.log.members is None
         if is_empty and not self._logged and health.score_reason.code.has(Trait.AWAITS_OPERATOR):
             self._logged = True
             log(health.score_reason.text)

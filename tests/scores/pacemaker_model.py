@@ -84,7 +84,7 @@ class Instance:
         replica = model.sim.node(name).running
         pipe = cast(Any, self)
         self.guardian_client = GuardianClient(
-            health_of(replica), pipe, RESOURCE, _ignore, model.sim.now, external=False
+            replica, health_of(replica), pipe, RESOURCE, _ignore, model.sim.now, external=False
         )
         self.agent_requests = AgentRequests(replica, pipe, self.guardian_client, _ignore)
 

@@ -100,7 +100,7 @@ class Manager:
         process, poller = self._pollers.get(node.name, (None, None))
         polls = self._polls[node.name]
         if process != node.process:
-            poller = ClusterStatusPoller(NodeHealth(node.core), node.now_ms)
+            poller = ClusterStatusPoller(node.core, NodeHealth(node.core), node.now_ms)
             self._pollers[node.name] = node.process, poller
             polls.clear()
         if poller.start_poll_if_due(node.now_ms):

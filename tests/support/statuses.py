@@ -12,4 +12,4 @@ def health_of(replica):
 
 def report(replica, transport, now_ms):
     """Return the status as a client receives it."""
-    return to_wire(node_status(health_of(replica), transport, now_ms))
+    return to_wire(node_status(replica, health_of(replica), transport, now_ms))

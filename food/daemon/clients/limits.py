@@ -24,11 +24,10 @@ class DaemonLimits:
         self._near = NearLimits()
         self._next_sample_ms = 0
 
-    def sample_if_due(self, now_ms: int) -> None:
+    def sample_if_due(self, replica: Replica, now_ms: int) -> None:
         if now_ms < self._next_sample_ms:
             return
         self._next_sample_ms = now_ms + SAMPLE_INTERVAL_MS
-        replica = self._health.replica
         self.usages = self._measure(replica, now_ms)
         self._near.on_sample(
             {limit: usage for limit, usage in self.usages.items() if replica.primary or not limit.value.is_replicated}

@@ -22,7 +22,6 @@ from food.daemon.control import fence_gate
 from food.daemon.control.guardian_client import GuardianClient
 from food.daemon.control.guardian_pipe import GuardianPipe
 from food.daemon.control.successor_wait import SuccessorWait
-from food.daemon.health.food_state import state_summary
 from food.shared.wire.codec import REQUEST_ITEMS_MAX, InvalidFrame, pack, short_repr, unpack
 from food.shared.wire.roles import Role
 
@@ -253,10 +252,10 @@ class AgentRequests:
             if self.use_degraded and replica.primary:
                 in_sync = replica.primary.in_sync(now_ms - replica.environment.isolation_ms)
                 if len(in_sync) < len(replica.local.voters):
-                    return OCF_DEGRADED_PROMOTED, state_summary(health, now_ms)
+                    return OCF_DEGRADED_PROMOTED, health.state_summary(now_ms)
             return OCF_RUNNING_PROMOTED, ""
         healthy = replica.desired_score.score == SCORE_IN_SYNC or replica.role == Role.CANDIDATE
-        return (OCF_DEGRADED, state_summary(health, now_ms)) if self.use_degraded and not healthy else (OCF_SUCCESS, "")
+        return (OCF_DEGRADED, health.state_summary(now_ms)) if self.use_degraded and not healthy else (OCF_SUCCESS, "")
 
     def _notify(self, request: Request, now_ms: int) -> None:
         """Log a clone notification, so that the daemon's log shows what Pacemaker was doing."""
@@ -296,7 +295,7 @@ class AgentRequests:
         """Tell a gate without permission what the witness's record shows. A gate in its long wait also reports that."""
         match request.fields:
             case {"pid": int(pid), "limit_s": int(limit_s)}:
-                fence_gate.report_wait(self.guardian.health, pid, limit_s, now_ms)
+                fence_gate.report_wait(self.replica, self.guardian.health, pid, limit_s, now_ms)
         is_due = bool(request.fields.get("is_due"))
         if activity := fence_gate.observe_wait(self.replica, now_ms, is_due=is_due):
             send_reply(request.reply, OCF_SUCCESS, **activity._asdict())
@@ -305,7 +304,7 @@ class AgentRequests:
 
     def _status(self, request: Request, now_ms: int) -> None:
         """Reply with the node's one-line state summary. Only tests send this request."""
-        send_reply(request.reply, OCF_SUCCESS, status=state_summary(self.guardian.health, now_ms))
+        send_reply(request.reply, OCF_SUCCESS, status=self.guardian.health.state_summary(now_ms))
 
     # --- Completing pending actions ---
 

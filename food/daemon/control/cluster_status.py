@@ -37,7 +37,7 @@ TAKEOVER_INTERVAL_MS = 500  # while the last answer is missing or refers to anot
 class ClusterStatusPoller:
     """Decides when to query Pacemaker's cluster status, and derives from it why this node would not be promoted."""
 
-    def __init__(self, health: NodeHealth, now_ms: int):
+    def __init__(self, replica: Replica, health: NodeHealth, now_ms: int):
         # Why Pacemaker would not promote this node if the primary were lost.
         self.promotion_blocker: Condition | None = None
         self.unpromoted: Condition | None = None  # why Pacemaker promotes nobody although this node is ready
@@ -47,13 +47,14 @@ class ClusterStatusPoller:
         # The nodes that are no members and do not answer this primary, although Pacemaker runs food there.
         self.unreachable_nodes: tuple[str, ...] = ()
         self._last_unreachable: set[str] = set()  # as the last poll has found them
+        self._replica = replica
         self._health = health
         self._polled_ms = now_ms
         self._no_primary_since_ms: int | None = None  # since when this node has been ready while there is no primary
         # Since when promotion has been blocked by something that an operator may lift.
         self._blocked_since_ms: int | None = None
         self._last_unpromoted: Condition | None = None  # the value of `unpromoted` according to the last poll alone
-        self.outlook = PromotionOutlook(health.replica, now_ms)
+        self.outlook = PromotionOutlook(replica, now_ms)
         self.question: Question | None = None  # for the scheduler, in the poll that was started last
         self._asked_scenario: Scenario | None = None  # the last one since this node became a backup with a score
         self._is_poll_running = False
@@ -65,9 +66,9 @@ class ClusterStatusPoller:
         This also clears the results that no longer apply. Call it every tick, send `question` with the query, and pass
         each query's result to `on_result`.
         """
-        replica = self._health.replica
+        replica = self._replica
         # An isolated interim primary has no score. It must ask anyway, or it would serve again without its ticket.
-        is_eligible = _is_backup_with_score(self._health) or replica.takeover.is_interim
+        is_eligible = _is_backup_with_score(replica, self._health) or replica.takeover.is_interim
         is_ready = is_eligible and _has_termination_proof_if_needed(replica, now_ms)
         if not is_ready or _has_primary_or_candidate(replica, now_ms):
             self.unpromoted, self._last_unpromoted, self._no_primary_since_ms = None, None, None
@@ -98,14 +99,14 @@ class ClusterStatusPoller:
 
     def _is_poll_due(self, is_eligible: bool, now_ms: int) -> bool:
         was_near = self._was_takeover_near
-        self._was_takeover_near = is_eligible and self._health.replica.takeover.is_near(now_ms)
+        self._was_takeover_near = is_eligible and self._replica.takeover.is_near(now_ms)
         if self._was_takeover_near and not was_near:
             return True  # the last answer may be 10 s old, and an operator may have banned this node since
         waited_ms = now_ms - self._polled_ms
         return waited_ms >= TAKEOVER_INTERVAL_MS and waited_ms >= self._interval_ms(is_eligible, now_ms)
 
     def _interval_ms(self, is_eligible: bool, now_ms: int) -> int:
-        replica = self._health.replica
+        replica = self._replica
         if self._is_poll_running:
             return IDLE_INTERVAL_MS
         if not is_eligible:
@@ -124,13 +125,13 @@ class ClusterStatusPoller:
         `status` is None if the poll failed. That counts as no reason, since the previous one may no longer be true.
         `promotion_blocker` follows each poll, but `unpromoted` (why no node is promoted) only two equal ones in a row.
         """
-        node = self._health.replica.local.member.node
+        node = self._replica.local.member.node
         self._polled_ms = now_ms
         self._is_poll_running = False
         self.outlook.on_status(status, now_ms)
         # Require two equal results: a daemon that has just started may not have answered yet.
         running = {name.lower() for name in status.get("running", ())} if status else set()
-        unreachable = {name for name in _silent_non_members(self._health.replica, now_ms) if name.lower() in running}
+        unreachable = {name for name in _silent_non_members(self._replica, now_ms) if name.lower() in running}
         self.unreachable_nodes, self._last_unreachable = (
             tuple(sorted(unreachable & self._last_unreachable)),
             unreachable,
@@ -155,9 +156,8 @@ class ClusterStatusPoller:
             self._last_unpromoted = unpromoted
 
 
-def _is_backup_with_score(health: NodeHealth) -> bool:
+def _is_backup_with_score(replica: Replica, health: NodeHealth) -> bool:
     """Return whether Pacemaker sees this node as a backup that has a promotion score."""
-    replica = health.replica
     backup = replica.leadership.pacemaker_role == Role.BACKUP and not replica.leadership.promoted
     return backup and replica.desired_score.score is not None and not health.cib_update_error
 

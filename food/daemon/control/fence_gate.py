@@ -46,9 +46,9 @@ def observe_wait(replica: Replica, now_ms: int, *, is_due: bool) -> RecordActivi
     )
 
 
-def report_wait(health: NodeHealth, pid: int, limit_s: int, now_ms: int) -> None:
+def report_wait(replica: Replica, health: NodeHealth, pid: int, limit_s: int, now_ms: int) -> None:
     """Show operators that the gate's process `pid` is in its long wait."""
-    here, node = health.replica.local.member.node, peer_node(health.replica)
+    here, node = replica.local.member.node, peer_node(replica)
     health.gate_wait = Code.FENCING_DELAYED(here=here, node=node, seconds=limit_s, pid=pid)
     health.gate_wait_expires_ms = now_ms + WAIT_REPORT_MS
 

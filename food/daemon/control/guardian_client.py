@@ -15,6 +15,7 @@ from food.core.environment import Promotability
 from food.core.failover.promotion_score import DesiredScore
 from food.core.raft import quorum
 from food.core.raft.messages import MemberList
+from food.core.replica import Replica
 from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId
 from food.daemon.control.cluster_status import ClusterStatusPoller
 from food.daemon.control.guardian_pipe import GuardianPipe
@@ -43,6 +44,7 @@ class GuardianClient:
 
     def __init__(
         self,
+        replica: Replica,
         health: NodeHealth,
         pipe: GuardianPipe,
         name: str,
@@ -57,7 +59,7 @@ class GuardianClient:
         self.synced_role = ""  # the core's role at the last call of `sync_with_pacemaker`
         self._reported_role = ""  # as last sent to the guardian
         self._external = external  # started outside Pacemaker
-        self._replica = health.replica
+        self._replica = replica
         self._pipe = pipe
         self._resource_name = name
         self._log = log
@@ -68,13 +70,13 @@ class GuardianClient:
         self._score: DesiredScore | None = None  # as last requested
         self._score_request_number = 0  # of the latest request to write the score
         self._conditions: list[Condition] = []
-        self.summary = HealthSummary(health, now_ms)
+        self.summary = HealthSummary(replica, health, now_ms)
         # Since when Pacemaker's copy of the attributes has been out of date, at least intermittently.
         self._outdated_since_ms: int | None = None
         self._attributes = dict[str, str]()  # food-state, food-health and food-keys, as last requested
         self._exit_attributes = dict[str, str]()  # what the guardian writes after this daemon has exited
         self._deposed_since_ms: int | None = None  # since when this node has been deposed but still promoted
-        self.status_poller = ClusterStatusPoller(health, now_ms)
+        self.status_poller = ClusterStatusPoller(replica, health, now_ms)
         self._now_ms = self._restart_expected_until_ms = now_ms  # a restart follows a reported failure
 
     def start_publishing(self, name: str) -> None:

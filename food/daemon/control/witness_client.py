@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence, Set
 
+from food.core.replica import Replica
 from food.daemon.health.food_state import NodeHealth
 from food.daemon.net.transport import Transport
 from food.shared.net.witness_host import find_witness_host
@@ -16,8 +17,8 @@ from food.shared.witness_link import WitnessLink
 class WitnessClient:
     """The daemon's link to its witness. Without a witness, it opens nothing."""
 
-    def __init__(self, health: NodeHealth, transport: Transport, log: Callable[[str], None]):
-        self._health, self._replica, self._transport, self._log = health, health.replica, transport, log
+    def __init__(self, replica: Replica, health: NodeHealth, transport: Transport, log: Callable[[str], None]):
+        self._health, self._replica, self._transport, self._log = health, replica, transport, log
         self._addresses: Sequence[str] = ()
         self._link: WitnessLink | None = None
         self.descriptor: int | None = None  # of that link, in the transport's wait set

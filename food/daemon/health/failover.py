@@ -12,25 +12,24 @@ from food.core.raft.messages import Member, MemberList
 from food.core.raft.peers import Peer
 from food.core.replica import Replica
 from food.core.roles.primary import Primary
-from food.daemon.health.food_state import NodeHealth, write_stall_condition
+from food.daemon.health.food_state import NodeHealth
 from food.daemon.health.score_reason import join_command
 from food.shared.wire.roles import Role
 
 
-def failover_blockers(health: NodeHealth, now_ms: int) -> dict[str, Condition | None] | None:
+def failover_blockers(replica: Replica, health: NodeHealth, now_ms: int) -> dict[str, Condition | None] | None:
     """Map each member's node to the reason why its loss would stop writes, or to None if it would not.
 
     Return None instead of a map if this node is not a serving primary, or if the cluster is meant to have only one
     member.
     """
-    replica = health.replica
     primary, members = replica.primary, replica.local.log.members
     if primary is None or not primary.serving or members is None or len(members.members) + len(members.away) < 2:
         return None
     if len(members.members) == 1:
         node, away = replica.local.member.node, ", ".join(members.away)
         return {node: Code.BLOCKED_ALONE(node=node, peers=away)}
-    assessment = FailoverAssessment(health, primary, members, now_ms)
+    assessment = FailoverAssessment(replica, health, primary, members, now_ms)
     stall_cause = replica.commit_stall.why if replica.commit_stall.has_specific_cause else None
     # A restart ignores the last three, and the next drill a failed drill, so they must not hide another reason.
     return {
@@ -77,12 +76,12 @@ def is_bypassable(replica: Replica) -> bool:
 class FailoverAssessment:
     """The primary's assessment, at one moment, of which member losses a cluster of two or more would survive."""
 
-    def __init__(self, health: NodeHealth, primary: Primary, members: MemberList, now_ms: int):
-        self._health, self._replica = health, health.replica
+    def __init__(self, replica: Replica, health: NodeHealth, primary: Primary, members: MemberList, now_ms: int):
+        self._health, self._replica = health, replica
         self._primary = primary
         self._members = members
         self._now_ms = now_ms
-        self._own_store = health.replica.local.store
+        self._own_store = replica.local.store
 
     def name(self, member: Member) -> str:
         """Return the member's current node name. The membership keeps the former name of a renamed node."""
@@ -189,7 +188,7 @@ class FailoverAssessment:
         return peer is None or self._now_ms - peer.polled_ms > self._replica.environment.isolation_ms
 
     def _silence_blocker(self, node: str) -> Condition:
-        replica, can_commit = self._replica, not write_stall_condition(self._health)
+        replica, can_commit = self._replica, not self._health.write_stall_condition()
         if node not in replica.local.nodes:
             return Code.BLOCKED_DEPARTED(node=node, with_remedy=can_commit)
         others = (peer for store, peer in replica.peers.known.items() if store not in self._members.stores)

@@ -45,7 +45,7 @@ class NodeHealth:
         scrub_record: ScrubRecord | None = None,
         damage: Callable[[], list[Condition]] = list,
     ):
-        self.replica = replica
+        self._replica = replica
         self.recovery_commands = recovery_commands  # they bring back a store that this node had
         self.orphan_commands = orphan_commands  # they take over the store of a resource that no longer exists
         self.set_aside = ""  # the directory of the newest quarantined store
@@ -98,26 +98,26 @@ class NodeHealth:
 
     @property
     def score_reason(self) -> Condition:
-        reason = explain(self.replica.desired_score.reason, self.recovery_commands, self.orphan_commands)
+        reason = explain(self._replica.desired_score.reason, self.recovery_commands, self.orphan_commands)
         if self.set_aside and reason.code is Code.EMPTY_AWAITING_PEERS:
-            node = self.replica.local.member.node
+            node = self._replica.local.member.node
             return reason.followed_by(Code.STORE_SET_ASIDE(node=node, directory=self.set_aside))
         return reason
 
     @property
     def member_with_witness(self) -> str:
         """The one of two members on whose node their witness runs, or ""."""
-        members = self.replica.local.committed_members
+        members = self._replica.local.committed_members
         nodes = [member.node for member in members.members] if self.witness_host and members and members.witness else []
         return self.witness_host if len(nodes) == 2 and self.witness_host in nodes else ""
 
     def conditions(self, now_ms: int) -> list[Condition]:
         """Return the node's role and all of its health conditions, in the order of food-state."""
-        core, witness_problem = core_conditions(self, now_ms), self.replica.witness.problem()
+        core, witness_problem = core_conditions(self._replica, self, now_ms), self._replica.witness.problem()
         if witness_problem and any(condition.code is witness_problem.code for condition in core):
             witness_problem = None  # it is the reason why writes wait
-        node, unreachable = self.replica.local.member.node, ", ".join(self.unreachable_nodes)
-        too_old = ", ".join(self.peer_releases.too_old(now_ms, self.replica.environment.isolation_ms))
+        node, unreachable = self._replica.local.member.node, ", ".join(self.unreachable_nodes)
+        too_old = ", ".join(self.peer_releases.too_old(now_ms, self._replica.environment.isolation_ms))
         conditions = [
             *core,
             Code.PEER_TOO_OLD(nodes=too_old) if too_old else None,
@@ -126,7 +126,7 @@ class NodeHealth:
             witness_problem,
             Code.WITNESS_ON_MEMBER(node=node) if self.member_with_witness == node else None,
             self.boot_token_fault,
-            false_proof_warning(self.replica, now_ms),
+            false_proof_warning(self._replica, now_ms),
             *self._damage(),
             self.misconfigured,
             self.agent_fault,
@@ -142,9 +142,23 @@ class NodeHealth:
         ]
         return [condition for condition in conditions if condition]
 
+    def state_summary(self, now_ms: int) -> str:
+        return format_food_state(core_conditions(self._replica, self, now_ms))
+
+    def write_stall_condition(self) -> Condition | None:
+        """Return why this primary cannot acknowledge writes, or None if it can.
+
+        If members are silent, this returns the condition that explains the node's promotion score, because that one
+        includes the remedy.
+        """
+        if self._replica.leadership.state.is_suspended:
+            return Code.INTERIM_SUSPENDED()
+        stall, reason = self._replica.commit_stall, self.score_reason
+        return reason if not stall.has_specific_cause and reason.kind is Kind.WRITES else stall.why
+
     def failover_blocker(self) -> Condition | None:
         """Return why this node could not continue if another member's node were lost now, or None if it could."""
-        replica = self.replica
+        replica = self._replica
         environment, node = replica.environment, replica.local.member.node
         if not environment.adopted:
             return Code.BLOCKED_NOT_ADOPTED(node=node)
@@ -191,15 +205,10 @@ def conditions_for_peers(conditions: Sequence[Condition]) -> tuple[Condition, ..
     )
 
 
-def state_summary(health: NodeHealth, now_ms: int) -> str:
-    return format_food_state(core_conditions(health, now_ms))
-
-
-def core_conditions(health: NodeHealth, now_ms: int) -> list[Condition]:
+def core_conditions(replica: Replica, health: NodeHealth, now_ms: int) -> list[Condition]:
     """Return the node's role, followed by its replication, quota and disk problems, as a list of conditions."""
-    replica = health.replica
     divergence, state, is_primary = replica.divergence, replica.local.state, replica.primary is not None
-    conditions = [*_role_conditions(health, now_ms)]
+    conditions = [*_role_conditions(replica, health, now_ms)]
     if divergence.differing and not divergence.reason:  # `reason`: this node diverged, as its score's reason says
         conditions.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
     if replica.leadership.state is RoleState.INTERIM_PRIMARY or replica.handover.is_overdue(now_ms):
@@ -225,9 +234,8 @@ def _are_leases_kept_by_takeovers(replica: Replica, now_ms: int) -> bool:
     return any(lease.ttl_ms > led_ms for lease in replica.local.state.leases.values())
 
 
-def _role_conditions(health: NodeHealth, now_ms: int) -> Iterator[Condition]:
+def _role_conditions(replica: Replica, health: NodeHealth, now_ms: int) -> Iterator[Condition]:
     """Yield the node's role, followed by the reason for a backup's score or by the state of a primary's members."""
-    replica = health.replica
     if lost_role := replica.leadership.lost_role:
         yield lost_role
         return
@@ -241,7 +249,7 @@ def _role_conditions(health: NodeHealth, now_ms: int) -> Iterator[Condition]:
         if health.unpromoted:
             yield health.unpromoted
         return
-    if stall := write_stall_condition(health):
+    if stall := health.write_stall_condition():
         yield stall
         return
     away, voter_count = [*_away_conditions(replica, now_ms)], len(replica.local.voters)
@@ -260,18 +268,6 @@ def _role_conditions(health: NodeHealth, now_ms: int) -> Iterator[Condition]:
         yield Code.PEER_ON_PROBATION(node=node)
     yield from (Code.MEMBER_DEPARTED(node=node) for node in departed_members(replica))
     yield from (renamed_condition(replica, former, node, now_ms) for former, node in renamed_members(replica).items())
-
-
-def write_stall_condition(health: NodeHealth) -> Condition | None:
-    """Return why this primary cannot acknowledge writes, or None if it can.
-
-    If members are silent, this returns the condition that explains the node's promotion score, because that one
-    includes the remedy.
-    """
-    if health.replica.leadership.state.is_suspended:
-        return Code.INTERIM_SUSPENDED()
-    stall, reason = health.replica.commit_stall, health.score_reason
-    return reason if not stall.has_specific_cause and reason.kind is Kind.WRITES else stall.why
 
 
 def false_proof_warning(replica: Replica, now_ms: int) -> Condition | None:

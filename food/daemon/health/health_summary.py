@@ -29,11 +29,12 @@ LASTING_MS = {Severity.WARNING: 10_000, Severity.CRITICAL: 30_000}
 class HealthSummary:
     """The current values of food-state (`text`), food-health (`level`) and food-problems (`codes`)."""
 
-    def __init__(self, health: NodeHealth, now_ms: int) -> None:
+    def __init__(self, replica: Replica, health: NodeHealth, now_ms: int) -> None:
         self.text = ""
         self.level = Severity.OK
         self.codes = ""
         self.changed_ms = now_ms
+        self._replica = replica
         self._health = health
         self._conditions: Sequence[Condition] = ()
         self._judged_ms = now_ms
@@ -45,8 +46,8 @@ class HealthSummary:
             return
         self._conditions = conditions
         self._judged_ms = now_ms
-        is_primary = self._health.replica.role == Role.PRIMARY
-        status = health_status(self._health, now_ms)
+        is_primary = self._replica.role == Role.PRIMARY
+        status = health_status(self._replica, self._health, now_ms)
         conclusions = self._draw_conclusions(status, is_primary, now_ms)
         self._drawn_since_ms = {one.code: self._drawn_since_ms.get(one.code, now_ms) for one in conclusions}
         shown = [one for one in conclusions if now_ms - self._drawn_since_ms[one.code] >= LASTING_MS[one.severity]]
@@ -60,10 +61,9 @@ class HealthSummary:
             self.changed_ms = now_ms
 
     def _draw_conclusions(self, status: NodeStatus, is_primary: bool, now_ms: int) -> list[Condition]:
-        replica = self._health.replica
-        now_s = (now_ms + replica.primary_tracker.wall_clock_offset_ms) / 1000
+        now_s = (now_ms + self._replica.primary_tracker.wall_clock_offset_ms) / 1000
         conclusions = draw_conclusions(status, now_s, is_primary=is_primary)
-        if not is_primary and not _hears_primary(replica, now_ms):
+        if not is_primary and not _hears_primary(self._replica, now_ms):
             conclusions.append(Code.NO_PRIMARY())
         return conclusions
 

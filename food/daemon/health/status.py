@@ -28,7 +28,6 @@ from food.daemon.health.food_state import (
     node_on_probation,
     renamed_condition,
     renamed_members,
-    write_stall_condition,
 )
 from food.daemon.health.score_reason import join_command
 from food.daemon.net.transport import Transport
@@ -55,13 +54,13 @@ def keys_text(keys: DaemonKeys | None) -> str:
     return f"keys {keys.name} from {keys.source}" if keys else "PLAINTEXT, anyone can read and write"
 
 
-def health_status(health: NodeHealth, now_ms: int) -> NodeStatus:
+def health_status(replica: Replica, health: NodeHealth, now_ms: int) -> NodeStatus:
     """Return the part of the status by which food/shared/health.py judges this node."""
-    replica, environment, limit = health.replica, health.replica.environment, health.replica.raft.quota.limit
-    blockers = failover_blockers(health, now_ms) or {}
+    environment, limit = replica.environment, replica.raft.quota.limit
+    blockers = failover_blockers(replica, health, now_ms) or {}
     return NodeStatus(
         node=replica.local.member.node,
-        members=tuple(_member_status(health, member, now_ms) for member in _listed_members(replica)),
+        members=tuple(_member_status(replica, health, member, now_ms) for member in _listed_members(replica)),
         failover={node: blocker.text if blocker else "" for node, blocker in blockers.items()},
         failover_codes={node: blocker.code for node, blocker in blockers.items() if blocker},
         size_bytes=growth.size(replica.local.state),
@@ -74,15 +73,15 @@ def health_status(health: NodeHealth, now_ms: int) -> NodeStatus:
     )
 
 
-def node_status(health: NodeHealth, transport: Transport, now_ms: int) -> NodeStatus:
+def node_status(replica: Replica, health: NodeHealth, transport: Transport, now_ms: int) -> NodeStatus:
     """Return the status of this node, the primary and every member. The caller adds the request counters."""
-    replica, unpromoted = health.replica, health.unpromoted
+    unpromoted = health.unpromoted
     local, environment = replica.local, replica.environment
     members, state = local.log.members, local.state
     promoting = f"being promoted: {replica.candidate.describe_wait()}" if replica.candidate else ""
     reason = health.score_reason.followed_by(promoting, unpromoted)
     no_takeover = replica.takeover.blocker(now_ms) if environment.takeover_ms and replica.primary else None
-    status = health_status(health, now_ms)
+    status = health_status(replica, health, now_ms)
     return replace(
         status,
         role=replica.role,
@@ -191,18 +190,17 @@ def _listed_members(replica: Replica) -> list[Member]:
     return sorted(rows) + [Member(node, "") for node in listed_nodes if node not in named_nodes]
 
 
-def _member_status(health: NodeHealth, member: Member, now_ms: int) -> MemberStatus:
+def _member_status(replica: Replica, health: NodeHealth, member: Member, now_ms: int) -> MemberStatus:
     """Return the status row of one node, with what an operator must do if it is renamed, away or not a voter.
 
     A node is away if a two-node cluster has dropped it from the membership in order to continue alone.
     """
-    replica = health.replica
     local = replica.local
     node = member.node
     members = local.log.members
     peer = replica.peers.known.get(member.store)
     if member.store == local.store:
-        row, state = _own_status(health, now_ms)
+        row, state = _own_status(replica, health, now_ms)
     elif peer:
         row, state = _peer_status(replica, peer, now_ms)
     else:
@@ -212,7 +210,7 @@ def _member_status(health: NodeHealth, member: Member, now_ms: int) -> MemberSta
     renamed = renamed_members(replica)  # {name in the membership: current name}
     advice = ""  # only for a renamed node: how to bring its new name into the membership
     former_name = next((old for old, new in renamed.items() if new == node), None)
-    can_change = _can_change_members(health, now_ms)  # suggest a `foodctl member` command only if it could succeed
+    can_change = _can_change_members(replica, health, now_ms)  # suggest no `foodctl member` command that would fail
     if former_name and not voting:  # the store has a second row, under the name by which it votes
         rename = renamed_condition(replica, former_name, node, now_ms, with_remedy=can_change)
         state = rename.preceded_by(state)
@@ -241,17 +239,16 @@ def _member_status(health: NodeHealth, member: Member, now_ms: int) -> MemberSta
     )
 
 
-def _can_change_members(health: NodeHealth, now_ms: int) -> bool:
+def _can_change_members(replica: Replica, health: NodeHealth, now_ms: int) -> bool:
     """Return whether `foodctl member add`, `remove` and `replace` could succeed now: they need a working primary."""
-    replica = health.replica
     if replica.role == Role.PRIMARY:
-        return not write_stall_condition(health)
+        return not health.write_stall_condition()
     return any(peer.accepts_writes for peer in replica.peers.recent(now_ms, replica.environment.isolation_ms).values())
 
 
-def _own_status(health: NodeHealth, now_ms: int) -> tuple[MemberStatus, Condition]:
+def _own_status(replica: Replica, health: NodeHealth, now_ms: int) -> tuple[MemberStatus, Condition]:
     """Return the status row of this node, and its state, which is the reason for its score."""
-    replica, local, backup = health.replica, health.replica.local, health.replica.backup
+    local, backup = replica.local, replica.backup
     # `health.problems` is only as new as the last tick, and could contradict the rest of the status.
     problems = conditions_for_peers(health.conditions(now_ms))
     row = MemberStatus(

@@ -120,7 +120,7 @@ class Daemon:
     def start(self):
         self._node.start()
         replica, log = self._node.running, self._guardian.log
-        self.client = GuardianClient(self._node.health, self.pipe, "food", log, self._node.now, external=False)
+        self.client = GuardianClient(replica, self._node.health, self.pipe, "food", log, self._node.now, external=False)
         self.requests = AgentRequests(replica, self.pipe, self.client, log)
 
     @property

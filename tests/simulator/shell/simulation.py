@@ -266,7 +266,7 @@ class ShellSimulation:
 
     def _reported_texts(self, node):
         """Return the conditions in a node's status, and the conclusions that the check would draw from its status."""
-        status = health_status(node.health, node.now)
+        status = health_status(node.replica, node.health, node.now)
         relayed = (one for conditions in status.conditions.values() for one in conditions)
         members = (report.condition for report in member_reports(status))
         conclusions = draw_conclusions(status, 0, is_primary=True)

@@ -182,7 +182,7 @@ class Pair:
             food = food._replace(outage_reason=health.text, outage=health.overview)
         summaries = {}
         for node in self.running:
-            summaries[node.name] = health_summary.HealthSummary(node.health, node.now)
+            summaries[node.name] = health_summary.HealthSummary(node.replica, node.health, node.now)
             summaries[node.name].update(node.health.conditions(node.now), node.now)
         return common.Outputs(
             health.with_causes(causes).text,

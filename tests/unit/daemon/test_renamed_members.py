@@ -38,7 +38,11 @@ def serve(sim: ScriptedSimulation, primary: str, *others: str) -> None:
 
 
 def rename_texts(sim: ScriptedSimulation, name: str) -> list[str]:
-    return [one.text for one in core_conditions(sim.node(name).health, sim.now) if one.code is Code.MEMBER_RENAMED]
+    return [
+        one.text
+        for one in core_conditions(sim.node(name).replica, sim.node(name).health, sim.now)
+        if one.code is Code.MEMBER_RENAMED
+    ]
 
 
 def test_only_member_is_not_told_to_move_its_role() -> None:

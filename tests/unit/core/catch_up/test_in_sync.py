@@ -40,7 +40,7 @@ def run_without_entries_for(sim, name, ms):
 
 
 def row(sim, reporter, name):
-    status = node_status(sim.node(reporter).health, TRANSPORT, sim.now)
+    status = node_status(sim.node(reporter).replica, sim.node(reporter).health, TRANSPORT, sim.now)
     return next(member for member in status.members if member.node == name)
 
 
@@ -54,7 +54,7 @@ def verdicts(sim):
         "its own status": row(sim, "n3", "n3").in_sync,
         "food-state": any(condition.code is Code.ALL_IN_SYNC for condition in health.conditions(sim.now)),
         "the score": sim.replica("n3").desired_score.score == SCORE_IN_SYNC,
-        "failover": not failover_blockers(health, sim.now)["n2"],
+        "failover": not failover_blockers(sim.node("n1").replica, health, sim.now)["n2"],
     }
     removal = sim.command("n1", "remove", "n2.1")
     return found | {"member remove": sim.status(removal) != "behind"}

@@ -28,7 +28,10 @@ def codes(sim, name):
 
 
 def blockers(sim, name="n1"):
-    return {blocker and blocker.code for blocker in failover_blockers(sim.node(name).health, sim.now).values()}
+    return {
+        blocker and blocker.code
+        for blocker in failover_blockers(sim.node(name).replica, sim.node(name).health, sim.now).values()
+    }
 
 
 def try_to_write_alone(sim, name, peer):

@@ -46,7 +46,11 @@ class Node:
         self.replica = Replica(ReplicaState(blank(Member("n1", "a")), "nonce", environment), 0)
         self.dropped = DroppedFrames()
         self.requests = ClientRequests(
-            NodeHealth(self.replica), cast(Any, self), SimpleNamespace(save_latency=Latency()), self.dropped
+            self.replica,
+            NodeHealth(self.replica),
+            cast(Any, self),
+            SimpleNamespace(save_latency=Latency()),
+            self.dropped,
         )
 
     def reply(self, socket: object, route: list[bytes], frame: bytes, reader: object) -> bool:
@@ -165,7 +169,7 @@ def test_answered_writes_and_reads_are_counted_with_their_time(node: Node, monke
 
 
 def test_new_primary_notifies_clients_that_are_waiting_for_one(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client_requests, "node_status", lambda health, *_: NodeStatus(role=health.replica.role))
+    monkeypatch.setattr(client_requests, "node_status", lambda replica, *_: NodeStatus(role=replica.role))
     for number, body, now_ms in ((1, 1, 0), (2, None, 100), (3, 1, 100)):
         node.requests.handle(node.clients, [b"route", pack([number, "i", body])], now_ms)
     node.requests.end_iteration()

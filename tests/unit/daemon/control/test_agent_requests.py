@@ -73,7 +73,9 @@ class Node:
             self.log.append(f"{level}: {text}")
 
         self.health = NodeHealth(self.replica)
-        self.guardian_orders = GuardianClient(self.health, self.pipe, "food", log, self.now_ms, external=external)
+        self.guardian_orders = GuardianClient(
+            self.replica, self.health, self.pipe, "food", log, self.now_ms, external=external
+        )
         self.requests = AgentRequests(self.replica, self.pipe, self.guardian_orders, log, external=external)
         self.packets: list[dict[str, Any]] = []
         self.sent: list[tuple[str, Message]] = []

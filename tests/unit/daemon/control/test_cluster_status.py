@@ -35,7 +35,7 @@ class Watched:
 
     def __init__(self, sim: ScriptedSimulation, name: str = "n2"):
         self.sim, self.node = sim, sim.node(name)
-        self.surveys = ClusterStatusPoller(self.node.health, self.node.now)
+        self.surveys = ClusterStatusPoller(self.node.replica, self.node.health, self.node.now)
         self.said: set[Condition | None] = set()
 
     def run(self, ms: int, *answers: ClusterStatus | None) -> int:

@@ -21,7 +21,7 @@ def test_a_witness_with_the_address_of_a_member_is_reported(address, member):
     sim = witnessed_pair()
     health, transport = sim.node("n1").health, SimpleNamespace(context=None, add_to_wait_set=lambda _: None)
     file = WitnessFile("ab" * 8, address, 1, ClientKeys(bytes(32), bytes(32)))
-    with closing(WitnessClient(health, transport, lambda _: None)) as client:
+    with closing(WitnessClient(sim.node("n1").replica, health, transport, lambda _: None)) as client:
         client.configure({"file": file.format(), "addresses": [address]})
         client.locate(LINKS)
         assert (health.member_with_witness, health.witness_address) == (member, file.address)

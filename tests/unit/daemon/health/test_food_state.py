@@ -26,7 +26,7 @@ class Node:
     def __init__(self, sim, name):
         self.sim, self.replica, self.written = sim, sim.node(name).running, []
         self.health = sim.node(name).health
-        self.orders = GuardianClient(self.health, self, "food", NOTHING, sim.now, external=False)
+        self.orders = GuardianClient(self.replica, self.health, self, "food", NOTHING, sim.now, external=False)
         self.send = self.is_pending = NOTHING
 
     def request(self, attributes=(), **_):

@@ -39,9 +39,10 @@ class Node:
 
     def __init__(self, simulated):
         self.simulated, self.health, self.writes = simulated, simulated.health, []
+        self.replica = simulated.replica
         self.send = self.is_pending = NOTHING
-        self.client = GuardianClient(self.health, self, "food", NOTHING, simulated.now, external=False)
-        self.health.replica.primary_tracker.wall_clock_offset_ms = int(time.time() * 1000) - simulated.now
+        self.client = GuardianClient(self.replica, self.health, self, "food", NOTHING, simulated.now, external=False)
+        self.replica.primary_tracker.wall_clock_offset_ms = int(time.time() * 1000) - simulated.now
 
     def request(self, attributes=(), **_):
         if "food-state" in attributes:
@@ -126,8 +127,8 @@ def test_every_failover_blocker_is_shown_in_the_words_of_the_check(cluster, no_d
 def fill_store(cluster, percent):
     cluster.sim.propose("n1", b"x" * 1_000)
     cluster.run(STEP_MS)
-    quota = cluster.primary.health.replica.raft.quota
-    quota.limit = QuotaLimit(growth.size(cluster.primary.health.replica.local.state) * 100 // percent)
+    quota = cluster.primary.replica.raft.quota
+    quota.limit = QuotaLimit(growth.size(cluster.primary.replica.local.state) * 100 // percent)
     quota._update_limit = NOTHING
 
 

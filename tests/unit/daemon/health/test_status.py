@@ -39,7 +39,7 @@ from food.core.raft.replica_state import Recovered, ReplicaState
 from food.core.raft.snapshot import SnapshotSender
 from food.core.replica import Replica
 from food.core.state.machine import State
-from food.daemon.health.food_state import core_conditions, state_summary
+from food.daemon.health.food_state import core_conditions
 from food.daemon.net.transport import Transport
 from food.shared.security.encryption_keys import derive
 
@@ -87,27 +87,27 @@ def lead(replica: Replica, now_ms: int) -> Epoch:
 
 
 def test_backup_summary_gives_the_reason_for_its_score(replica: Replica) -> None:
-    assert state_summary(health_of(replica), 0) == f"backup, epoch 1, {Code.STARTING()}"
+    assert health_of(replica).state_summary(0) == f"backup, epoch 1, {Code.STARTING()}"
     replica.tick(0)
-    assert state_summary(health_of(replica), 0) == f"backup, epoch 1, {Code.ISOLATED(nodes='n2, n3')}"
+    assert health_of(replica).state_summary(0) == f"backup, epoch 1, {Code.ISOLATED(nodes='n2, n3')}"
     answer(replica, N2, 300)
     replica.tick(300)
-    assert state_summary(health_of(replica), 300) == "backup, epoch 1, in sync"
+    assert health_of(replica).state_summary(300) == "backup, epoch 1, in sync"
 
 
 def test_a_primary_says_how_many_are_in_sync(replica: Replica) -> None:
     lead(replica, 300)
-    assert state_summary(health_of(replica), 300) == "primary, epoch 2, 2 of 3 in sync"
+    assert health_of(replica).state_summary(300) == "primary, epoch 2, 2 of 3 in sync"
     replica.tick(3_000)
-    assert state_summary(health_of(replica), 3_000) == f"primary, epoch 2, {Code.NO_MAJORITY()}"
+    assert health_of(replica).state_summary(3_000) == f"primary, epoch 2, {Code.NO_MAJORITY()}"
 
 
 def test_a_deposed_primary_says_by_whom(replica: Replica) -> None:
     lead(replica, 300)
     answer(replica, N3, 350)
     replica.step(N3, Seal(Epoch(7, "c")), 400)
-    (why,) = core_conditions(health_of(replica), 400)
-    assert why.code is Code.PROMOTION_LOST and re.search(r"n3.* epoch 7", state_summary(health_of(replica), 400))
+    (why,) = core_conditions(replica, health_of(replica), 400)
+    assert why.code is Code.PROMOTION_LOST and re.search(r"n3.* epoch 7", health_of(replica).state_summary(400))
 
 
 def test_summary_is_stable_under_steady_load(replica: Replica) -> None:
@@ -118,7 +118,7 @@ def test_summary_is_stable_under_steady_load(replica: Replica) -> None:
         replica.step(N2, Ack(epoch, 3, now_ms), now_ms)
         answer(replica, N2, now_ms, last=Position(epoch, now_ms), commit=now_ms)
         replica.tick(now_ms)
-        lines.add(state_summary(health_of(replica), now_ms))
+        lines.add(health_of(replica).state_summary(now_ms))
     assert lines == {"primary, epoch 2, 2 of 3 in sync"}
 
 
@@ -228,7 +228,7 @@ def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -
     assert report(replica, transport, 300)["members"][1]["differs"] is None
     replica.step(N2, Digest(((3, 0xABC),), False), 400)
     assert (
-        state_summary(health_of(replica), 400) == f"primary, epoch 2, 2 of 3 in sync; {Code.PEERS_DIVERGED(nodes='n2')}"
+        health_of(replica).state_summary(400) == f"primary, epoch 2, 2 of 3 in sync; {Code.PEERS_DIVERGED(nodes='n2')}"
     )
     found = report(replica, transport, 400)
     row = found["members"][1]
@@ -242,10 +242,10 @@ def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -
     for now_ms in (2_000, 3_500):
         replica.step(N2, Digest(((3, 0xABC),), True), now_ms)
     replica.tick(3_500)
-    _, why = core_conditions(health_of(replica), 3_500)
+    _, why = core_conditions(replica, health_of(replica), 3_500)
     diverged = why.text
     assert why.code is Code.DIVERGED and re.search(r"n2.* 3.* 0{16}.* 0{13}abc.*foodctl reinit n1", diverged)
-    assert state_summary(health_of(replica), 3_500) == f"backup, epoch 3, {diverged}"
+    assert health_of(replica).state_summary(3_500) == f"backup, epoch 3, {diverged}"
     found = report(replica, transport, 3_500)
     assert found["self"]["votes"] is False and found["self"]["why"] == diverged
     assert found["members"][0]["state"] == diverged
@@ -290,16 +290,16 @@ def hear(replica: Replica, now_ms: int) -> None:
 
 def test_a_primary_that_continued_alone_reports_it(transport: Transport, monkeypatch: pytest.MonkeyPatch) -> None:
     replica = lead_alone(monkeypatch)
-    assert state_summary(health_of(replica), 2_000) == alone(Code.MEMBER_AWAY(node="n2", state="away"))
+    assert health_of(replica).state_summary(2_000) == alone(Code.MEMBER_AWAY(node="n2", state="away"))
     row = report(replica, transport, 2_000)["members"][1]
     assert (row["away"], row["voting"], row["store"]) == (True, False, "")
     assert row["state"] == Code.PEER_AWAY(state=Code.PEER_NEVER_ANSWERED()).text
     hear(replica, 2_300)
-    assert state_summary(health_of(replica), 2_300) == alone(Code.MEMBER_AWAY(node="n2", state="catching up"))
+    assert health_of(replica).state_summary(2_300) == alone(Code.MEMBER_AWAY(node="n2", state="catching up"))
     (_, row) = report(replica, transport, 2_300)["members"]
     assert row["state"] == Code.PEER_AWAY(state=Code.CATCHING_UP()).text
     monkeypatch.setattr(replica.pair, "termination_cause", lambda peer: "fenced")
-    assert state_summary(health_of(replica), 9_000) == alone(Code.MEMBER_AWAY(node="n2", state="fenced"))
+    assert health_of(replica).state_summary(9_000) == alone(Code.MEMBER_AWAY(node="n2", state="fenced"))
 
 
 def test_a_node_that_is_away_for_good_is_named_until_it_is_removed(
@@ -307,7 +307,7 @@ def test_a_node_that_is_away_for_good_is_named_until_it_is_removed(
 ) -> None:
     replica = lead_alone(monkeypatch)
     replica.environment = replica.local.environment = replica.environment._replace(nodes=("n1",))
-    assert state_summary(health_of(replica), 2_000) == alone(Code.AWAY_MEMBER_DEPARTED(node="n2"))
+    assert health_of(replica).state_summary(2_000) == alone(Code.AWAY_MEMBER_DEPARTED(node="n2"))
     (_, row) = report(replica, transport, 2_000)["members"]
     assert (row["node"], row["away"], row["state"]) == ("n2", True, Code.PEER_DEPARTED(node="n2").text)
 
@@ -316,14 +316,14 @@ def test_a_primary_whose_writes_wait_says_for_whom(monkeypatch: pytest.MonkeyPat
     replica = lead_alone(monkeypatch)
     why = Code.PEER_SILENT(node="n2").stopping_writes()
     monkeypatch.setattr(replica.score.hysteresis, "current", DesiredScore(1000, why))
-    assert state_summary(health_of(replica), 2_000) == f"primary, epoch 2, {why}"
+    assert health_of(replica).state_summary(2_000) == f"primary, epoch 2, {why}"
 
 
 def test_summary_still_names_the_away_node_after_a_third_joins(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = lead_alone(monkeypatch)
     monkeypatch.setattr(ReplicaState, "voters", ("a", "c"))
     assert (
-        state_summary(health_of(replica), 2_000)
+        health_of(replica).state_summary(2_000)
         == f"primary, epoch 2, 1 of 2 in sync; {Code.MEMBER_AWAY(node='n2', state='away')}"
     )
 
