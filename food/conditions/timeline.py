@@ -1,0 +1,183 @@
+"""The rows of the timeline that `foodctl history` shows, and the words for their causes.
+
+Invariant: each promotion, each pause of writes from PAUSE_MS_MIN on, and each time on one disk leaves one row that says
+when, how long, and why. food/daemon/timeline writes the rows, and food/core/raft/history.py keeps them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import NamedTuple
+
+PAUSE_MS_MIN = 1_000  # a shorter pause gets no row of its own
+UNKNOWN_MS = -1
+ONGOING_MS = -2  # in `alone_ms`: the writes still go to one disk
+AT_MS_MAX = 2**45  # a later time could not be shown as a date
+ATTRIBUTE = "timeline"  # the primary's node attribute, after the resource's name and a hyphen
+
+
+class EventKind(StrEnum):
+    PROMOTION = "promotion"  # a node became primary, possibly alone
+    ALONE = "alone"  # the primary stayed, and continued without its peer
+    PAUSE = "pause"  # writes waited, and neither the primary nor the members changed
+
+
+class Cause(StrEnum):
+    """Why a row exists. The values are stored and appear in JSON, so they must not change."""
+
+    REQUESTED = "requested"
+    STANDBY = "standby"
+    STOPPED = "stopped"
+    REMOVED = "removed"
+    MOVED = "moved"
+    UNKNOWN = "unknown"
+    RESOURCE_FAILED = "resource_failed"
+    UNFIT = "unfit"
+    CRASHED = "crashed"
+    NODE_DOWN = "node_down"
+    FENCED = "fenced"
+    SILENT = "silent"
+    SLOW = "slow"
+    STALLED = "stalled"
+    NOT_PROMOTED = "not_promoted"
+    ABANDONED = "abandoned"
+
+
+PLANNED = frozenset({Cause.REQUESTED, Cause.STANDBY, Cause.STOPPED, Cause.REMOVED})
+FAILURES = frozenset(Cause) - PLANNED - {Cause.MOVED, Cause.UNKNOWN}
+
+WORDS: dict[str, str] = {
+    Cause.REQUESTED: "an operator moved the primary away from {subject}",
+    Cause.STANDBY: "{subject} went into standby or shut down",
+    Cause.STOPPED: "food was stopped on {subject}",
+    Cause.REMOVED: "an operator removed {subject} from the members",
+    Cause.MOVED: "Pacemaker demoted {subject}",
+    Cause.UNKNOWN: "cause unknown",
+    Cause.RESOURCE_FAILED: "Pacemaker demoted {subject} after the resource {detail} failed there",
+    Cause.UNFIT: "{subject} could not write ({detail}), and gave way",
+    Cause.CRASHED: "food crashed or was killed on {subject}",
+    Cause.NODE_DOWN: "{subject} lost power or rebooted without a shutdown",
+    Cause.FENCED: "{subject} stopped answering, and was fenced",
+    Cause.SILENT: "{subject} stopped answering",
+    Cause.SLOW: "{subject} answered, but held writes up",
+    Cause.STALLED: "the daemon or its disk stalled on {subject}",
+    Cause.NOT_PROMOTED: "Pacemaker did not let {subject} serve",
+    Cause.ABANDONED: "an operator declared {subject} lost",
+}
+
+
+class Event(NamedTuple):
+    """One row of the timeline. The first six fields are those of `food.client.status.Promotion`.
+
+    The primary revises a row when it learns more: the cause, or the end of the time on one disk.
+    """
+
+    epoch: int
+    node: str  # the primary after the event
+    former: str  # of a promotion: the previous primary, or "" if `node` has not heard one since its start
+    why: str  # of a promotion: what the election showed of `former`
+    at_ms: int  # when the writes resumed, in Unix time by the clock of `node`
+    unserved_ms: int  # of a promotion: from the last message of `former` to the election's end
+    number: int = 0  # counts the rows of an epoch; 0 is its promotion
+    revision: int = 0  # 0 if only the first six fields are known
+    kind: str = EventKind.PROMOTION
+    cause: str = Cause.UNKNOWN  # a `Cause`, or a word of a later release
+    subject: str = ""  # the node that the cause speaks of, or several, separated by spaces
+    detail: str = ""  # a resource's name or a condition's code, for the causes whose words have one
+    pause_ms: int = UNKNOWN_MS  # for how long no write could be acknowledged
+    is_upper_bound: bool = False  # no daemon saw the pause begin, so `pause_ms` counts from the last write
+    alone_ms: int = 0  # for how long from `at_ms` on the writes went to one disk; 0 if they did not
+
+    @property
+    def key(self) -> tuple[int, int]:
+        """The row's identity, which also orders the rows."""
+        return self.epoch, self.number
+
+    @property
+    def began_ms(self) -> int:
+        """When the pause began, in Unix time."""
+        return max(0, self.at_ms - max(0, self.pause_ms))
+
+    @property
+    def is_planned(self) -> bool:
+        return self.cause in PLANNED
+
+    @property
+    def is_failure(self) -> bool:
+        """Whether a fault is known to be the cause. A row can be neither planned nor a failure."""
+        return self.cause in FAILURES
+
+
+FIELD_TYPES = (int, str, str, str, int, int, int, int, str, str, str, str, int, bool, int)
+PROMOTION_FIELDS = 6
+
+
+def parse_event(fields: object) -> Event | None:
+    """Return the row that a list of fields holds, or None if it is malformed. Additional fields are ignored."""
+    if not isinstance(fields, list | tuple) or PROMOTION_FIELDS != len(fields) < len(FIELD_TYPES):
+        return None
+    if not all(map(isinstance, fields, FIELD_TYPES)):
+        return None
+    event = Event(*fields[: len(FIELD_TYPES)])
+    return event if 0 <= event.at_ms < AT_MS_MAX else None
+
+
+def merge_events(events: Iterable[Event]) -> list[Event]:
+    """Return the last revision of each row, oldest row first."""
+    latest = {event.key: event for event in sorted(events, key=lambda event: (event.key, event.revision))}
+    return list(latest.values())
+
+
+# --- Words ---
+
+
+def describe_cause(event: Event) -> str:
+    """Return the cause as a clause, such as "food crashed or was killed on n1"."""
+    if not event.revision and event.former:
+        return f"{event.former}: {event.why}"
+    *others, last = event.subject.split() or [""]
+    subject = f"{', '.join(others)} and {last}" if others else last
+    return WORDS.get(event.cause, "{subject}: {cause}").format(subject=subject, detail=event.detail, cause=event.cause)
+
+
+def describe_pause(event: Event) -> str:
+    """Return for how long the writes paused, such as "0.8 s", "up to 3 min 10 s" or "unknown"."""
+    pause_ms = event.pause_ms if event.revision else event.unserved_ms
+    return "up to " * event.is_upper_bound + describe_duration(pause_ms)
+
+
+def describe_duration(duration_ms: int) -> str:
+    if duration_ms < 0:
+        return "ongoing" if duration_ms == ONGOING_MS else "unknown"
+    if duration_ms < 120_000:
+        return f"{duration_ms / 1000:.1f} s"
+    minutes, seconds = divmod(duration_ms // 1000, 60)
+    hours, minutes = divmod(minutes, 60)
+    return f"{hours} h {minutes} min" if hours else f"{minutes} min {seconds} s"
+
+
+# --- The node attribute ---
+
+
+def format_attribute(events: Iterable[Event]) -> str:
+    """Return the value of the node attribute: the newest row of each kind, with commas between its fields."""
+    newest = {event.kind: event for event in events}
+    return ";".join(",".join(map(str, event)) for event in merge_events(newest.values()))
+
+
+def parse_attribute(text: str) -> list[Event]:
+    """Return the valid rows in a value of the node attribute, oldest first."""
+    events = []
+    for row in text.split(";"):
+        try:
+            fields = [_parse_field(*pair) for pair in zip(FIELD_TYPES, row.split(","), strict=False)]
+        except ValueError:
+            continue
+        if event := parse_event(fields):
+            events.append(event)
+    return events
+
+
+def _parse_field(field_type: type, text: str) -> object:
+    return text == "True" if field_type is bool else field_type(text)
