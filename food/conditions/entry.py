@@ -86,6 +86,10 @@ class Trait(Flag):
     HAS_FINDING = auto()
 
 
+# These failover blockers concern a node that is lost, and not one that stops cleanly.
+HARMLESS_FOR_A_STOP = Trait.WITNESS_OUTAGE | Trait.ENDS_BY_DRILL | Trait.FENCING_FAULT | Trait.ADVISORY
+
+
 class Entry:
     """The definition of one condition.
 

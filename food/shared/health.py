@@ -56,9 +56,8 @@ def is_nearly_full(usage: Usage) -> bool:
 def nodes_by_failover_blocker(primary: NodeStatus, ignored: Trait = Trait.NONE) -> dict[str, list[str]]:
     """Map the text of each failover blocker without an `ignored` trait to the nodes whose loss would stop writes."""
     nodes: dict[str, list[str]] = {}
-    for node, blocker in primary.failover_blockers.items():
-        if not blocker.code.has(ignored):
-            nodes.setdefault(blocker.text, []).append(node)
+    for node, blocker in primary.blockers_except(ignored).items():
+        nodes.setdefault(blocker.text, []).append(node)
     return nodes
 
 

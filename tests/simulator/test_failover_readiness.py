@@ -8,6 +8,7 @@ import copy
 import dataclasses
 import functools
 import itertools
+import random
 from types import SimpleNamespace
 from xml.etree import ElementTree
 
@@ -17,6 +18,8 @@ from support.misconfigurations import facts_of, recorded
 from support.statuses import report
 
 from food.client.status import Status
+from food.conditions.catalog import Code, Condition
+from food.conditions.entry import HARMLESS_FOR_A_STOP, Trait
 from food.core.raft.messages import PollReply
 from food.core.two_nodes import witness
 from food.core.two_nodes.proof import ProcessId
@@ -70,7 +73,7 @@ class Situation:
         self.sim.carry = functools.partial(self._carry, self.sim.carry)
         for fault in faults:
             if all(node.up for node in self.sim.nodes[:2]):
-                FAULTS[fault](self)
+                (FAULTS | REPORTED)[fault](self)
         self.run(NOTICE_MS)
 
     def _carry(self, carry, source, target, message, published=False):
@@ -212,7 +215,16 @@ def fail_drill(name):
         attributes = {RESULT_ATTRIBUTE: Result(Verdict.NOT_FENCED, 1).format()}
         situation.unfenceable.add(name)
         situation.attributes[name] = attributes
-        situation.sim.node(name).health.guardian_conditions = [*drill_conditions(name, attributes)]
+        health = situation.sim.node(name).health
+        health.guardian_conditions = [*health.guardian_conditions, *drill_conditions(name, attributes)]
+
+    return fault
+
+
+def report_on_all_nodes(code):
+    def fault(situation):
+        for node in situation.sim.nodes:
+            node.health.guardian_conditions = [*node.health.guardian_conditions, Condition(code, "a fault")]
 
     return fault
 
@@ -282,6 +294,14 @@ WITH_WITNESS = {
     },
 }
 FAULTS = ANY_CLUSTER | TWO_MEMBERS | WITH_WITNESS
+# Faults of Pacemaker's configuration, whose effect the oracle does not play.
+REPORTED = {
+    "fencing would fail": report_on_all_nodes(Code.FENCING_WOULD_FAIL),
+    "the gate has no device": report_on_all_nodes(Code.GATE_WITHOUT_DEVICE),
+    "the fence race is unsafe": report_on_all_nodes(Code.FENCE_RACE_UNSAFE),
+    "quorum needs the peer": report_on_all_nodes(Code.QUORUM_NEEDS_PEER),
+    "a follower is stranded": lambda situation: setattr(situation.sim.node("n2").health, "stranded_followers", ("ip",)),
+}
 LASTING_WITHOUT_WITNESS = {"n2's disk is full", "fencing is disabled", "maintenance"}
 POSSIBLE = {"three": [*ANY_CLUSTER], "pair": [*ANY_CLUSTER, *TWO_MEMBERS], "witnessed pair": [*FAULTS]}
 
@@ -319,3 +339,49 @@ def test_a_failover_that_is_reported_as_ready_works(cluster, faults):
     if cluster == "witnessed pair" and not situation.unfenceable:
         copy.deepcopy(situation).start_alone("n2")
     situation.crash_primary()
+
+
+TOLERANCES = {
+    "restart and reinit": HARMLESS_FOR_A_STOP,
+    "setup": Trait.ADVISORY,
+    "setup that leaves the witness alone": Trait.WITNESS_OUTAGE | Trait.ADVISORY,
+    "drill": Trait.ENDS_BY_DRILL,
+    "takeover": Trait.ALLOWS_TAKEOVER,
+}
+
+
+@functools.cache
+def refusals(cluster, *faults):
+    """Return each command that would refuse, with each node for whose loss it would."""
+    primary = Situation(cluster, faults).status().primary
+    return {(command, node) for command, traits in TOLERANCES.items() for node in primary.blockers_except(traits)}
+
+
+def test_a_witness_outage_does_not_hide_a_gate_without_a_device():
+    found = refusals("witnessed pair", "the witness is down", "the gate has no device")
+    assert ("restart and reinit", "n1") in found
+
+
+# These restart n2 or end its membership, which undoes another fault rather than hiding it.
+REPLACE_THE_PROCESS = {
+    "n2 is off",
+    "n2 has restarted",
+    "n2 has a new disk",
+    "Pacemaker does not show n2",
+    "n2 has rejoined unpaired",
+}
+
+
+@only_long
+@pytest.mark.parametrize("cluster", CLUSTERS)
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=only_release) for seed in range(1, 10))])
+def test_a_further_fault_never_lifts_a_refusal(cluster, seed):
+    rng = random.Random(seed)
+    # The witness runs on only one of the nodes.
+    undoing = {*REPLACE_THE_PROCESS, *(f"{node} finds the witness on n{1 + seed % 2}" for node in ("n1", "n2"))}
+    candidates = [fault for fault in POSSIBLE[cluster] if fault not in undoing]
+    for _ in range(20):
+        faults = [*rng.sample(candidates, rng.randint(1, 2)), *rng.sample([*REPORTED], rng.randint(1, 2))]
+        for further in faults:
+            others = [fault for fault in faults if fault != further]
+            assert refusals(cluster, *others) <= refusals(cluster, *faults), f"{further}, beside {others}"

@@ -6,6 +6,8 @@ blocker. The core is only read. The texts contain no changing numbers, because t
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from food.conditions.catalog import Code, Condition
 from food.core.raft import quorum
 from food.core.raft.messages import Member, MemberList
@@ -17,30 +19,19 @@ from food.daemon.health.score_reason import join_command
 from food.shared.wire.roles import Role
 
 
-def failover_blockers(replica: Replica, health: NodeHealth, now_ms: int) -> dict[str, Condition | None] | None:
-    """Map each member's node to the reason why its loss would stop writes, or to None if it would not.
+def failover_blockers(replica: Replica, health: NodeHealth, now_ms: int) -> dict[str, list[Condition]]:
+    """Map each member's node to all reasons why its loss would stop writes.
 
-    Return None instead of a map if this node is not a serving primary, or if the cluster is meant to have only one
-    member.
+    The map is empty if this node is not a serving primary, or if the cluster is meant to have only one member.
     """
     primary, members = replica.primary, replica.local.log.members
     if primary is None or not primary.serving or members is None or len(members.members) + len(members.away) < 2:
-        return None
+        return {}
     if len(members.members) == 1:
-        node, away = replica.local.member.node, ", ".join(members.away)
-        return {node: Code.BLOCKED_ALONE(node=node, peers=away)}
+        node = replica.local.member.node
+        return {node: [Code.BLOCKED_ALONE(node=node, peers=", ".join(members.away))]}
     assessment = FailoverAssessment(replica, health, primary, members, now_ms)
-    stall_cause = replica.commit_stall.why if replica.commit_stall.has_specific_cause else None
-    # A restart ignores the last three, and the next drill a failed drill, so they must not hide another reason.
-    return {
-        assessment.name(member): assessment.loss_blocker(member)
-        or stall_cause
-        or assessment.silent_peer_blocker(member)
-        or assessment.witness_host_blocker(member)
-        or assessment.fence_device_blocker(member)
-        or assessment.follower_blocker(member)
-        for member in members.members
-    }
+    return {assessment.name(member): assessment.blockers(member) for member in members.members}
 
 
 def is_indispensable(replica: Replica, now_ms: int) -> bool:
@@ -90,6 +81,22 @@ class FailoverAssessment:
         peer = self._replica.peers.known.get(member.store)
         return peer.member.node if peer else member.node
 
+    def blockers(self, lost: Member) -> list[Condition]:
+        """Return all reasons why writes would stop if the member `lost` failed.
+
+        Summaries and the doctor go by the first, so those that allow a takeover come last.
+        """
+        stall = self._replica.commit_stall
+        found = [
+            self.loss_blocker(lost),
+            stall.why if stall.has_specific_cause else None,
+            self.silent_peer_blocker(lost),
+            self.witness_host_blocker(lost),
+            *self.fencing_blockers(lost),
+            self.follower_blocker(lost),
+        ]
+        return [*dict.fromkeys(filter(None, found))]
+
     def loss_blocker(self, lost: Member) -> Condition | None:
         """Return why writes would stop if the member `lost` failed, or None if the remaining members could continue."""
         vote_blockers = {member: self._vote_blocker(member) for member in self._members.members if member != lost}
@@ -118,21 +125,22 @@ class FailoverAssessment:
         is_silent_peer = len(self._members.members) == 2 and lost.store != self._own_store and self._is_silent(lost)
         return self._silence_blocker(self.name(lost)) if is_silent_peer else None
 
-    def fence_device_blocker(self, lost: Member) -> Condition | None:
-        """Return a failover blocker if writes would wait for this member's fencing, and that is known not to work."""
+    def fencing_blockers(self, lost: Member) -> Iterator[Condition]:
+        """Yield each known fault of this member's fencing, if writes would wait for that fencing."""
         if lost.store != self._own_store and len(self._members.members) > 2:
-            return None  # a majority continues without a backup, whether or not that is fenced
+            return  # a majority continues without a backup, whether or not that is fenced
         node, codes = self.name(lost), self._reported_codes(lost)
         of_others = [self._reported_codes(member) for member in self._members.members if member != lost]
         if any(Code.QUORUM_NEEDS_PEER in other for other in of_others):  # without quorum, it could not fence
-            return Code.BLOCKED_QUORUM()
+            yield Code.BLOCKED_QUORUM()
         if Code.GATE_WITHOUT_DEVICE in codes:
-            return Code.BLOCKED_GATE_WITHOUT_DEVICE(node=node)
+            yield Code.BLOCKED_GATE_WITHOUT_DEVICE(node=node)
         if Code.FENCING_WOULD_FAIL in codes or all(Code.PEER_UNKNOWN_TO_DEVICES in other for other in of_others):
-            return Code.BLOCKED_FENCING_WOULD_FAIL(node=node)
+            yield Code.BLOCKED_FENCING_WOULD_FAIL(node=node)
         if Code.FENCE_RACE_UNSAFE in codes.union(*of_others):
-            return Code.BLOCKED_FENCE_RACE()
-        return Code.BLOCKED_DRILL_FAILED(node=node) if Code.DRILL_FAILED in codes else None
+            yield Code.BLOCKED_FENCE_RACE()
+        if Code.DRILL_FAILED in codes:
+            yield Code.BLOCKED_DRILL_FAILED(node=node)
 
     def follower_blocker(self, lost: Member) -> Condition | None:
         """Return a failover blocker if no backup node could take over with all resources that follow the primary.

@@ -57,12 +57,14 @@ def keys_text(keys: DaemonKeys | None) -> str:
 def health_status(replica: Replica, health: NodeHealth, now_ms: int) -> NodeStatus:
     """Return the part of the status by which food/shared/health.py judges this node."""
     environment, limit = replica.environment, replica.raft.quota.limit
-    blockers = failover_blockers(replica, health, now_ms) or {}
+    blockers = failover_blockers(replica, health, now_ms)
+    further = tuple((node, str(one.code), one.text) for node, found in blockers.items() for one in found[1:])
     return NodeStatus(
         node=replica.local.member.node,
         members=tuple(_member_status(replica, health, member, now_ms) for member in _listed_members(replica)),
-        failover={node: blocker.text if blocker else "" for node, blocker in blockers.items()},
-        failover_codes={node: blocker.code for node, blocker in blockers.items() if blocker},
+        failover={node: found[0].text if found else "" for node, found in blockers.items()},
+        failover_codes={node: found[0].code for node, found in blockers.items() if found},
+        further_blockers=further or None,
         size_bytes=growth.size(replica.local.state),
         quota_bytes=limit.bytes,
         quota_reason=limit.reason,

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from food.client.errors import Refused
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.conditions.catalog import Code, Condition
-from food.conditions.entry import Trait
+from food.conditions.entry import HARMLESS_FOR_A_STOP, Trait
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
 from food.foodctl.members import MembershipView
@@ -20,8 +20,6 @@ from food.pacemaker.instances import Instance
 from food.shared.wire.roles import Role
 
 ADD_FLAG = "To take them out of the cluster, add --abandon-writes. The store's files are kept"
-# These failover blockers concern a node that is lost, and not one that stops cleanly.
-HARMLESS_FOR_A_STOP = Trait.WITNESS_OUTAGE | Trait.ENDS_BY_DRILL | Trait.FENCING_FAULT | Trait.ADVISORY
 
 
 @dataclass(frozen=True)
@@ -103,10 +101,10 @@ class View:
             return "no other node is primary, so this store may be the last copy of the data: see foodctl status"
         if self.primary.interim:
             return describe_interim(self.primary.node or "?")
-        blocker = self.primary.failover_blockers.get(self.node)
+        blocker = self.primary.blockers_except(HARMLESS_FOR_A_STOP).get(self.node)
         # Go by the primary's report: a daemon that has missed our request for its status may still be voting.
         is_voting = any(row.node == self.node and row.voting and row.answers for row in self.primary.stores)
-        if is_voting and not self.conflict and blocker and not blocker.code.has(HARMLESS_FOR_A_STOP):
+        if is_voting and not self.conflict and blocker:
             return f"writes would stop without {self.node}: {blocker}"
         return ""
 

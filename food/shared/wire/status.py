@@ -67,6 +67,10 @@ def _troubles(value: Any) -> tuple[Trouble, ...]:
     return tuple(Trouble(*pair) for pair in sequence(value) if [*map(type, sequence(pair))] == [str, str])
 
 
+def _text_triples(value: Any) -> tuple[tuple[str, str, str], ...] | None:
+    return tuple((*row,) for row in sequence(value) if [*map(type, sequence(row))] == [str, str, str]) or None
+
+
 def _codes(value: Any) -> tuple[Code, ...]:
     return tuple(map(Code.parse, sequence(value)))
 
@@ -248,6 +252,8 @@ class NodeStatus:
     # For each member's node, why its loss would stop writes, or "". Only a primary of several members sends this.
     failover: Mapping[str, str] = wire("failover", _texts_by_node, IfEmpty.NULL)
     failover_codes: Mapping[str, Code] = wire("failover_codes", _codes_by_node, IfEmpty.NULL)
+    # The reasons after the first, each as node, code and text.
+    further_blockers: tuple[tuple[str, str, str], ...] | None = wire("further_blockers", _text_triples, IfEmpty.OMIT)
     failover_s: int | None = wire("failover_s", optional_int, IfEmpty.OMIT)  # the parameter, for the clients' defaults
     supports_takeover: bool = wire("supports_takeover", flag)  # compat: 0.10 (its foodctl requires true)
     takeover_ms: int | None = wire("takeover_ms", optional_int, IfEmpty.OMIT)  # the parameter
@@ -340,24 +346,34 @@ class NodeStatus:
         """
         if not self.takeover_ms or not self.failover:
             return None
-        code = self.failover_codes.get(self.node or "")
-        is_blocked = code is not None and not code.has(Trait.ALLOWS_TAKEOVER)
-        return not is_blocked and not self.takeover_blocker
+        return self.node not in self.blockers_except(Trait.ALLOWS_TAKEOVER) and not self.takeover_blocker
 
     @property
     def takeover_obstacle(self) -> str | None:
         """The text of `takeover_blocker`, or of the failover blocker that is the reason for it."""
-        blocker = self.failover_blockers.get(self.node or "")
+        blocker = self.blockers_except(Trait.ALLOWS_TAKEOVER).get(self.node or "")
         lacks_candidate = Code.parse(self.takeover_blocker_code) is Code.TAKEOVER_NO_CANDIDATE
-        if lacks_candidate and blocker and not blocker.code.has(Trait.ALLOWS_TAKEOVER):
-            return blocker.text
-        return self.takeover_blocker
+        return blocker.text if lacks_candidate and blocker else self.takeover_blocker
 
     @property
     def failover_blockers(self) -> dict[str, Condition]:
-        """A map from each node whose loss would stop writes to the reason. Only the primary's status has entries."""
+        """The first reason for each node whose loss would stop writes. To tolerate some, use `blockers_except`."""
         codes = self.failover_codes
         return {node: Condition(codes.get(node, Code.UNSPECIFIED), why) for node, why in self.failover.items() if why}
+
+    @property
+    def all_blockers(self) -> list[tuple[str, Condition]]:
+        """Every reason why the loss of a node would stop writes, with that node."""
+        further = [(node, Condition.parse(code, why)) for node, code, why in self.further_blockers or ()]
+        return [*self.failover_blockers.items(), *further]
+
+    def blockers_except(self, tolerated: Trait) -> dict[str, Condition]:
+        """Map each node whose loss would stop writes to the first reason that has no `tolerated` trait."""
+        first: dict[str, Condition] = {}
+        for node, blocker in self.all_blockers:
+            if not blocker.code.has(tolerated):
+                first.setdefault(node, blocker)
+        return first
 
     @property
     def stores(self) -> list[MemberStatus]:

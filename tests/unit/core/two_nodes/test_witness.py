@@ -29,8 +29,8 @@ def codes(sim, name):
 
 def blockers(sim, name="n1"):
     return {
-        blocker and blocker.code
-        for blocker in failover_blockers(sim.node(name).replica, sim.node(name).health, sim.now).values()
+        found[0].code if found else None
+        for found in failover_blockers(sim.node(name).replica, sim.node(name).health, sim.now).values()
     }
 
 

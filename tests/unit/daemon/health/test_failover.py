@@ -22,7 +22,7 @@ def blocked(sim: ScriptedSimulation, name: str = "n1") -> dict[str, str]:
     """Return the failover blocker's text for each node whose loss would stop writes."""
     found = failover_blockers(sim.node(name).replica, sim.node(name).health, sim.node(name).now)
     assert found
-    return {node: why.text for node, why in found.items() if why}
+    return {node: why[0].text for node, why in found.items() if why}
 
 
 def change(sim: ScriptedSimulation, name: str, **environment: Any) -> None:
@@ -41,9 +41,9 @@ def change(sim: ScriptedSimulation, name: str, **environment: Any) -> None:
 def test_a_healthy_cluster_survives_the_loss_of_any_node(size: int) -> None:
     sim = paired() if size == 2 else bootstrapped(size)
     sim.run(2_000)
-    assert failover_blockers(sim.node("n1").replica, sim.node("n1").health, sim.node("n1").now) == dict.fromkeys(
-        sim.names
-    )
+    assert failover_blockers(sim.node("n1").replica, sim.node("n1").health, sim.node("n1").now) == {
+        name: [] for name in sim.names
+    }
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def test_a_fault_of_the_fencing_that_only_the_backup_reports_blocks_the_primarys
 
 def test_only_a_primary_with_peers_reports_readiness() -> None:
     for sim, name in ((bootstrapped(3), "n2"), (bootstrapped(1), "n1")):
-        assert failover_blockers(sim.node(name).replica, sim.node(name).health, sim.node(name).now) is None
+        assert failover_blockers(sim.node(name).replica, sim.node(name).health, sim.node(name).now) == {}
 
 
 def test_a_silent_member_of_three_makes_both_others_indispensable() -> None:
