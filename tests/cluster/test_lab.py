@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from lab import Lab, LabError, layout
+from lab import Lab, LabError, faults, layout
 from lab.init import BOOT_SCRIPT
 from support.marks import only_long
 from support.waiting import eventually
@@ -72,6 +72,20 @@ def test_a_node_that_boots_later_than_the_others_is_not_fenced(lab: Lab) -> None
     lab.start(*lab.nodes)
     lab.wait_online()
     assert all(map(lab.on, lab.nodes))
+
+
+def test_a_returning_node_starts_pacemaker_only_after_it_has_joined_the_running_nodes(lab: Lab) -> None:
+    lab.kill("n3")
+    lab.wait_fenced("n3")
+    # The supervisor does not know of this cut, so it acts like links that are slow to come up.
+    rules = faults.ruleset("n3", lab.nodes, [faults.Cut("corosync")])
+    layout.write(lab.path("n3", BOOT_SCRIPT), f'#!/bin/sh\nrm "$0"\nnft -f - <<END\n{rules}\nEND\n', 0o755)
+    lab.start("n3")
+    lab.wait(lambda: lab.run("n3", ["corosync-cfgtool", "-s"], check=False).returncode == 0, what="Corosync")
+    time.sleep(2)
+    assert not lab.pids_of("n3", "^pacemakerd")
+    lab.heal("n3")
+    lab.wait_online()
 
 
 def test_no_host_can_reset_the_machine_through_sysrq(lab: Lab) -> None:

@@ -6,6 +6,7 @@ Only the supervisor uses this. It is every host's parent: when it dies, the kern
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import select
@@ -44,6 +45,18 @@ class Host:
     @property
     def on(self) -> bool:
         return self._process is not None and self._process.poll() is None
+
+    @property
+    def runs_corosync(self) -> bool:
+        """Whether the host has a Corosync that is neither suspended nor dead."""
+        if not self.on:
+            return False
+        for path in Path(f"/proc/{self.pid}/root/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):  # the process has exited
+                name, state = (path / "stat").read_bytes().split()[1:3]
+                if name == b"(corosync)" and state not in b"TZ":
+                    return True
+        return False
 
     @property
     def port(self) -> str:

@@ -73,10 +73,12 @@ class Supervisor:
     def start(self, nodes: list[str]) -> Reply:
         """Boot those of the nodes that are off. Network cuts persist across boots.
 
-        If the whole lab was off and has no cuts, the nodes wait for each other before they start Pacemaker.
+        Unless Corosync's traffic is cut, the nodes start Pacemaker only once they have joined each other and the
+        running nodes. A node that starts it alone can elect itself just as the memberships merge, which gives two DCs.
         """
         booting = [host for host in map(self._host, nodes) if not host.on]
-        is_cold_start = not any(host.on for host in self.nodes.values()) and not any(self._cuts.values())
+        members = len(booting) + sum(host.runs_corosync for host in self.nodes.values())
+        is_cut = any(cut.links in ("corosync", "all") for cuts in self._cuts.values() for cut in cuts)
         for node in nodes:
             self._power_on_at.pop(node, None)
         for host in booting:
@@ -87,7 +89,7 @@ class Supervisor:
             if self._cuts[host.name]:
                 self._load_cuts(host)
         for host in booting:
-            host.start_services(len(booting) if is_cold_start else 1)
+            host.start_services(1 if is_cut else members)
         return {}
 
     def kill(self, nodes: list[str]) -> Reply:
