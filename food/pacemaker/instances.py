@@ -8,6 +8,7 @@ from xml.etree.ElementTree import Element
 from food.pacemaker.cib import Cib, Resource, is_false, is_true, resource_id, score
 
 OCF_SUCCESS, OCF_ERR_INSTALLED, OCF_RUNNING_PROMOTED = "0", "5", "8"
+OCF_DEGRADED, OCF_DEGRADED_PROMOTED = "190", "191"  # the instance runs; food's parameter `degraded` enables them
 OCF_HARD_ERRORS = ("2", "3", "4", OCF_ERR_INSTALLED, "6")  # they keep a resource off the node until a cleanup
 
 
@@ -56,9 +57,9 @@ def instance(cib: Cib, resource: Resource, node: str) -> Instance:
     if not operations or not is_online(cib, node) or _is_starting(cib, resource, node):
         return Instance.STOPPED
     action, result = operations[-1].get("operation"), operations[-1].get("rc-code")
-    if result == OCF_RUNNING_PROMOTED or (action, result) == ("promote", OCF_SUCCESS):
+    if result in (OCF_RUNNING_PROMOTED, OCF_DEGRADED_PROMOTED) or (action, result) == ("promote", OCF_SUCCESS):
         return Instance.PROMOTED
-    return Instance.UNPROMOTED if result == OCF_SUCCESS and action != "stop" else Instance.STOPPED
+    return Instance.UNPROMOTED if result in (OCF_SUCCESS, OCF_DEGRADED) and action != "stop" else Instance.STOPPED
 
 
 def hard_failure(cib: Cib, resource: Resource, node: str) -> Element | None:

@@ -21,6 +21,8 @@ DIED = 1_800_000_000
         ("last_failure_0", "monitor", 7, DIED, False),
         ("last_failure_0", "monitor", 7, DIED - 1, True),
         ("last_failure_0", "monitor", 8, DIED, True),
+        ("last_failure_0", "monitor", 190, DIED, True),
+        ("last_failure_0", "monitor", 191, DIED, True),
     ],
 )
 def test_death_is_reported_only_while_pacemaker_considers_food_healthy(
