@@ -72,7 +72,7 @@ def misplaced_parameter_error() -> str:
     for name, *_ in PARAMETERS:
         if name not in ALLOWED_WITH_EXTERNAL and parameter(name):
             option = "" if name == "args" else f"--{name.replace('_', '-')} "
-            remedy = f'unset it, and write FOOD_OPTIONS="{option}…" in /etc/default/food@{resource_name()}'
+            remedy = f'unset it, and write FOOD_OPTIONS="{option}VALUE" in /etc/default/food@{resource_name()}'
             return f"{name} is set and external is true: {remedy} ({systemd_unit()} starts the daemon)"
     return ""
 

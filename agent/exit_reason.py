@@ -6,7 +6,7 @@ A message ends with its remedy. Only an alternative (". Or, " or "; else ") or a
 import os
 import sys
 
-# EXIT_REASON_MAX_LEN in Pacemaker's lib/services/services_linux.c, up to 3.0.1. It may cut inside a character.
+# EXIT_REASON_MAX_LEN in Pacemaker's lib/services/services_linux.c, up to 3.0.1.
 EXIT_REASON_BYTES_MAX = 128
 WORD_CHARS_MAX = 26  # a longer word is a value, and may be abbreviated like a path
 ABBREVIATED_CHARS_MIN = 16
@@ -22,7 +22,8 @@ NOT_RELOADED = "could not apply the new parameters: "
 
 def ocf_exit_reason(text: str) -> None:
     """Set the text that Pacemaker shows beside a failed action. If that is shortened, print the whole text first."""
-    whole = " ".join(text.split()).encode(errors="backslashreplace").decode()
+    # Pacemaker 2.1.5 writes malformed XML after any character other than printable ASCII.
+    whole = "".join(char if " " <= char <= "~" else ascii(char)[1:-1] for char in " ".join(text.split()))
     short = fit_exit_reason(whole)
     if short != whole:
         print(f"food: {whole}", file=sys.stderr)
@@ -30,7 +31,7 @@ def ocf_exit_reason(text: str) -> None:
 
 
 def fit_exit_reason(text: str) -> str:
-    """Shorten a message to Pacemaker's limit, giving up the least important parts first."""
+    """Shorten an ASCII message to Pacemaker's limit, giving up the least important parts first."""
     for introduction in (NOT_RUNNING, NOT_RESTARTED, NOT_STARTED, START_TIMED_OUT, NOT_RELOADED):
         if excess_bytes(text) > 0:
             text = text.removeprefix(introduction)
@@ -45,13 +46,13 @@ def fit_exit_reason(text: str) -> str:
     text = " ".join(words)
     if excess_bytes(text) <= 0:
         return text
-    beginning = text.encode()[:BEGINNING_BYTES].decode(errors="ignore").rsplit(" ", 1)[0] + f" {GAP} "
-    end = text.encode()[excess_bytes(beginning) :].decode(errors="ignore").split(" ", 1)[-1]
+    beginning = text[:BEGINNING_BYTES].rsplit(" ", 1)[0] + f" {GAP} "
+    end = text[excess_bytes(beginning) :].split(" ", 1)[-1]
     return beginning + end
 
 
 def excess_bytes(text: str) -> int:
-    return len(text.encode()) - EXIT_REASON_BYTES_MAX
+    return len(text) - EXIT_REASON_BYTES_MAX
 
 
 def without_afterthought(text: str) -> str:

@@ -17,7 +17,7 @@ from food.pacemaker.tools import EXIT_NOT_FOUND
 
 TOOLS_MAX = 32  # more than one per job kind, so that hanging tools cannot block the deletion of the score
 OUTPUT_BYTES_MAX = 1024 * 1024  # of standard output; a tool that prints more fails, because a part could mislead
-ERROR_TAIL_BYTES = 4096  # how much of standard error is kept
+ERROR_TAIL_BYTES = 32 * 1024  # how much of standard error is kept; more than the longest attribute, once escaped
 ERROR_CHARS_MAX = 500  # of its last line, which goes into packets to the daemon
 READ_BYTES = 65536
 WAKEUPS_MAX = 64  # how often one tool's output may wake the loop
@@ -103,11 +103,13 @@ class CliProcess:
     def stdout_text(self) -> str:
         return self._output.decode(errors="replace")
 
-    def error(self) -> str:
+    def error(self, job: Job) -> str:
         """Return an error message for a failed tool: the timeout, its last line of stderr, or its exit status."""
         if self.status == -signal.SIGKILL:
             return f"{self.name}: timed out after {self.limit_s:.0f} s"
-        last_line = self._error_tail.decode(errors="replace").strip().split("\n")[-1][:ERROR_CHARS_MAX]
+        # attrd_updater quotes the value. The error becomes a part of food-state, which would then contain itself.
+        errors = self._error_tail.decode(errors="replace").replace(f"{job.name}={job.value}", job.name)
+        last_line = errors.strip().split("\n")[-1][:ERROR_CHARS_MAX]
         return f"{self.name}: {last_line or f'exit status {self.status}'}"
 
     def close(self) -> None:
@@ -204,7 +206,7 @@ class CliRunner:
             error = f"{tool.name}: its output exceeds the limit of {OUTPUT_BYTES_MAX} bytes"
             self._reconciler.on_job_done(job, EXIT_FAILED, "", error, now)
         else:
-            self._reconciler.on_job_done(job, tool.status, tool.stdout_text(), tool.error(), now)
+            self._reconciler.on_job_done(job, tool.status, tool.stdout_text(), tool.error(job), now)
 
     def _unregister(self, job: Job, tool: CliProcess) -> None:
         self._running.remove((job, tool))

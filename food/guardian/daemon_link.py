@@ -19,9 +19,8 @@ from food.guardian.processes import notify_systemd_ready_once
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
 from food.guardian.startup.bootstrap_record import BootstrapRecord
-from food.pacemaker.tools import Instance
+from food.pacemaker.tools import Instance, to_ascii
 from food.shared.cluster.cluster_options import INFINITY
-from food.shared.logger import escape_control_chars
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -63,7 +62,7 @@ class DaemonLink:
         self._conditions: list[Condition] = []  # health problems
         self._cert_expiries: object = None
         self._is_gateway_starting = False
-        self._cib_update_error = ""  # why this node's score or attributes cannot be written
+        self._cib_update_error = ""  # why this node's score or essential attributes cannot be written
 
     # Packets from the daemon
 
@@ -131,7 +130,7 @@ class DaemonLink:
             self._request_attributes(request_id, message["attributes"], exit_attributes=message.get("will") or {})
             self.persist_attribute_names(now)
         elif "look" in message:  # ask Pacemaker and Corosync whether the peer's daemon has terminated
-            peer = escape_control_chars(str(message["look"]))
+            peer = to_ascii(str(message["look"]))
             self._reconciler.request_peer_check(request_id, peer, message.get("began"))
         elif "survey" in message:  # run crm_mon, and ask the scheduler
             if question := message.get("question"):
@@ -152,18 +151,13 @@ class DaemonLink:
         """Validate and escape the node attributes that the daemon requests, add the last failure, and pass them on."""
         if not isinstance(attributes, dict) or not isinstance(exit_attributes, dict):
             raise ValueError("the fields 'attributes' and 'will' in the daemon's packet must be JSON objects")
-        values = {
-            escape_control_chars(name): None if value is None else escape_control_chars(str(value))
-            for name, value in attributes.items()
-        }
-        exit_values = {
-            escape_control_chars(name): escape_control_chars(str(value)) for name, value in exit_attributes.items()
-        }
+        values = {to_ascii(name): None if value is None else to_ascii(str(value)) for name, value in attributes.items()}
+        exit_values = {to_ascii(name): to_ascii(str(value)) for name, value in exit_attributes.items()}
         own_prefixes = attribute_prefixes(self._instance_id, self._instance.resource)
         if not all(name.startswith(own_prefixes) for name in (*values, *exit_values)):
             raise ValueError("the daemon asked to set a node attribute whose name lacks the resource's name as prefix")
         if values and (failure := self._files.last_failure):
-            values[f"{self._instance.resource}-last-failure"] = escape_control_chars(failure)
+            values[f"{self._instance.resource}-last-failure"] = to_ascii(failure)
         self._reconciler.request_attributes(request_id, values, exit_values)
 
     def persist_attribute_names(self, now: float) -> None:

@@ -615,13 +615,21 @@ class Guardian:
         """Return the health problems that the guardian has found, for the daemon to show to operators.
 
         They concern the parameters, the witness file, scheduled backups, the etcd gateway, Corosync's node list, the
-        last drill, the fencing, and the file which records that this node has had data.
+        last drill, the fencing, the node attributes, and the file which records that this node has had data.
         """
         nodes = self.reconciler.nodes
         node_list_error = Code.START_WOULD_FAIL(detail=nodes.address_error) if nodes.address_error else None
         others = self.reloader.condition, self.gateway.problem(), node_list_error, self.bootstrap_record.condition
         watched = self.witness_watch.condition, *self.drill_watch.conditions, *self.fencing_watch.conditions
-        return [*self.parameter_conditions, *filter(None, (*others, *watched)), *self.gateway.limit_warnings]
+        problems = *others, *watched, self.attribute_condition()
+        return [*self.parameter_conditions, *filter(None, problems), *self.gateway.limit_warnings]
+
+    def attribute_condition(self) -> Condition | None:
+        """Return why informative node attributes are outdated, unless an error that blocks a failover says it."""
+        error = self.reconciler.attributes.persistent_error(essential=False)
+        if not error or self.reconciler.cib_update_error():
+            return None
+        return Code.PACEMAKER_TOOL_FAILS(detail=error)
 
     def reloadable_arguments(self, agent_parameters: dict[str, object]) -> dict[str, str]:
         """Return a value for every reloadable parameter: the agent's from `agent_parameters`, or "" if it is unset.

@@ -268,8 +268,8 @@ class Reconciler:
         return False
 
     def cib_update_error(self) -> str:
-        """Return the persistent error that keeps this node's score or attributes out of Pacemaker, or ""."""
-        return self.score.persistent_error or self.attributes.persistent_error
+        """Return the persistent error that keeps what a takeover needs out of Pacemaker, or ""."""
+        return self.score.persistent_error or self.attributes.persistent_error(essential=True)
 
     # Adoption, release and stop
 

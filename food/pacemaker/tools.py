@@ -7,6 +7,7 @@ Each parser takes the exit status and the output, and returns (success, value). 
 from __future__ import annotations
 
 from food.shared.cluster.cluster_options import INFINITY
+from food.shared.logger import escape_control_chars
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,6 +29,14 @@ class Instance:
         self.resource = resource
         self.node = node
         self.has_crm_master = True  # deprecated, but still shipped; crm_attribute --promotion does the same
+
+
+def to_ascii(text: str) -> str:
+    """Escape all but printable ASCII, as any text must be before it goes to Pacemaker.
+
+    The tools refuse other arguments, and Pacemaker 2.1.5 writes malformed XML after such a character.
+    """
+    return escape_control_chars(text).encode("ascii", "backslashreplace").decode()
 
 
 def parse_change(status: int, output: str) -> tuple[bool, None]:
@@ -161,8 +170,9 @@ def get_history(instance: Instance, since: int) -> Argv:
     """
     resource = instance.resource
     history = f"//node_state[@uname={xpath_literal(instance.node)}][@join='member']//lrm_resource[@id='{resource}']"
-    # A probe that finds food running is listed as a failure, too.
-    failed = f"*[@id='{resource}_last_failure_0'][@last-rc-change >= {since}][@rc-code != 0][@rc-code != 8]"
+    # A probe that finds food running is listed as a failure, too, and so is a degraded state.
+    is_running = " or ".join(f"@rc-code = {code}" for code in (0, 8, 190, 191))
+    failed = f"*[@id='{resource}_last_failure_0'][@last-rc-change >= {since}][not({is_running})]"
     stopped = f"*[@id='{resource}_last_0'][@operation='stop' or @rc-code = 7]"
     return ["cibadmin", "--query", "--xpath", f"{history}[not({failed})][not({stopped})]"]
 

@@ -8,6 +8,7 @@ attribute.NAME  a node attribute of n1; attribute.NAME.NODE is another node's
 clone           the clone's XML; without it, the CIB has no clone
 nodelist        Corosync's node list
 output.TOOL     what that tool prints first
+refuse.NAME     makes the writes of that node attribute fail
 hang.TOOL       makes that tool hang; slow.TOOL makes it take 1.2 s; fail.TOOL makes it fail with the file's text
 """
 
@@ -18,9 +19,13 @@ from pathlib import Path
 SCRIPT = """#!/bin/sh
 tool=${0##*/}
 cd "$FAKE_TOOLS" || exit 1
-echo "$tool $*" >>calls
+printf '%s\\n' "$tool $*" >>calls
 [ ! -e "hang.$tool" ] || exec sleep 300
 [ ! -e "slow.$tool" ] || sleep 1.2
+case $tool in attrd_updater | crm_*)  # GLib cannot convert their arguments in the C locale
+    [ -z "$(printf %s "$*" | LC_ALL=C tr -d '\\001-\\177')" ] ||
+        { echo "$tool: Invalid byte sequence in conversion input" >&2; exit 64; } ;;
+esac
 if [ -e "fail.$tool" ]; then cat "fail.$tool" >&2; exit 1; fi
 case $* in *self::clone*) [ -e clone ] || exit 105; exec cat clone ;; esac
 [ ! -e "output.$tool" ] || cat "output.$tool"
@@ -44,9 +49,13 @@ case $tool in
     crm_resource | getent | cibadmin | stonith_admin) exit 0 ;;
 esac
 [ -z "$name" ] || file=attribute.$name
+if [ "$action" = set ] && [ -e "refuse.$name" ]; then
+    printf '%s\\n' "Could not update $name=$value: Transport endpoint is not connected (-107)" >&2
+    exit 102
+fi
 [ "$node" = n1 ] || file=$file.$node
 case $action in
-    set) echo "$value" >.$$ && exec mv .$$ "$file" ;;  # atomically, because tests and other tools read it
+    set) printf '%s\\n' "$value" >.$$ && exec mv .$$ "$file" ;;  # atomically, because tests and other tools read it
     delete) [ ! -e "$file" ] || exec rm -f "$file" ;;
     get) [ -e "$file" ] || exit 105; exec cat "$file" ;;
 esac

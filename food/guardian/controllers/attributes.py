@@ -8,7 +8,7 @@ This module does no I/O; base.py explains how controllers are driven.
 
 from collections.abc import Iterable, Iterator
 
-from food.guardian.controllers.base import LOST, UNKNOWN, Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.controllers.base import LOST, RETRY_S_MAX, UNKNOWN, Backoff, Controller, Job, JobResult, Outbox
 from food.guardian.controllers.cib_version import CibReading
 
 ATTRIBUTES_MAX = 64
@@ -19,6 +19,8 @@ DEFER_S_MAX = 10.0
 # A dead daemon's food-health is deleted after this long, unless Pacemaker has stopped the instance. A failover is over
 # by then, so the deletion does not delay it.
 STALE_HEALTH_S = 30.0
+# A takeover needs only these attributes. The others inform operators, and must neither block nor delay it.
+ESSENTIAL_SUFFIXES = ("-store", "-ended")
 
 
 def attribute_prefixes(*names: str) -> tuple[str, ...]:
@@ -34,7 +36,8 @@ class AttributeController(Controller):
         self.exit_attributes: dict[str, str] = {}  # attributes to write after the daemon has died
         self._urgent: dict[str, str] = {}  # `exit_attributes` once the daemon is dead; written without delay
         self._observed: dict[str, object] = {}  # in Pacemaker: a value, None, UNKNOWN, or LOST (delete, then set)
-        self._backoff = Backoff("writing node attributes", outbox)
+        self._essential_backoff = Backoff("writing node attributes", outbox)
+        self._informative_backoff = Backoff("writing informative node attributes", outbox)
         # Names not yet recorded in the run directory; not set until then, or a stop would miss them.
         self._unrecorded: set[str] = set()
         self._persist_backoff = Backoff("recording the node attribute names", outbox)
@@ -76,10 +79,18 @@ class AttributeController(Controller):
     def must_retry_persist(self, now: float) -> bool:
         return bool(self._unrecorded) and now >= self._persist_backoff.retry_at
 
-    @property
-    def persistent_error(self) -> str:
-        """The error that keeps the desired attributes out of Pacemaker; empty unless writing has failed repeatedly."""
-        return self._persist_backoff.persistent_error or self._backoff.persistent_error
+    def _backoff_of(self, name: str) -> Backoff:
+        return self._essential_backoff if name.endswith(ESSENTIAL_SUFFIXES) else self._informative_backoff
+
+    def persistent_error(self, *, essential: bool) -> str:
+        """Return the error that keeps the essential attributes, or the others, out of Pacemaker.
+
+        It is empty unless writing has failed repeatedly.
+        """
+        backoff = self._essential_backoff if essential else self._informative_backoff
+        if backoff in map(self._backoff_of, self._unrecorded) and self._persist_backoff.persistent_error:
+            return self._persist_backoff.persistent_error
+        return backoff.persistent_error
 
     def daemon_died(self, now: float) -> None:
         """Schedule urgent writes of the node attributes that announce the daemon's death, which the peer may await."""
@@ -99,7 +110,8 @@ class AttributeController(Controller):
         kept_names = {name for name in self._urgent if name.endswith("-ended")}
         self._desired = dict.fromkeys(name for name in [*self._desired, *self._observed] if name not in kept_names)
         self._urgent = {}
-        self._backoff.reset()
+        self._essential_backoff.reset()
+        self._informative_backoff.reset()
 
     def reset(self) -> None:
         self._desired.clear()
@@ -120,11 +132,9 @@ class AttributeController(Controller):
     # Jobs
 
     def writes(self, now: float) -> Iterator[Job]:
-        if now < self._backoff.retry_at:
-            return
         for name, value in self._desired.items():
             observed = self._observed.get(name, UNKNOWN)
-            if observed == value:
+            if observed == value or now < self._backoff_of(name).retry_at:
                 continue
             if value is None or observed is LOST:
                 yield Job("delete_attribute", name)
@@ -146,8 +156,6 @@ class AttributeController(Controller):
         if self._health_stale_at is not None and now >= self._health_stale_at:
             self._health_stale_at = None
             self._desired |= dict.fromkeys(name for name in self._desired if name.endswith("-health"))
-        if now < self._backoff.retry_at:
-            return
         pending = list(self.writes(now))
         if pending:
             if self._pending_since is None:
@@ -155,8 +163,12 @@ class AttributeController(Controller):
             if now >= self._writes_due_at(self._pending_since):
                 yield from pending
             return
+        retried = {self._backoff_of(job.name) for job in self.writes(now + RETRY_S_MAX)}
         self._pending_since = None
-        self._backoff.reset()  # no failed write is pending any more
+        for backoff in {self._essential_backoff, self._informative_backoff} - retried:
+            backoff.reset()  # none of its failed writes is pending any more
+        if self._essential_backoff in retried:
+            return
         if not self._names_to_check and now >= self._check_at and self._reading.is_outdated(now):
             self._reading.begin()
             self._check_at = now + CHECK_S
@@ -178,7 +190,8 @@ class AttributeController(Controller):
             self._observed[job.name] = UNKNOWN
 
     def wake_times(self) -> Iterator[float]:
-        yield self._backoff.retry_at
+        yield self._essential_backoff.retry_at
+        yield self._informative_backoff.retry_at
         yield self._persist_backoff.retry_at
         if self._health_stale_at is not None:
             yield self._health_stale_at
@@ -193,9 +206,9 @@ class AttributeController(Controller):
             # Move it to the end, so that a write that always fails cannot block the others.
             if job.name in self._desired:
                 self._desired[job.name] = self._desired.pop(job.name)
-            self._backoff.on_failure(now, result.error)
+            self._backoff_of(job.name).on_failure(now, result.error)
             return
-        self._backoff.on_success()
+        self._backoff_of(job.name).on_success()
         self._observed[job.name] = job.value if job.kind == "set_attribute" else None
         self._check_at = max(self._check_at, now + QUIET_S)
         self._reading.discard()  # attrd may have accepted the value without changing the CIB

@@ -175,14 +175,25 @@ def test_attributes_are_set_only_once_their_names_can_be_persisted(node):
     node.up()
     obstacle = node.run_dir / "attributes.new"
     obstacle.mkdir()
-    node.send_from_daemon({"order": 2, "attributes": {"food-state": "in sync"}})
+    node.send_from_daemon({"order": 2, "attributes": {"food-state": "in sync", "food-store": "a"}})
     (told,) = eventually("why not", lambda: node.heard("unreported"))
     assert f"{node.run_dir}/attributes" in told
     assert not node.cli.calls("attrd_updater")
     obstacle.rmdir()
     eventually("the attribute", lambda: node.cli.calls("attrd_updater", "food-state", "-U"))
     eventually("the daemon is told", lambda: "" in node.heard("unreported"))
-    assert (node.run_dir / "attributes").read_text() == "food-state"
+    assert (node.run_dir / "attributes").read_text() == "food-state\nfood-store"
+
+
+def test_a_refused_state_is_reported_without_its_value_and_blocks_nothing(node):
+    node.up()
+    (node.cli.directory / "refuse.food-state").touch()
+    node.send_from_daemon({"order": 2, "attributes": {"food-state": "\U0001f600 in sync" * 200}})
+    text = eventually("the warning", lambda: node.complaints().get(Code.PACEMAKER_TOOL_FAILS))
+    assert text.endswith("Could not update food-state: Transport endpoint is not connected (-107)")
+    assert not node.heard("unreported")
+    (node.cli.directory / "refuse.food-state").unlink()
+    eventually("the warning ends", lambda: Code.PACEMAKER_TOOL_FAILS not in node.complaints())
 
 
 def test_hung_cli_command_blocks_nothing(node):

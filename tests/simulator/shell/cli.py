@@ -18,6 +18,7 @@ NAMES = (
     "corosync-cmapctl",
     "crm_resource",
 )
+EXIT_USAGE = 64
 SCORE = "master-food"
 
 
@@ -47,6 +48,8 @@ class NodeState:
 
 def run_command(cib, own, argv):
     """Apply a command line to the CIB, and return (exit status, output)."""
+    if argv[0].startswith(("attrd_updater", "crm_")) and not "".join(argv).isascii():
+        return EXIT_USAGE, ""
     options = dict(zip(argv, [*argv[1:], ""], strict=True))
     node = cib[options.get("-N", own)]
     for state in cib.values():

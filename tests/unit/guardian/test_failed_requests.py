@@ -29,7 +29,25 @@ def test_an_attribute_that_always_fails_blocks_no_other():
     guardians.failing = {"set_attribute food-state"}
     guardians.of["n1"].request_attributes(2, TEXTS)
     assert guardians.run(10.0).attributes == {("n1", "food-store"): "a, start 3"}
-    assert guardians.of["n1"].cib_update_error()
+    assert not guardians.of["n1"].cib_update_error()
+    assert "tool: broken" in guardians.of["n1"].attributes.persistent_error(essential=False)
+
+
+@pytest.mark.parametrize("name", ["food-store", "food-ended"])
+def test_a_failing_attribute_that_a_takeover_needs_blocks_it(name):
+    guardians = Guardians(1)
+    guardians.failing = {f"set_attribute {name}"}
+    guardians.of["n1"].request_attributes(2, TEXTS | {name: "a, start 3"})
+    assert "tool: broken" in guardians.run(10.0).of["n1"].cib_update_error()
+
+
+@pytest.mark.parametrize("failing_s", [20.0, 23.0, 26.0])
+def test_a_failing_informative_attribute_does_not_delay_the_news_of_a_death(failing_s):
+    guardians = Guardians(1)
+    reconciler, guardians.failing = guardians.of["n1"], {"set_attribute food-state"}
+    reconciler.request_attributes(2, TEXTS, {"food-store": "a, start 3, ended"})
+    reconciler.daemon_died("killed", guardians.run(failing_s).now)
+    assert guardians.run(0.5).attributes == {("n1", "food-store"): "a, start 3, ended"}
 
 
 def test_attributes_wait_until_their_names_are_persisted_but_exit_attributes_do_not():
