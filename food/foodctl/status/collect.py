@@ -16,6 +16,7 @@ import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
+from xml.etree import ElementTree
 
 import msgpack
 import zmq
@@ -23,7 +24,7 @@ import zmq
 from food import __version__
 from food.client.defaults import TIMEOUT_S
 from food.client.endpoints import PACEMAKER_CIB
-from food.client.errors import FoodError
+from food.client.errors import FoodError, Unavailable
 from food.client.text import escape_line
 from food.foodctl.arguments import Commands, add_private_file_argument
 from food.foodctl.disk_space import explain_write_errors, require_space
@@ -32,6 +33,7 @@ from food.foodctl.health.status_text import describe, describe_history
 from food.foodctl.interface import STANDARD_STREAM, as_json, make_client, write_private_file
 from food.foodctl.messages import warn
 from food.pacemaker import cli
+from food.pacemaker.cib import Cib
 from food.pacemaker.parameters import on_command_line, read_clones
 
 COMMAND_S = 20.0
@@ -62,6 +64,7 @@ COMMANDS = (
     "cibadmin --query --xpath //primitive[@provider='food']",
     "cibadmin --query --xpath //crm_config",
     "cibadmin --query --xpath //constraints",
+    "cibadmin --query --xpath //fencing-topology",
     f"journalctl --no-pager -t food -n {LINES_MAX}",
 )
 
@@ -111,6 +114,7 @@ def collect() -> Iterator[tuple[str, str]]:
     yield "foodctl doctor", report()
     for command in COMMANDS:
         yield command, output_of(command)
+    yield "fence devices", fence_devices()
     for path in [COROSYNC_CONF, *configuration_files(), *sorted(glob.glob(FOOD_LOGS)), PACEMAKER_LOG]:
         yield path, last_lines(path)
 
@@ -122,6 +126,19 @@ def configuration_files() -> list[str]:
         return sorted({clone["config"] for clone in clones if "config" in clone})
     except ValueError:
         return []
+
+
+def fence_devices() -> str:
+    """List the fence devices. Only Pacemaker's own parameters show their values, since any other may be a secret."""
+    try:
+        cib = Cib(ElementTree.fromstring(cli.run("cibadmin", "--query", timeout_s=COMMAND_S)))
+    except (Unavailable, ElementTree.ParseError) as error:
+        return str(error)
+    lines = []
+    for device in (resource for resource in cib.resources if resource.standard == "stonith"):
+        values = (f"{name}={value if name.startswith('pcmk_') else '...'}" for name, value in device.parameters.items())
+        lines.append(" ".join([device.id, device.agent, *values]))
+    return "\n".join(lines) or "none"
 
 
 def versions() -> str:

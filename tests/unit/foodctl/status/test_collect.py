@@ -50,3 +50,12 @@ def test_long_log_is_truncated_to_last_complete_lines(node: Path, monkeypatch: p
     monkeypatch.setattr(collect, "FILE_BYTES_MAX", 25)
     (node / "PACEMAKER_LOG").write_text("password of the device: SECRET\nthe last line\n")
     assert collect.last_lines(str(node / "PACEMAKER_LOG")) == "the last line\n"
+
+
+def test_fence_devices_are_listed_without_their_agents_parameters(monkeypatch: pytest.MonkeyPatch) -> None:
+    cib = """<cib><configuration><resources><primitive id="bmc" class="stonith" type="fence_ipmilan">
+    <instance_attributes id="i"><nvpair id="a" name="pcmk_host_list" value="n1"/>
+    <nvpair id="b" name="community" value="SECRET"/></instance_attributes></primitive>
+    </resources></configuration></cib>"""
+    monkeypatch.setattr(collect.cli, "run", lambda *_, **__: cib)
+    assert collect.fence_devices() == "bmc fence_ipmilan pcmk_host_list=n1 community=..."
