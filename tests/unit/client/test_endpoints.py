@@ -29,6 +29,16 @@ def test_food_dev_has_a_directory_also_without_a_login_session(monkeypatch, uid,
     assert found == expected
 
 
+def test_food_dev_is_suggested_only_outside_a_cluster(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("food.client.endpoints.CLUSTER_SECRET", str(tmp_path / "authkey"))
+    monkeypatch.setattr("food.client.endpoints.STORE_LOCATION_FILE", str(tmp_path / "{}.place"))
+    monkeypatch.setattr("food.client.endpoints.PACEMAKER_CIB", str(tmp_path / "cib"))
+    for command, next_file in (("food dev", "authkey"), ("foodctl setup", "kv.place"), ("foodctl doctor", "end")):
+        with pytest.raises(Unavailable, match=command):
+            local_socket(None, str(tmp_path / "run"))
+        (tmp_path / next_file).touch()
+
+
 def test_local_instance_must_be_unambiguous(tmp_path: Path) -> None:
     run_dir = str(tmp_path)
     with pytest.raises(Unavailable, match="--endpoints"):
