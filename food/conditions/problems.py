@@ -33,7 +33,7 @@ EXPLAINED_BY: Mapping[Code, tuple[Code, ...]] = {
         *(code for code in Code if code.name.startswith("PEER_SILENT")),
     ),
     Code.AWAITING_TAKEOVER: (Code.PEER_DOWN,),
-    Code.PEER_ON_PROBATION: (Code.SLOW_DISK,),
+    Code.PEER_ON_PROBATION: (Code.SLOW_DISK, Code.PEER_ON_PROBATION),  # only the member's state has the remaining time
     Code.ALONE: (Code.PEER_DOWN, Code.PEER_ON_PROBATION, Code.PEER_AWAY),
     Code.MEMBER_AWAY: (Code.PEER_DOWN,),
     Code.GROWTH_REFUSED: (Code.NO_SPACE,),

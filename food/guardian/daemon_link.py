@@ -59,6 +59,7 @@ class DaemonLink:
         self.keys: Keys = None  # the encryption keys
         self._witness: Witness | None = None
         self._clone_had_data: bool | None = None
+        self._backup_made_s: int | None = None
         self._conditions: list[Condition] = []  # health problems
         self._cert_expiries: object = None
         self._is_gateway_starting = False
@@ -221,6 +222,11 @@ class DaemonLink:
         if self.addresses and had_data != self._clone_had_data:
             self._clone_had_data = had_data
             self._daemon.send({"clone_had_data": had_data})
+
+    def send_backup_time(self, made_s: int | None) -> None:
+        if self.addresses and made_s != self._backup_made_s:
+            self._backup_made_s = made_s
+            self._daemon.send({"backup_made_s": made_s})
 
     def send_health_changes(
         self, conditions: list[Condition], expiries: object, is_gateway_starting: bool, is_port_kept: bool

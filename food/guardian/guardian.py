@@ -395,6 +395,7 @@ class Guardian:
             self.log("warning", write_error)
         elif (conditions := self.start_check.on_child_exit(pid)) is not None:  # would a restart succeed?
             self.set_parameter_conditions(conditions)
+            self.daemon_link.send_backup_time(self.start_check.backup_made_s)
         elif reload_result := self.reloader.on_child_exit(pid):
             self.apply_reload(reload_result)
         elif (

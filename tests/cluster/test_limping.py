@@ -56,7 +56,7 @@ def test_a_slow_peer_stays_out_and_rejoins_once_its_disk_has_recovered(pair, on_
     assert times_logged(pair, primary, REJOINS) == rejoins
     assert backup in conditions(pair, primary, Code.PEER_ON_PROBATION)[0]
     # Once the slow disk is reported, the probation is only its effect.
-    assert re.search(f"{backup}: (slow disk: .*, so {backup} is )?on probation", pair.foodctl("check", code=1).out)
+    assert re.search(f"; ({backup}: slow disk: .*, so )?{backup} is on probation", pair.foodctl("check", code=1).out)
 
 
 def test_a_switchover_ends_the_probation(pair, on_probation):

@@ -13,11 +13,12 @@ may fetch. Four rules keep a reader from starving:
 
 from __future__ import annotations
 
+from food.core.catch_up.progress import CopyProgress, LogCopy
 from food.core.catch_up.throttle import BURST_BYTES, CatchUpThrottle, ReaderLink
 from food.core.raft.messages import Fetch, FetchChunk, FetchReply, Member
 from food.core.raft.peers import Peers
 from food.core.raft.replica_state import ReplicaState
-from food.core.raft.snapshot import ITEM_BYTES, SnapshotProgress, SnapshotSender
+from food.core.raft.snapshot import ITEM_BYTES, SnapshotSender
 from food.core.state.rows import RowDamaged
 
 RANGE_BYTES_MAX = 256 * 1024
@@ -46,6 +47,7 @@ class Donor:
         self._deferred: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
         self.send_throttle = CatchUpThrottle(local)  # limits catch-up traffic, to protect clients' latency
         self._links: dict[str, ReaderLink] = {}  # flow control for each fetching node, by store
+        self._log_copies: dict[str, LogCopy] = {}  # of the fetching nodes that have not reached the log's end
         self._backpressure = False  # large client writes may be refused, so that the receiver can catch up
         self._installing_index: int | None = None  # the snapshot's index, from its last chunk until it is installed
         # Once the receiver has installed the snapshot, large writes wait while `Log.appended_bytes` exceeds this.
@@ -93,6 +95,18 @@ class Donor:
             "debug", f"catch-up: sending entries after log index {fetch.after} to {sender.node}: {cost_bytes} bytes"
         )
         local.outbox.send(sender.node, FetchReply(fetch.epoch, log.position(fetch.after), entries, local.commit))
+        self._track_log_copy(sender.store, fetch.after, len(entries), now_ms)
+
+    def _track_log_copy(self, store: str, after: int, sent_entries: int, now_ms: int) -> None:
+        log = self._local.log
+        copy = self._log_copies.pop(store, None)
+        if after + sent_entries < log.last.index:
+            self._log_copies[store] = copy if copy and copy.advance(after) else LogCopy(log, after, now_ms)
+
+    def log_progress(self, store: str) -> CopyProgress | None:
+        """Return how many bytes of the log the node with this store ID has copied, or None if it copies none."""
+        copy = self._log_copies.get(store)
+        return copy.progress if copy else None
 
     def on_fetch_chunk(self, sender: Member, fetch: FetchChunk, now_ms: int) -> None:
         if sender.store in self._log_holds:
@@ -187,12 +201,12 @@ class Donor:
         self._keep_log_for(sender.store, chunk.at.index, now_ms)
         self._local.outbox.send(sender.node, chunk)
 
-    def snapshot_progress(self, store: str) -> SnapshotProgress | None:
+    def snapshot_progress(self, store: str) -> CopyProgress | None:
         """Return the progress of the snapshot being sent to the node with this store ID, or None if there is none."""
         snapshot = self._snapshot
         if snapshot is None or snapshot.finished or store != self._receiver:
             return None
-        return SnapshotProgress(snapshot.sent_keys, snapshot.keys, self._opened_ms)
+        return CopyProgress(snapshot.sent_keys, snapshot.keys, self._opened_ms)
 
     def last_fetch_ms(self, store: str) -> int | None:
         """Return when the node with this store ID last sent a fetch request, or None if it has not recently."""
@@ -290,6 +304,7 @@ class Donor:
         self.send_throttle.tick(now_ms)
         for store in [s for s, link in self._links.items() if now_ms - link.requested_ms > SOURCE_IDLE_MS]:
             del self._links[store]
+            self._log_copies.pop(store, None)
         if self._snapshot and now_ms - self._chunk_requested_ms > SOURCE_IDLE_MS:
             self._close_snapshot()
         for store in [s for s, (_, requested_ms) in self._log_holds.items() if now_ms - requested_ms > SOURCE_IDLE_MS]:

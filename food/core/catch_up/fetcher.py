@@ -5,9 +5,10 @@ A backup fetches from the primary. A candidate fetches from the voter with the m
 
 from __future__ import annotations
 
+from food.core.catch_up.progress import CopyProgress
 from food.core.raft.messages import Chunk, Epoch, Fetch, FetchChunk, Member, Position
 from food.core.raft.replica_state import ReplicaState
-from food.core.raft.snapshot import SnapshotProgress, SnapshotReceiver
+from food.core.raft.snapshot import SnapshotReceiver
 from food.core.state import growth
 from food.shared.plurals import pluralize
 
@@ -30,10 +31,10 @@ class Fetcher:
         self.progress_ms = now_ms  # when the last reply arrived
 
     @property
-    def snapshot_progress(self) -> SnapshotProgress | None:
+    def snapshot_progress(self) -> CopyProgress | None:
         """The progress of the snapshot being received, or None if there is none."""
         receiver = self._receiver
-        return SnapshotProgress(receiver.received_keys, receiver.snapshot.keys, self._started_ms) if receiver else None
+        return CopyProgress(receiver.received_keys, receiver.snapshot.keys, self._started_ms) if receiver else None
 
     def request(self, after: int, now_ms: int) -> None:
         """Request the entries after index `after`, or the next snapshot chunk, unless a request is outstanding.

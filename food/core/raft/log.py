@@ -146,6 +146,11 @@ class Log:
         assert self.base.index <= after and upto <= self.last.index, f"entries {after + 1} to {upto} are not in the log"
         return self._entries[after - self.base.index : upto - self.base.index]
 
+    def size_between(self, after: int, upto: int) -> int:
+        """Return the part of `size` that the entries from `after` + 1 through `upto` take."""
+        entries = self.between(after, upto)
+        return ENTRY_BYTES * len(entries) + data_bytes(entries)
+
     def position(self, index: int) -> Position:
         """Return the (epoch, index) position of the entry at `index`, which may be the compacted base."""
         return self.base if index == self.base.index else new(Position, (self.entry(index).epoch, index))

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from food.core.catch_up.fetcher import Fetcher
+from food.core.catch_up.progress import CopyProgress
 from food.core.raft.messages import Ack, Append, Chunk, Epoch, FetchReply, Heartbeat, Member, Position
 from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
-from food.core.raft.snapshot import SnapshotProgress
 from food.shared.wire.unpack import new
 
 
@@ -48,7 +48,7 @@ class Backup:
         return not self.lag_entries
 
     @property
-    def snapshot_progress(self) -> SnapshotProgress | None:
+    def snapshot_progress(self) -> CopyProgress | None:
         return self._fetcher.snapshot_progress
 
     def on_append(self, message: Append | FetchReply, now_ms: int) -> None:

@@ -200,9 +200,10 @@ class FailoverAssessment:
         if node not in replica.local.nodes:
             return Code.BLOCKED_DEPARTED(node=node, with_remedy=can_commit)
         others = (peer for store, peer in replica.peers.known.items() if store not in self._members.stores)
-        if any(peer.member.node == node for peer in others):
+        if new_stores := [peer for peer in others if peer.member.node == node]:
+            has_caught_up = any(peer.reply.matched for peer in new_stores)
             command = join_command(self._members, node)
-            return Code.BLOCKED_NEW_STORE(node=node, command=command, with_remedy=can_commit)
+            return Code.BLOCKED_NEW_STORE(node=node, command=command, with_remedy=can_commit and has_caught_up)
         return Code.BLOCKED_SILENT(node=node)
 
 

@@ -64,6 +64,7 @@ class NodeHealth:
         self._damage = damage  # returns what the scrubber has found recently, or cannot repair
         self.is_gateway_starting = self.is_port_kept = False
         self.certificate_expiries: Mapping[str, tuple[int, int]] = {}  # of the etcd port, from the gateway
+        self.backup_made_s: int | None = None  # the Unix time of this node's last scheduled backup
         self.promotion_blocker: Condition | None = None  # why Pacemaker would not promote this backup
         self.scheduler_fault: Condition | None = None  # why this backup cannot ask Pacemaker's scheduler
         self.stranded_followers: tuple[str, ...] = ()  # resources that would not follow the role to this backup
@@ -92,6 +93,8 @@ class NodeHealth:
             self.cib_update_error = Code.PACEMAKER_TOOL_FAILS(detail=detail) if detail else None
         if "expiries" in packet:
             self.certificate_expiries = parse_expiries(packet["expiries"])
+        if "backup_made_s" in packet:
+            self.backup_made_s = packet["backup_made_s"]
         if "gateway_starting" in packet:
             self.is_gateway_starting = packet["gateway_starting"]
             self.is_port_kept = packet["port_kept"]
@@ -265,7 +268,7 @@ def _role_conditions(replica: Replica, health: NodeHealth, now_ms: int) -> Itera
         returned = replica.peers.recent(now_ms, SILENT_MS).values()
         yield from (Code.REJOIN_HELD(node=peer.member.node) for peer in returned)
     if node := node_on_probation(replica, now_ms):
-        yield Code.PEER_ON_PROBATION(node=node)
+        yield Code.PEER_ON_PROBATION(node=node, time=f"{replica.probation.length_ms // 1000} s")
     yield from (Code.MEMBER_DEPARTED(node=node) for node in departed_members(replica))
     yield from (renamed_condition(replica, former, node, now_ms) for former, node in renamed_members(replica).items())
 

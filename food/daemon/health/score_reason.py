@@ -108,11 +108,21 @@ def _explain_isolated_backup(inputs: ScoreInputs, members: MemberList) -> Condit
 def _explain_non_voter(inputs: ScoreInputs, members: MemberList) -> Condition:
     if inputs.member.node in members.away:
         silent = _silent_members(inputs, members)
-        waiting = Code.PEER_NOT_SEEN(node=silent[0].node) if silent else Code.REJOINING()
+        waiting = Code.PEER_NOT_SEEN(node=silent[0].node) if silent else _explain_rejoin(inputs)
         return _explain_lost_stores(inputs, members) or waiting
     has_primary = any(peer.accepts_writes for peer in inputs.peers.values())
+    # Before it has caught up, this node has an old membership, and may be about to join by itself.
     command = join_command(members, inputs.member.node)
-    return Code.LEARNER(number=members.number, command=command, with_remedy=has_primary)
+    return Code.LEARNER(number=members.number, command=command, with_remedy=has_primary and inputs.in_sync)
+
+
+def _explain_rejoin(inputs: ScoreInputs) -> Condition:
+    """Return why a dropped node has not rejoined. Only the primary knows whether it keeps this node out."""
+    for peer in inputs.peers.values():
+        for code, (_, text) in zip(peer.reply.condition_codes, peer.reply.conditions, strict=False):
+            if peer.accepts_writes and Code.parse(code) in (Code.PEER_ON_PROBATION, Code.REJOIN_HELD):
+                return Condition.parse(code, text, Kind.ROLE)
+    return Code.REJOINING()
 
 
 def join_command(members: MemberList, node: str) -> str:

@@ -5,15 +5,17 @@ It reads the core and changes nothing.
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 
 from food import __version__
 from food.conditions.catalog import Code, Condition
+from food.core.catch_up.progress import CopyProgress
+from food.core.memory_budget import MIB
 from food.core.raft.membership import is_learners_copy
 from food.core.raft.messages import Member
 from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
-from food.core.raft.snapshot import SnapshotProgress
 from food.core.replica import Replica
 from food.core.roles.transitions import Mandate, RoleState
 from food.core.state import growth
@@ -36,7 +38,7 @@ from food.shared.security.encryption_keys import DaemonKeys
 from food.shared.wire.roles import Role
 from food.shared.wire.status import HashMismatch, Importing, MemberStatus, NodeStatus, PrimaryAddress, Trouble
 
-ESTIMATE_AFTER_MS = 1_000  # a snapshot transfer must run this long before its remaining time is estimated
+ESTIMATE_AFTER_MS = 1_000  # a copy must run this long before its remaining time is estimated
 
 
 def store_text(local: ReplicaState, condition: str = "") -> str:
@@ -132,6 +134,7 @@ def node_status(replica: Replica, health: NodeHealth, transport: Transport, now_
         memory_limit_bytes=local.budget.memory,
         damage_findings=health.scrub_record.findings if health.scrub_record else None,
         scrubbed_s_ago=health.scrub_record.completed_s_ago if health.scrub_record else None,
+        backup_made_s=health.backup_made_s,
         keys=keys_text(transport.keys),
         plaintext=transport.keys is None,
         refused=dict(transport.authenticator.recent_refusals),
@@ -222,11 +225,13 @@ def _member_status(replica: Replica, health: NodeHealth, member: Member, now_ms:
     elif away and node not in local.nodes:  # it has left Corosync's node list, so it cannot rejoin
         state = Code.PEER_DEPARTED(node=node, with_remedy=can_change)
     elif away and node == node_on_probation(replica, now_ms):
-        state = Code.PEER_ON_PROBATION(node=node)
+        remaining_s = math.ceil(replica.probation.remaining_ms(now_ms) / 1000)
+        state = Code.PEER_ON_PROBATION(node=node, time=f"another {remaining_s} s")
     elif away:  # it rejoins by itself once it has caught up
         state = Code.PEER_AWAY(state=state)
     elif peer and members and not voting:
-        state = Code.PEER_LEARNER(state=state, command=join_command(members, node), with_remedy=can_change)
+        can_join = can_change and bool(row.caught_up)  # until then, `foodctl reinit` may be about to do that
+        state = Code.PEER_LEARNER(state=state, command=join_command(members, node), with_remedy=can_join)
     return replace(
         row,
         node=node,
@@ -285,6 +290,10 @@ def _peer_status(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatu
     if replica.primary:  # thousands of writes may have been acknowledged since that reply
         lag = min(lag, replica.primary.lag_entries(peer.member.store))
     state = _with_snapshot_progress(Code.IN_SYNC() if in_sync else Code.CATCHING_UP(), snapshot_progress, now_ms)
+    log_progress = None if in_sync or snapshot_progress else replica.raft.donor.log_progress(peer.member.store)
+    if log_progress and now_ms - log_progress.started_ms >= ESTIMATE_AFTER_MS:
+        amount = f"{log_progress.done / MIB:,.1f} of {log_progress.total / MIB:,.1f} MiB"
+        state = Code.PEER_COPYING_LOG(state=state, progress=f"{amount} {_share_and_time(log_progress, now_ms)}")
     if mismatch := _hash_mismatch(replica, peer.member):
         state = Code.PEER_DIVERGED(entry=mismatch.entry, there=mismatch.there, here=mismatch.here)
     responsive = age_ms <= replica.environment.isolation_ms
@@ -318,12 +327,17 @@ def _hash_mismatch(replica: Replica, member: Member) -> HashMismatch | None:
     return HashMismatch(difference.index, f"{difference.here:016x}", f"{difference.there:016x}") if difference else None
 
 
-def _with_snapshot_progress(state: Condition, progress: SnapshotProgress | None, now_ms: int) -> Condition:
+def _with_snapshot_progress(state: Condition, progress: CopyProgress | None, now_ms: int) -> Condition:
     if not progress:
         return state
-    keys, total, started_ms = progress
-    text = f"{keys:,} of {total:,} keys ({100 * keys // max(1, total)} %)"
-    if keys and now_ms - started_ms >= ESTIMATE_AFTER_MS:
-        left_s = (now_ms - started_ms) * (total - keys) // keys // 1000 + 1
+    amount = f"{progress.done:,} of {progress.total:,} keys"
+    return Code.PEER_RECEIVING_SNAPSHOT(state=state, progress=f"{amount} {_share_and_time(progress, now_ms)}")
+
+
+def _share_and_time(progress: CopyProgress, now_ms: int) -> str:
+    done, total, started_ms = progress
+    text = f"({100 * done // max(1, total)} %)"
+    if done and now_ms - started_ms >= ESTIMATE_AFTER_MS:
+        left_s = (now_ms - started_ms) * (total - done) // done // 1000 + 1
         text += f", about {f'{left_s} s' if left_s < 120 else f'{left_s // 60} min'} left"
-    return Code.PEER_RECEIVING_SNAPSHOT(state=state, progress=text)
+    return text

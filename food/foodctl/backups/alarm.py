@@ -93,7 +93,7 @@ class Alarm:
                 f"is overdue, the last one was made on {format_date(time.time())}: {remedy} "
                 f"{BACKUP_STATUS_FILE.format(self.clone)}"
             )
-            self._write(self.clone, text, time.time() + 3600 * overdue_h)
+            self._write(self.clone, text, time.time() + 3600 * overdue_h, made_s=int(time.time()))
         if self._is_enabled and self._is_misaddressed():
             warn(f"the backup was made, but foodctl check will not report on this schedule: {self._address_problem()}")
 
@@ -131,10 +131,12 @@ class Alarm:
             "timer's name"
         )
 
-    def _write(self, clone: str, text: str, from_s: float) -> None:
+    def _write(self, clone: str, text: str, from_s: float, made_s: int | None = None) -> None:
         if self._is_enabled and "/" not in clone:
             path = BACKUP_STATUS_FILE.format(clone)
+            if made_s is None and (before := read_backup_status(path)):
+                _, _, made_s = before
             try:
-                write_backup_status(path, text, from_s)
+                write_backup_status(path, text, from_s, made_s)
             except OSError as error:  # this must not fail the backup
                 warn(f"{path} cannot be written, so foodctl check will not report on backups: {error.strerror}")

@@ -226,8 +226,8 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
             len(status.differing),
         ),
         "alone": (
-            "Whether a two-node cluster runs on one node, so that writes are not replicated.",
-            bool(away) and len(voting) == 1,
+            "Whether this node is the only member left of two, so that writes are not replicated.",
+            bool(away) and [member.store for member in voting] == [status.store],
         ),
         "failover_ready": ("Whether writes would continue after the loss of any one node.", status.failover_ready),
         "takeover_ready": (
@@ -256,6 +256,7 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
         ),
         "memory_limit_bytes": ("Memory limit of this node's daemon, in bytes.", status.memory_limit_bytes),
         "scrub_age_seconds": ("Time since this node last verified all of its data, in seconds.", status.scrubbed_s_ago),
+        "backup_timestamp_seconds": ("Unix time of the last scheduled backup on this node.", status.backup_made_s),
         "role_seconds": ("Time since this node took its current role, in seconds.", own.since_s if own else None),
         "promotion_timestamp_seconds": ("Unix time of the last promotion.", last.at_ms / 1000 if last else None),
         "promotion_unserved_seconds": (

@@ -27,6 +27,7 @@ class StartCheck:
         self._last_good = last_good
         self._task = ChildTask()
         self._check_at = 0.0
+        self.backup_made_s: int | None = None  # the Unix time of this node's last scheduled backup
         self._is_outdated = False  # the running check uses parameters that have changed since
 
     def begin_if_due(
@@ -39,7 +40,7 @@ class StartCheck:
         """
         if now >= self._check_at and not self._task.is_running:
             self._check_at, self._is_outdated = now + EVERY_S, False
-            self._task.start(lambda: _pack(self._conditions(given, running, keys) + _backup_conditions(running)))
+            self._task.start(lambda: _pack_with_backup(self._conditions(given, running, keys), str(running["id"])))
 
     def expedite(self) -> None:
         """Make the check of whether food could restart due now, because the parameters have changed.
@@ -54,7 +55,10 @@ class StartCheck:
         Return None if `pid` is another process, or if the check was killed or used outdated parameters.
         """
         result = self._task.on_child_exit(pid)
-        return [Condition.parse(*pair) for pair in json.loads(result)] if result and not self._is_outdated else None
+        if not result or self._is_outdated:
+            return None
+        conditions, self.backup_made_s = json.loads(result)
+        return [Condition.parse(*pair) for pair in conditions]
 
     def _conditions(
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None
@@ -83,13 +87,9 @@ class StartCheck:
         return [*conditions, Code.CONFIGURATION_CHANGED(settings=settings)] if changed else conditions
 
 
-def _backup_conditions(running: Mapping[str, Value]) -> list[Condition]:
-    status = read_backup_status(BACKUP_STATUS_FILE.format(running["id"]))
-    if status is None:
-        return []
-    warning, applies_from_s = status
-    return [Code.BACKUP_FAILED(detail=warning)] if time.time() >= applies_from_s else []
-
-
-def _pack(conditions: list[Condition]) -> str:
-    return json.dumps([(str(condition.code), condition.text) for condition in conditions])
+def _pack_with_backup(conditions: list[Condition], clone: str) -> str:
+    """Return the check's result: `conditions`, any warning about scheduled backups, and the time of the last one."""
+    warning, applies_from_s, made_s = read_backup_status(BACKUP_STATUS_FILE.format(clone)) or ("", 0.0, None)
+    if warning and time.time() >= applies_from_s:
+        conditions = [*conditions, Code.BACKUP_FAILED(detail=warning)]
+    return json.dumps([[(str(condition.code), condition.text) for condition in conditions], made_s])

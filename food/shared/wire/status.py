@@ -291,6 +291,9 @@ class NodeStatus:
     # The age of the last complete check of memory and disk; None before the first.
     scrubbed_s_ago: int | None = wire("self.scrubbed_s_ago", optional_int)
 
+    # The Unix time of the last scheduled backup that has succeeded on this node.
+    backup_made_s: int | None = wire("self.backup_made_s", optional_int, IfEmpty.OMIT)
+
     # Security
     keys: str | None = wire("self.keys", optional_text)  # names the encryption keys in use
     plaintext: bool | None = wire("self.plaintext", optional_flag)

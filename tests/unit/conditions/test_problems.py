@@ -29,7 +29,7 @@ def test_every_condition_keeps_its_whole_text_beside_an_effect():
 
 @pytest.mark.parametrize(("slow", "count"), [("n2", 1), ("n1", 2)])
 def test_only_a_nodes_own_slow_disk_explains_its_probation(slow, count):
-    found = texts(Report("n1", Code.PEER_ON_PROBATION(node="n2")), Report(slow, Code.SLOW_DISK(ms=600)))
+    found = texts(Report("n1", Code.PEER_ON_PROBATION(node="n2", time="5 s")), Report(slow, Code.SLOW_DISK(ms=600)))
     assert len(found) == count and "on probation" in found[0] and is_stated(Code.SLOW_DISK(ms=600), found[-1])
 
 

@@ -445,6 +445,34 @@ def test_how_much_of_a_snapshot_was_sent(local: ReplicaState, donor: Donor) -> N
     assert donor.snapshot_progress("b") is None
 
 
+def test_progress_of_a_log_copy_counts_bytes(local: ReplicaState, donor: Donor, monkeypatch) -> None:
+    monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 1)
+    log = local.log
+    total = log.size_between(12, 22)
+    assert log.size_between(10, 22) == log.size
+    donor.on_fetch(B, Fetch(EPOCH, 12), 5)
+    assert donor.log_progress("b") == (0, total, 5)
+    donor.on_fetch(B, Fetch(EPOCH, 15), 6)
+    local.append([Entry(23, EPOCH, Kind.COMMAND, bytes(1000))])
+    assert donor.log_progress("b") == (log.size_between(12, 15), log.size_between(12, 23), 5)
+    assert donor.log_progress("c") is None
+    donor.on_fetch(B, Fetch(EPOCH, 11), 7)
+    assert donor.log_progress("b") == (0, log.size_between(11, 23), 7), "a reader that goes back begins anew"
+    log.compact(13)
+    donor.on_fetch(B, Fetch(EPOCH, 14), 8)
+    assert donor.log_progress("b") == (0, log.size_between(14, 23), 8), "and so does one that has skipped entries"
+    donor.tick(9 + SOURCE_IDLE_MS)
+    assert donor.log_progress("b") is None
+
+
+def test_log_copy_ends_with_the_last_entry(local: ReplicaState, donor: Donor, monkeypatch) -> None:
+    monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 1)
+    donor.on_fetch(B, Fetch(EPOCH, 20), 0)
+    assert donor.log_progress("b")
+    donor.on_fetch(B, Fetch(EPOCH, 21), 1)
+    assert donor.log_progress("b") is None
+
+
 def test_no_log_is_kept_for_a_reader_without_a_snapshot(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 15), 0)
     assert local.keep_log_after is None

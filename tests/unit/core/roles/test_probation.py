@@ -1,11 +1,14 @@
 """Scripted tests of a peer that holds writes up, and of its probation (protocol.md, O14 and O15)."""
 
+import re
 from unittest.mock import patch
 
 import pytest
 from simulator.witness import witnessed_pair
+from support.statuses import health_of
 
 from food.conditions.catalog import Code
+from food.conditions.problems import Report, combine
 from food.core.environment import Promotability
 from food.core.raft.messages import Ack, Append, FetchReply, Heartbeat, PollReply, TakeoverFlag
 from food.core.raft_node import RaftNode
@@ -20,6 +23,9 @@ from food.core.roles.probation import (
 )
 from food.daemon.control.successor_wait import SuccessorWait
 from food.daemon.health.failover import is_bypassable
+from food.daemon.health.food_state import conditions_for_peers
+from food.daemon.health.status import health_status
+from food.shared.health import member_reports
 
 pytestmark = pytest.mark.quick
 
@@ -77,6 +83,28 @@ def test_a_peer_that_answers_polls_but_gets_no_entry_is_dropped_and_stays_out_un
     assert is_alone(sim) and Code.PEER_ON_PROBATION in codes(sim)
     assert 0 <= time_to_rejoin_ms(sim) - PROBATION_MS_MIN + SLACK_MS <= 2 * SLACK_MS
     assert Code.PEER_ON_PROBATION not in codes(sim)
+
+
+def test_both_nodes_give_the_probation_as_the_reason_and_the_status_counts_it_down():
+    sim = pair()
+    healths = {name: health_of(sim.replica(name)) for name in ("n1", "n2")}
+    drop_peer(sim, LOST_ENTRIES)
+    seen = []
+    for _ in range(2):
+        run(sim, 1_500)
+        for health in healths.values():
+            health.problems = conditions_for_peers(health.conditions(sim.now))
+        run(sim, 500)
+        for health in healths.values():
+            assert Code.PEER_ON_PROBATION(node="n2", time="5 s").text in health.state_summary(sim.now)
+        status = health_status(sim.replica("n1"), healths["n1"], sim.now)
+        reports = [
+            *member_reports(status),
+            *(Report(node, one) for node, all in status.conditions.items() for one in all),
+        ]
+        (text,) = (problem.text() for problem in combine(reports) if "probation" in problem.text())
+        seen.append(int(re.search(r"^n2 is on probation .* another (\d) s", text)[1]))
+    assert seen[0] - seen[1] == 2
 
 
 def test_a_peer_stays_a_member_while_no_entry_waits():

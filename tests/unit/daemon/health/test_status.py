@@ -203,6 +203,23 @@ def test_a_primary_says_how_much_of_a_snapshot_it_has_sent(
     assert row["state_code"] == "peer_receiving_snapshot" and re.match(r"catching up.* 1 of 3 .*33 %", row["state"])
 
 
+def test_a_copy_of_the_log_shows_its_progress_and_advises_no_command_until_it_ends(replica, transport):
+    epoch = lead(replica, 300)
+    for number in range(10):
+        replica.propose(number, msgpack.packb([0, 0, 0, "put", b"%d" % number, bytes(1024 * 1024)]))
+        replica.ready(300)
+        replica.saved(300)
+    for after, now_ms in ((3, 300), (5, 1_300)):
+        answer(replica, LEARNER, now_ms, matched=False, last=Position(epoch, after))
+        answer(replica, N2, now_ms)
+        replica.step(N2, Ack(epoch, 13, 0), now_ms)
+        replica.step(LEARNER, Fetch(epoch, after), now_ms)
+    row = report(replica, transport, 1_300)["members"][3]
+    assert row["state"].endswith("catching up: copying the log, 2.0 of 10.0 MiB (20 %), about 5 s left")
+    replica.step(LEARNER, Ack(epoch, 13, 0), 1_300)
+    assert report(replica, transport, 1_300)["members"][3]["state"].endswith("in sync: foodctl member add n4")
+
+
 def test_a_reply_from_before_a_restart_does_not_make_a_node_that_fetches_look_in_sync(replica, transport):
     """On a slow link, the first answer of the new process comes long after its first request."""
     epoch = lead(replica, 300)

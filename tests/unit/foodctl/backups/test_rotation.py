@@ -47,7 +47,7 @@ class Series:
         return {*self.directory.glob("*")}
 
     def trouble(self, after_h=0):
-        text, from_s = read_backup_status(self.note)
+        text, from_s, _ = read_backup_status(self.note)
         return text if time.time() + 3600 * after_h >= from_s else ""
 
 
@@ -62,6 +62,14 @@ def series(cluster, tmp_path, monkeypatch):
         for key in "abc":
             client.put(key, "")
         yield Series(cluster, client, tmp_path)
+
+
+def test_time_of_the_last_backup_outlasts_a_failed_one(series):
+    series.run()
+    _, _, made_s = read_backup_status(series.note)
+    assert abs(made_s - time.time()) < 60
+    shutil.rmtree(series.directory)
+    assert series.run()[0] and series.trouble() and read_backup_status(series.note)[2] == made_s
 
 
 def test_rotation_keeps_newest_backups_and_foreign_files(series):

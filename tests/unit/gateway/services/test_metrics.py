@@ -14,7 +14,7 @@ from processes.gateway.etcd_alerts import FAILURES
 from prometheus_client import CollectorRegistry, Histogram, generate_latest
 from simulator.node import NO_SPACE
 from simulator.scripted import paired
-from support.statuses import report
+from support.statuses import health_of, report
 from support.virtual_time import virtually
 from support.waiting import HOUR_S
 from unit.gateway.state_daemons import StateDaemons
@@ -98,6 +98,18 @@ async def test_scrape_does_not_wait_for_daemons_that_hang() -> None:
 def test_continuing_alone_is_reported(transport: Transport) -> None:
     found = page(one_of_two(ALONE), transport)
     assert (found["food_alone"], found["food_members"]) == (1, 1)
+
+
+def test_a_dropped_node_is_not_reported_as_alone(transport: Transport) -> None:
+    without_this_node = ALONE._replace(members=(N2,), away=("n1",))
+    assert page(one_of_two(without_this_node), transport)["food_alone"] == 0
+
+
+def test_the_time_of_the_last_backup_is_a_metric(transport: Transport) -> None:
+    replica = one_of_two(ALONE)
+    assert "food_backup_timestamp_seconds" not in page(replica, transport)
+    health_of(replica).on_guardian_packet({"backup_made_s": 1_800_000_000})
+    assert page(replica, transport)["food_backup_timestamp_seconds"] == 1_800_000_000
 
 
 def test_only_the_primary_says_whether_a_failover_would_work(transport: Transport) -> None:
