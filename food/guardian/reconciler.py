@@ -22,6 +22,7 @@ from food.guardian.controllers.default_score import DefaultScoreController
 from food.guardian.controllers.failure_report import ROLE_MOVE_LIMIT_S, FailureReportController
 from food.guardian.controllers.peer_check import PeerCheckController
 from food.guardian.controllers.quiet_period import QuietPeriod
+from food.guardian.controllers.refresh import RefreshController
 from food.guardian.controllers.scheduler import get_plan, parse_plan
 from food.guardian.controllers.score import ScoreController
 from food.guardian.controllers.stall import StallController
@@ -120,8 +121,11 @@ class Reconciler:
         self.quiet = QuietPeriod()
         self.nodes = NodeListController(self.outbox, instance, address, self.quiet, external=external)
         self.cib_version = CibVersionController(self.outbox, self.quiet)
-        self.attributes = AttributeController(self.outbox, CibReading(self.cib_version))
-        self.score = ScoreController(self.outbox, instance, self.nodes, self.attributes, CibReading(self.cib_version))
+        self.refresh = RefreshController(self.outbox)
+        self.attributes = AttributeController(self.outbox, CibReading(self.cib_version), self.refresh)
+        self.score = ScoreController(
+            self.outbox, instance, self.nodes, self.attributes, CibReading(self.cib_version), self.refresh
+        )
         self.failure_report = FailureReportController(self.outbox)
         self.peer_checks = PeerCheckController(self.outbox, instance, self.quiet, external=external)
         self.cluster_status = ClusterStatusController(self.outbox, instance, CibReading(self.cib_version))
@@ -132,6 +136,7 @@ class Reconciler:
         self._controllers = (
             self.nodes,
             self.cib_version,
+            self.refresh,
             self.attributes,
             self.score,
             self.failure_report,
@@ -160,6 +165,7 @@ class Reconciler:
             "set_attribute": JobKind(SETS, tools.set_attribute, parse_change, attributes.on_written),
             "delete_attribute": JobKind(DELETES, tools.delete_attribute, parse_deletion, attributes.on_written),
             "get_attribute": JobKind(QUERIES, tools.get_attribute, parse_attribute, attributes.on_checked),
+            "refresh_attributes": JobKind(SETS, tools.refresh_attributes, parse_change, self.refresh.on_refreshed),
             # `crm_resource --fail`, and before it, whether the operation history still lacks the failure:
             "fail": JobKind(SETS, tools.fail, parse_change, report.on_reported),
             "get_history": JobKind(QUERIES, tools.get_history, parse_history, report.on_history_read),
@@ -269,7 +275,8 @@ class Reconciler:
 
     def cib_update_error(self) -> str:
         """Return the persistent error that keeps what a takeover needs out of Pacemaker, or ""."""
-        return self.score.persistent_error or self.attributes.persistent_error(essential=True)
+        score_error = self.score.persistent_error or self.refresh.persistent_error
+        return score_error or self.attributes.persistent_error(essential=True)
 
     # Adoption, release and stop
 
@@ -332,6 +339,7 @@ class Reconciler:
             self.failure_report.clear()
             self.score.clear()
             self.attributes.clear()
+            self.refresh.clear()
 
     # The daemon's death
 
@@ -471,6 +479,7 @@ class Reconciler:
         else:
             yield from self.attributes.urgent_writes(now)
             yield from self.failure_report.jobs(now)
+        yield from self.refresh.jobs(now)  # after the score's write, or it could restore a score that is outdated
         is_running = self.phase == "up" and self.adopted and not self._killed
         if is_running:
             yield from self.cib_version.jobs(now)

@@ -140,6 +140,10 @@ def delete_attribute(instance: Instance, name: str) -> Argv:
     return ["attrd_updater", "-N", instance.node, "-n", name, "-D"]
 
 
+def refresh_attributes(instance: Instance) -> Argv:
+    return ["attrd_updater", "--refresh"]
+
+
 def get_attribute(instance: Instance, name: str) -> Argv:
     return ["crm_attribute", "-N", instance.node, "-n", name, "-l", "reboot", "-G", "-q"]
 

@@ -83,6 +83,14 @@ def test_planned_work_is_mailed_only_if_it_changes_the_primary(pair, mailbox):
     assert mailbox.take() == []
 
 
+def test_a_refresh_of_the_attributes_repeats_no_mail(pair, mailbox):
+    """It runs the alerts of all attributes on the node that asks, as a guardian does if the CIB has lost some."""
+    for node in pair.hosts:
+        pair.sh(node, "attrd_updater --refresh")
+        pair.wait(lambda node=node: node in mailbox.watching_nodes(), f"an alert on {node}")
+    assert mailbox.take() == []
+
+
 def test_a_crash_is_mailed_with_its_cause_and_its_end(pair, mailbox):
     primary = pair.primary()
     backup = other(pair, primary)

@@ -1,7 +1,10 @@
 """The default setup beside ordinary resources that pull the Promoted role to one node (protocol.md, O4 and O13)."""
 
+import time
+
 import pytest
 from cluster import takeovers
+from cluster.nemesis import neighbors
 from cluster.operations import CLONE, assert_clean
 from cluster.pairs import other, wait_served
 from cluster.takeovers import TAKEOVER, wait_interim, wait_takeover_ready
@@ -10,6 +13,7 @@ from support.marks import only_long
 
 pytestmark = [pytest.mark.cluster, only_long]
 
+SETTLED_FOR_S = 5.0
 CUT_FROM_WITNESS = (
     "table inet test { chain out { type filter hook output priority 0;"
     f" ip daddr {layout.CLIENT_ADDRESS} tcp dport 10001 drop; }}; }}"
@@ -66,3 +70,31 @@ def test_a_sticky_resource_leaves_a_primary_that_a_takeover_has_replaced(ready):
         wait_served(ready, load)
     assert_clean(load)
     assert ready.primary() == survivor and not ready.failures()
+
+
+def test_the_attribute_of_a_ping_rule_returns_after_a_crash_of_pacemakers_controller(ready):
+    """The CIB loses the node's attributes. `app` holds the role there, so without `pingd` no node would serve."""
+    primary = ready.primary()
+    ping, rule = neighbors.COMMANDS[:2]
+    ready.sh("n1", ping)
+    ready.wait(lambda: ready.sh("n1", "crm_mon -A1").count("pingd") == 2, "pingd of both nodes")
+    ready.sh("n1", f"pcs constraint location app prefers {primary}=INFINITY && pcs resource enable app --wait")
+    ready.sh("n1", f"{rule} && pcs constraint colocation add Promoted {CLONE} with app && crm_resource --wait")
+    wait_takeover_ready(ready)
+    refreshes = f"grep -c 'Updating all attributes' {layout.PACEMAKER_LOG} || true"
+    before = int(ready.sh(primary, refreshes))
+    with ready.with_property("cluster-delay", "10s"), ready.load("--shared") as load:
+        ready.lab.signal(primary, "pacemaker-controld", "KILL")
+        ready.wait(lambda: not ready.lab.on(primary) or int(ready.sh(primary, refreshes)) > before, "a refresh")
+        time.sleep(SETTLED_FOR_S)
+        # Pacemaker fences the node if it plans before the new controller has joined.
+        ready.wait(lambda: not ready.lab.on(primary) or ready.healthy(), "a healthy cluster, or a fenced node")
+        if not ready.lab.on(primary):
+            ready.log(f"Pacemaker fenced {primary}")
+            ready.boot(primary)
+        ready.wait(lambda: ready.instances().get(primary) == "Promoted", "the promote")
+        wait_takeover_ready(ready)
+        wait_served(ready, load)
+    assert_clean(load)
+    assert ready.sh(primary, "crm_attribute --name pingd --lifetime reboot --query --quiet").strip() == "1"
+    ready.sh("n1", f"pcs constraint delete location-{CLONE} && pcs resource delete ping --force")

@@ -111,7 +111,8 @@ class Instance:
             if job.kind == "list_nodes" or job.kind.endswith("attribute"):
                 if job.kind == "set_attribute":
                     self.model.attributes[self.name, job.name] = str(job.value)
-                reconciler.on_job_done(job, 0, str(job.value), "", now)  # read from Corosync, or informational
+                value = self.model.attributes.get((self.name, job.name), "")
+                reconciler.on_job_done(job, 0, value, "", now)  # read from Corosync, or informational
                 continue
             # food can do without these.
             if job.kind in ("get_membership", "get_crm_mon", "get_successor", "get_cib_version"):

@@ -8,8 +8,9 @@ This module does no I/O; base.py explains how controllers are driven.
 
 from collections.abc import Iterable, Iterator
 
-from food.guardian.controllers.base import LOST, RETRY_S_MAX, UNKNOWN, Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.controllers.base import RETRY_S_MAX, UNKNOWN, Backoff, Controller, Job, JobResult, Outbox
 from food.guardian.controllers.cib_version import CibReading
+from food.guardian.controllers.refresh import RefreshController
 
 ATTRIBUTES_MAX = 64
 CHECK_S = 15.0  # while the CIB keeps changing
@@ -29,13 +30,14 @@ def attribute_prefixes(*names: str) -> tuple[str, ...]:
 
 
 class AttributeController(Controller):
-    def __init__(self, outbox: Outbox, reading: CibReading) -> None:
+    def __init__(self, outbox: Outbox, reading: CibReading, refresh: RefreshController) -> None:
         super().__init__(outbox)
         self._reading = reading
+        self._refresh = refresh
         self._desired: dict[str, str | None] = {}  # values by name; None: there must be no such attribute
         self.exit_attributes: dict[str, str] = {}  # attributes to write after the daemon has died
         self._urgent: dict[str, str] = {}  # `exit_attributes` once the daemon is dead; written without delay
-        self._observed: dict[str, object] = {}  # in Pacemaker: a value, None, UNKNOWN, or LOST (delete, then set)
+        self._observed: dict[str, object] = {}  # in Pacemaker: a value, None, or UNKNOWN
         self._essential_backoff = Backoff("writing node attributes", outbox)
         self._informative_backoff = Backoff("writing informative node attributes", outbox)
         # Names not yet recorded in the run directory; not set until then, or a stop would miss them.
@@ -133,10 +135,9 @@ class AttributeController(Controller):
 
     def writes(self, now: float) -> Iterator[Job]:
         for name, value in self._desired.items():
-            observed = self._observed.get(name, UNKNOWN)
-            if observed == value or now < self._backoff_of(name).retry_at:
+            if self._observed.get(name, UNKNOWN) == value or now < self._backoff_of(name).retry_at:
                 continue
-            if value is None or observed is LOST:
+            if value is None:
                 yield Job("delete_attribute", name)
             elif name not in self._unrecorded or name in self._urgent:  # a failover must not wait for space in /run
                 yield Job("set_attribute", name, value)
@@ -225,4 +226,5 @@ class AttributeController(Controller):
         if result.succeeded and is_written and not overlapped_write and result.value != desired:
             text = f"node attribute {job.name} was {desired!r}, and is {result.value!r} in the CIB: restoring it"
             self._outbox.log("warning", text)
-            self._observed[job.name] = LOST
+            self._observed[job.name] = UNKNOWN  # attrd may have lost it as well
+            self._refresh.request()

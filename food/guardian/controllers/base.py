@@ -1,9 +1,9 @@
 """The interface and the helper classes that all controllers share.
 
-A controller manages one thing: the promotion score, the default score, the node attributes, the clone's record, the
-failure report, Corosync's node list, peer checks, cluster status polls, or a stalled daemon. It compares the desired
-state with the observed state and yields the jobs that remove the difference. So a new request, a failed tool and a
-value that Pacemaker lost are all handled in the same way.
+A controller manages one thing: the promotion score, the default score, the node attributes, their refresh, the clone's
+record, the failure report, Corosync's node list, peer checks, cluster status polls, or a stalled daemon. It compares
+the desired state with the observed state and yields the jobs that remove the difference. So a new request, a failed
+tool and a value that Pacemaker lost are all handled in the same way.
 
 Controllers do no I/O: they get the time as an argument, and neither run tools nor write to the log.
 """
@@ -22,7 +22,6 @@ PERSISTENT_FAILURES = 3  # after this many failures the daemon gets an error rep
 PERSISTENT_FAILURE_S = 8.0  # or after failing this long, because a hanging tool's timeout grows with each retry
 
 UNKNOWN = object()  # the value in Pacemaker is unknown
-LOST = object()  # the CIB lost a value that attrd still has: it must be deleted before setting it has any effect
 
 
 class Job:

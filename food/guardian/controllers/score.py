@@ -6,9 +6,10 @@ This module does no I/O; base.py explains how controllers are driven.
 from collections.abc import Iterator
 
 from food.guardian.controllers.attributes import AttributeController
-from food.guardian.controllers.base import LOST, UNKNOWN, Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.controllers.base import UNKNOWN, Backoff, Controller, Job, JobResult, Outbox
 from food.guardian.controllers.cib_version import CibReading
 from food.guardian.controllers.corosync import NodeListController
+from food.guardian.controllers.refresh import RefreshController
 from food.guardian.controllers.scheduler import may_have_successor, successor_job
 from food.pacemaker.tools import EXIT_NOT_FOUND, Instance
 
@@ -46,14 +47,16 @@ class ScoreController(Controller):
         nodes: NodeListController,
         attributes: AttributeController,
         reading: CibReading,
+        refresh: RefreshController,
     ) -> None:
         super().__init__(outbox)
         self._reading = reading
+        self._refresh = refresh
         self._instance = instance
         self._nodes = nodes
         self._attributes = attributes
         self.desired: object = UNKNOWN  # the score to have, or None for no score; UNKNOWN until the first request
-        self.observed: object = UNKNOWN  # what Pacemaker has: a score, None, UNKNOWN, or LOST (only attrd has it)
+        self.observed: object = UNKNOWN  # what Pacemaker has: a score, None, or UNKNOWN
         self._why = ""  # the reason for the desired score, for the log
         self._pending_request: int | None = None  # ID of the daemon's request that awaits a reply
         self._backoff = Backoff("writing the promotion score", outbox)
@@ -160,7 +163,7 @@ class ScoreController(Controller):
     def writes(self, now: float) -> Iterator[Job]:
         if self._is_converged() or now < max(self._backoff.retry_at, self._kept_until):
             return
-        if isinstance(self.desired, int) and self.observed is not LOST:
+        if isinstance(self.desired, int):
             yield Job("set_score", value=self.desired)
         else:
             yield Job("delete_score", why=self._why)
@@ -203,8 +206,7 @@ class ScoreController(Controller):
             self._outbox.log("notice", "crm_master is missing: setting promotion scores with crm_attribute instead")
             self._instance.has_crm_master = False
         if not result.succeeded:
-            if self.observed is not LOST:  # a lost score must still be deleted before it is set
-                self.observed = UNKNOWN
+            self.observed = UNKNOWN
             self._backoff.on_failure(now, result.error, is_slow=result.status < 0)  # negative: killed, as on a timeout
             if self._backoff.keeps_failing:
                 self._reply_to_pending(result.error)
@@ -244,10 +246,10 @@ class ScoreController(Controller):
         )
         if is_missing:
             self._attributes.schedule_check(now)  # whatever lost the score has probably lost the attributes, too
-        # LOST deletes the score before it is set, which would demote a healthy primary. So use it only if there is
-        # nothing left to delete, or if setting the score did not help: attrd does not write a value that it believes to
-        # be in the CIB already.
-        self.observed = LOST if is_missing or self._mismatches else result.value
+        # Writing the score helps only if attrd has another value. If somebody has changed it, that is the likely case.
+        if is_missing or self._mismatches:
+            self._refresh.request()
+        self.observed = result.value
         self._mismatches += 1
 
     def on_peer_score(self, job: Job, result: JobResult, now: float) -> None:

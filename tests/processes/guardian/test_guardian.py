@@ -227,7 +227,8 @@ def test_a_lost_score_is_restored(node):
     node.up("primary", 1000)
     (node.cli.directory / "score").unlink()
     eventually("restored", lambda: node.cli.score == "1000")
-    assert node.cli.calls("crm_master", "-D")
+    eventually("a refresh", lambda: node.cli.calls("attrd_updater --refresh"))
+    assert not node.cli.calls("crm_master", "-D")
 
 
 def test_killed_guardians_leftovers_are_cleaned_up(node):

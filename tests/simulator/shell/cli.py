@@ -26,7 +26,8 @@ SCORE = "master-food"
 class NodeState:
     """What Pacemaker knows of a node."""
 
-    attributes: dict = field(default_factory=dict)
+    attributes: dict = field(default_factory=dict)  # in the CIB
+    attrd: dict = field(default_factory=dict, repr=False)  # in attrd, where a deleted attribute is None
     default_score: str = ""
     clone_had_data: bool = False  # the clone's meta attribute, in this node's copy of the CIB
     role: str = "stopped"  # or "backup", "promoted"
@@ -41,6 +42,17 @@ class NodeState:
     @property
     def score(self):
         return int(self.attributes.get(SCORE, -1))
+
+    def set_attribute(self, name, value):
+        """Update an attribute as attrd does, which writes to the CIB only what has changed. None deletes it."""
+        if self.attrd.setdefault(name, None) != value:
+            self.attrd[name] = value
+            self.write_to_cib(name)
+
+    def write_to_cib(self, name):
+        self.attributes.pop(name, None)
+        if self.attrd[name] is not None:
+            self.attributes[name] = self.attrd[name]
 
     def record(self, operation, status):
         self.last = operation, status, self.last[2] + 1
@@ -59,12 +71,15 @@ def run_command(cib, own, argv):
         case "crm_attribute" if options["-l"] == "forever":
             node.default_score = "-INFINITY" if "--update=-INFINITY" in options else node.default_score
             return (0, node.default_score) if node.default_score else (EXIT_NO_SUCH, "")
+        case "attrd_updater" if "--refresh" in options:
+            for state in cib.values():
+                for name in () if state.lost or state.fenced else state.attrd:
+                    state.write_to_cib(name)
         case "crm_master" | "crm_attribute" | "attrd_updater":
             name = options.get("-n", SCORE)
             if "-G" in options:
                 return (0, node.attributes[name]) if name in node.attributes else (EXIT_NO_SUCH, "")
-            node.attributes.pop(name, None)
-            node.attributes |= {} if "-D" in options else {name: options.get("-v") or options["-U"]}
+            node.set_attribute(name, None if "-D" in options else options.get("-v") or options["-U"])
         case "crm_resource" if "--meta" in options:
             for state in cib.values():
                 state.clone_had_data = True

@@ -281,8 +281,8 @@ class ShellSimulation:
 
     def on_stopped(self, name):
         assert self.faulted or cli.SCORE not in self.cib[name].attributes, f"the stop left a score on {name}"
-        self.cib[name].attributes.pop(cli.SCORE, None)  # the agent's stop clears what the guardian could not
-        self.cib[name].attributes.pop("food-store", None)
+        self.cib[name].set_attribute(cli.SCORE, None)  # the agent's stop clears what the guardian could not
+        self.cib[name].set_attribute("food-store", None)
 
 
 def play(seed):

@@ -88,7 +88,7 @@ class Guardians:
         argv, status, output, error = self.of[name].command(job), 0, "", ""
         if {job.kind, f"{job.kind} {job.name}"} & (self.failing | self.hanging):
             status, error = 1, "tool: broken"
-        elif job.kind in ("set_score", "delete_score"):
+        elif job.kind in ("set_score", "delete_score", "refresh_attributes"):
             self._writes.append((self.now + self.lag_s, name, argv))
         elif job.kind.endswith("successor"):
             scores = self.scores | json.loads(job.value)["scores"]

@@ -172,9 +172,9 @@ def test_a_failing_cli_tool_is_reported_until_it_succeeds_whatever_the_daemon_re
     assert not reconciler.score.persistent_error and logged(reconciler, "works again") == 1
 
 
-def test_a_lost_score_is_deleted_and_set() -> None:
+def test_a_lost_score_is_set_and_refreshed() -> None:
     reconciler = up()
-    assert run(reconciler, 2.0, {"get_score": None}) == ["get_score", "delete_score in sync", "set_score 100"]
+    assert run(reconciler, 2.0, {"get_score": None}) == ["get_score", "set_score 100", "refresh_attributes"]
     assert logged(reconciler, "correcting the CIB")
 
 
@@ -184,7 +184,7 @@ def test_another_value_is_overwritten_without_deleting_which_would_demote() -> N
     for now in (2.6, 3.2, 6.9):  # a busy cluster's CIB lags behind
         assert run(reconciler, now, {"get_score": 5}) == ["get_score"]
     now = 2.0 + CIB_LAG_S
-    assert run(reconciler, now + 0.5, {"get_score": 5}) == ["get_score", "delete_score in sync", "set_score 1000"]
+    assert run(reconciler, now + 0.5, {"get_score": 5}) == ["get_score", "set_score 1000", "refresh_attributes"]
 
 
 def test_stale_score_in_the_cib_after_a_new_request_is_not_treated_as_lost() -> None:
@@ -206,7 +206,7 @@ def test_repeated_score_request_is_checked_at_once() -> None:
     reconciler = up("primary", 1000)
     run(reconciler, 2.0)
     reconciler.request_score(2, 1000, "primary", False, 2.1)
-    assert run(reconciler, 2.1, {"get_score": None}) == ["get_score", "delete_score primary", "set_score 1000"]
+    assert run(reconciler, 2.1, {"get_score": None}) == ["get_score", "set_score 1000", "refresh_attributes"]
     reconciler.request_score(3, 1000, "primary", False, 2.2)
     assert run(reconciler, 2.2) == [], "the CIB may not show yet what was just written"
 
@@ -444,7 +444,7 @@ def test_lost_attributes_are_restored() -> None:
     reconciler.request_attributes(5, {"food-state": "in sync"})
     run(reconciler, 5.0)
     jobs = run(reconciler, 30.0, {"get_attributefood-state": None})
-    wanted = ["get_attribute food-state", "delete_attribute food-state", "set_attribute food-state in sync"]
+    wanted = ["get_attribute food-state", "refresh_attributes", "set_attribute food-state in sync"]
     assert [job for job in jobs if "attribute" in job] == wanted
 
 

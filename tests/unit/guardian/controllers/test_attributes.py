@@ -4,10 +4,12 @@ from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import Job, JobResult, Outbox
 from food.guardian.controllers.cib_version import CibReading, CibVersionController
 from food.guardian.controllers.quiet_period import QuietPeriod
+from food.guardian.controllers.refresh import RefreshController
 
 
 def test_jobs_that_end_after_the_release_cause_no_further_job():
-    attributes = AttributeController(Outbox(), CibReading(CibVersionController(Outbox(), QuietPeriod())))
+    reading = CibReading(CibVersionController(Outbox(), QuietPeriod()))
+    attributes = AttributeController(Outbox(), reading, RefreshController(Outbox()))
     attributes.request(1, {"food-state": "in sync"}, {})
     (write,) = attributes.writes(1.0)
     attributes.reset()

@@ -38,13 +38,3 @@ def test_late_results_about_a_peer_do_not_delete_a_score_that_was_requested_agai
     score.request(4, 1000, "primary", 1.0)
     score.on_successor_plan(query, JobResult(True, {"promoted": ["n2"]}, 0, ""), 1.0)
     assert query.kind == "get_successor" and guardians.run(1.0).scores["n1"] == 1000
-
-
-def test_a_lost_score_is_still_deleted_first_after_a_failed_deletion():
-    """attrd does not write a value that it believes to be in the CIB already."""
-    score = Guardians(1).run(1.0).of["n1"].score
-    score.on_job_started(Job("get_score"), 2.0)
-    score.on_checked(Job("get_score"), JobResult(True, None, 0, ""), 2.0)
-    (job,) = score.writes(2.0)
-    score.on_written(job, JobResult(False, None, 1, "broken"), 2.0)
-    assert [job.kind, *(one.kind for one in score.writes(60.0))] == ["delete_score"] * 2
