@@ -146,6 +146,28 @@ def test_doctor_reports_unknown_setting_that_prevents_failover(tmp_path: Path) -
     assert (found.name, found.command.split()[0]) == ("no-failover", "crm_simulate")
 
 
+ODD_STATES = {
+    "an ordering loop": [
+        *((RESOURCES, other(name)) for name in "ab"),
+        *((CONSTRAINTS, f'<rsc_order id="{one}{two}" first="{one}" then="{two}"/>') for one, two in ("ab", "ba")),
+    ],
+    "a node that has only joined Corosync": [
+        (".//nodes", '<node id="3" uname="n3"/>'),
+        ("status", '<node_state id="3" in_ccm="true" crmd="offline" join="down"/>'),
+    ],
+}
+
+
+@only_long
+@pytest.mark.parametrize("name", ODD_STATES)
+def test_a_state_on_which_crm_simulate_fails_does_not_hide_the_forecast(name: str, tmp_path: Path) -> None:
+    cluster = cluster_with([], 2, tmp_path)
+    run_until_stable(cluster)
+    for path, xml in ODD_STATES[name]:
+        cluster.root.find(path).append(ET.fromstring(xml))
+    assert facts_of(cluster.root, 2, forecast=True, members=cluster.nodes).forecast.outages == {"food": []}
+
+
 @only_long
 def test_no_failed_monitor_is_simulated_on_a_node_in_maintenance(tmp_path: Path) -> None:
     """crm_simulate would fail, and the doctor would have no forecast."""

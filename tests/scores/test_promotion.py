@@ -75,12 +75,16 @@ class Cluster(Scheduler):
         """Run a poll of the guardian on n2 with the real tools on this CIB, and return its status."""
         path = self._scratch / "live.xml"
         ET.ElementTree(self.root).write(path)
+        cibadmin = self._scratch / "cibadmin"  # the guardian's child does not pass on an inherited CIB_file
+        cibadmin.write_text(f'#!/bin/sh\nCIB_file={path} exec /usr/sbin/cibadmin "$@"\n')
+        cibadmin.chmod(0o755)
+        env = os.environ | {"CIB_file": str(path), "PATH": f"{self._scratch}:{os.environ['PATH']}"}
         guardian = Reconciler(0.0, 1_500, Instance("food", "n2"))
         guardian.request_cluster_status(1, question)
         while not guardian.outbox.cluster_statuses:
             job = next(job for job in iter(lambda: guardian.next_job(0.0), None) if job.kind in POLL_JOBS)
             argv = ["false"] if job.kind == "get_fence_events" else guardian.command(job)  # there is no fencer
-            done = subprocess.run(argv, capture_output=True, text=True, env=os.environ | {"CIB_file": str(path)})
+            done = subprocess.run(argv, capture_output=True, text=True, env=env)
             guardian.on_job_done(job, done.returncode, done.stdout, done.stderr, 0.0)
         return guardian.outbox.cluster_statuses[0]
 
@@ -211,7 +215,7 @@ def test_a_promote_that_an_ordering_loop_blocks_does_not_count(tmp_path):
         ET.SubElement(resources, "primitive", {"class": "ocf"}, id=first, provider="pacemaker", type="Dummy")
         ET.SubElement(constraints, "rsc_order", id=first + then, first=first, then=then)
     ET.SubElement(constraints, "rsc_order", {"then-action": "promote"}, id="blocked", first="a", then=FOOD)
-    assert not cluster.allows("backup")
+    assert cluster.poll(questions(2)["backup"])["plan"]["promoted"] == []
 
 
 @pytest.mark.parametrize("stickiness", ["1000", "INFINITY"])

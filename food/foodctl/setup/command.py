@@ -57,11 +57,11 @@ def do_setup(options: argparse.Namespace) -> int:
             return 0
         try:
             try:
-                return _wait_and_report(options, plan, baseline, directory, fields)
+                return _wait_and_report(options, plan, baseline, fields)
             except Ineffective as error:
                 plan, baseline = _withdraw_takeover(options, plan, error, directory)
             fields = _json_fields(plan, changed)
-            return _wait_and_report(options, plan, baseline, directory, fields)
+            return _wait_and_report(options, plan, baseline, fields)
         except (FoodError, OSError, ValueError) as error:  # from now on, no other exit code may claim "unchanged"
             so_far = "The plan was applied" if changed else "Nothing was changed"
             text = f"{error}. {so_far}; run this command again to go on waiting"
@@ -171,13 +171,11 @@ def _ask(options: argparse.Namespace, plan: Plan) -> None:
     confirm(options, "Apply the plan, with these restarts?" if disruption else "Apply the plan?")
 
 
-def _wait_and_report(
-    options: argparse.Namespace, plan: Plan, baseline: Baseline, directory: str, fields: dict[str, Any]
-) -> int:
+def _wait_and_report(options: argparse.Namespace, plan: Plan, baseline: Baseline, fields: dict[str, Any]) -> int:
     food = plan.facts.foods[0]
     if plan.changes:
         _show(options, ["The plan is applied. Waiting until a failover would work."])
-    health = Readiness(food, baseline, directory, plan.witness, plan.takeover_ms).wait(options.timeout or SETUP_S)
+    health = Readiness(food, baseline, plan.witness, plan.takeover_ms).wait(options.timeout or SETUP_S)
     facts = gather.gather_facts(food.resource.id)
     findings, steps = run_checks(facts, include_host=True), list(report.remaining_steps(facts))
     suggested, is_safe = list(suggestions(facts)), all(finding.level != DANGER for finding in findings)

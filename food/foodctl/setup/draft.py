@@ -6,7 +6,6 @@ import glob
 import os
 import shlex
 import shutil
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from xml.etree import ElementTree
@@ -28,7 +27,7 @@ QUERY_VERSION = ("cibadmin", "--query", "--xpath=/cib", "--no-children")
 
 @contextmanager
 def scratch_directory() -> Iterator[str]:
-    """Provide a private directory for all temporary files of this process, and remove those of killed runs.
+    """Provide a private directory for the temporary files of this process, and remove those of killed runs.
 
     The files are copies of the CIB, which has the fence devices' passwords.
     """
@@ -37,11 +36,9 @@ def scratch_directory() -> Iterator[str]:
         if path == own or not os.path.exists(f"/proc/{path.removeprefix(SCRATCH_PREFIX)}"):
             shutil.rmtree(path, ignore_errors=True)
     os.mkdir(own, 0o700)
-    previous, tempfile.tempdir = tempfile.tempdir, own  # for the doctor's simulations
     try:
         yield own
     finally:
-        tempfile.tempdir = previous
         shutil.rmtree(own, ignore_errors=True)
 
 

@@ -27,12 +27,14 @@ HEALTHY = Health(OK, "n1 is primary", status=Status("n1:1", {"n1:1": {"node": "n
 
 
 @pytest.fixture
-def wait(monkeypatch, tmp_path):
+def wait(monkeypatch):
     def wait(pending, timeout_s, start_result=0, health=HEALTHY, parameters=None, **wanted) -> Health:
         """Wait while the scheduler has an action for each resource in `pending` in turn. The last one stays."""
 
-        def crm_simulate(*argv: str, **_: str) -> None:
-            Path(argv[-1]).write_text(GRAPH.format(pending.pop(0) if pending[1:] else pending[0]))
+        def crm_simulate(*argv: str, **_: object) -> None:
+            files = dict(word.split("=") for word in argv if "=" in word)
+            Path(files["--save-output"]).write_bytes(ElementTree.tostring(cib.root))
+            Path(files["--save-graph"]).write_text(GRAPH.format(pending.pop(0) if pending[1:] else pending[0]))
 
         pairs = (f'<nvpair id="{name}" name="{name}" value="{value}"/>' for name, value in (parameters or {}).items())
         cib = Cib(ElementTree.fromstring(CIB.format(result=start_result, parameters="".join(pairs))))
@@ -41,7 +43,7 @@ def wait(monkeypatch, tmp_path):
         monkeypatch.setattr(readiness, "probe", lambda *_, **__: health)
         monkeypatch.setattr(readiness, "POLL_S", 0)
         food = FoodResource(food_resources(cib)[0], {})
-        return readiness.Readiness(food, Baseline(cib, None), str(tmp_path), **wanted).wait(timeout_s)
+        return readiness.Readiness(food, Baseline(cib, None), **wanted).wait(timeout_s)
 
     return wait
 

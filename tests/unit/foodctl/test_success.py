@@ -54,7 +54,7 @@ def setup(model, monkeypatch):
         cib = model._read_cib()
         food = gather.from_status(*food_resources(cib), model.status(everybody=True))
         change()
-        return readiness.Readiness(food, Baseline(cib, food), "").wait(100)
+        return readiness.Readiness(food, Baseline(cib, food)).wait(100)
 
     monkeypatch.setattr(readiness, "time", model)
     monkeypatch.setattr(readiness, "probe", probe)

@@ -49,13 +49,11 @@ def examine(facts: Facts, food: FoodResource, others: Sequence[Finding]) -> Iter
             add = shlex.join(["foodctl", "--id", food.resource.id, "member", "add", "NODE"])
             yield Finding(DANGER, "one-member", text, "Once the node answers, add it as a voting member", add)
     if facts.locations is None:
-        text = (
-            "crm_resource failed or timed out, or TMPDIR is not writable, so the location constraints were not checked"
-        )
+        text = "crm_resource failed or timed out, so the location constraints were not checked"
         show = crm_resource(food.resource.top, "--constraints")
         yield Finding(WARNING, "no-forecast", text, "To see why crm_resource fails", show)
     if facts.forecast is None:
-        text = "crm_simulate failed or timed out, or TMPDIR is not writable, so the failover was not checked"
+        text = "crm_simulate failed or timed out, so the failover was not checked"
         yield Finding(WARNING, "no-forecast", text, "To see why crm_simulate fails", "crm_simulate --live-check --run")
         return
     for text, event in facts.forecast.outages[food.resource.id][:1]:
