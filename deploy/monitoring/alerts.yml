@@ -82,6 +82,14 @@ groups:
             {{- end }}
           remedy: "Fix the cause in the summary. `foodctl status` shows it too, and `foodctl doctor` checks the cluster's configuration."
 
+      - alert: FoodNoTakeover
+        expr: food_takeover_ready == 0 unless food_failover_ready == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "No backup node would take over from {{ $labels.instance }}. After its loss, writes would wait for Pacemaker."
+          remedy: "`foodctl check` names the cause, and `foodctl doctor` checks the cluster's configuration."
+
       - alert: FoodMembersMissing
         expr: food_members_in_sync < food_members and on (instance) food_primary == 1
         for: 5m

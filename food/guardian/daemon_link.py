@@ -273,6 +273,8 @@ class DaemonLink:
             ):
                 self._daemon.send({"paused_s": longest_s})
         for peer_check in outbox.peer_checks:
-            self._daemon.send({"look": peer_check})
+            error = self._reconciler.peer_checks.error
+            self._daemon.send({"look": peer_check} if peer_check else {"look": None, "query_error": error})
         for status in outbox.cluster_statuses:
-            self._daemon.send({"survey": status})
+            error = self._reconciler.cluster_status.error
+            self._daemon.send({"survey": status} if status else {"survey": None, "query_error": error})

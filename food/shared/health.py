@@ -3,6 +3,9 @@
 `foodctl check` and the node attributes food-state and food-health all use this judgment, so that they cannot disagree.
 It has two inputs: the conditions that the node itself reports, and the conclusions that this module draws from the rest
 of its status. This module does no I/O: the time is passed in.
+
+Invariant: if the judgment is ok and takeover_ms is set, the loss of any one node leads to a takeover. So every answer
+on which that relies expires, and its absence counts as a problem.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from food.conditions.problems import Report
 from food.shared.wire.status import MemberStatus, NodeStatus, Usage
 
 NEARLY_FULL_PERCENT = 80
+NEW_ROLE_S = 10  # after a start or a move, a backup node has this long to ask Pacemaker's scheduler
 SILENT_STATES = (Code.PEER_NEVER_ANSWERED, Code.PEER_UNREACHABLE, Code.PEER_AWAY)
 
 
@@ -46,7 +50,22 @@ def draw_conclusions(node: NodeStatus, now_s: float, *, is_primary: bool) -> lis
         conclusions.append(Code.PEERS_NEED_ATTENTION(nodes=", ".join(peers)))
     for cause, nodes in nodes_by_failover_blocker(node).items():
         conclusions.append(Code.FAILOVER_BLOCKED(nodes=" or ".join(nodes), cause=cause))
+    if problem := takeover_problem(node):
+        conclusions.append(problem)
     return conclusions
+
+
+def takeover_problem(primary: NodeStatus) -> Condition | None:
+    """Return why no backup node would take over from this primary, unless a failover blocker already says so."""
+    if not primary.takeover_blocker or not primary.failover:
+        return None
+    if primary.node in primary.blockers_except(Trait.ALLOWS_TAKEOVER):
+        return None
+    has_new_role = any(one.voting and one.since_s is not None and one.since_s < NEW_ROLE_S for one in primary.stores)
+    is_planned = primary.planned or has_new_role  # an offer of the role discards the scheduler's last answer
+    if is_planned and Code.parse(primary.takeover_blocker_code) is Code.TAKEOVER_NO_CANDIDATE:
+        return None
+    return Code.TAKEOVER_BLOCKED(node=primary.node, cause=primary.takeover_blocker)
 
 
 def is_nearly_full(usage: Usage) -> bool:

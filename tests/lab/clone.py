@@ -20,11 +20,13 @@ CLIENT_PORT = 10001
 # What food-state adds to a node's own conditions, such as a failover blocker. A settled cluster may have these.
 CONCLUSIONS = re.compile(
     "; (the certificate in|writes that need space|the store has reached|attention needed on|losing .+ would stop"
-    "|Pacemaker could not recover).*"
+    "|Pacemaker could not recover|no takeover would follow).*"
 )
 # A failover blocker may also come before its effect. So may a node's own condition, which only its code tells apart.
 BLOCKERS = re.compile("; [^;]*, so (losing|Pacemaker could not recover) .*")
-OWN_CODE = re.compile(r"(?<!\S)(?!blocked_|certificate_|growth_refused|quota_|peers_need_attention|none)\S")
+OWN_CODE = re.compile(
+    r"(?<!\S)(?!blocked_|certificate_|growth_refused|quota_|takeover_blocked|peers_need_attention|none)\S"
+)
 HARMLESS = re.compile(", (the store is )?at its quota$|; this node has found damaged data [^;]*;[^;]*$")
 SETTLE_S = 120.0
 CONTROLLER_LINES = 20  # of each node's log, if the cluster does not settle

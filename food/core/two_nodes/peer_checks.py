@@ -22,6 +22,7 @@ PEER_CHECK_IDLE_MS = 1_000  # while degraded, within LONG_SILENT_MS after a sile
 PEER_CHECK_HEALTHY_MS = 5_000  # while healthy: the peer's replies can invalidate only evidence that a check has seen
 LONG_SILENT_MS = 60_000
 PEER_CHECK_TIMEOUT_MS = 5_000  # then the request is repeated in case it was lost; a running check continues
+PEER_CHECK_OVERDUE_MS = 30_000  # plus twice the last check's time; then the last result no longer predicts a failover
 ABSENT_MS = 12_000  # how long the promotion score relies on a fast check that found no daemon on a node
 
 
@@ -56,6 +57,8 @@ class PeerChecks:
         self._ended_ms: int | None = None  # when the last check ended; None if the next is due at once
         self._deadline_ms = 0  # until then, the last check's result may still arrive
         self._checking_node = ""  # the node whose check is in progress
+        self._overdue_at_ms = 0  # of that check
+        self._is_overdue = False
         self._duration_ms = 0  # of the last successful check
         self._urgent_since_ms: int | None = None  # since when a failover or promotion has waited for checks
         self._silent_at_ms: int | None = None  # when the peer was last silent
@@ -65,6 +68,7 @@ class PeerChecks:
         self._ended_ms = now_ms
         self._deadline_ms = 0
         self._checking_node = ""
+        self._is_overdue = False
         if check is None:
             self._results.clear()
             self._gate.on_peer_check_failed()
@@ -136,7 +140,7 @@ class PeerChecks:
             return Code.BLOCKED_NOT_PAIRED(node=own_node, peer=member.node, cause=f": {reason}" if reason else "")
         peer_node = peer.member.node  # not `member.node`, which is the former name of a renamed node
         check = self._results.get(peer_node)
-        if check is None:
+        if check is None or self._is_overdue:  # a guardian or a tool that hangs reports no failure
             return Code.BLOCKED_PEER_CHECK_FAILS(node=own_node, peer=peer_node)
         if check.fencing_disabled:
             return Code.BLOCKED_FENCING_DISABLED(with_remedy=False)
@@ -205,6 +209,8 @@ class PeerChecks:
             return None
         if not self._checking_node:  # otherwise the request for that node may have been lost, and is repeated
             self._checking_node = node
+            self._overdue_at_ms = now_ms + PEER_CHECK_OVERDUE_MS + 2 * self._duration_ms
+        self._is_overdue = now_ms >= self._overdue_at_ms
         self._began_ms[self._checking_node] = now_ms
         self._deadline_ms = now_ms + PEER_CHECK_TIMEOUT_MS
         return self._checking_node

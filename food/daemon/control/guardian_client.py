@@ -24,6 +24,7 @@ from food.daemon.health.condition_log import ConditionLog
 from food.daemon.health.failover import is_bypassable, is_indispensable
 from food.daemon.health.food_state import NodeHealth
 from food.daemon.health.health_summary import HealthSummary
+from food.daemon.health.query_watch import QueryWatch
 from food.daemon.health.status import store_text
 from food.shared.wire import guardian_packets
 from food.shared.wire.roles import Role
@@ -77,6 +78,7 @@ class GuardianClient:
         self._exit_attributes = dict[str, str]()  # what the guardian writes after this daemon has exited
         self._deposed_since_ms: int | None = None  # since when this node has been deposed but still promoted
         self.status_poller = ClusterStatusPoller(replica, health, now_ms)
+        self.queries = QueryWatch(pipe.is_pending)
         self._now_ms = self._restart_expected_until_ms = now_ms  # a restart follows a reported failure
 
     def start_publishing(self, name: str) -> None:
@@ -126,15 +128,15 @@ class GuardianClient:
             self._reported_role = self._replica.leadership.pacemaker_role
             self._pipe.send(role=self._reported_role)
         self._poll_cluster_status(now_ms)
+        self.health.query_problem = self.queries.problem(now_ms)
         self.update_conditions(now_ms)
         if self.is_adopted:
             self._request_score(self._replica.desired_score)
             self._request_attributes(now_ms, action_pending)
             self._report_deposed(now_ms, action_pending)
             if node := self._replica.peer_checks.start_due_check(now_ms):  # two nodes: has the peer terminated?
-                self._pipe.request(
-                    look=node, began=self._replica.peer_checks.time_and_poll_round(now_ms)
-                )  # look: peer check
+                began = self._replica.peer_checks.time_and_poll_round(now_ms)
+                self.queries.on_request("look", self._pipe.request(look=node, began=began), now_ms)
 
     def on_peer_check(self, packet: guardian_packets.PeerCheck | None, now_ms: int) -> None:
         """Pass the core the result of a peer check: what Pacemaker and Corosync report about the other node.
@@ -161,7 +163,7 @@ class GuardianClient:
     def _poll_cluster_status(self, now_ms: int) -> None:
         poller = self.status_poller
         if poller.start_poll_if_due(now_ms) and self.is_adopted:
-            self._pipe.request(survey=True, question=poller.question)  # unrelated to the polls between daemons
+            self.queries.on_request("survey", self._pipe.request(survey=True, question=poller.question), now_ms)
         self.health.promotion_blocker = poller.promotion_blocker or self._pending_restart_blocker()
         self.health.unreachable_nodes = poller.unreachable_nodes
         self.health.scheduler_fault = poller.outlook.scheduler_fault

@@ -53,6 +53,8 @@ class NodeHealth:
         self.agent_fault: Condition | None = None  # set if the agent cannot use its Python libraries
         self.link_problems: list[Condition] = []  # links that were added, and that the daemon cannot listen on
         self.network_problem: Condition | None = None  # set if none of this node's addresses works
+        self.connection_problem: Condition | None = None  # set if the primary accepts no new connection
+        self.query_problem: Condition | None = None  # why the queries about Pacemaker get no answer
         self.inode_shortage: Condition | None = None
         self.limit_warnings: list[Condition] = []  # the daemon's shared limits that are near
         self.slow_parts = SlowParts()
@@ -135,9 +137,11 @@ class NodeHealth:
             self.agent_fault,
             *self.link_problems,
             self.network_problem,
+            self.connection_problem,
             self.inode_shortage,
             Code.LOW_MEMORY() if self.low_memory else None,
             self.cib_update_error,
+            self.query_problem,
             self.scheduler_fault,
             *self.guardian_conditions,
             *self.limit_warnings,

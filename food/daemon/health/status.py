@@ -17,7 +17,7 @@ from food.core.raft.messages import Member
 from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
-from food.core.roles.transitions import Mandate, RoleState
+from food.core.roles.transitions import Mandate
 from food.core.state import growth
 from food.core.state.imports import ABORTING
 from food.core.state.machine import State
@@ -60,6 +60,7 @@ def health_status(replica: Replica, health: NodeHealth, now_ms: int) -> NodeStat
     """Return the part of the status by which food/shared/health.py judges this node."""
     environment, limit = replica.environment, replica.raft.quota.limit
     blockers = failover_blockers(replica, health, now_ms)
+    no_takeover = replica.takeover.blocker(now_ms) if environment.takeover_ms and replica.primary else None
     further = tuple((node, str(one.code), one.text) for node, found in blockers.items() for one in found[1:])
     return NodeStatus(
         node=replica.local.member.node,
@@ -67,6 +68,9 @@ def health_status(replica: Replica, health: NodeHealth, now_ms: int) -> NodeStat
         failover={node: found[0].text if found else "" for node, found in blockers.items()},
         failover_codes={node: found[0].code for node, found in blockers.items() if found},
         further_blockers=further or None,
+        planned=_is_planned(replica, now_ms) or None,
+        takeover_blocker=no_takeover.text if no_takeover else None,
+        takeover_blocker_code=str(no_takeover.code) if no_takeover else None,
         size_bytes=growth.size(replica.local.state),
         quota_bytes=limit.bytes,
         quota_reason=limit.reason,
@@ -84,7 +88,6 @@ def node_status(replica: Replica, health: NodeHealth, transport: Transport, now_
     members, state = local.log.members, local.state
     promoting = f"being promoted: {replica.candidate.describe_wait()}" if replica.candidate else ""
     reason = health.score_reason.followed_by(promoting, unpromoted)
-    no_takeover = replica.takeover.blocker(now_ms) if environment.takeover_ms and replica.primary else None
     status = health_status(replica, health, now_ms)
     return replace(
         status,
@@ -122,11 +125,8 @@ def node_status(replica: Replica, health: NodeHealth, transport: Transport, now_
         supports_takeover=True,  # compat: 0.10
         takeover_ms=environment.takeover_ms or None,
         interim=replica.takeover.is_interim or None,
-        planned=_is_planned(replica, now_ms) or None,
         loses_takeover=_loses_takeover(replica) or None,
         confirmed_at_ms=replica.primary_tracker.confirmed_at_ms,
-        takeover_blocker=no_takeover.text if no_takeover else None,
-        takeover_blocker_code=str(no_takeover.code) if no_takeover else None,
         gateway_starting=health.is_gateway_starting,
         port_kept=health.is_port_kept,
         unfenced=health.unfenced or None,
@@ -142,9 +142,9 @@ def node_status(replica: Replica, health: NodeHealth, transport: Transport, now_
 
 
 def _is_planned(replica: Replica, now_ms: int) -> bool:
-    """Return whether this node is an interim primary only because of a handover, which is no reason for an alert."""
+    """Return whether this node gives or takes the role in a handover, which is no reason for an alert."""
     state = replica.leadership.state
-    is_handover = state.mandate is Mandate.PLANNED or state is RoleState.INTERIM_OFFERING
+    is_handover = state.mandate is Mandate.PLANNED or state.is_leaving
     return is_handover and not replica.handover.is_overdue(now_ms)
 
 

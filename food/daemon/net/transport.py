@@ -449,6 +449,22 @@ class Transport:
             return None
         return f"{_bracketed(self._working_link(node) or self._peer_links[node][0])}:{self._base_port + 2}"
 
+    def connect_to_client_port(self, node: str) -> zmq.Socket[bytes] | None:
+        """Return a new socket that is writable once it has connected to `node`, or None if the node is unknown.
+
+        The caller closes it. Raises ZMQError if no descriptor is left.
+        """
+        if node not in self._peer_links:
+            return None
+        dealer = self._create_socket(zmq.DEALER, 1, FRAME_BYTES_MAX)
+        dealer.setsockopt(zmq.IMMEDIATE, 1)
+        dealer.setsockopt(zmq.RECONNECT_IVL, SPARE_RECONNECT_MS)
+        dealer.setsockopt(zmq.RECONNECT_IVL_MAX, SPARE_RECONNECT_MS)
+        if self._node_keys:
+            encrypt_connection(dealer, self._node_keys)
+        _connect_tcp(dealer, self._working_link(node) or self._peer_links[node][0], self._base_port + 2)
+        return dealer
+
     def _working_link(self, node: str) -> str | None:
         """Return the node's first address whose connection is writable, or None."""
         for address in self._peer_links[node]:

@@ -48,6 +48,7 @@ class ClusterStatusController(Controller):
         self._unclean_nodes: list[str] = []  # whose fencing history that poll still needs
         self._history: FencingHistory | None = None  # that no poll has used yet
         self._history_due_at = 0.0  # when that poll ends without its own history
+        self.error = ""  # why the last poll that failed did so
         self._backoff = Backoff("reading Pacemaker's status", outbox)
         self._scheduler_backoff = Backoff("asking Pacemaker's scheduler whether it would promote this node", outbox)
 
@@ -101,6 +102,7 @@ class ClusterStatusController(Controller):
 
     def on_result(self, job: Job, result: JobResult, now: float) -> None:
         if not isinstance(result.value, list):
+            self.error = result.error
             self._backoff.on_failure(now, result.error)
             self._outbox.cluster_statuses.append(None)
             return

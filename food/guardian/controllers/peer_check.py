@@ -64,6 +64,7 @@ class PeerCheckController(Controller):
         # A shorter pause of this machine cannot get it fenced (protocol.md, T9).
         self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S
         self._external_nodes: set[str] = set()  # nodes whose food-store last said that systemd started the daemon
+        self.error = ""  # why the last check that failed did so
         self._failure_log = Backoff("checking the peer's state in Pacemaker", outbox)  # only for its logging
 
     def request(self, request_id: int, node: str, began: Moment | None = None) -> None:
@@ -152,6 +153,7 @@ class PeerCheckController(Controller):
         self._node = ""
 
     def _report_failed_check(self, error: str, now: float) -> None:
+        self.error = error
         self._failure_log.on_failure(now, error)
         self._outbox.peer_checks.append(None)
         self._node = ""

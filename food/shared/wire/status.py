@@ -258,7 +258,7 @@ class NodeStatus:
     supports_takeover: bool = wire("supports_takeover", flag)  # compat: 0.10 (its foodctl requires true)
     takeover_ms: int | None = wire("takeover_ms", optional_int, IfEmpty.OMIT)  # the parameter
     interim: bool | None = wire("interim", optional_flag, IfEmpty.OMIT)  # it leads, or tries to, without a promote
-    planned: bool | None = wire("planned", optional_flag, IfEmpty.OMIT)  # and that is part of a handover
+    planned: bool | None = wire("planned", optional_flag, IfEmpty.OMIT)  # it gives or takes the role in a handover
     # The witness is unreachable or refuses this node, so a silent peer may be taking writes. For the gateway.
     loses_takeover: bool | None = wire("loses_takeover", optional_flag, IfEmpty.OMIT)
     # The Unix time at which Pacemaker last promoted this process as an interim primary, for `foodctl drill`.

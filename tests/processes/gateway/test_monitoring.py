@@ -33,6 +33,7 @@ HEALTHY = {
     "food_members_differing": "0x40",
     "food_alone": "0x40",
     "food_failover_ready": "1x40",
+    "food_takeover_ready": "1x40",
     'food_trouble{node="n1"}': "0x40",
     "food_no_space": "0x40",
     "food_size_bytes": "79x40",
@@ -58,7 +59,8 @@ CAUSES = {
     "FoodNodeDown": {"food_up": "0x40"},
     "FoodFailed": {"food_failures_total": "2x20 3x20"},
     "FoodOnOneDisk": {"food_alone": "1x40"},
-    "FoodNoFailover": {"food_failover_ready": "0x40"},
+    "FoodNoFailover": {"food_failover_ready": "0x40", "food_takeover_ready": "0x40"},
+    "FoodNoTakeover": {"food_takeover_ready": "0x40"},
     "FoodMembersMissing": {"food_members_in_sync": "2x40"},
     "FoodStateDiffers": {"food_members_differing": "1x40"},
     "FoodNoSpace": {"food_no_space": "1x40"},
@@ -111,7 +113,10 @@ def test_each_alert_fires_for_its_cause_alone(tmp_path: Path) -> None:
 
 @contextmanager
 def started(*options: str) -> Iterator[tuple[Cluster, dict[str, Gateway]]]:
-    with Cluster(3, PORT) as cluster:
+    cluster = Cluster(3, PORT)
+    for node in cluster.nodes.values():
+        node.more_settings = {"takeover_ms": 1_000}  # some metrics exist only with it
+    with cluster:
         cluster.promote("n1")
         cluster["n1"].request("demote")
         cluster.promote("n2")  # so that there is a failover to report

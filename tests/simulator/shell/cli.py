@@ -1,5 +1,6 @@
 """Fakes of the CLI tools that the guardian runs, working on an in-memory CIB in virtual time."""
 
+import json
 import re
 import signal
 from dataclasses import dataclass, field
@@ -109,6 +110,23 @@ def run_command(cib, own, argv):
     return 0, ""
 
 
+def run_scheduler_command(cib, own, argv):
+    """Answer crm_mon and the scheduler for a clone without constraints, and any other tool as `run_command` does."""
+    running = {name: state for name, state in cib.items() if state.role != "stopped" and not state.lost}
+    if argv[0] == "crm_mon":
+        entry = '<resource id="food" role="{}"><node name="{}"/></resource>'
+        roles = {"backup": "Unpromoted", "promoted": "Promoted"}
+        instances = "".join(entry.format(roles[state.role], name) for name, state in running.items())
+        clone = f'<resources><clone id="food-clone" multi_state="true">{instances}</clone></resources>'
+        return 0, f'<pacemaker-result><current_dc present="true" with_quorum="true"/>{clone}</pacemaker-result>'
+    if not any("food.pacemaker.promotion" in word for word in argv):
+        return run_command(cib, own, argv)
+    scenario = json.loads(argv[-1])
+    scores = {name: scenario["scores"].get(name, state.score) for name, state in running.items()}
+    eligible = [name for name, score in scores.items() if score >= 0 and name not in scenario.get("lost", ())]
+    return 0, json.dumps({"promoted": sorted(eligible, key=scores.get)[-1:], "stopped": []})
+
+
 def _node_state(cib, name):
     node = cib[name]
     if node.fenced:
@@ -141,7 +159,8 @@ class VirtualCliProcess(CliProcess):
         if self._killed:
             return signal.SIGKILL
         if self._result is None and now >= self._acts_at:
-            self._result = run_command(self._sim.cib, self._node, self.argv)
+            run = run_scheduler_command if self._sim.has_scheduler else run_command
+            self._result = run(self._sim.cib, self._node, self.argv)
         return self._result[0] << 8 if now >= self._ends_at else None
 
     def kill(self):

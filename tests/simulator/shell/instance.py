@@ -62,6 +62,8 @@ class Runner(cli_runner.CliRunner):
 
 
 class Instance(Guardian):
+    is_frozen = False  # the guardian, and not its daemon
+
     def __init__(self, sim, name):
         self.sim, self.node = sim, sim.scripted.node(name)
         self.instance_id, self.instance, self.external, self.stop_requested = "food", Names("food", name), False, False
@@ -91,8 +93,9 @@ class Instance(Guardian):
         now = self.sim.now
         if self.node.up:
             self.daemon.run_iteration()
-        self.cli_runner.reap(now)
-        self.act(now)
+        if not self.is_frozen:
+            self.cli_runner.reap(now)
+            self.act(now)
 
     def kill(self):
         self.node.crash()
@@ -140,6 +143,9 @@ class Daemon:
         packets, self._inbox = self._inbox, []
         for packet in packets:
             self.pipe.pending.discard(packet.get("done"))
+            self.client.queries.on_packet(packet)
+            if "survey" in packet and self._guardian.sim.has_scheduler:
+                self.client.status_poller.on_result(packet["survey"], now_ms)
             if "look" in packet:
                 self.client.on_peer_check(packet["look"], now_ms)
             if "unreported" in packet:
@@ -161,7 +167,8 @@ class Pipe:
         return self._last_request
 
     def send(self, **fields):
-        self._guardian.daemon_link.handle_packet(json.dumps(fields).encode(), self._guardian.sim.now)
+        if not self._guardian.is_frozen:
+            self._guardian.daemon_link.handle_packet(json.dumps(fields).encode(), self._guardian.sim.now)
 
     def is_pending(self, number):
         return number in self.pending

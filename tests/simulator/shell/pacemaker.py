@@ -16,6 +16,7 @@ class Pacemaker:
     def __init__(self, sim):
         self._sim, self._cib = sim, sim.cib
         self.standby = set()
+        self.banned = set()  # from the Promoted role
         self.failures = []  # failed actions
         self.idle = self.busy_elsewhere = False
         self._monitor_at = dict.fromkeys(sim.cib, 0.0)
@@ -60,6 +61,7 @@ class Pacemaker:
             return self._fence, unclean[0]
         leaving = [n for n, state in states if state.role != "stopped" and (state.failed or n in self.standby)]
         scores = {name: state.score for name, state in states if state.role != "stopped" and name not in leaving}
+        scores |= dict.fromkeys(self.banned & scores.keys(), -1)
         promoted = next((name for name, state in states if state.role == "promoted"), None)
         best = max(scores, key=lambda name: (scores[name], name == promoted), default=None)
         if promoted and (promoted != best or scores[best] < 0):

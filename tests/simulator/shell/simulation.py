@@ -62,6 +62,8 @@ class Sockets:
 
 
 class ShellSimulation:
+    has_scheduler = False  # whether the guardians get answers from crm_mon and the scheduler
+
     def __init__(self, seed):
         self.rng = rng = Random(seed)
         self.scripted = self._new_cluster()

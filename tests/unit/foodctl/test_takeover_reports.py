@@ -7,12 +7,12 @@ import pytest
 
 from food.client.status import Status
 from food.conditions.catalog import Code
-from food.foodctl.health.evaluation import summary
+from food.foodctl.health.evaluation import OK, WARNING, evaluate_status, summary
 from food.foodctl.health.status_text import describe
 from food.gateway.services.health import http_response
 from food.gateway.services.metrics import gauges
 from food.shared.wire.schema import to_wire
-from food.shared.wire.status import NodeStatus
+from food.shared.wire.status import MemberStatus, NodeStatus
 
 PRIMARY = {"node": "n1", "role": "primary", "failover": {"n1": "", "n2": ""}}
 
@@ -63,3 +63,27 @@ def test_the_lack_of_a_candidate_is_reported_by_its_cause():
     node = NodeStatus(**PRIMARY | blocked(Code.BLOCKED_ALONE) | symptom, takeover_ms=1_000)
     takeover = summary(Status("n1:1", {"n1:1": to_wire(node)}))["takeover"]
     assert (takeover["why"], takeover["code"]) == ("why", "takeover_no_candidate")
+
+
+@pytest.mark.parametrize(
+    ("blocker", "since_s", "level"),
+    [
+        (Code.TAKEOVER_NO_CANDIDATE(), 9, OK),
+        (Code.TAKEOVER_NO_CANDIDATE(), 10, WARNING),
+        (Code.TAKEOVER_NEEDS_WITNESS(), 0, WARNING),
+        (Code.TAKEOVER_NOT_ENABLED(nodes="n2"), 0, WARNING),
+    ],
+)
+def test_the_check_warns_without_a_takeover_unless_a_node_has_had_no_time_to_ask(blocker, since_s, level):
+    backup = MemberStatus(node="n2", voting=True, answers=True, state_code=Code.IN_SYNC, since_s=since_s)
+    fields = {"takeover_blocker": blocker.text, "takeover_blocker_code": str(blocker.code), "members": (backup,)}
+    health = evaluate_status(Status("n1:1", {"n1:1": to_wire(NodeStatus(**PRIMARY | fields, takeover_ms=1_000))}))
+    assert (health.level, blocker.text in health.text) == (level, level == WARNING)
+    assert health.allows_restart == (level == WARNING) and not health.only_witness
+
+
+def test_the_check_does_not_wait_for_a_promotion_if_a_node_hears_the_primary():
+    primary = MemberStatus(node="n1", store="s1", voting=True, answers=True, role="primary")
+    backup = NodeStatus(node="n2", role="backup", why="in sync", why_code=Code.IN_SYNC, members=(primary,))
+    text = evaluate_status(Status(None, {"n1:1": None, "n2:1": to_wire(backup)})).text
+    assert text == "n1 is primary, but does not answer this check; n2: in sync"

@@ -23,6 +23,7 @@ from food.core.two_nodes.peer_checks import (
     PEER_CHECK_HEALTHY_MS,
     PEER_CHECK_IDLE_MS,
     PEER_CHECK_MS,
+    PEER_CHECK_OVERDUE_MS,
     PEER_CHECK_TIMEOUT_MS,
 )
 from food.core.two_nodes.proof import PeerCheck, ProcessId
@@ -565,6 +566,20 @@ def test_peer_checks_are_frequent_while_the_peer_is_silent_and_slow_down_later()
     checks.on_result(None, later)
     assert checks.start_due_check(later + PEER_CHECK_IDLE_MS - 1) is None
     assert checks.start_due_check(later + PEER_CHECK_IDLE_MS) == "n2"
+
+
+def test_a_peer_check_without_a_result_blocks_the_failover_once_it_is_overdue() -> None:
+    sim = paired()
+    checks, began = sim.replica("n1").peer_checks, sim.node("n1").now
+    result = checks._results["n2"]
+    checks.on_result(result._replace(began=None), began)
+    checks.expedite(began)
+    for waited_ms in range(0, PEER_CHECK_OVERDUE_MS + 1, PEER_CHECK_TIMEOUT_MS):
+        assert checks.failover_blocker() is None
+        assert checks.start_due_check(began + waited_ms) == "n2"
+    assert checks.failover_blocker() == Code.BLOCKED_PEER_CHECK_FAILS(node="n1", peer="n2")
+    checks.on_result(result, began + PEER_CHECK_OVERDUE_MS)
+    assert checks.failover_blocker() is None
 
 
 def test_sole_voter_checks_each_of_many_silent_nodes_in_time() -> None:

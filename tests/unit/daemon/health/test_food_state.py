@@ -26,8 +26,8 @@ class Node:
     def __init__(self, sim, name):
         self.sim, self.replica, self.written = sim, sim.node(name).running, []
         self.health = sim.node(name).health
-        self.orders = GuardianClient(self.replica, self.health, self, "food", NOTHING, sim.now, external=False)
         self.send = self.is_pending = NOTHING
+        self.orders = GuardianClient(self.replica, self.health, self, "food", NOTHING, sim.now, external=False)
 
     def request(self, attributes=(), **_):
         self.written += [attributes["food-state"]] if "food-state" in attributes else []

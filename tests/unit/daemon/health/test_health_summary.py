@@ -44,7 +44,9 @@ class Node:
         self.client = GuardianClient(self.replica, self.health, self, "food", NOTHING, simulated.now, external=False)
         self.replica.primary_tracker.wall_clock_offset_ms = int(time.time() * 1000) - simulated.now
 
-    def request(self, attributes=(), **_):
+    def request(self, attributes=(), look="", **_):
+        if look:
+            self.simulated.sim.show_running(self.simulated.name, look)
         if "food-state" in attributes:
             self.writes.append((attributes["food-state"], attributes["food-health"]))
             self.codes = attributes["food-problems"].split()
@@ -56,6 +58,7 @@ class Node:
 class Cluster:
     def __init__(self, sim):
         self.sim = sim
+        sim.cluster.runs_peer_checks = False  # each node answers its own
         self.nodes = {name: Node(sim.node(name)) for name in sim.names}
         self.primary, *self.backups = self.nodes.values()
 
@@ -136,6 +139,10 @@ def fill_disk(node):
     node.simulated.low_space_until_ms = node.simulated.sim.now + 2 * MINUTE_MS
 
 
+def set_takeover(node):
+    node.simulated.change_environment(takeover_ms=1_000)
+
+
 def load_certificate(node, renewal_days, expiry_days):
     times = [int(time.time()) + days * 86_400 for days in (renewal_days, expiry_days)]
     node.health.on_guardian_packet({"expiries": {"etcd_cert": times}})
@@ -144,6 +151,7 @@ def load_certificate(node, renewal_days, expiry_days):
 SITUATIONS = {  # how to cause it, the node that shows it, and the conclusion
     "no majority would be left": (lambda c: c.sim.node("n3").crash(), "n1", Code.FAILOVER_BLOCKED),
     "a backup node's disk is full": (lambda c: fill_disk(c.backups[0]), "n1", Code.PEERS_NEED_ATTENTION),
+    "no backup node may take over": (lambda c: set_takeover(c.primary), "n1", Code.TAKEOVER_BLOCKED),
     "no node is promoted": (lambda c: c.sim.node("n1").crash(), "n2", Code.NO_PRIMARY),
     "the store is nearly full": (lambda c: fill_store(c, 85), "n1", Code.QUOTA_NEAR),
     "the store is full": (lambda c: fill_store(c, 100), "n1", Code.GROWTH_REFUSED),
