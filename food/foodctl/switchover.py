@@ -10,9 +10,10 @@ from dataclasses import replace
 from food.client.client import Client
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
+from food.foodctl.cluster.observer import Observer
+from food.foodctl.cluster.view import ClusterView, describe_interim
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
-from food.foodctl.facts.gather import from_status
 from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker.temporary_constraints import Purpose, command_in_progress, delete_leftovers
@@ -20,14 +21,11 @@ from food.foodctl.promoted_role import (
     CatchingUp,
     NotAnswering,
     choose_target,
-    describe_interim,
     end_probation,
     has_probation,
     move,
     read_clone,
 )
-from food.pacemaker.cib import Resource
-from food.pacemaker.facts.queries import read_cluster
 
 CHECK_EVERY_S = 0.5  # while the target is catching up
 LATE_REPLY_S_MAX = 5.0  # a target that is catching up on a slow disk may be silent for this long
@@ -39,23 +37,26 @@ def do_switchover(options: argparse.Namespace) -> int:
     deadline = time.monotonic() + wait_s
     options.id, options.timeout = resource.id, None
     with make_client(options) as client:
-        source, target, has_waited = _wait_for_target(client, resource, options.node, deadline)
+        view, target, has_waited = _wait_for_target(Observer(client, facts, resource), options.node, deadline)
+        source = view.food.primary
         if target != source:
             left_s = math.ceil(max(deadline - time.monotonic(), 1)) if has_waited else wait_s
-            facts = read_cluster() if has_waited else facts  # the followers may have started or moved meanwhile
-            move(client, facts, resource, Purpose.SWITCHOVER, source, target, left_s)
+            move(client, view.facts, resource, Purpose.SWITCHOVER, source, target, left_s)
     text = f"{source} is the primary already" if target == source else f"{target} is the primary, in place of {source}"
     print_result(options, text, {"primary": target, "former": source})
     return 0
 
 
-def _wait_for_target(client: Client, resource: Resource, named: str | None, deadline: float) -> tuple[str, str, bool]:
-    """Return the primary, the node to promote, and whether that node first had to catch up."""
+def _wait_for_target(observer: Observer, named: str | None, deadline: float) -> tuple[ClusterView, str, bool]:
+    """Return the cluster's state, the node to promote, and whether that node first had to catch up."""
     has_waited = False
     reply_due_at = -math.inf
     while True:
         try:
-            return *_choose_move(client, resource, named), has_waited
+            view = observer.read()
+            if delete_leftovers(view.facts.cib, view.resource):
+                view = observer.read()
+            return view, _choose_node(observer.client, view, named), has_waited
         except NotAnswering:
             if time.monotonic() >= min(reply_due_at, deadline):
                 raise
@@ -69,29 +70,26 @@ def _wait_for_target(client: Client, resource: Resource, named: str | None, dead
         time.sleep(CHECK_EVERY_S)
 
 
-def _choose_move(client: Client, resource: Resource, named: str | None) -> tuple[str, str]:
-    """Return the primary and the node to promote, which are the same if `named` is the primary already."""
-    status = client.status(everybody=True)
-    facts = read_cluster()
-    primary, food = status.primary, from_status(resource, status)
+def _choose_node(client: Client, view: ClusterView, named: str | None) -> str:
+    """Return the node to promote, which is the primary itself if that is `named`."""
+    facts, resource, status = view.facts, view.resource, view.status
+    primary = status.primary
     if primary is None or primary.node is None:
-        reasons = causes.of_outage(facts, food)
+        reasons = causes.of_outage(facts, view.food)
         raise Unavailable(f"there is no primary to move: {joined(reasons) or 'foodctl status says why'}")
     source = primary.node
     if primary.interim:  # the role may return to the promoted node at any moment, even if `source` was asked for
         raise Refused(f"{describe_interim(source)}. Nothing was moved: wait until it has promoted a node")
     if (named or "").lower() == source.lower():
-        return source, source
+        return source
     if broken := [one for one in status.conditions.get(source, ()) if one.code is Code.AGENT_BROKEN]:
         raise Refused(f"the demote would fail, and Pacemaker would stop food on {source}: {joined(broken)}")
     if other := command_in_progress(facts.cib, resource):
         raise Refused(f"{other}: wait for it")
-    if delete_leftovers(facts.cib, resource):
-        facts = read_cluster()
     end_probation(client, status)
-    food = food._replace(members=[member.node for member in primary.stores if member.voting])
+    food = view.food._replace(members=[member.node for member in primary.stores if member.voting])
     try:
-        return source, choose_target(replace(facts, foods=[food]), resource, primary, named)
+        return choose_target(replace(facts, foods=[food]), resource, primary, named)
     except NotAnswering as error:
         if has_probation(status):  # such a node runs, but often replies late
             raise CatchingUp(str(error)) from None

@@ -14,11 +14,11 @@ from agent import lingering
 from food.client.errors import Refused
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.conditions.catalog import Code
+from food.foodctl.cluster.view import ClusterView
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, is_in_effect, preference
 from food.foodctl.reinit.command import check_ban
-from food.foodctl.reinit.decision import View as ReinitView
+from food.foodctl.restart.decision import ban_attributes
 from food.foodctl.restart.plan import Plan, describe, make_plan
-from food.foodctl.restart.view import View
 from food.pacemaker.cib import Cib
 from food.pacemaker.cib_copy import set_attribute
 from food.pacemaker.facts.model import Facts, food_resources
@@ -56,7 +56,7 @@ def view_of(scheduler, members=()):
     names = {f"nodelist.node.{place}.name": name for place, name in enumerate(scheduler.nodes)}
     rows = [MemberStatus(node=one, voting=True, answers=True, score=100, state_code=Code.IN_SYNC) for one in members]
     status = Status("n1", {node: to_wire(NodeStatus(node=node, members=tuple(rows))) for node in members})
-    return View(Facts(cib, names, (), 0, ""), *food_resources(cib), True, status)
+    return ClusterView(Facts(cib, names, (), 0, ""), *food_resources(cib), True, status)
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ def view_of(scheduler, members=()):
 def test_a_ban_applies_only_to_the_same_process_in_the_same_state(tmp_path, change, lifetime_s, stops):
     scheduler = cluster(tmp_path, 2)
     view = view_of(scheduler)
-    scheduler.root.find(".//constraints").append(ban(view.resource, "n2", view.ban_attributes("n2"), lifetime_s))
+    scheduler.root.find(".//constraints").append(ban(view.resource, "n2", ban_attributes(view, "n2"), lifetime_s))
     for name, value in change.items():
         set_attribute(scheduler.root, "n2", name, value)
     assert is_in_effect(Cib(scheduler.root), view.resource, Purpose.RESTART) == stops
@@ -155,7 +155,7 @@ def test_reinit_refuses_a_ban_that_would_stop_the_primary(tmp_path, is_harmful):
     rather_on_n2 = ON_N2.replace("INFINITY", "100")
     view = view_of(cluster(tmp_path, 2, rather_on_n2, WITH_FOOD, BEFORE_FOOD if is_harmful else AFTER_FOOD))
     with pytest.raises(Refused, match="also stop it on n1 because of") if is_harmful else nullcontext():
-        check_ban(ReinitView("n2", view.facts, view.resource, view.status))
+        check_ban(view, "n2")
 
 
 @only_long
@@ -229,9 +229,9 @@ def test_the_agent_takes_only_an_unexpired_ban_of_its_own_daemon_for_a_restart(t
         monkeypatch.setenv("OCF_RESKEY_CRM_meta_on_node", node)
         return lingering.is_banned_for_restart()
 
-    current = ban(view.resource, "n2", view.ban_attributes("n2"), HOUR_S)
+    current = ban(view.resource, "n2", ban_attributes(view, "n2"), HOUR_S)
     assert restarting(current) == ["n2"]
-    assert restarting(ban(view.resource, "n2", view.ban_attributes("n2"), -5)) == []
+    assert restarting(ban(view.resource, "n2", ban_attributes(view, "n2"), -5)) == []
     assert restarting(preference(view.resource, Purpose.RESTART, "n2", HOUR_S)) == []
     store.set("value", "n2, start 2")
     assert restarting(current) == []
@@ -257,7 +257,7 @@ def test_the_agent_knows_whether_a_start_may_follow_its_stop(tmp_path, monkeypat
         last.attrib |= {"operation": operation, "call-id": "-1", "rc-code": "193", "op-status": "-1"}
     if state == "still banned":
         view = view_of(scheduler)
-        scheduler.root.find(".//constraints").append(ban(view.resource, "n2", view.ban_attributes("n2"), HOUR_S))
+        scheduler.root.find(".//constraints").append(ban(view.resource, "n2", ban_attributes(view, "n2"), HOUR_S))
         pairs = scheduler.root.find(".//node_state[@uname='n2']/transient_attributes/instance_attributes")
         ET.SubElement(pairs, "nvpair", id="late", name="food-store", value="n2, start 1")
     if state == "shutting down":
@@ -278,5 +278,5 @@ def test_the_agent_knows_whether_a_start_may_follow_its_stop(tmp_path, monkeypat
 @pytest.mark.parametrize(("members", "needs_pause"), [((), False), (["n1"], True)])
 def test_patroni_needs_a_pause_only_where_the_port_cannot_serve(tmp_path, monkeypatch, members, needs_pause):
     view = view_of(cluster(tmp_path, 2), members)
-    monkeypatch.setattr(View, "has_etcd_port", True)
+    monkeypatch.setattr("food.foodctl.restart.plan.has_etcd_port", lambda _: True)
     assert any("patronictl pause" in line for line in describe(view, Plan(["n2", "n1"], "", []))) == needs_pause

@@ -7,7 +7,6 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import replace
 from typing import NamedTuple
 from xml.etree import ElementTree
 
@@ -16,6 +15,7 @@ from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.client.status import NodeStatus
 from food.client.target import Target
 from food.conditions.entry import Trait
+from food.foodctl.cluster.observer import Observer, wait_until
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.estimate.pause import estimate_pause
 from food.foodctl.drill import procedure
@@ -41,7 +41,6 @@ from food.foodctl.interface import (
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker.temporary_constraints import Purpose, delete_leftovers
 from food.foodctl.promoted_role import choose_target, move, read_clone
-from food.foodctl.restart.command import RollingRestart
 from food.foodctl.setup.command import offer_plan
 from food.pacemaker import cli, instances
 from food.pacemaker.checks.finding import DANGER
@@ -157,7 +156,8 @@ def _inspect(client: Client, resource: Resource) -> Cluster:
         raise Refused(f"a drill needs a failover from {node} to another member, but the members are {members}")
     if not fence_devices.usable(facts, node) and not fence_devices.is_fenced_by_watchdog(facts, node):
         raise Refused(f"no other node can fence {node}: see foodctl doctor")
-    view = RollingRestart(client, facts, resource, READY_S).wait_until_ready()
+    observer = Observer(client, facts, resource)
+    view = observer.wait(observer.why_not_ready, READY_S, asks_dc=True)
     primary = view.status.primary
     assert primary
     # A restart can do without a usable witness, but a drill cannot.
@@ -165,7 +165,7 @@ def _inspect(client: Client, resource: Resource) -> Cluster:
         raise Refused(f"a failover would not work, so fix this first: {blockers[0]}")
     if primary.node != node:
         try:
-            choose_target(replace(view.facts, foods=[view.food]), resource, primary, node)
+            choose_target(view.facts_with_food, resource, primary, node)
         except Refused as error:
             raise Refused(f"a drill must first make {node} the primary: {error}") from None
     return Cluster(facts, primary)
@@ -239,7 +239,7 @@ def _work(options: argparse.Namespace, cluster: Cluster, setting: Setting, limit
         client = Client._for_target(Target([*cluster.peers.values()], setting.resource), STATUS_S)
         machine = LocalMachine(setting, client, cluster.peers, lock, _way_out(cluster))
         warn(f"freezing {node}. From now on, neither Ctrl-C nor the loss of this terminal stops the drill")
-        _wait_until_ready(machine)
+        wait_until(machine.why_not_ready, LAST_CHECK_S)
     except (FoodError, OSError, ValueError) as error:
         return _give_up(options, node, str(error))
     outcome = procedure.run(machine, limits)
@@ -264,14 +264,6 @@ def _work(options: argparse.Namespace, cluster: Cluster, setting: Setting, limit
     return FAILED
 
 
-def _wait_until_ready(machine: LocalMachine) -> None:
-    deadline = time.monotonic() + LAST_CHECK_S
-    while why := machine.why_not_ready():
-        if time.monotonic() > deadline:
-            raise Refused(why)
-        time.sleep(STATUS_S)
-
-
 def _why_not_back(options: argparse.Namespace, node: str) -> str:
     """Return what is still missing after the node's processes have continued, or ""."""
     health = probe(lambda: make_client(options), everybody=True)
@@ -289,12 +281,14 @@ def _after_resume(options: argparse.Namespace, facts: Facts, lock: int) -> str:
     """Wait for food to serve again with this node, store the result, and return what to tell the operator."""
     node = facts.local
     # A peer that has passed the fence gate does not readmit this node until the gate's bound is over (O9).
-    deadline = time.monotonic() + SERVE_S + fence_gate.longest_wait_s(facts, node)
-    while (why := _why_not_back(options, node)) and time.monotonic() < deadline:
-        time.sleep(STATUS_S)
+    wait_s = SERVE_S + fence_gate.longest_wait_s(facts, node)
+    state = "food serves again"
+    try:
+        wait_until(lambda: _why_not_back(options, node), wait_s)
+    except Refused as error:
+        state = f"this command {error}: see foodctl status"
     with suppress(FoodError, ElementTree.ParseError):  # `foodctl drill --result` can do it later
         store_result(queries.read_cluster(), read_journal(), lock)
-    state = f"{why}: see foodctl status" if why else "food serves again"
     return (
         f"Pacemaker has given up, so the processes here were continued, and {state}. No failover from this node can "
         "work until you repair its fence device. `stonith_admin --history '*'` shows the failed attempts. Then repeat "

@@ -5,21 +5,19 @@ from __future__ import annotations
 import argparse
 import time
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from xml.etree.ElementTree import ParseError
 
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.client.target import Target
 from food.foodctl import endpoints, members
+from food.foodctl.cluster.observer import Observer
+from food.foodctl.cluster.view import ClusterView
 from food.foodctl.facts.causes import joined
-from food.foodctl.facts.gather import from_status
 from food.foodctl.interface import REINIT_S, OperatorClient, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker.ban_check import Step, check_bans
-from food.foodctl.pacemaker.controller import is_idle
 from food.foodctl.pacemaker.temporary_constraints import (
     Purpose,
     ban,
@@ -30,17 +28,13 @@ from food.foodctl.pacemaker.temporary_constraints import (
 )
 from food.foodctl.promoted_role import read_clone
 from food.foodctl.reinit.data_directory import DataDirectory
-from food.foodctl.reinit.decision import View
+from food.foodctl.reinit.decision import LocalNode
 from food.foodctl.reinit.location import find_data_directory
 from food.pacemaker.cib import Resource
 from food.pacemaker.facts.model import Facts
-from food.pacemaker.facts.queries import read_cib
 from food.pacemaker.facts.scheduler import Scheduler
-from food.pacemaker.instances import Instance, instance
 from food.pacemaker.parameters import is_external
 
-CHECK_EVERY_S = 0.5
-REPORT_EVERY_S = 10.0  # how often a wait prints its reason
 READY_S = 60.0  # for the cluster to allow the stop, and again for the stop
 BAN_S = 75.0  # if the machine dies, the ban lasts this long
 RENEW_EVERY_S = 30.0  # how often the wait for the stop renews the ban
@@ -67,16 +61,16 @@ def do_reinit(options: argparse.Namespace) -> int:
         for path in earlier:
             warn(f"a store that was set aside earlier is in {path}")
         try:
-            view = reinit.wait_for_new_store(lambda: make_client(options))
+            local = reinit.wait_for_new_store(lambda: make_client(options))
         except (FoodError, OSError) as error:
             raise OutcomeUnknown(f"the old store is set aside, but {error}") from None
     fields = {
         "node": node,
         "set_aside": str(location) if location else None,
         "set_aside_earlier": earlier,
-        "in_sync": not view.stays_stopped,
+        "in_sync": not local.stays_stopped,
     }
-    print_result(options, _describe(view), fields)
+    print_result(options, _describe(local), fields)
     return 0
 
 
@@ -88,28 +82,24 @@ def _client_of_all_nodes(resource: Resource) -> Client:
     return OperatorClient._for_target(Target(addresses, resource.id, key_file))
 
 
-def check_ban(view: View) -> None:
+def check_ban(cluster: ClusterView, node: str) -> None:
     """Raise Refused if Pacemaker would answer a ban with more than a restart of food on this node."""
-    if view.instance is Instance.STOPPED:
+    if not cluster.is_started(node):
         return
-    constraint = ban(view.resource, view.node, {}, BAN_S, Purpose.REINIT)
+    constraint = ban(cluster.resource, node, {}, BAN_S, Purpose.REINIT)
 
     def play(scheduler: Scheduler) -> list[Step]:
-        return [Step(view.node, scheduler.actions_of_restart(view.resource, constraint, view.node))]
+        return [Step(node, scheduler.actions_of_restart(cluster.resource, constraint, node))]
 
-    food = from_status(view.resource, view.status)
-    running = [
-        node for node in view.facts.nodes if instance(view.facts.cib, view.resource, node) is not Instance.STOPPED
-    ]
-    check_bans(replace(view.facts, foods=[food]), view.resource, {*food.members, *running}, play)
+    check_bans(cluster.facts_with_food, cluster.resource, cluster.nodes, play)
 
 
-def _describe(view: View) -> str:
-    if not view.stays_stopped:
-        role = "member" if view.row and view.row.voting else "learner"
-        return f"{view.node} has a new store, and is in sync as a {role}"
-    text = f"{view.node} copies the primary's data once food starts there: {joined(view.obstacles)}"
-    return f"{text}. Then run foodctl member replace {view.node}" if view.has_lost_member else text
+def _describe(local: LocalNode) -> str:
+    if not local.stays_stopped:
+        role = "member" if local.row and local.row.voting else "learner"
+        return f"{local.node} has a new store, and is in sync as a {role}"
+    text = f"{local.node} copies the primary's data once food starts there: {joined(local.obstacles)}"
+    return f"{text}. Then run foodctl member replace {local.node}" if local.has_lost_member else text
 
 
 class Reinit:
@@ -118,7 +108,9 @@ class Reinit:
     def __init__(
         self, client: Client, facts: Facts, resource: Resource, directory: DataDirectory, timeout_s: float | None
     ) -> None:
-        self._client, self._facts, self._resource, self._directory = client, facts, resource, directory
+        self._observer = Observer(client, facts, resource)
+        self._resource = resource
+        self._directory = directory
         self._node = facts.local
         self._ready_s = timeout_s or READY_S
         self._catch_up_s = timeout_s or REINIT_S
@@ -145,7 +137,7 @@ class Reinit:
             warn(f"stopping food on {self._node}")
         with holding(ban(self._resource, self._node, {}, BAN_S, Purpose.REINIT)):
             try:
-                self._wait(lambda view: self._why_not_move(view, before, abandons_writes), self._ready_s)
+                self._wait(lambda local: self._why_not_move(local, before, abandons_writes), self._ready_s)
                 location = self._directory.set_store_aside("an operator ran foodctl reinit")
             except Refused as error:
                 raise Refused(f"the store was not moved: {error}") from None
@@ -156,116 +148,97 @@ class Reinit:
         warn(f"the old store is in {location}")
         return location
 
-    def _wait_until_ready(self, abandons_writes: bool) -> View:
+    def _wait_until_ready(self, abandons_writes: bool) -> LocalNode:
         """Return a state in which food may be stopped here, or in which the store is replaced already."""
         why_not_begin = partial(self._why_not_begin, abandons_writes=abandons_writes)
-        view = self._wait(why_not_begin, self._ready_s)
-        if self._is_store_replaced(view):
-            return view
-        check_ban(view)
+        local = self._wait(why_not_begin, self._ready_s, asks_dc=True)
+        if self._is_store_replaced(local):
+            return local
+        check_ban(local.cluster, self._node)
         # The simulation takes seconds, in which this node may have become the primary.
-        return self._wait(why_not_begin, self._ready_s)
+        return self._wait(why_not_begin, self._ready_s, asks_dc=True)
 
-    def _is_store_replaced(self, view: View) -> bool:
-        if view.own:
+    def _is_store_replaced(self, local: LocalNode) -> bool:
+        if local.own:
             # The record of a join outlasts an interrupted run, and means nothing once that store is a member.
-            is_learner = view.row is not None and not view.row.voting and not view.conflict
-            return view.has_new_store or (is_learner and self._directory.is_joining(view.own.store))
-        if not view.stays_stopped or self._directory.has_store:
+            is_learner = local.row is not None and not local.row.voting and not local.conflict
+            return local.has_new_store or (is_learner and self._directory.is_joining(local.own.store))
+        if not local.stays_stopped or self._directory.has_store:
             return False
         if not self._directory.has_store_set_aside:  # the old store may be on a disk that is not mounted
             raise Refused(f"there is no store in {self._directory.path}: check data_dir and its mount")
         return True
 
-    def _why_not_begin(self, view: View, abandons_writes: bool) -> str:
-        if self._is_store_replaced(view):
+    def _why_not_begin(self, local: LocalNode, abandons_writes: bool) -> str:
+        if delete_leftovers(local.cluster.facts.cib, self._resource):
+            return "an earlier command has left a constraint"
+        if self._is_store_replaced(local):
             return ""
-        if why := view.why_not_stop(abandons_writes=abandons_writes):
+        if why := local.why_not_stop(abandons_writes=abandons_writes):
             return why
-        if other := command_in_progress(view.facts.cib, self._resource):
+        if other := command_in_progress(local.cluster.facts.cib, self._resource):
             return other
         if not self._directory.has_store:
             return f"there is no store in {self._directory.path}, and food has not started on {self._node}"
-        self._check_free_space(view)
-        return "" if is_idle(view.facts.cib) else "Pacemaker is busy: see crm_mon -A1"
+        self._check_free_space(local)
+        return "" if local.cluster.is_idle else "Pacemaker is busy: see crm_mon -A1"
 
-    def _check_free_space(self, view: View) -> None:
-        needed_bytes = (view.primary.size_bytes or 0) if view.primary else 0
+    def _check_free_space(self, local: LocalNode) -> None:
+        needed_bytes = (local.primary.size_bytes or 0) if local.primary else 0
         if (free_bytes := self._directory.free_bytes) < needed_bytes:
             raise Refused(
                 f"{self._directory.path} has {free_bytes // MIB} MiB free, but a new store beside the old one needs at"
                 f" least {needed_bytes // MIB + 1} MiB: free some space there"
             )
 
-    def _why_not_move(self, view: View, before: View, abandons_writes: bool) -> str:
+    def _why_not_move(self, local: LocalNode, before: LocalNode, abandons_writes: bool) -> str:
         """Return why the store must stay for now. Raise Refused if food must run here again with that store."""
-        if view.primary:
+        if local.primary:
             self._primary_seen_at = time.monotonic()
         elif before.primary and time.monotonic() - self._primary_seen_at > PRIMARY_SILENT_S:
             # The others may need this node to elect a new one.
             raise Refused(f"{before.primary.node} is no longer the primary: see foodctl status")
         # What one primary has confirmed about this store says nothing about the log of the next one.
-        if not abandons_writes and view.primary and _term(view) != _term(before):
+        if not abandons_writes and local.primary and _term(local) != _term(before):
             raise Refused("the primary has changed meanwhile: run the same command again")
-        why = view.why_not_move(abandons_writes=abandons_writes)
+        why = local.why_not_move(abandons_writes=abandons_writes)
         if why and time.monotonic() - self._ban_renewed_at > RENEW_EVERY_S:
             renew(self._resource, Purpose.REINIT, BAN_S)
             self._ban_renewed_at = time.monotonic()
         return why
 
-    def wait_for_new_store(self, make_local_client: Callable[[], Client]) -> View:
+    def wait_for_new_store(self, make_local_client: Callable[[], Client]) -> LocalNode:
         """Wait until the new store has the old one's place, or until it is clear that food stays stopped here."""
-        view = self._wait_until_back()
-        if view.stays_stopped:
-            return view
-        assert view.own
-        if view.has_lost_member or self._directory.is_joining(view.own.store):
-            self._directory.begin_joining(view.own.store)
+        local = self._wait_until_back()
+        if local.stays_stopped:
+            return local
+        assert local.own
+        if local.has_lost_member or self._directory.is_joining(local.own.store):
+            self._directory.begin_joining(local.own.store)
             with make_local_client() as client:  # only root on a node may change the members, if there are users
                 members.change(client, "replace", self._node, False, self._catch_up_s, warn)
-            view = self._wait_until_back()
+            local = self._wait_until_back()
             self._directory.end_joining()
-        return view
+        return local
 
-    def _wait_until_back(self) -> View:
-        view = self._wait(self._why_not_back, self._catch_up_s)
-        if view.stays_stopped and not self._was_stopped:
-            raise Refused(f"food does not start on {self._node}: {joined(view.obstacles)}")
-        return view
+    def _wait_until_back(self) -> LocalNode:
+        local = self._wait(self._why_not_back, self._catch_up_s)
+        if local.stays_stopped and not self._was_stopped:
+            raise Refused(f"food does not start on {self._node}: {joined(local.obstacles)}")
+        return local
 
-    def _why_not_back(self, view: View) -> str:
-        if view.own and view.own.store == self._old_store:
+    def _why_not_back(self, local: LocalNode) -> str:
+        if local.own and local.own.store == self._old_store:
             raise Refused(
                 f"{self._node} runs with that store again, from a copy outside {self._directory.path}: check data_dir,"
                 " and run this command again"
             )
-        return "" if view.stays_stopped else view.why_not_back()
+        return "" if local.stays_stopped else local.why_not_back()
 
-    def _read(self) -> View:
-        cib = read_cib()
-        if delete_leftovers(cib, self._resource):
-            cib = read_cib()
-        return View(self._node, replace(self._facts, cib=cib), self._resource, self._client.status(everybody=True))
-
-    def _wait(self, why_wait: Callable[[View], str], wait_s: float) -> View:
-        """Return the first state for which `why_wait` returns "". Raise Refused with its reason when the time is up."""
-        began = reported = time.monotonic()
-        while True:
-            try:
-                view = self._read()
-                if not (why := why_wait(view)):
-                    return view
-            except (Unavailable, ParseError) as error:  # Pacemaker's tools fail while it elects a DC
-                why = str(error)
-            now = time.monotonic()
-            if now - began > wait_s:
-                raise Refused(f"the wait ended after {wait_s:g} s (--timeout): {why}")
-            if now - reported > REPORT_EVERY_S:
-                reported = now
-                warn(f"waiting: {why}")
-            time.sleep(CHECK_EVERY_S)
+    def _wait(self, why_wait: Callable[[LocalNode], str], wait_s: float, *, asks_dc: bool = False) -> LocalNode:
+        return LocalNode(self._observer.wait(lambda cluster: why_wait(LocalNode(cluster)), wait_s, asks_dc=asks_dc))
 
 
-def _term(view: View) -> object:
+def _term(local: LocalNode) -> object:
     """Identify the primary's time in that role."""
-    return view.primary and (view.primary.cluster, view.primary.promise)
+    return local.primary and (local.primary.cluster, local.primary.promise)

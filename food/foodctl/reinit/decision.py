@@ -1,21 +1,16 @@
-"""Decide from one reading of Pacemaker and the daemons what `foodctl reinit` may do. This module does no I/O."""
+"""Decide from a view of the cluster what `foodctl reinit` may do. This module does no I/O."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 from food.client.errors import Refused
-from food.client.status import MemberStatus, NodeStatus, Status
+from food.client.status import MemberStatus, NodeStatus
 from food.conditions.catalog import Code, Condition
 from food.conditions.entry import HARMLESS_FOR_A_STOP, Trait
-from food.foodctl.facts import causes
+from food.foodctl.cluster.view import ClusterView, describe_interim
 from food.foodctl.facts.causes import joined
 from food.foodctl.members import MembershipView
-from food.foodctl.promoted_role import describe_interim
-from food.foodctl.restart.view import lasting_obstacles
-from food.pacemaker import instances
-from food.pacemaker.cib import Resource
-from food.pacemaker.facts.model import Facts
 from food.pacemaker.instances import Instance
 from food.shared.wire.roles import Role
 
@@ -23,23 +18,24 @@ ADD_FLAG = "To take them out of the cluster, add --abandon-writes. The store's f
 
 
 @dataclass(frozen=True)
-class View:
-    """The state of Pacemaker and of the clone's daemons, as it concerns the store of `node`."""
+class LocalNode:
+    """What a view of the cluster says about the node on which the command runs, and about its store."""
 
-    node: str
-    facts: Facts
-    resource: Resource
-    status: Status
+    cluster: ClusterView
+
+    @property
+    def node(self) -> str:
+        return self.cluster.facts.local
 
     @property
     def own(self) -> NodeStatus | None:
         """The status of this node's daemon, if it answers."""
-        return next((daemon for daemon in self.status.nodes.values() if daemon.node == self.node), None)
+        return self.cluster.daemons.get(self.node)
 
     @property
     def primary(self) -> NodeStatus | None:
         """The status of the primary, if that is another node."""
-        primary = self.status.primary
+        primary = self.cluster.status.primary
         return primary if primary and primary.node != self.node else None
 
     @property
@@ -51,12 +47,12 @@ class View:
 
     @property
     def instance(self) -> Instance:
-        return instances.instance(self.facts.cib, self.resource, self.node)
+        return self.cluster.instance(self.node)
 
     @property
     def obstacles(self) -> list[Condition]:
         """What keeps Pacemaker from stopping or starting food here until an operator acts, such as a standby."""
-        return lasting_obstacles(self.facts, self.resource, [self.node])
+        return self.cluster.lasting_obstacles([self.node])
 
     @property
     def stays_stopped(self) -> bool:
@@ -78,7 +74,7 @@ class View:
     @property
     def conflict(self) -> str:
         """Why this node's store and the primary's have different histories, or "" if nothing says so."""
-        for condition in self.status.conditions.get(self.node, ()):
+        for condition in self.cluster.status.conditions.get(self.node, ()):
             if condition.code.has(Trait.INCOMPARABLE_LOG):
                 return condition.text.partition(";")[0]  # without the remedy, which is this command
         if self.row and self.row.differs:
@@ -87,7 +83,7 @@ class View:
 
     def why_not_stop(self, *, abandons_writes: bool) -> str:
         """Return why food must not be stopped here yet, or "" if it may. Raise Refused if waiting would not help."""
-        if self.own and (self.own is self.status.primary or self.own.role == Role.PRIMARY):
+        if self.own and (self.own is self.cluster.status.primary or self.own.role == Role.PRIMARY):
             raise Refused(f"{self.node} is the primary: move the role first, with foodctl switchover")
         if self.instance is Instance.PROMOTED:
             return f"Pacemaker has not demoted food on {self.node}: see crm_mon -A1"
@@ -127,7 +123,7 @@ class View:
     @property
     def _is_peer_in_split_brain(self) -> bool:
         """Whether the other node runs with its side of a split brain. It serves once this node has a new store."""
-        return any(one.node != self.node and one.why_code is Code.SPLIT_BRAIN for one in self.status.nodes.values())
+        return any(node != self.node and one.why_code is Code.SPLIT_BRAIN for node, one in self.cluster.daemons.items())
 
     def why_not_move(self, *, abandons_writes: bool) -> str:
         """Return why the store must not be moved yet, or "" if food has stopped and the cluster works without it."""
@@ -135,7 +131,7 @@ class View:
             return f"Pacemaker has not stopped food on {self.node}: see crm_mon -A1"
         if abandons_writes and self._is_peer_in_split_brain:
             return ""
-        if not self.primary or causes.promoted_nodes(self.facts, self.resource) != [self.primary.node]:
+        if not self.primary or self.cluster.promoted_nodes != [self.primary.node]:
             return "Pacemaker has promoted no other node: see foodctl status"
         voters = [row for row in self.primary.stores if row.voting]
         others = [row for row in voters if row.node != self.node and row.in_sync]

@@ -1,6 +1,6 @@
 """`foodctl restart`: restart food on one node at a time, and on the primary last.
 
-command.py runs the steps, view.py decides whether the cluster is ready for one, and plan.py simulates them beforehand.
+command.py runs the steps, decision.py has the rules for each, and plan.py simulates them beforehand.
 
 Invariants:
 - A step begins only if every member is in sync, a failover would work, and Pacemaker is idle.

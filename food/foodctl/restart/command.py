@@ -5,41 +5,36 @@ from __future__ import annotations
 import argparse
 import time
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from contextlib import suppress
-from dataclasses import replace
-from xml.etree import ElementTree
 
-from food.client.client import Client
-from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
+from food.client.errors import FoodError, OutcomeUnknown, Refused
 from food.conditions.catalog import Code
 from food.foodctl.baseline import Baseline
-from food.foodctl.facts.causes import joined
+from food.foodctl.cluster.observer import Observer
+from food.foodctl.cluster.view import ClusterView
 from food.foodctl.interface import RESTART_S, SWITCHOVER_S, confirm, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import agent
-from food.foodctl.pacemaker.controller import is_idle
 from food.foodctl.pacemaker.temporary_constraints import (
     ConstraintExists,
     Purpose,
     ban,
-    command_in_progress,
-    delete_leftovers,
     holding,
     is_in_effect,
 )
-from food.foodctl.promoted_role import end_probation, move, read_clone
+from food.foodctl.promoted_role import move, read_clone
+from food.foodctl.restart.decision import (
+    ban_attributes,
+    check_would_start,
+    has_etcd_port,
+    needs_switchover,
+    why_not_back,
+)
 from food.foodctl.restart.plan import choose_successor, describe, in_order, make_plan
-from food.foodctl.restart.view import View, lasting_obstacles
-from food.pacemaker import instances
-from food.pacemaker.cib import Cib, Resource
-from food.pacemaker.facts.model import Facts, food_resources
-from food.pacemaker.facts.queries import read_cib
-from food.pacemaker.instances import Instance
+from food.pacemaker.facts.model import Facts
 from food.pacemaker.parameters import is_external
 
-CHECK_EVERY_S = 0.3
-REPORT_EVERY_S = 10.0  # how often a wait prints its reason
 # gRPC's delay between attempts to connect begins at 1 s, and grows by 60% each time, up to 120 s.
 GRPC_FIRST_DELAY_S, GRPC_DELAY_GROWTH, GRPC_DELAY_S_MAX = 1.0, 0.6, 120.0
 STEPS_PER_NODE_MAX = 6  # a switchover and a stop, which a failover or another foodctl may each undo
@@ -55,11 +50,11 @@ def do_restart(options: argparse.Namespace) -> int:
     named = {_node_name(facts, name) for name in options.nodes}
     timeout_s, options.id, options.timeout = options.timeout, resource.id, None
     with make_client(options) as client:
-        restart = RollingRestart(client, facts, resource, timeout_s)
+        restart = RollingRestart(Observer(client, facts, resource), timeout_s)
         view = restart.wait_until_ready()
         if others := sorted(named - {*view.nodes}):
             raise Refused(f"{resource.id} does not run on {', '.join(others)}, but on {', '.join(view.nodes)}")
-        view.check_would_start(named or view.nodes)
+        check_would_start(view, named or view.nodes)
         _validate_here(view, named or view.nodes)
         plan = make_plan(view, named or view.nodes)
         for line in describe(view, plan):
@@ -82,7 +77,7 @@ def _node_name(facts: Facts, name: str) -> str:
     raise ValueError(f"{name} is not a node of this cluster: choose among {', '.join(facts.nodes)}")
 
 
-def _validate_here(view: View, nodes: Collection[str]) -> None:
+def _validate_here(view: ClusterView, nodes: Collection[str]) -> None:
     """Raise Refused if this node is to restart, and the installed agent rejects its parameters or files.
 
     The nodes' own checks run only periodically, so they miss a file that has just been replaced.
@@ -102,17 +97,16 @@ def _validate_here(view: View, nodes: Collection[str]) -> None:
 class RollingRestart:
     """One run of the command. `timeout_s` limits each wait; None selects the defaults."""
 
-    def __init__(self, client: Client, facts: Facts, resource: Resource, timeout_s: float | None) -> None:
-        self._client, self._facts, self._resource = client, facts, resource
+    def __init__(self, observer: Observer, timeout_s: float | None) -> None:
+        self._observer = observer
         self._wait_s, self._move_s = timeout_s or RESTART_S, timeout_s or SWITCHOVER_S
-        self._view: View | None = None
         self._nodes: set[str] = set()  # where food ran whenever the cluster was ready, and so must run again
         self._old_processes: dict[str, str] = {}  # by node: the processes to replace
         self._baseline: Baseline | None = None
         self._stopped_at: dict[str, float] = {}  # by node, until its clients have had time to reconnect
         self.restarted: list[str] = []
 
-    def run(self, old_processes: dict[str, str], baseline: Baseline) -> View:
+    def run(self, old_processes: dict[str, str], baseline: Baseline) -> ClusterView:
         """Replace the given process on each node, and return the final state. No step follows a regression.
 
         An error after the first step is raised as OutcomeUnknown, because the others promise that nothing was changed.
@@ -121,7 +115,7 @@ class RollingRestart:
         steps: Counter[str] = Counter()
         try:
             while pending := self._pending(view := self._wait_for_clients(self.wait_until_ready())):
-                view.check_would_start(pending)
+                check_would_start(view, pending)
                 node = in_order(view, pending)[0]
                 if steps[node] == STEPS_PER_NODE_MAX:
                     raise Refused(f"{node} still runs its old process after {steps[node]} attempts: see crm_mon -A1")
@@ -132,11 +126,11 @@ class RollingRestart:
             if not steps:
                 raise
             left = " ".join(node for node in old_processes if node not in self.restarted)
-            command = f"foodctl --id {self._resource.id} restart {left}"
+            command = f"foodctl --id {view.resource.id} restart {left}"
             raise OutcomeUnknown(f"{error}. The restart is unfinished; to continue it, run {command}") from None
         return view
 
-    def _pending(self, view: View) -> list[str]:
+    def _pending(self, view: ClusterView) -> list[str]:
         """Record and report the nodes that have a new process, and return the others."""
         for node, old in self._old_processes.items():
             if node not in self.restarted and view.process(node) != old:
@@ -144,7 +138,7 @@ class RollingRestart:
                 warn(f"{node} is back, and runs version {view.food.versions[node]}")
         return [node for node in self._old_processes if node not in self.restarted]
 
-    def _wait_for_clients(self, view: View) -> View:
+    def _wait_for_clients(self, view: ClusterView) -> ClusterView:
         """Give gRPC's clients time to return to an etcd port that a restart has closed, and return the new state.
 
         Otherwise a client could still be waiting to reconnect to that node when the next one stops. After the last of
@@ -154,81 +148,38 @@ class RollingRestart:
         is_last = {*self.restarted} >= {*view.nodes}
         for node in [node for node in self._stopped_at if node in self.restarted]:
             closed_s = time.monotonic() - self._stopped_at.pop(node)
-            if view.has_etcd_port and not view.daemons[node].port_kept and not is_last:
+            if has_etcd_port(view) and not view.daemons[node].port_kept and not is_last:
                 pause_s = min(GRPC_FIRST_DELAY_S + GRPC_DELAY_GROWTH * closed_s, GRPC_DELAY_S_MAX)
                 warn(f"waiting {pause_s:.0f} s for etcd's clients to reconnect to {node}, whose port was closed")
                 time.sleep(pause_s)
                 view = self.wait_until_ready()
         return view
 
-    def _step(self, view: View, node: str) -> None:
-        if view.needs_switchover(node):
+    def _step(self, view: ClusterView, node: str) -> None:
+        if needs_switchover(view, node):
             successor = choose_successor(view)
             warn(f"moving the primary from {node} to {successor}")
-            move(self._client, self._facts, self._resource, Purpose.RESTART, node, successor, self._move_s)
+            move(self._observer.client, view.facts, view.resource, Purpose.RESTART, node, successor, self._move_s)
             return
         assert node != view.food.primary or view.food.members == [node]
         warn(f"restarting {node}")
         self._stopped_at[node] = time.monotonic()
-        with holding(ban(self._resource, node, view.ban_attributes(node), self._wait_s)):
-            self._wait(lambda: self._why_ban_is_needed(node))
+        with holding(ban(view.resource, node, ban_attributes(view, node), self._wait_s)):
+            self._observer.wait(lambda view: self._why_ban_is_needed(view, node), self._wait_s)
 
-    def _why_ban_is_needed(self, node: str) -> str:
-        cib = self._read_cib()
-        self._check_lasting_obstacles(self._nodes)
-        is_stopped = instances.instance(cib, self._resource, node) is Instance.STOPPED
-        if is_stopped or not is_in_effect(cib, self._resource, Purpose.RESTART):
-            return ""
-        return f"Pacemaker has not stopped food on {node}: see crm_mon -A1"
+    def _why_ban_is_needed(self, view: ClusterView, node: str) -> str:
+        view.check_lasting_obstacles(self._nodes)
+        if view.is_started(node) and is_in_effect(view.facts.cib, view.resource, Purpose.RESTART):
+            return f"Pacemaker has not stopped food on {node}: see crm_mon -A1"
+        return ""
 
-    def wait_until_ready(self) -> View:
+    def wait_until_ready(self) -> ClusterView:
         """Wait until a step may begin, and return the cluster's state. Raise Refused if it does not get there."""
-        self._wait(self._why_not_ready)
-        assert self._view
-        self._nodes.update(self._view.nodes)
-        return self._view
+        view = self._observer.wait(self._why_not_ready, self._wait_s, asks_dc=True)
+        self._nodes.update(view.nodes)
+        return view
 
-    def _why_not_ready(self) -> str:
-        # The order matters. A ban that is missing from this CIB may still have caused a stop. Then either Pacemaker is
-        # busy with that stop, or the daemons' status shows it.
-        cib = self._read_cib()
-        if delete_leftovers(cib, self._resource):
-            return "an earlier command has left a constraint"
-        view = self._view = View(self._facts, self._resource, is_idle(cib), self._client.status(everybody=True))
-        nodes = sorted({*self._nodes, *view.nodes})
-        self._check_lasting_obstacles(nodes or self._facts.nodes)
-        end_probation(self._client, view.status)
-        why = command_in_progress(cib, self._resource) or view.why_not_ready(nodes)
-        why = why or view.why_not_back(self._old_processes)
-        return why or ("; ".join(self._baseline.regressions(cib, view.food)) if self._baseline else "")
-
-    def _read_cib(self) -> Cib:
-        """Update the facts and the resource's settings from the CIB, and return it."""
-        cib = read_cib()
-        resource = next((one for one in food_resources(cib) if one.family == self._resource.family), None)
-        if resource is None:
-            raise Refused(f"{self._resource.top} has been deleted")
-        self._facts, self._resource = replace(self._facts, cib=cib), resource
-        return cib
-
-    def _check_lasting_obstacles(self, nodes: Collection[str]) -> None:
-        if obstacles := lasting_obstacles(self._facts, self._resource, sorted(nodes)):
-            raise Refused(f"the cluster is not ready: {joined(obstacles)}")
-
-    def _wait(self, why_wait: Callable[[], str]) -> None:
-        """Call `why_wait` until it returns "". Raise Refused with its last reason when the time is up."""
-        began = reported = time.monotonic()
-        while True:
-            try:
-                why = why_wait()
-            except (Unavailable, ElementTree.ParseError) as error:  # Pacemaker's tools fail while it elects a DC
-                why = str(error)
-            if not why:
-                return
-            now = time.monotonic()
-            if now - began > self._wait_s:
-                raise Refused(f"gave up waiting after {self._wait_s:g} s (--timeout): {why}")
-            if now - reported > REPORT_EVERY_S:
-                reported = now
-                warn(f"waiting: {why}")
-            time.sleep(CHECK_EVERY_S)
+    def _why_not_ready(self, view: ClusterView) -> str:
+        if why := self._observer.why_not_ready(view, self._nodes) or why_not_back(view, self._old_processes):
+            return why
+        return "; ".join(self._baseline.regressions(view.facts.cib, view.food)) if self._baseline else ""

@@ -11,11 +11,12 @@ from xml.etree.ElementTree import SubElement
 
 from food.client.errors import Refused
 from food.conditions.catalog import Code
+from food.foodctl.cluster.view import ClusterView
 from food.foodctl.interface import RESTART_S
 from food.foodctl.pacemaker.ban_check import Step, check_bans, simulate
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, preference
 from food.foodctl.promoted_role import choose_target
-from food.foodctl.restart.view import View
+from food.foodctl.restart.decision import ban_attributes, has_etcd_port, needs_switchover
 from food.pacemaker import instances
 from food.pacemaker.cib import Cib, Resource
 from food.pacemaker.commands import join_commands
@@ -35,12 +36,12 @@ class Plan(NamedTuple):
     outage_remedy: str = ""  # a command that avoids those outages; "" if none is known
 
 
-def in_order(view: View, nodes: Collection[str]) -> list[str]:
+def in_order(view: ClusterView, nodes: Collection[str]) -> list[str]:
     """Sort nodes for their restart: learners first, because the cluster can best do without them; the primary last."""
     return sorted(nodes, key=lambda node: (node == view.food.primary, node in view.food.members, node))
 
 
-def choose_successor(view: View) -> str:
+def choose_successor(view: ClusterView) -> str:
     """Return the node to promote before the primary restarts, or raise Refused if there is none."""
     assert view.status.primary
     try:
@@ -49,10 +50,10 @@ def choose_successor(view: View) -> str:
         raise Refused(f"another node must become the primary before {view.food.primary} restarts: {error}") from None
 
 
-def make_plan(view: View, nodes: Collection[str]) -> Plan:
+def make_plan(view: ClusterView, nodes: Collection[str]) -> Plan:
     """Plan the restart of these nodes of a cluster that is ready. Raise Refused if a step would fail or do harm."""
     facts, order = view.facts_with_food, in_order(view, nodes)
-    successor = choose_successor(view) if view.needs_switchover(order[-1]) else ""
+    successor = choose_successor(view) if needs_switchover(view, order[-1]) else ""
     procedure = partial(_play_restarts, view, order, successor)
     steps = check_bans(facts, view.resource, view.nodes, procedure)
     # The move of a fence device disturbs nothing.
@@ -70,14 +71,14 @@ def make_plan(view: View, nodes: Collection[str]) -> Plan:
     return Plan(order, successor, dependents, [resource.id for resource in outages], remedy)
 
 
-def _play_restarts(view: View, order: list[str], successor: str, scheduler: Scheduler) -> list[Step]:
+def _play_restarts(view: ClusterView, order: list[str], successor: str, scheduler: Scheduler) -> list[Step]:
     """Simulate the restarts, and the switchover before the primary's."""
     resource, steps = view.resource, []
     for node in order:
-        if view.needs_switchover(node):
+        if needs_switchover(view, node):
             constraint = preference(resource, Purpose.RESTART, successor, RESTART_S)
             steps.append(Step("", scheduler.actions_of_move(resource, constraint, node, successor)))
-        constraint = ban(resource, node, view.ban_attributes(node), RESTART_S)
+        constraint = ban(resource, node, ban_attributes(view, node), RESTART_S)
         steps.append(Step(node, scheduler.actions_of_restart(resource, constraint, node)))
     return steps
 
@@ -100,7 +101,7 @@ def _interleaved(facts: Facts, clones: Collection[str]) -> Facts:
     return replace(facts, cib=Cib(root))
 
 
-def describe(view: View, plan: Plan) -> Iterator[str]:
+def describe(view: ClusterView, plan: Plan) -> Iterator[str]:
     """Yield what the operator must know before the restart, one sentence at a time."""
     primary, members = view.food.primary, view.food.members
     yield f"{view.resource.id} will restart on {', then on '.join(plan.nodes)}"
@@ -120,11 +121,11 @@ def describe(view: View, plan: Plan) -> Iterator[str]:
     for node, condition in view.food.conditions:
         if node in plan.nodes and condition.code is Code.CONFIGURATION_CHANGED:
             yield f"{node}: {condition}"
-    if not view.has_etcd_port:
+    if not has_etcd_port(view):
         return
-    if closing := [node for node in plan.nodes if view.would_close_port(node)]:
+    if len(members) == 1 and primary in plan.nodes:
         yield (
-            f"the etcd port on {', '.join(closing)} does not serve while food restarts there. Unless that takes well"
+            f"the etcd port on {primary} does not serve while food restarts there. Unless that takes well"
             " under Patroni's retry_timeout, it would demote PostgreSQL: run `patronictl pause --wait` first, and"
             " `patronictl resume` afterward"
         )

@@ -28,6 +28,7 @@ from food.core.raft.ready import Save
 from food.daemon.storage.opening import open_store
 from food.daemon.storage.store import Store
 from food.foodctl import members, promoted_role
+from food.foodctl.cluster import observer
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, USAGE
 from food.foodctl.reinit import command, location
 from food.foodctl.reinit.data_directory import DataDirectory
@@ -72,17 +73,17 @@ class Model:
         self.point, self.faults, self.stops, self.is_killed = 0, {}, 0, False
         self._waited, self._is_inside = 0, False
         self.stop_points, self.ban_ends = ACTION_POINTS, 0
-        for module in (command, members):
+        for module in (command, members, observer):
             monkeypatch.setattr(module, "time", self)
         monkeypatch.setattr(os, "geteuid", lambda: 0)
         monkeypatch.setattr(os, "fsync", lambda _: self.call())
         monkeypatch.setattr(os, "rename", self._rename)
         monkeypatch.setattr(promoted_role, "read_cluster", self._read_cluster)
-        monkeypatch.setattr(command, "read_cib", lambda: self._read_cluster().cib)
+        monkeypatch.setattr(observer, "read_cib", lambda: self._read_cluster().cib)
         monkeypatch.setattr(command, "holding", self._holding)
         monkeypatch.setattr(command, "renew", self._renew)
-        monkeypatch.setattr(command, "check_ban", lambda _: self.call())  # see tests/scores/test_restart_plan.py
-        monkeypatch.setattr(command, "is_idle", lambda _: bool(self.running) == self._should_run)
+        monkeypatch.setattr(command, "check_ban", lambda *_: self.call())  # see tests/scores/test_restart_plan.py
+        monkeypatch.setattr(observer, "is_idle", self._is_idle)
         for name in ("make_client", "_client_of_all_nodes"):
             monkeypatch.setattr(command, name, lambda _: contextlib.nullcontext(self))
 
@@ -183,6 +184,10 @@ class Model:
             yield
         finally:
             self.banned = False
+
+    def _is_idle(self, _cib):
+        assert not self.banned, "a dead DC would delay the end of the ban"
+        return bool(self.running) == self._should_run
 
     def _renew(self, _resource, _purpose, lifetime_s):
         self.call()

@@ -17,6 +17,7 @@ from xml.etree.ElementTree import SubElement
 from food.client.status import MemberStatus, NodeStatus, Status, Trouble
 from food.conditions.catalog import Code
 from food.foodctl import promoted_role, switchover
+from food.foodctl.cluster import observer
 from food.foodctl.pacemaker import temporary_constraints
 from food.foodctl.restart import command, plan
 from food.pacemaker import cli
@@ -68,16 +69,16 @@ class Model:
         self.invalid = ""  # the error of the agent's validate-all on n1, where foodctl runs
         self.application = lambda: "start"  # the last operation of another resource, which runs on n1
         self._action, self._action_ends, self._disturbed = None, 0, False
-        for module in (command, promoted_role, switchover, temporary_constraints):
+        for module in (command, observer, promoted_role, switchover, temporary_constraints):
             monkeypatch.setattr(module, "time", self)
         for module in (command, promoted_role):
             monkeypatch.setattr(module, "holding", self._holding)
+        for module in (observer, promoted_role):
             monkeypatch.setattr(module, "read_cib", self._read_cib)
         monkeypatch.setattr(cli, "run", self._run)
         monkeypatch.setattr(promoted_role.os, "geteuid", lambda: 0)
         monkeypatch.setattr(promoted_role, "read_cluster", self._read_cluster)
         monkeypatch.setattr(promoted_role, "_promotion_blocker", lambda *_: "")
-        monkeypatch.setattr(switchover, "read_cluster", self._read_cluster)
         for module in (command, switchover):
             monkeypatch.setattr(module, "make_client", lambda _: contextlib.nullcontext(self))
         monkeypatch.setattr(command, "make_plan", lambda view, nodes: plan.Plan(plan.in_order(view, nodes), "", []))

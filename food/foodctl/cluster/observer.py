@@ -1,0 +1,90 @@
+"""Read the cluster, and wait until it is in the state that a command needs."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection
+from dataclasses import replace
+from xml.etree.ElementTree import ParseError
+
+from food.client.client import Client
+from food.client.errors import Refused, Unavailable
+from food.foodctl.cluster.view import ClusterView
+from food.foodctl.messages import warn
+from food.foodctl.pacemaker.controller import is_idle
+from food.foodctl.pacemaker.temporary_constraints import command_in_progress, delete_leftovers
+from food.foodctl.promoted_role import end_probation
+from food.pacemaker.cib import Resource
+from food.pacemaker.facts.model import Facts, food_resources
+from food.pacemaker.facts.queries import read_cib
+
+CHECK_EVERY_S = 0.3
+REPORT_EVERY_S = 10.0  # how often a wait prints its reason
+
+
+def wait_until(why_wait: Callable[[], str], wait_s: float, hint: str = "") -> None:
+    """Call `why_wait` until it returns "". Raise Refused with `hint` and its last reason when the time is up."""
+    began = reported = time.monotonic()
+    while True:
+        now = time.monotonic()  # before the reading, so that the last one is of the state after the whole wait
+        try:
+            why = why_wait()
+        except (Unavailable, ParseError) as error:  # Pacemaker's tools fail while it elects a DC
+            why = str(error)
+        if not why:
+            return
+        if now - began > wait_s:
+            raise Refused(f"gave up waiting after {wait_s:g} s{hint}: {why}")
+        if now - reported > REPORT_EVERY_S:
+            reported = now
+            warn(f"waiting: {why}")
+        time.sleep(CHECK_EVERY_S)
+
+
+class Observer:
+    """Reads the state of one food clone, for one run of a command."""
+
+    def __init__(self, client: Client, facts: Facts, resource: Resource) -> None:
+        self.client = client
+        self._facts = facts
+        self._resource = resource
+
+    def read(self, *, asks_dc: bool = False) -> ClusterView:
+        """Return the present state, and change nothing.
+
+        Only with `asks_dc` can the view show that Pacemaker is idle. A dead DC takes seconds to time out, so a command
+        must not ask while it holds a ban.
+        """
+        # The order matters. A ban that is missing from this CIB may still have caused a stop. Then either Pacemaker is
+        # busy with that stop, or the daemons' status shows it.
+        cib = read_cib()
+        resource = next((one for one in food_resources(cib) if one.family == self._resource.family), None)
+        if resource is None:
+            raise Refused(f"{self._resource.top} has been deleted")
+        is_known_idle = asks_dc and is_idle(cib)
+        return ClusterView(replace(self._facts, cib=cib), resource, is_known_idle, self.client.status(everybody=True))
+
+    def wait(self, why_wait: Callable[[ClusterView], str], wait_s: float, *, asks_dc: bool = False) -> ClusterView:
+        """Return the first view for which `why_wait` returns "". Raise Refused with its reason when the time is up."""
+        view: ClusterView
+
+        def read_and_judge() -> str:
+            nonlocal view
+            view = self.read(asks_dc=asks_dc)
+            return why_wait(view)
+
+        wait_until(read_and_judge, wait_s, " (--timeout)")
+        return view
+
+    def why_not_ready(self, view: ClusterView, nodes: Collection[str] = ()) -> str:
+        """Return why no node may be stopped now, or "" if one may. Raise Refused if waiting would not help.
+
+        food must run on `nodes` and on the view's own. This deletes leftover constraints and ends a probation, so do
+        not call it while the command holds a constraint.
+        """
+        if delete_leftovers(view.facts.cib, view.resource):
+            return "an earlier command has left a constraint"
+        nodes = sorted({*nodes, *view.nodes})
+        view.check_lasting_obstacles(nodes or view.facts.nodes)
+        end_probation(self.client, view.status)
+        return command_in_progress(view.facts.cib, view.resource) or view.why_not_ready(nodes)
