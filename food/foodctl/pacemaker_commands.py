@@ -109,6 +109,7 @@ def add_commands(commands: Commands) -> None:
         action="store_true",
         help="continue even if the store may hold writes that the primary lacks; they then remain only in its files",
     )
+    reinit.add_argument("--yes", action="store_true", help="do not ask before other resources stop with food")
 
 
 def _setup(options: argparse.Namespace) -> int:

@@ -177,7 +177,8 @@ def test_it_waits_for_a_resource_that_stops_more_slowly_than_the_ban_lasts(pair)
         " pcs constraint order food-clone then slow-clone; crm_resource --wait",
     )
     old = store_of(pair, backup)
-    result = pair.foodctl("--timeout=240", "reinit", backup, node=backup, code=0, timeout_s=300)
+    assert "restart slow" in pair.foodctl("reinit", backup, node=backup, code=REFUSED).err
+    result = pair.foodctl("--timeout=240", "reinit", backup, "--yes", node=backup, code=0, timeout_s=300)
     assert result.err.count("waiting: Pacemaker has not stopped food") > READY_S / REPORT_EVERY_S
     assert store_of(pair, backup) != old
     for node in pair.hosts:

@@ -15,8 +15,8 @@ from food.client.errors import Refused
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.conditions.catalog import Code
 from food.foodctl.cluster.view import ClusterView
+from food.foodctl.pacemaker.ban_check import SideEffects, check_bans, restart_on
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, is_in_effect, preference
-from food.foodctl.reinit.command import check_ban
 from food.foodctl.restart.decision import ban_attributes
 from food.foodctl.restart.plan import Plan, describe, make_plan
 from food.pacemaker.cib import Cib
@@ -89,7 +89,7 @@ def test_a_ban_applies_only_to_the_same_process_in_the_same_state(tmp_path, chan
     ],
 )
 def test_the_plan_names_the_resources_that_move_or_restart(tmp_path, constraints, nodes, dependents):
-    assert make_plan(view_of(cluster(tmp_path, 2, *constraints)), nodes).dependents == dependents
+    assert make_plan(view_of(cluster(tmp_path, 2, *constraints)), nodes).effects.dependents == dependents
 
 
 @pytest.mark.parametrize(
@@ -106,8 +106,9 @@ def test_the_plan_names_a_clone_that_stops_on_all_nodes_at_once(tmp_path, option
     clone = f'<clone id="other-clone">{options}{OTHER}</clone>'
     view = view_of(cluster(tmp_path, 2, order.replace('"other"', '"other-clone"'), other=clone))
     plan = make_plan(view, ["n2"])
-    assert plan.outages == outages
-    assert plan.outage_remedy == ("pcs resource meta other-clone interleave=true" if has_remedy else "")
+    assert check_bans(view, restart_on(view.resource, "n2")) == plan.effects, "reinit says the same"
+    assert plan.effects.outages == outages
+    assert plan.effects.outage_remedy == ("pcs resource meta other-clone interleave=true" if has_remedy else "")
 
 
 def add(path, xml):
@@ -155,13 +156,13 @@ def test_reinit_refuses_a_ban_that_would_stop_the_primary(tmp_path, is_harmful):
     rather_on_n2 = ON_N2.replace("INFINITY", "100")
     view = view_of(cluster(tmp_path, 2, rather_on_n2, WITH_FOOD, BEFORE_FOOD if is_harmful else AFTER_FOOD))
     with pytest.raises(Refused, match="also stop it on n1 because of") if is_harmful else nullcontext():
-        check_ban(view, "n2")
+        assert check_bans(view, restart_on(view.resource, "n2")).dependents == ["other"]
 
 
 @only_long
 def test_a_third_machine_restarts_but_is_not_promoted(tmp_path):
     view = view_of(cluster(tmp_path, 3, NEVER_LEADS))
-    assert make_plan(view, view.nodes) == Plan(["n2", "n3", "n1"], "n3", [], [])
+    assert make_plan(view, view.nodes) == Plan(["n2", "n3", "n1"], "n3", SideEffects([], []))
 
 
 @only_long
@@ -202,7 +203,7 @@ def test_parameters_that_changed_since_a_demote_cause_no_further_restart(tmp_pat
     (entry,) = scheduler.root.iterfind(".//node_state[@uname='n2']//lrm_rsc_op[@id='food_last_0']")
     entry.attrib |= {"operation": "demote", "operation_key": "food_demote_0"}
     entry.attrib |= {"op-force-restart": " etcd_port ", "op-restart-digest": "0" * 32, "op-secure-digest": "0" * 32}
-    assert make_plan(view_of(scheduler), ["n1", "n2"]) == Plan(["n2", "n1"], "n2", [], [])
+    assert make_plan(view_of(scheduler), ["n1", "n2"]) == Plan(["n2", "n1"], "n2", SideEffects([], []))
 
 
 def test_the_agent_takes_only_an_unexpired_ban_of_its_own_daemon_for_a_restart(tmp_path, monkeypatch):
@@ -279,4 +280,6 @@ def test_the_agent_knows_whether_a_start_may_follow_its_stop(tmp_path, monkeypat
 def test_patroni_needs_a_pause_only_where_the_port_cannot_serve(tmp_path, monkeypatch, members, needs_pause):
     view = view_of(cluster(tmp_path, 2), members)
     monkeypatch.setattr("food.foodctl.restart.plan.has_etcd_port", lambda _: True)
-    assert any("patronictl pause" in line for line in describe(view, Plan(["n2", "n1"], "", []))) == needs_pause
+    assert (
+        any("patronictl pause" in line for line in describe(view, Plan(["n2", "n1"], "", SideEffects()))) == needs_pause
+    )

@@ -16,6 +16,7 @@ from food.client.status import NodeStatus
 from food.client.target import Target
 from food.conditions.entry import Trait
 from food.foodctl.cluster.observer import Observer, wait_until
+from food.foodctl.cluster.view import ClusterView
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.estimate.pause import estimate_pause
 from food.foodctl.drill import procedure
@@ -39,6 +40,7 @@ from food.foodctl.interface import (
     report_error,
 )
 from food.foodctl.messages import warn
+from food.foodctl.pacemaker.ban_check import restart_on, side_effects
 from food.foodctl.pacemaker.temporary_constraints import Purpose, delete_leftovers
 from food.foodctl.promoted_role import choose_target, move, read_clone
 from food.foodctl.setup.command import offer_plan
@@ -48,6 +50,7 @@ from food.pacemaker.cib import Resource, is_false
 from food.pacemaker.facts import drill_times, fence_devices, fence_gate, queries
 from food.pacemaker.facts.drill_result import POWER_BUTTON_REMEDY, Result, Verdict
 from food.pacemaker.facts.model import Facts
+from food.pacemaker.facts.scheduler import Scheduler
 from food.pacemaker.instances import Instance
 from food.shared.cluster.drill_attributes import STARTED_ATTRIBUTE
 
@@ -76,6 +79,7 @@ class Cluster(NamedTuple):
 
     facts: Facts
     primary: NodeStatus
+    view: ClusterView
 
     @property
     def peers(self) -> dict[str, str]:
@@ -168,7 +172,7 @@ def _inspect(client: Client, resource: Resource) -> Cluster:
             choose_target(view.facts_with_food, resource, primary, node)
         except Refused as error:
             raise Refused(f"a drill must first make {node} the primary: {error}") from None
-    return Cluster(facts, primary)
+    return Cluster(facts, primary, view)
 
 
 def _has_watchdog(facts: Facts) -> bool:
@@ -198,6 +202,8 @@ def _describe(cluster: Cluster, resource: Resource, limit_s: float) -> Iterator[
         {bundle.get("id", "") + " (if it runs here)" for bundle in facts.cib.root.iterfind("configuration//bundle")}
     )
     yield f"Other resources on {node}: {', '.join(others) or 'none'}."
+    stop = restart_on(resource, node)
+    yield from side_effects(cluster.view, stop, stop(Scheduler(cluster.view.facts_with_food))).describe()
     if _has_watchdog(facts) and not drill_times.fences_itself(facts, node):
         yield "A watchdog is armed and may reset the node first, so the drill will leave the fence device unverified."
     yield f"After the reboot, start the cluster on {node}, and run there: foodctl drill --result"

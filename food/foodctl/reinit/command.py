@@ -15,9 +15,9 @@ from food.foodctl import endpoints, members
 from food.foodctl.cluster.observer import Observer
 from food.foodctl.cluster.view import ClusterView
 from food.foodctl.facts.causes import joined
-from food.foodctl.interface import REINIT_S, OperatorClient, make_client, print_result
+from food.foodctl.interface import REINIT_S, OperatorClient, confirm, make_client, print_result
 from food.foodctl.messages import warn
-from food.foodctl.pacemaker.ban_check import Step, check_bans
+from food.foodctl.pacemaker.ban_check import check_bans, restart_on
 from food.foodctl.pacemaker.temporary_constraints import (
     Purpose,
     ban,
@@ -32,7 +32,6 @@ from food.foodctl.reinit.decision import LocalNode
 from food.foodctl.reinit.location import find_data_directory
 from food.pacemaker.cib import Resource
 from food.pacemaker.facts.model import Facts
-from food.pacemaker.facts.scheduler import Scheduler
 from food.pacemaker.parameters import is_external
 
 READY_S = 60.0  # for the cluster to allow the stop, and again for the stop
@@ -56,7 +55,8 @@ def do_reinit(options: argparse.Namespace) -> int:
     with _client_of_all_nodes(resource) as client:
         directory = find_data_directory(facts.cib, resource)
         reinit = Reinit(client, facts, resource, directory, timeout_s)
-        location = reinit.set_store_aside(abandons_writes=options.abandon_writes)
+        ask = partial(_confirm_side_effects, options)
+        location = reinit.set_store_aside(ask, abandons_writes=options.abandon_writes)
         earlier = [str(path) for path in directory.stores_set_aside if path != location]
         for path in earlier:
             warn(f"a store that was set aside earlier is in {path}")
@@ -82,16 +82,19 @@ def _client_of_all_nodes(resource: Resource) -> Client:
     return OperatorClient._for_target(Target(addresses, resource.id, key_file))
 
 
-def check_ban(cluster: ClusterView, node: str) -> None:
-    """Raise Refused if Pacemaker would answer a ban with more than a restart of food on this node."""
-    if not cluster.is_started(node):
+def _confirm_side_effects(options: argparse.Namespace, view: ClusterView) -> None:
+    """Name the other resources that would stop with food on this node, and ask if there are any."""
+    node = view.facts.local
+    if not view.is_started(node):
         return
-    constraint = ban(cluster.resource, node, {}, BAN_S, Purpose.REINIT)
-
-    def play(scheduler: Scheduler) -> list[Step]:
-        return [Step(node, scheduler.actions_of_restart(cluster.resource, constraint, node))]
-
-    check_bans(cluster.facts_with_food, cluster.resource, cluster.nodes, play)
+    try:
+        effects = check_bans(view, restart_on(view.resource, node))
+    except Refused as error:
+        raise Refused(f"nothing was changed: {error}") from None
+    for line in effects.describe():
+        warn(line)
+    if effects.dependents:
+        confirm(options, f"Stop {view.resource.id} on {node}?")
 
 
 def _describe(local: LocalNode) -> str:
@@ -119,12 +122,13 @@ class Reinit:
         self._old_store = ""  # the ID of the store that was set aside, if food ran with it
         self._was_stopped = False  # Pacemaker kept food off this node before the command began
 
-    def set_store_aside(self, *, abandons_writes: bool) -> Path | None:
+    def set_store_aside(self, ask: Callable[[ClusterView], None], *, abandons_writes: bool) -> Path | None:
         """Stop food here, move its store, and return where that is. Return None if an earlier run has moved it."""
-        try:
+        before = self._wait_until_ready(abandons_writes)
+        if not self._is_store_replaced(before):
+            ask(before.cluster)
+            # The simulation and the question take time, in which this node may have become the primary.
             before = self._wait_until_ready(abandons_writes)
-        except Refused as error:
-            raise Refused(f"nothing was changed: {error}") from None
         self._was_stopped = before.stays_stopped
         if self._is_store_replaced(before):
             warn(f"the store on {self._node} has already been replaced, so only the remaining steps are run")
@@ -151,12 +155,10 @@ class Reinit:
     def _wait_until_ready(self, abandons_writes: bool) -> LocalNode:
         """Return a state in which food may be stopped here, or in which the store is replaced already."""
         why_not_begin = partial(self._why_not_begin, abandons_writes=abandons_writes)
-        local = self._wait(why_not_begin, self._ready_s, asks_dc=True)
-        if self._is_store_replaced(local):
-            return local
-        check_ban(local.cluster, self._node)
-        # The simulation takes seconds, in which this node may have become the primary.
-        return self._wait(why_not_begin, self._ready_s, asks_dc=True)
+        try:
+            return self._wait(why_not_begin, self._ready_s, asks_dc=True)
+        except Refused as error:
+            raise Refused(f"nothing was changed: {error}") from None
 
     def _is_store_replaced(self, local: LocalNode) -> bool:
         if local.own:

@@ -61,9 +61,9 @@ def do_restart(options: argparse.Namespace) -> int:
             warn(line)
         confirm(options, f"Restart {resource.id}?")
         view = restart.run({node: view.process(node) for node in plan.nodes}, Baseline(view.facts.cib, view.food))
-    fields = {"restarted": restart.restarted, "primary": view.food.primary, "dependents": plan.dependents}
-    if plan.outages:
-        fields["outages"] = plan.outages
+    fields = {"restarted": restart.restarted, "primary": view.food.primary, "dependents": plan.effects.dependents}
+    if plan.effects.outages:
+        fields["outages"] = plan.effects.outages
     text = f"restarted {resource.id} on {', '.join(restart.restarted)}; {view.food.primary} is the primary"
     print_result(options, text, fields)
     return 0

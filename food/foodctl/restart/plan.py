@@ -2,28 +2,19 @@
 
 from __future__ import annotations
 
-import copy
-from collections.abc import Collection, Iterator, Sequence
-from dataclasses import replace
+from collections.abc import Collection, Iterator
 from functools import partial
 from typing import NamedTuple
-from xml.etree.ElementTree import SubElement
 
 from food.client.errors import Refused
 from food.conditions.catalog import Code
 from food.foodctl.cluster.view import ClusterView
 from food.foodctl.interface import RESTART_S
-from food.foodctl.pacemaker.ban_check import Step, check_bans, simulate
+from food.foodctl.pacemaker.ban_check import SideEffects, Step, check_bans
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, preference
 from food.foodctl.promoted_role import choose_target
 from food.foodctl.restart.decision import ban_attributes, has_etcd_port, needs_switchover
-from food.pacemaker import instances
-from food.pacemaker.cib import Cib, Resource
-from food.pacemaker.commands import join_commands
-from food.pacemaker.facts import fence_devices
-from food.pacemaker.facts.model import Facts
-from food.pacemaker.facts.scheduler import DISTURBING, Scheduler
-from food.pacemaker.instances import Instance
+from food.pacemaker.facts.scheduler import Scheduler
 
 
 class Plan(NamedTuple):
@@ -31,9 +22,7 @@ class Plan(NamedTuple):
 
     nodes: list[str]  # in the order of their restarts
     successor: str  # the node that gets the Promoted role; "" if the role stays
-    dependents: list[str]  # the other resources that Pacemaker moves or restarts
-    outages: Sequence[str] = ()  # the cloned ones among them that it stops on all their nodes at once
-    outage_remedy: str = ""  # a command that avoids those outages; "" if none is known
+    effects: SideEffects
 
 
 def in_order(view: ClusterView, nodes: Collection[str]) -> list[str]:
@@ -52,23 +41,9 @@ def choose_successor(view: ClusterView) -> str:
 
 def make_plan(view: ClusterView, nodes: Collection[str]) -> Plan:
     """Plan the restart of these nodes of a cluster that is ready. Raise Refused if a step would fail or do harm."""
-    facts, order = view.facts_with_food, in_order(view, nodes)
+    order = in_order(view, nodes)
     successor = choose_successor(view) if needs_switchover(view, order[-1]) else ""
-    procedure = partial(_play_restarts, view, order, successor)
-    steps = check_bans(facts, view.resource, view.nodes, procedure)
-    # The move of a fence device disturbs nothing.
-    ignored = {view.resource.id, *(device.id for device in fence_devices.stonith_resources(facts.cib))}
-    disturbed = {action.resource for step in steps for action in step.actions if action.operation in DISTURBING}
-    dependents = sorted(disturbed - ignored)
-    clones = [resource for resource in facts.cib.resources if resource.clone and resource.id in dependents]
-    outages = [resource for resource in clones if _stops_everywhere(facts, resource, steps)]
-    remedy = ""
-    if outages:
-        names = sorted({resource.clone for resource in outages})
-        steps = simulate(_interleaved(facts, names), procedure)
-        if not any(_stops_everywhere(facts, resource, steps) for resource in outages):
-            remedy = join_commands(*(facts.commands.meta(name, "interleave", "true") for name in names))
-    return Plan(order, successor, dependents, [resource.id for resource in outages], remedy)
+    return Plan(order, successor, check_bans(view, partial(_play_restarts, view, order, successor)))
 
 
 def _play_restarts(view: ClusterView, order: list[str], successor: str, scheduler: Scheduler) -> list[Step]:
@@ -83,24 +58,6 @@ def _play_restarts(view: ClusterView, order: list[str], successor: str, schedule
     return steps
 
 
-def _stops_everywhere(facts: Facts, resource: Resource, steps: list[Step]) -> bool:
-    """Return whether a single step stops all of a clone's instances, of which it has several."""
-    running = {node for node in facts.nodes if instances.instance(facts.cib, resource, node) is not Instance.STOPPED}
-    return len(running) > 1 and any(running <= step.nodes_of(resource, "stop") for step in steps)
-
-
-def _interleaved(facts: Facts, clones: Collection[str]) -> Facts:
-    """Return the facts with interleave=true on these clones."""
-    root = copy.deepcopy(facts.cib.root)
-    for clone in root.iterfind("configuration/resources/*"):
-        if (name := clone.get("id")) in clones:
-            for pairs in clone.iterfind("meta_attributes"):
-                pairs[:] = [pair for pair in pairs if pair.get("name") != "interleave"]
-            pairs = SubElement(clone, "meta_attributes", id=f"restart-{name}-meta")
-            SubElement(pairs, "nvpair", id=f"restart-{name}-interleave", name="interleave", value="true")
-    return replace(facts, cib=Cib(root))
-
-
 def describe(view: ClusterView, plan: Plan) -> Iterator[str]:
     """Yield what the operator must know before the restart, one sentence at a time."""
     primary, members = view.food.primary, view.food.members
@@ -111,13 +68,7 @@ def describe(view: ClusterView, plan: Plan) -> Iterator[str]:
         yield f"{primary} is the only member, so food is unavailable while it restarts"
     if len(members) == 2 and {*members} & {*plan.nodes}:
         yield "while one member restarts, the other is ALONE: new writes are on its disk only, and it must not fail"
-    if plan.dependents:
-        yield f"Pacemaker will also move or restart {', '.join(plan.dependents)}"
-    if plan.outages:
-        remedy = (
-            f". To keep it running on the other nodes, first run: {plan.outage_remedy}" if plan.outage_remedy else ""
-        )
-        yield f"OUTAGE: Pacemaker will stop {', '.join(plan.outages)} on all nodes at once{remedy}"
+    yield from plan.effects.describe()
     for node, condition in view.food.conditions:
         if node in plan.nodes and condition.code is Code.CONFIGURATION_CHANGED:
             yield f"{node}: {condition}"

@@ -30,6 +30,7 @@ from food.daemon.storage.store import Store
 from food.foodctl import members, promoted_role
 from food.foodctl.cluster import observer
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, USAGE
+from food.foodctl.pacemaker.ban_check import SideEffects
 from food.foodctl.reinit import command, location
 from food.foodctl.reinit.data_directory import DataDirectory
 from food.guardian.startup.store_location import record_location
@@ -73,6 +74,7 @@ class Model:
         self.point, self.faults, self.stops, self.is_killed = 0, {}, 0, False
         self._waited, self._is_inside = 0, False
         self.stop_points, self.ban_ends = ACTION_POINTS, 0
+        self.side_effects = SideEffects()
         for module in (command, members, observer):
             monkeypatch.setattr(module, "time", self)
         monkeypatch.setattr(os, "geteuid", lambda: 0)
@@ -82,7 +84,7 @@ class Model:
         monkeypatch.setattr(observer, "read_cib", lambda: self._read_cluster().cib)
         monkeypatch.setattr(command, "holding", self._holding)
         monkeypatch.setattr(command, "renew", self._renew)
-        monkeypatch.setattr(command, "check_ban", lambda *_: self.call())  # see tests/scores/test_restart_plan.py
+        monkeypatch.setattr(command, "check_bans", self._check_bans)  # see tests/scores/test_restart_plan.py
         monkeypatch.setattr(observer, "is_idle", self._is_idle)
         for name in ("make_client", "_client_of_all_nodes"):
             monkeypatch.setattr(command, name, lambda _: contextlib.nullcontext(self))
@@ -184,6 +186,10 @@ class Model:
             yield
         finally:
             self.banned = False
+
+    def _check_bans(self, *_):
+        self.call()
+        return self.side_effects
 
     def _is_idle(self, _cib):
         assert not self.banned, "a dead DC would delay the end of the ban"
@@ -465,3 +471,13 @@ def test_an_interrupted_move_is_finished_although_the_clock_was_set_back(new_mod
     model.is_killed = False
     directory.finish_interrupted_move()
     assert model.places_of_old_store()
+
+
+def test_it_names_the_resources_that_would_stop_too_and_needs_a_confirmation(new_model):
+    model = new_model(2)
+    model.side_effects = SideEffects(["shop"], ["shop"])
+    refusal = model.reinit(code=REFUSED).err
+    assert "stop shop on all nodes" in refusal and "add --yes" in refusal
+    assert not model.stops
+    assert "stop shop on all nodes" in model.reinit("--yes", code=0).err
+    model.assert_replaced()

@@ -19,6 +19,7 @@ from food.conditions.catalog import Code
 from food.foodctl import promoted_role, switchover
 from food.foodctl.cluster import observer
 from food.foodctl.pacemaker import temporary_constraints
+from food.foodctl.pacemaker.ban_check import SideEffects
 from food.foodctl.restart import command, plan
 from food.pacemaker import cli
 from food.pacemaker.cib import Cib
@@ -81,7 +82,9 @@ class Model:
         monkeypatch.setattr(promoted_role, "_promotion_blocker", lambda *_: "")
         for module in (command, switchover):
             monkeypatch.setattr(module, "make_client", lambda _: contextlib.nullcontext(self))
-        monkeypatch.setattr(command, "make_plan", lambda view, nodes: plan.Plan(plan.in_order(view, nodes), "", []))
+        monkeypatch.setattr(
+            command, "make_plan", lambda view, nodes: plan.Plan(plan.in_order(view, nodes), "", SideEffects())
+        )
 
     # --- Faults ---
 
