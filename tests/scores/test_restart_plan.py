@@ -17,8 +17,7 @@ from food.conditions.catalog import Code
 from food.foodctl.cluster.view import ClusterView
 from food.foodctl.pacemaker.ban_check import SideEffects, check_bans, restart_on
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, is_in_effect, preference
-from food.foodctl.restart.decision import ban_attributes
-from food.foodctl.restart.plan import Plan, describe, make_plan
+from food.foodctl.restart.plan import Plan, ban_attributes, describe, make_plan
 from food.pacemaker.cib import Cib
 from food.pacemaker.cib_copy import set_attribute
 from food.pacemaker.facts.model import Facts, food_resources

@@ -51,10 +51,6 @@ class ClusterView:
     def facts_with_food(self) -> Facts:
         return replace(self.facts, foods=[self.food])
 
-    @property
-    def promoted_nodes(self) -> list[str]:
-        return causes.promoted_nodes(self.facts, self.resource)
-
     def process(self, node: str) -> str:
         """Identify the daemon process that answers on a node, in the form of the node attribute food-store."""
         return f"{self.daemons[node].store}, start {self.daemons[node].starts}"
@@ -89,7 +85,7 @@ class ClusterView:
                 yield f"{member.node} is not in sync ({member.state})"
         yield from describe_failover_blockers(primary, ignored=HARMLESS_FOR_A_STOP)
         yield from map(str, causes.unfenced(self.facts))
-        if not self.is_idle or self.promoted_nodes != [primary.node]:
+        if not self.is_idle or causes.promoted_nodes(self.facts, self.resource) != [primary.node]:
             yield "Pacemaker is busy: see crm_mon -A1"
 
     def _node_obstacle(self, node: str) -> str:
@@ -103,11 +99,8 @@ class ClusterView:
         own = next((member for member in self.daemons[node].stores if member.store == self.daemons[node].store), None)
         return f"{node} is not in sync ({own.state})" if own and own.voting and not own.in_sync else ""
 
-    def instance(self, node: str) -> Instance:
-        return instances.instance(self.facts.cib, self.resource, node)
-
     def is_started(self, node: str) -> bool:
-        return self.instance(node) is not Instance.STOPPED
+        return instances.instance(self.facts.cib, self.resource, node) is not Instance.STOPPED
 
     def attribute(self, node: str, name: str) -> str:
         return self.facts.cib.attributes(node).get(f"{self.resource.id}-{name}", "")

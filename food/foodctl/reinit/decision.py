@@ -9,8 +9,10 @@ from food.client.status import MemberStatus, NodeStatus
 from food.conditions.catalog import Code, Condition
 from food.conditions.entry import HARMLESS_FOR_A_STOP, Trait
 from food.foodctl.cluster.view import ClusterView, describe_interim
+from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
 from food.foodctl.members import MembershipView
+from food.pacemaker import instances
 from food.pacemaker.instances import Instance
 from food.shared.wire.roles import Role
 
@@ -47,7 +49,7 @@ class LocalNode:
 
     @property
     def instance(self) -> Instance:
-        return self.cluster.instance(self.node)
+        return instances.instance(self.cluster.facts.cib, self.cluster.resource, self.node)
 
     @property
     def obstacles(self) -> list[Condition]:
@@ -131,7 +133,8 @@ class LocalNode:
             return f"Pacemaker has not stopped food on {self.node}: see crm_mon -A1"
         if abandons_writes and self._is_peer_in_split_brain:
             return ""
-        if not self.primary or self.cluster.promoted_nodes != [self.primary.node]:
+        promoted = causes.promoted_nodes(self.cluster.facts, self.cluster.resource)
+        if not self.primary or promoted != [self.primary.node]:
             return "Pacemaker has promoted no other node: see foodctl status"
         voters = [row for row in self.primary.stores if row.voting]
         others = [row for row in voters if row.node != self.node and row.in_sync]

@@ -1,6 +1,6 @@
 """`foodctl restart`: restart food on one node at a time, and on the primary last.
 
-command.py runs the steps, decision.py has the rules for each, and plan.py simulates them beforehand.
+command.py runs the steps. plan.py has the rules for each, and simulates them beforehand.
 
 Invariants:
 - A step begins only if every member is in sync, a failover would work, and Pacemaker is idle.

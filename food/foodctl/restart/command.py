@@ -24,14 +24,7 @@ from food.foodctl.pacemaker.temporary_constraints import (
     is_in_effect,
 )
 from food.foodctl.promoted_role import move, read_clone
-from food.foodctl.restart.decision import (
-    ban_attributes,
-    check_would_start,
-    has_etcd_port,
-    needs_switchover,
-    why_not_back,
-)
-from food.foodctl.restart.plan import choose_successor, describe, in_order, make_plan
+from food.foodctl.restart import plan
 from food.pacemaker.facts.model import Facts
 from food.pacemaker.parameters import is_external
 
@@ -54,16 +47,16 @@ def do_restart(options: argparse.Namespace) -> int:
         view = restart.wait_until_ready()
         if others := sorted(named - {*view.nodes}):
             raise Refused(f"{resource.id} does not run on {', '.join(others)}, but on {', '.join(view.nodes)}")
-        check_would_start(view, named or view.nodes)
+        plan.check_would_start(view, named or view.nodes)
         _validate_here(view, named or view.nodes)
-        plan = make_plan(view, named or view.nodes)
-        for line in describe(view, plan):
+        planned = plan.make_plan(view, named or view.nodes)
+        for line in plan.describe(view, planned):
             warn(line)
         confirm(options, f"Restart {resource.id}?")
-        view = restart.run({node: view.process(node) for node in plan.nodes}, Baseline(view.facts.cib, view.food))
-    fields = {"restarted": restart.restarted, "primary": view.food.primary, "dependents": plan.effects.dependents}
-    if plan.effects.outages:
-        fields["outages"] = plan.effects.outages
+        view = restart.run({node: view.process(node) for node in planned.nodes}, Baseline(view.facts.cib, view.food))
+    fields = {"restarted": restart.restarted, "primary": view.food.primary, "dependents": planned.effects.dependents}
+    if planned.effects.outages:
+        fields["outages"] = planned.effects.outages
     text = f"restarted {resource.id} on {', '.join(restart.restarted)}; {view.food.primary} is the primary"
     print_result(options, text, fields)
     return 0
@@ -115,8 +108,8 @@ class RollingRestart:
         steps: Counter[str] = Counter()
         try:
             while pending := self._pending(view := self._wait_for_clients(self.wait_until_ready())):
-                check_would_start(view, pending)
-                node = in_order(view, pending)[0]
+                plan.check_would_start(view, pending)
+                node = plan.in_order(view, pending)[0]
                 if steps[node] == STEPS_PER_NODE_MAX:
                     raise Refused(f"{node} still runs its old process after {steps[node]} attempts: see crm_mon -A1")
                 steps[node] += 1
@@ -148,7 +141,7 @@ class RollingRestart:
         is_last = {*self.restarted} >= {*view.nodes}
         for node in [node for node in self._stopped_at if node in self.restarted]:
             closed_s = time.monotonic() - self._stopped_at.pop(node)
-            if has_etcd_port(view) and not view.daemons[node].port_kept and not is_last:
+            if plan.has_etcd_port(view) and not view.daemons[node].port_kept and not is_last:
                 pause_s = min(GRPC_FIRST_DELAY_S + GRPC_DELAY_GROWTH * closed_s, GRPC_DELAY_S_MAX)
                 warn(f"waiting {pause_s:.0f} s for etcd's clients to reconnect to {node}, whose port was closed")
                 time.sleep(pause_s)
@@ -156,15 +149,15 @@ class RollingRestart:
         return view
 
     def _step(self, view: ClusterView, node: str) -> None:
-        if needs_switchover(view, node):
-            successor = choose_successor(view)
+        if plan.needs_switchover(view, node):
+            successor = plan.choose_successor(view)
             warn(f"moving the primary from {node} to {successor}")
             move(self._observer.client, view.facts, view.resource, Purpose.RESTART, node, successor, self._move_s)
             return
         assert node != view.food.primary or view.food.members == [node]
         warn(f"restarting {node}")
         self._stopped_at[node] = time.monotonic()
-        with holding(ban(view.resource, node, ban_attributes(view, node), self._wait_s)):
+        with holding(ban(view.resource, node, plan.ban_attributes(view, node), self._wait_s)):
             self._observer.wait(lambda view: self._why_ban_is_needed(view, node), self._wait_s)
 
     def _why_ban_is_needed(self, view: ClusterView, node: str) -> str:
@@ -180,6 +173,6 @@ class RollingRestart:
         return view
 
     def _why_not_ready(self, view: ClusterView) -> str:
-        if why := self._observer.why_not_ready(view, self._nodes) or why_not_back(view, self._old_processes):
+        if why := self._observer.why_not_ready(view, self._nodes) or plan.why_not_back(view, self._old_processes):
             return why
         return "; ".join(self._baseline.regressions(view.facts.cib, view.food)) if self._baseline else ""

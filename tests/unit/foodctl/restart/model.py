@@ -83,7 +83,7 @@ class Model:
         for module in (command, switchover):
             monkeypatch.setattr(module, "make_client", lambda _: contextlib.nullcontext(self))
         monkeypatch.setattr(
-            command, "make_plan", lambda view, nodes: plan.Plan(plan.in_order(view, nodes), "", SideEffects())
+            plan, "make_plan", lambda view, nodes: plan.Plan(plan.in_order(view, nodes), "", SideEffects())
         )
 
     # --- Faults ---
