@@ -10,22 +10,14 @@ from dataclasses import replace
 from food.client.client import Client
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
-from food.foodctl.cluster.observer import Observer
+from food.foodctl.cluster.observer import Observer, end_probation, has_probation
 from food.foodctl.cluster.view import ClusterView, describe_interim
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
 from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker.temporary_constraints import Purpose, command_in_progress, delete_leftovers
-from food.foodctl.promoted_role import (
-    CatchingUp,
-    NotAnswering,
-    choose_target,
-    end_probation,
-    has_probation,
-    move,
-    read_clone,
-)
+from food.foodctl.promoted_role import CatchingUp, NotAnswering, choose_target, move, read_clone
 
 CHECK_EVERY_S = 0.5  # while the target is catching up
 LATE_REPLY_S_MAX = 5.0  # a target that is catching up on a slow disk may be silent for this long

@@ -14,8 +14,8 @@ from agent import lingering
 from food.client.errors import Refused
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.conditions.catalog import Code
+from food.foodctl.cluster.ban_check import SideEffects, check_bans, restart_on
 from food.foodctl.cluster.view import ClusterView
-from food.foodctl.pacemaker.ban_check import SideEffects, check_bans, restart_on
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, is_in_effect, preference
 from food.foodctl.restart.plan import Plan, ban_attributes, describe, make_plan
 from food.pacemaker.cib import Cib

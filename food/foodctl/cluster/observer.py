@@ -4,22 +4,46 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import replace
-from xml.etree.ElementTree import ParseError
+from xml.etree.ElementTree import ParseError, fromstring
 
 from food.client.client import Client
-from food.client.errors import Refused, Unavailable
+from food.client.errors import OutcomeUnknown, Refused, Unavailable
+from food.client.retry import Request
+from food.client.status import Status
+from food.conditions.catalog import Code
 from food.foodctl.cluster.view import ClusterView
 from food.foodctl.messages import warn
-from food.foodctl.pacemaker.controller import is_idle
 from food.foodctl.pacemaker.temporary_constraints import command_in_progress, delete_leftovers
-from food.foodctl.promoted_role import end_probation
-from food.pacemaker.cib import Resource
+from food.pacemaker import cli
+from food.pacemaker.cib import Cib, Resource
 from food.pacemaker.facts.model import Facts, food_resources
 from food.pacemaker.facts.queries import read_cib
 
+DC_TIMEOUT_S = 5.0  # a DC that has just died never replies
 CHECK_EVERY_S = 0.3
 REPORT_EVERY_S = 10.0  # how often a wait prints its reason
+
+
+def is_idle(cib: Cib) -> bool:
+    """Ask the DC whether it is idle. The CIB shows an action only after it has begun."""
+    if not (dc := cib.names.get(cib.root.get("dc-uuid", ""))):
+        return False
+    answer = fromstring(cli.run("crmadmin", "--status", dc, "--output-as=xml", timeout_s=DC_TIMEOUT_S))
+    return any(element.get("state") == "S_IDLE" for element in answer.iter())
+
+
+def has_probation(status: Status) -> bool:
+    conditions = status.conditions.get(status.primary.node or "", ()) if status.primary else ()
+    return any(condition.code is Code.PEER_ON_PROBATION for condition in conditions)
+
+
+def end_probation(client: Client, status: Status) -> None:
+    """Let a peer on probation rejoin. A command that waits for that peer before it demotes the primary must do so."""
+    if has_probation(status):
+        with suppress(Unavailable, OutcomeUnknown):  # the caller asks again while it waits
+            client._run(Request("m", "readmit", ()))
 
 
 def wait_until(why_wait: Callable[[], str], wait_s: float, hint: str = "") -> None:

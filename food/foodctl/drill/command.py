@@ -15,6 +15,7 @@ from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.client.status import NodeStatus
 from food.client.target import Target
 from food.conditions.entry import Trait
+from food.foodctl.cluster.ban_check import restart_on, side_effects
 from food.foodctl.cluster.observer import Observer, wait_until
 from food.foodctl.cluster.view import ClusterView
 from food.foodctl.doctor.checks.run import run_checks
@@ -40,7 +41,6 @@ from food.foodctl.interface import (
     report_error,
 )
 from food.foodctl.messages import warn
-from food.foodctl.pacemaker.ban_check import restart_on, side_effects
 from food.foodctl.pacemaker.temporary_constraints import Purpose, delete_leftovers
 from food.foodctl.promoted_role import choose_target, move, read_clone
 from food.foodctl.setup.command import offer_plan

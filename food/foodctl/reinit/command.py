@@ -12,12 +12,12 @@ from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.client.target import Target
 from food.foodctl import endpoints, members
+from food.foodctl.cluster.ban_check import check_bans, restart_on
 from food.foodctl.cluster.observer import Observer
 from food.foodctl.cluster.view import ClusterView
 from food.foodctl.facts.causes import joined
 from food.foodctl.interface import REINIT_S, OperatorClient, confirm, make_client, print_result
 from food.foodctl.messages import warn
-from food.foodctl.pacemaker.ban_check import check_bans, restart_on
 from food.foodctl.pacemaker.temporary_constraints import (
     Purpose,
     ban,

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from food.client.errors import FoodError, OutcomeUnknown, Refused
 from food.conditions.catalog import Code
-from food.foodctl.baseline import Baseline
+from food.foodctl.cluster.baseline import Baseline
 from food.foodctl.cluster.observer import Observer
 from food.foodctl.cluster.view import ClusterView
 from food.foodctl.interface import RESTART_S, SWITCHOVER_S, confirm, make_client, print_result

@@ -1,4 +1,4 @@
-"""Plan a rolling restart from the view: the order, the rules for each step, and what to tell the operator."""
+"""Plan a rolling restart: the order of the nodes, the rules for each step, and what to tell the operator."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from typing import NamedTuple
 from food.client.errors import Refused
 from food.conditions.catalog import Code
 from food.conditions.entry import Trait
+from food.foodctl.cluster.ban_check import SideEffects, Step, check_bans
 from food.foodctl.cluster.view import ClusterView
 from food.foodctl.facts.causes import joined
 from food.foodctl.interface import RESTART_S
-from food.foodctl.pacemaker.ban_check import SideEffects, Step, check_bans
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, preference
 from food.foodctl.promoted_role import choose_target
 from food.pacemaker.facts.scheduler import Scheduler

@@ -10,7 +10,7 @@ from typing import Any
 
 from food.client.errors import FoodError, Refused, Unavailable
 from food.client.text import escape_line
-from food.foodctl.baseline import Baseline
+from food.foodctl.cluster.baseline import Baseline
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.checks.suggestions import suggestions
 from food.foodctl.doctor.command import ENDANGERED

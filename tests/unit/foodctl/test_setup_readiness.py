@@ -7,7 +7,7 @@ import pytest
 
 from food.client.errors import Unavailable
 from food.client.status import Status
-from food.foodctl.baseline import Baseline
+from food.foodctl.cluster.baseline import Baseline
 from food.foodctl.health.evaluation import CRITICAL, OK, WARNING, Health
 from food.foodctl.setup import readiness
 from food.pacemaker import cli

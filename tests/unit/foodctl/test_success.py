@@ -13,7 +13,7 @@ from unit.foodctl.restart.model import Model
 from food.client.errors import Unavailable
 from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Kind, Severity, Trait
-from food.foodctl.baseline import Baseline
+from food.foodctl.cluster.baseline import Baseline
 from food.foodctl.facts import gather
 from food.foodctl.health.evaluation import evaluate_status
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED

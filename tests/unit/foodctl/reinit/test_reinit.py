@@ -29,8 +29,8 @@ from food.daemon.storage.opening import open_store
 from food.daemon.storage.store import Store
 from food.foodctl import members, promoted_role
 from food.foodctl.cluster import observer
+from food.foodctl.cluster.ban_check import SideEffects
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, USAGE
-from food.foodctl.pacemaker.ban_check import SideEffects
 from food.foodctl.reinit import command, location
 from food.foodctl.reinit.data_directory import DataDirectory
 from food.guardian.startup.store_location import record_location

@@ -18,8 +18,8 @@ from food.client.status import MemberStatus, NodeStatus, Status, Trouble
 from food.conditions.catalog import Code
 from food.foodctl import promoted_role, switchover
 from food.foodctl.cluster import observer
+from food.foodctl.cluster.ban_check import SideEffects
 from food.foodctl.pacemaker import temporary_constraints
-from food.foodctl.pacemaker.ban_check import SideEffects
 from food.foodctl.restart import command, plan
 from food.pacemaker import cli
 from food.pacemaker.cib import Cib

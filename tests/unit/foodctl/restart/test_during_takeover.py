@@ -4,7 +4,7 @@ import pytest
 from support.foodctl import Foodctl
 from unit.foodctl.restart.model import ACTION_POINTS, Model
 
-from food.foodctl.baseline import Baseline
+from food.foodctl.cluster.baseline import Baseline
 from food.foodctl.facts.gather import from_status
 from food.foodctl.health.evaluation import OK, Health
 from food.foodctl.interface import REFUSED
