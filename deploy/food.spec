@@ -59,6 +59,7 @@ systemd-tmpfiles --create food.conf
 /usr/bin/foodctl
 /usr/lib/firewalld/services/food.xml
 /usr/lib/firewalld/services/food-client.xml
+/usr/lib/food
 /usr/lib/ocf/resource.d/food
 /usr/lib/systemd/system/food@.service
 /usr/lib/systemd/system/food-backup@.service

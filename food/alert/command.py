@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import subprocess
 import sys
-import syslog
 import time
 from pathlib import Path
 from xml.etree import ElementTree
 
+from food.alert import compose, mailer
+from food.alert.compose import Message
 from food.alert.record import SharedRecord
 from food.alert.view import View, build_view
-from food.alert.watch import Mail, Watch
-from food.pacemaker import cli, instances
+from food.alert.watch import Watch
+from food.pacemaker import cli, instances, mail_alert
 from food.pacemaker.cib import Cib
 from food.pacemaker.fencing_history import HISTORY_COMMAND, FencingHistory
 from food.shared.errors import Unavailable
@@ -25,10 +24,8 @@ EXIT_USAGE = 2
 CONTROLLER = b"pacemaker-contr\n"  # as /proc/PID/comm abbreviates it
 POLL_S = 1.0
 CLAIM_S = 2.0  # the node that was the sender until this one's claim may be about to record a mail
-MAILER_TIMEOUT_S = 60.0
-OUTPUT_BYTES_MAX = 500  # of the mailer's, in the log
 RETRY_S = 30.0
-RECLAIM_S = 2 * MAILER_TIMEOUT_S  # the node with the latest claim may have lost its watch
+RECLAIM_S = 2 * mailer.TIMEOUT_S  # the node with the latest claim may have lost its watch
 FAILED_LOOKS_MAX = 30  # in a row
 WATCH_S_MAX = 10 * 3600  # the registered timeout must cover this twice, because one alert waits behind the watch
 
@@ -57,12 +54,15 @@ def _is_pacemaker_stopping() -> bool:
 
 
 class Alert:
-    def __init__(self, resource: str, recipient: str, mailer: str) -> None:
+    def __init__(self, resource: str, recipient: str, command: str) -> None:
         self._resource = resource
         self._recipient = recipient
-        self._mailer = mailer
+        self._command = command
         self._local = cli.run("crm_node", "--name").strip()
         self._shared = SharedRecord(resource, recipient, self._local)
+        self._failure_name = mail_alert.attribute_name(resource, mail_alert.FAILURE_ATTRIBUTE, recipient)
+        self._failure = ""  # that attribute's value on this node
+        self._has_tried = False  # whether this process has run the mailer
         self._watch = Watch(time.monotonic())
         self._send_at = 0.0
         self._claim_at = 0.0
@@ -92,6 +92,7 @@ class Alert:
         view = self._read_view(cib)
         if view is None:
             return True
+        self._failure = cib.attributes(self._local).get(self._failure_name, "")
         now = time.monotonic()
         record = self._watch.update(view, stored, now)
         if not self._may_send(now):
@@ -99,16 +100,22 @@ class Alert:
         if self._shared.read() != stored:  # the former sender has recorded a mail, and has withdrawn since
             return False
         self._shared.write(record, view.online)
-        if mail := self._watch.next_mail(view, record, now):
-            self._send(mail, view)
-        return self._watch.is_idle and self._shared.is_delivered  # the next alert would not know what this one sent
+        mail = self._watch.next_mail(view, record, now)
+        if mail and self._send(mail.message):
+            self._shared.write(mail.record, view.online)
+        if not self._watch.is_idle or not self._shared.is_delivered:  # the next alert would not know what this one sent
+            return False
+        if self._failure and not self._has_tried:  # otherwise the condition would outlast the repair
+            self._shared.withdraw()  # a mailer that hangs must not hold up the other nodes
+            self._send(compose.about_repair(view, self._local))
+        return True
 
     def _read_view(self, cib: Cib) -> View | None:
         """Return the cluster's state, or None if the resource does not exist."""
         resource = next((one for one in cib.resources if one.id == self._resource), None)
         if resource is None:
             return None
-        return build_view(cib, resource, FencingHistory(ElementTree.fromstring(cli.run(*HISTORY_COMMAND))))
+        return build_view(cib, resource, FencingHistory(ElementTree.fromstring(cli.run(*HISTORY_COMMAND))), time.time())
 
     def _may_send(self, now: float) -> bool:
         """Claim the sending if it is time to, and return whether this node is the sender."""
@@ -118,23 +125,15 @@ class Alert:
             self._send_at = now + CLAIM_S
         return now >= self._send_at and self._shared.is_sender()
 
-    def _send(self, mail: Mail, view: View) -> None:
-        if error := self._run_mailer(mail):
-            syslog.syslog(syslog.LOG_ERR, f"food alert: mail failed, next attempt in {RETRY_S:g} s: {error}")
-            self._shared.withdraw()  # another node's mailer may work
+    def _send(self, message: Message) -> bool:
+        """Run the mailer, tell the other nodes whether it works, and return whether it has accepted the mail."""
+        failure = mailer.send(self._command, self._recipient, *message)
+        self._has_tried = True
+        if failure:
             self._claim_at = self._send_at = time.monotonic() + RETRY_S
-            return
-        self._shared.write(mail.record, view.online)
-
-    def _run_mailer(self, mail: Mail) -> str:
-        """Hand a mail to the mailer, and return why that failed, or ""."""
-        argv = ["sh", "-c", self._mailer, "food-alert", f"{self._resource}: {mail.subject}", self._recipient]
-        text = f"{mail.text}\n".encode(errors="replace")
-        # A pipe would make this wait for a process that the mailer leaves behind. A file would need disk space.
-        with open(os.memfd_create("mailer"), "rb") as output:
-            try:
-                subprocess.run(argv, input=text, stdout=output, stderr=output, timeout=MAILER_TIMEOUT_S, check=True)
-            except subprocess.SubprocessError as error:
-                output.seek(0)
-                return f"{error} {output.read(OUTPUT_BYTES_MAX).decode(errors='replace')}"
-        return ""
+            self._shared.withdraw()  # another node's mailer may work
+        if failure != self._failure:
+            with contextlib.suppress(Unavailable):  # a mail that was sent must still be recorded
+                action = f"--update={failure}" if failure else "--delete"
+                cli.run("attrd_updater", f"--name={self._failure_name}", f"--node={self._local}", action)
+        return not failure

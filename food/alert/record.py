@@ -7,12 +7,12 @@ forgets a node's values when that node leaves, so each node has a copy of the re
 from __future__ import annotations
 
 import re
-import zlib
 from urllib.parse import parse_qsl, urlencode
 
 from food.alert.watch import Record
 from food.pacemaker import cli
 from food.pacemaker.facts.queries import NO_SUCH_ATTRIBUTE_CODES
+from food.pacemaker.mail_alert import attribute_name
 
 VALUE_LINE = re.compile(r'^name="[^"]*" host="([^"]*)" value="(.+)"$', re.MULTILINE)
 
@@ -21,9 +21,8 @@ class SharedRecord:
     """The record for one recipient, as the node `local` reads and writes it."""
 
     def __init__(self, resource: str, recipient: str, local: str) -> None:
-        suffix = f"{zlib.crc32(recipient.encode(errors='replace')):08x}"
-        self._record_name = f"{resource}-mailed-{suffix}"  # VERSION KEY=VALUE,KEY=VALUE
-        self._claim_name = f"{resource}-mailer-{suffix}"  # a number, while the node offers to send
+        self._record_name = attribute_name(resource, "mailed", recipient)  # VERSION KEY=VALUE,KEY=VALUE
+        self._claim_name = attribute_name(resource, "mailer", recipient)  # a number, while the node offers to send
         self._local = local
         self._copies: dict[str, str] = {}  # by node, as last read or written
         self._version = 0

@@ -4,10 +4,27 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from food.conditions import timeline
+from food.conditions.catalog import Code
+from food.conditions.entry import Kind
+from food.conditions.timeline import Event
 from food.pacemaker import instances
 from food.pacemaker.cib import Cib, Resource
 from food.pacemaker.fencing_history import FencingHistory, completed_at
+from food.pacemaker.mail_alert import TEST_ATTRIBUTE
 from food.pacemaker.tools import Fields
+
+RECENT_S = 300  # an older row of the timeline explains nothing that happens now
+# A node that Pacemaker has promoted accepts no writes with one of these.
+NOT_SERVING = {
+    Code.IMPORT_UNFINISHED,
+    Code.NO_PRIMARY,
+    Code.PROMOTION_LOST,
+    Code.ROLE_LENT,
+    *(code for code in Code if code.value.kind is Kind.WRITES),
+}
+# With any other code, a primary is critical because writes wait.
+CRITICAL_BUT_SERVING = {Code.CERTIFICATE_EXPIRED, Code.DISK_DAMAGED, Code.GROWTH_REFUSED}
 
 
 @dataclass(frozen=True)
@@ -21,22 +38,64 @@ class NodeView:
     failure_reason: str = ""
     fenced_s: int = 0  # when its latest successful fencing ended, in Unix time by this node's clock
 
+    @property
+    def known_codes(self) -> set[Code]:
+        return {*map(Code.parse, self.codes)}
+
+    @property
+    def would_serve(self) -> bool:
+        """Whether the node accepts writes, provided that it is the primary."""
+        codes = self.known_codes
+        if not self.health or codes & NOT_SERVING:
+            return False
+        return self.health != "critical" or bool(codes & CRITICAL_BUT_SERVING)
+
 
 @dataclass(frozen=True)
 class View:
+    resource: str
+    cluster: str
+    now_s: float  # in Unix time
     primary: str  # the node that Pacemaker has promoted, or ""
     nodes: dict[str, NodeView]
+    events: list[Event]  # the timeline's newest row of each kind, oldest first
+    test: str  # identifies the request for a test mail, if there is one
 
     @property
     def online(self) -> list[str]:
         return [name for name, node in self.nodes.items() if node.is_online]
 
+    @property
+    def writer(self) -> str:
+        """The node that accepts writes, or "". After a takeover, Pacemaker has not promoted that node yet."""
+        interim = [name for name, node in self.nodes.items() if Code.INTERIM_PRIMARY in node.known_codes]
+        return next((name for name in (*interim, self.primary) if name and self.nodes[name].would_serve), "")
 
-def build_view(cib: Cib, resource: Resource, fencing: FencingHistory) -> View:
+    def recent_events(self) -> list[Event]:
+        return [event for event in self.events if self.now_s - event.at_ms / 1000 <= RECENT_S]
+
+    def last_time_alone(self) -> Event | None:
+        """Return the row of a time on one disk that has ended recently, if there is one."""
+        ended = [event for event in self.events if event.alone_ms > 0]
+        return ended[-1] if ended and self.now_s - (ended[-1].at_ms + ended[-1].alone_ms) / 1000 <= RECENT_S else None
+
+
+def build_view(cib: Cib, resource: Resource, fencing: FencingHistory, now_s: float) -> View:
     names = sorted({*cib.names.values()} - cib.remote_nodes())
     promoted = [name for name in names if instances.instance(cib, resource, name) is instances.Instance.PROMOTED]
     nodes = {name: _node_view(cib, resource, fencing, name) for name in names}
-    return View(promoted[0] if len(promoted) == 1 else "", nodes)
+    attributes = [cib.attributes(name) for name in names if nodes[name].is_online]
+    timelines = (one.get(f"{resource.id}-{timeline.ATTRIBUTE}", "") for one in attributes)
+    events = timeline.merge_events(event for text in timelines for event in timeline.parse_attribute(text))
+    return View(
+        resource=resource.id,
+        cluster=cib.option("cluster-name") or ", ".join(names),
+        now_s=now_s,
+        primary=promoted[0] if len(promoted) == 1 else "",
+        nodes=nodes,
+        events=timeline.merge_events({event.kind: event for event in events}.values()),
+        test=max((one.get(f"{resource.id}-{TEST_ATTRIBUTE}", "") for one in attributes), default=""),
+    )
 
 
 def _node_view(cib: Cib, resource: Resource, fencing: FencingHistory, node: str) -> NodeView:

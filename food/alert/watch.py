@@ -1,4 +1,4 @@
-"""Compare a cluster's facts with the record of what has been mailed, and compose the mails.
+"""Compare a cluster's facts with the record of what has been mailed, and decide which mail is due.
 
 This module does no I/O: the time is passed in.
 """
@@ -7,31 +7,41 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from food.alert import compose
+from food.alert.compose import Due, Message
 from food.alert.facts import (
     DEGRADED,
+    DOWN,
     OPEN,
     OUT_OF_SERVICE,
+    OUTAGE,
+    OUTAGE_S,
     PLANNED_S,
     PRIMARY,
+    RESUMED,
+    TEST,
     Fact,
+    event_facts,
+    event_id,
     find_facts,
     is_hidden,
-    problem_headline,
 )
 from food.alert.view import View
+from food.conditions.timeline import Event, EventKind
 
 GATHER_S = 5  # whatever becomes due within this time shares a mail
-GATHER_S_MAX = 20  # while the reason for a failure is unknown
+GATHER_S_MAX = 20  # while the reason for a failure, or its effect, is unknown
+EVENT_S_MAX = 15  # the timeline's row follows a promotion, but a daemon of an older release publishes none
 RESOLVED_S = 30  # a problem that returns sooner has not ended
 SAME_FENCING_S = 10  # each node's history has the time at which that node learned of a fencing
 PROMOTE_S = 60  # no alert follows the end of a promote, which may come this long after the last change of an attribute
+EXPLAINED = "explained"  # the record's key for the row that the last mail about the primary has quoted
 
 Record = dict[str, str]  # the value that was last mailed for each fact's key
 
 
 class Mail(NamedTuple):
-    subject: str
-    text: str
+    message: Message
     record: Record  # to be stored once the mail is sent
 
 
@@ -39,10 +49,9 @@ class Watch:
     """Tracks how long each difference between the facts and the record has lasted."""
 
     def __init__(self, now: float) -> None:
-        self._new_since: dict[str, float] = {}  # of the facts that the record lacks
+        self._new_since: dict[tuple[str, str], float] = {}  # by key and value, of the facts that the record lacks
         self._gone_since: dict[str, float] = {}  # of the recorded problems that no node reports
-        self._due: dict[str, Fact] = {}  # they stay until they are mailed, even if they end while the mailer fails
-        self._last_views: dict[str, View] = {}  # the last one that showed each due fact
+        self._due: dict[str, Due] = {}  # they stay until they are mailed, even if they end while the mailer fails
         self._resolved: list[str] = []
         self._gathering_since: float | None = None
         self._degraded_at = now  # when a member was last out of service, as far as this watch knows
@@ -56,29 +65,41 @@ class Watch:
 
     def update(self, view: View, stored: Record | None, now: float) -> Record:
         """Take in the cluster's state, and return the record with the changes that need no mail."""
-        facts = find_facts(view)
         record = _with_silent_changes(stored, view)
-        if any(key.startswith("lost@") for key in record):  # a fenced node looks like one that has shut down
-            facts[DEGRADED] = OUT_OF_SERVICE
+        facts = self._find_facts(view, record)
         if DEGRADED in facts:
             self._degraded_at = now
         self._awaits_promote = not view.primary and now - self._began_at < PROMOTE_S
 
-        new = {key: fact for key, fact in facts.items() if record.get(key) != fact.value}
-        self._new_since = {key: self._new_since.get(key, now) for key in new}
-        self._due |= {key: fact for key, fact in new.items() if now - self._new_since[key] >= fact.lasting_s}
-        self._due = {key: fact for key, fact in self._due.items() if record.get(key) != fact.value}
-        self._last_views = {key: view if key in new else self._last_views[key] for key in self._due}
+        new = {(key, fact.value): fact for key, fact in facts.items() if record.get(key) != fact.value}
+        self._new_since = {pair: self._new_since.get(pair, now) for pair in new}
+        for pair, fact in new.items():
+            lasted_s = now - self._new_since[pair]
+            if lasted_s >= fact.lasting_s:
+                self._due[fact.key] = Due(fact, view.now_s - lasted_s, view)
+        self._due = {key: due for key, due in self._due.items() if record.get(key) != due.fact.value}
 
         gone = [key for key, value in record.items() if value == OPEN and key not in facts and not is_hidden(key, view)]
         self._gone_since = {key: self._gone_since.get(key, now) for key in gone}
         self._resolved = [key for key in gone if self._is_resolved(key, now)]
 
-        if not self._resolved and not self._due.keys() - {PRIMARY}:
+        if not self._resolved and not self._due_problems():
             self._gathering_since = None
         elif self._gathering_since is None:
             self._gathering_since = now
         return record
+
+    def _find_facts(self, view: View, record: Record) -> dict[str, Fact]:
+        """Return the view's facts, with those that follow from what has been mailed, or is about to be."""
+        facts = find_facts(view)
+        if any(key.startswith("lost@") for key in record):  # a fenced node looks like one that has shut down
+            facts[DEGRADED] = OUT_OF_SERVICE
+        follows_fault = DEGRADED in record or any(due.fact.is_node_fault for due in self._due.values())
+        if OUTAGE in facts and follows_fault:
+            facts[OUTAGE] = facts[OUTAGE]._replace(lasting_s=OUTAGE_S)
+        if OUTAGE not in facts and record.get(OUTAGE) == DOWN:
+            facts[OUTAGE] = RESUMED
+        return facts
 
     def _is_resolved(self, key: str, now: float) -> bool:
         gone_s = now - self._gone_since[key]
@@ -86,43 +107,67 @@ class Watch:
         is_settled = now - self._degraded_at >= RESOLVED_S
         return gone_s >= (RESOLVED_S if is_settled else PLANNED_S)
 
+    def _due_service(self) -> list[Due]:
+        """Return what is due about a new primary and the end of an outage. That waits for no problem."""
+        return [due for due in self._due.values() if due.fact.key == PRIMARY or due.fact == RESUMED]
+
+    def _due_problems(self) -> list[Due]:
+        return [due for due in self._due.values() if due.fact.key not in (PRIMARY, TEST) and due.fact != RESUMED]
+
     def next_mail(self, view: View, record: Record, now: float) -> Mail | None:
         """Return the mail that is due after the last `update`, if any."""
-        if fact := self._due.get(PRIMARY):
-            former = f" Before that, it was {record[PRIMARY]}." if PRIMARY in record else ""
-            return Mail(fact.headline, f"The primary is {fact.value}.{former}", record | {PRIMARY: fact.value})
-        if self._gathering_since is None or now - self._gathering_since < self._gather_s(view):
-            return None
-        headlines = [fact.headline for fact in self._due.values()]
-        headlines += map(_resolved_headline, self._resolved)
-        record = {key: value for key, value in record.items() if key not in self._resolved}
-        for fact in self._due.values():
-            record |= _entries_for(fact)
-        lines = [*self._describe_nodes(view), *self._describe_ended_problems()]
-        return Mail("; ".join(dict.fromkeys(headlines)), "\n".join(lines), record)
+        if test := self._due.get(TEST):
+            return Mail(compose.about_test(test.view), {PRIMARY: test.view.primary} | record | _entries_for(test.fact))
+        return self._mail_about_service(view, record) or self._mail_about_problems(view, record, now)
 
-    def _gather_s(self, view: View) -> int:
+    def _mail_about_service(self, view: View, record: Record) -> Mail | None:
+        if not (due := self._due_service()):
+            return None
+        primary = self._due[PRIMARY].fact.value if PRIMARY in self._due else ""
+        event = _explanation(due[0].view, record, primary)
+        is_current = all(one.view is view for one in due)
+        # After a takeover, the promote comes later than the end of the outage, and shares its mail if it comes soon.
+        is_complete = event and view.writer and view.primary
+        if is_current and not is_complete and view.now_s - due[0].noticed_s < EVENT_S_MAX:
+            return None
+        message = compose.about_primary(view, due, record.get(PRIMARY, ""), event)
+        record = record | {one.fact.key: one.fact.value for one in due}
+        if event:
+            record[EXPLAINED] = event_id(event)
+            for fact in event_facts([event]):
+                record |= _entries_for(fact)
+        return Mail(message, record)
+
+    def _mail_about_problems(self, view: View, record: Record, now: float) -> Mail | None:
+        if self._gathering_since is None or now - self._gathering_since < self._gather_s(view, record):
+            return None
+        due = self._due_problems()
+        record = {key: value for key, value in record.items() if key not in self._resolved}
+        for one in due:
+            record |= _entries_for(one.fact)
+        if not view.writer:  # the subject says so
+            record[OUTAGE] = DOWN
+        return Mail(compose.about_problems(view, due, self._resolved), record)
+
+    def _gather_s(self, view: View, record: Record) -> int:
+        if any(due.fact.key == OUTAGE for due in self._due_problems()):
+            return 0
+        if not view.writer and record.get(OUTAGE) != DOWN:  # a failover may be about to end
+            return GATHER_S_MAX
         reasons = [node.failure_reason for name, node in view.nodes.items() if f"failed@{name}" in self._due]
         return GATHER_S if all(reasons) else GATHER_S_MAX
 
-    def _describe_nodes(self, view: View) -> list[str]:
-        lines = []
-        for name, node in view.nodes.items():
-            if node.health:
-                lines.append(f"{name}: {node.health}: {node.state}")
-            else:
-                lines.append(f"{name}: {'food does not run' if node.is_online else 'offline'}")
-            if f"failed@{name}" in self._due:
-                lines.append(f"{name}: last failure: {node.failure_reason or 'see the system log there'}")
-        return lines
 
-    def _describe_ended_problems(self) -> list[str]:
-        """Describe the nodes as they were during each due problem that they no longer report."""
-        lines = []
-        for key, fact in self._due.items():
-            if fact.value == OPEN and key not in self._new_since:
-                lines += ["", f"Earlier ({fact.headline}):", *self._describe_nodes(self._last_views[key])]
-        return lines
+def _explanation(view: View, record: Record, primary: str) -> Event | None:
+    """Return the timeline's row for the promotion of `primary`, or without one, for the end of an outage."""
+    events = view.recent_events()
+    if primary:
+        events = [event for event in events if event.kind == EventKind.PROMOTION]
+    if not events or event_id(events[-1]) == record.get(EXPLAINED):
+        return None
+    if primary:
+        return events[-1] if events[-1].node == primary else None
+    return events[-1] if events[-1].pause_ms >= OUTAGE_S * 1000 else None
 
 
 def _with_silent_changes(stored: Record | None, view: View) -> Record:
@@ -132,6 +177,8 @@ def _with_silent_changes(stored: Record | None, view: View) -> Record:
         is_recorded = abs(node.fenced_s - int(record.get(f"fenced@{name}", 0))) <= SAME_FENCING_S
         if node.fenced_s and (is_history or is_recorded or f"lost@{name}" in record):
             record[f"fenced@{name}"] = str(node.fenced_s)
+    if DEGRADED in record:  # the operator knows of a fault, and has not heard of its end yet
+        record |= {fact.key: fact.value for fact in event_facts(view.recent_events())}
     # The next loss of a node that is back needs another mail. A removed node never comes back.
     offline = {f"lost@{name}" for name, node in view.nodes.items() if not node.is_online}
     return {key: value for key, value in record.items() if not key.startswith("lost@") or key in offline}
@@ -140,13 +187,9 @@ def _with_silent_changes(stored: Record | None, view: View) -> Record:
 def _entries_for(fact: Fact) -> Record:
     """Return what a mailed fact adds to the record: itself, and what the operator now knows as well."""
     entries = {fact.key: fact.value}
-    event, _, node = fact.key.partition("@")
-    if event == "fenced":
-        entries[f"lost@{node}"] = "lost"
-    if event in ("failed", "fenced", "lost"):  # so the next mail is the one that says that the member is back
+    if fact.key.startswith("fenced@"):
+        entries[f"lost@{fact.node}"] = "lost"
+    # So the next mail is the one that says that the member is back.
+    if fact.is_node_fault or (fact.event and fact.event.alone_ms):
         entries[DEGRADED] = OPEN
     return entries
-
-
-def _resolved_headline(key: str) -> str:
-    return "all members are back" if key == DEGRADED else f"resolved: {problem_headline(key)}"

@@ -49,6 +49,14 @@ def add_setup(commands: Commands) -> None:
         "replaces this value only if it is longer",
     )
     setup.add_argument(
+        "--mail",
+        action="append",
+        default=[],
+        metavar="ADDRESS",
+        help="mail each fault and each change of the primary to this address, and send a test mail now. Repeat the "
+        "option for several addresses, which replace the earlier ones",
+    )
+    setup.add_argument(
         "--shorten-delay",
         action="store_true",
         help="also lower fencing delays and failover_s if they are longer than the fence device needs",

@@ -1,4 +1,4 @@
-"""Report faults of the cluster's fence devices, fencing levels and quorum device as health conditions.
+"""Report faults of the cluster's fence devices, fencing levels and quorum device, and of its mail, as conditions.
 
 Invariant: the guardian does not interpret that configuration. A child process runs the doctor's own checks
 (food/pacemaker/checks/fencing_health.py), so `foodctl check` agrees with the doctor. That process is expensive, so
@@ -29,6 +29,7 @@ CIB_PATHS = (
     "/cib",
     "/cib/status//lrm_resource[@class='stonith']/lrm_rsc_op[@rc-code != 0][@rc-code != 7][@op-status != -1]",
     "/cib/status//nvpair[starts-with(@name, 'fail-count-')]",
+    "/cib/status//nvpair[contains(@name, '-mail-failure-')]",
 )
 CIB_FIELDS = ("admin_epoch", "epoch", "id", "rc-code", "value")  # each change of the configuration raises the epoch
 QUERY_CIB = ["cibadmin", "--query", "--no-children", "--xpath", " | ".join(CIB_PATHS)]

@@ -1,13 +1,15 @@
-"""Print this node's conditions about the fencing, as JSON pairs of code and text, for food/guardian/fencing_watch.py.
+"""Print this node's conditions about the fencing and the mail, as JSON pairs of code and text.
 
-The arguments are the resource's ID and its members' nodes. The process also publishes this machine's inventory, because
-it has the CIB at hand, and runs whenever that or the membership has changed.
+food/guardian/fencing_watch.py runs this whenever the CIB's configuration or the membership has changed, and regularly
+while there is a condition. The arguments are the resource's ID and its members' nodes. The process also publishes this
+machine's inventory, because it has the CIB at hand.
 """
 
 import json
 import sys
 from dataclasses import replace
 
+from food.pacemaker import mail_alert
 from food.pacemaker.checks import fencing_health, node_needs
 from food.pacemaker.facts import queries, scheduler
 from food.pacemaker.facts.model import FoodResource, food_resources
@@ -18,6 +20,9 @@ def main() -> int:
     facts = queries.read_cluster()
     facts = replace(facts, foods=[FoodResource(one, {}, members) for one in food_resources(facts.cib, name)])
     facts = queries.add_device_facts(queries.add_votes(scheduler.add_locations(facts)))
-    print(json.dumps([(str(one.code), one.text) for one in fencing_health.conditions(facts)]))
+    mail_failures = [*mail_alert.failures(facts.cib, name)]
+    print(json.dumps([(str(one.code), one.text) for one in (*fencing_health.conditions(facts), *mail_failures)]))
+    if mail_failures:  # this node's mailer may work, or may have been repaired
+        mail_alert.run_here()
     node_needs.publish_inventory(facts.cib)
     return 0

@@ -1,7 +1,10 @@
-"""Set up the alert as a version's monitoring.md says, with a `mail` that writes to a file, and read the mails."""
+"""Set up the alert as monitoring.md says, with a `mail` that writes to a file, and read the mails."""
 
 from cluster.page_reader import code_blocks
+from support.mails import gist
 from support.paths import ROOT
+
+from food.foodctl.interface import SETUP_S
 
 MAILBOX = "/var/log/mailbox"  # survives a power loss
 BROKEN = "/run/mail-fails"  # while this file exists
@@ -9,10 +12,10 @@ REFUSED = "/var/log/mails-refused"
 # In place of `mail -s SUBJECT RECIPIENT`.
 MAIL = f"""#!/bin/sh
 [ ! -e {BROKEN} ] || {{ echo "$2" >>{REFUSED}; exit 75; }}
-echo "$(date +%s.%N)|$3|$2|$(tr '\\n' ' ')" >>{MAILBOX}
+echo "$(date +%s.%N)|$3|$2|$(tr '\\n' '\\t')" >>{MAILBOX}
 """
 FALLBACK = "`food alert` fails"
-WATCHES = "/usr/local/sbin/food-alert"  # in the command line of each running alert
+WATCHES = "/food/alert-agent|/food-alert"  # in the command line of each running alert
 
 
 class Mailbox:
@@ -23,13 +26,18 @@ class Mailbox:
             cluster.sh(node, "install -m 755 /dev/stdin /usr/bin/mail", input=MAIL)
             cluster.sh(node, f"install -o hacluster /dev/null {MAILBOX}; install -o hacluster /dev/null {REFUSED}")
 
-    def install(self, *nodes, tree=ROOT):
-        script = (tree / "deploy/recipes/alert-agent.sh").read_text()
-        for node in nodes:
-            self.cluster.sh(node, f"cd /run; cat >alert-agent.sh; {_commands(tree)[0]}", input=script)
+    def register(self):
+        """Run the manual's command, and take its test mail."""
+        self.cluster.sh(self.cluster.primary(), f"{_commands(ROOT)[0].strip()} --yes", timeout_s=SETUP_S)
+        assert self.take() == [f"test mail; {self.cluster.primary()} is primary"]
 
-    def register(self, tree=ROOT):
-        self.cluster.operator("sh", "-ec", _commands(tree)[1])
+    def register_copied_script(self, tree):
+        """Follow the manual of 0.10.0, which is checked out in `tree`."""
+        install, register = _commands(tree)
+        script = (tree / "deploy/recipes/alert-agent.sh").read_text()
+        for node in self.cluster.hosts:
+            self.cluster.sh(node, f"cd /run; cat >alert-agent.sh; {install}", input=script)
+        self.cluster.operator("sh", "-ec", register)
 
     def new(self):
         """Return the subject and the text of the mails that any node has sent since the last `take`, oldest first."""
@@ -38,7 +46,7 @@ class Mailbox:
             line.split("|", 3) for line in sorted(line for path in paths for line in path.read_text().splitlines())
         ]
         assert all(recipient == "ops@example.com" for _, recipient, _, _ in mails)
-        return [(subject, text) for _, _, subject, text in mails[self._taken :]]
+        return [(subject, text.replace("\t", "\n")) for _, _, subject, text in mails[self._taken :]]
 
     def wait(self, words):
         """Wait for a new mail with these words in its subject, and return its text."""
@@ -55,15 +63,14 @@ class Mailbox:
         return [node for node in self.cluster.on() if self.cluster.lab.pids_of(node, WATCHES)]
 
     def take(self):
-        """Wait until no alert runs, so that no more mail is to come. Return the new mails' subjects."""
+        """Wait until no alert runs, so that no more mail is to come. Return the gist of each new mail."""
         self.cluster.wait(lambda: not self.watching_nodes(), "the end of all alerts")
         mails = self.new()
         self._taken += len(mails)
-        print(*mails, sep="\n")
-        return [subject.removeprefix("food: ") for subject, _ in mails]
+        print(*(f"Subject: {subject}\n\n{text}" for subject, text in mails), sep="\n")
+        return [gist(subject) for subject, _ in mails]
 
 
 def _commands(tree):
     page = (tree / "deploy/handbook/guides/monitoring.md").read_text()
-    install, register = (code for _, kind, code in code_blocks(page, "Use Pacemaker's tools") if kind == "sh")
-    return install, register
+    return [code for _, kind, code in code_blocks(page, "Use Pacemaker's tools") if kind == "sh"]

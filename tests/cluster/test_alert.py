@@ -32,16 +32,13 @@ def mailbox(tmp_path_factory):
     with takeovers.cluster_for("pair", tmp_path_factory.mktemp("pair"), takeovers.TAKEOVER) as cluster:
         takeovers.wait_takeover_ready(cluster)
         mailbox = Mailbox(cluster)
-        mailbox.install(*cluster.hosts)
         mailbox.register()
-        mailbox.wait("is primary")
-        assert mailbox.take() == [f"{cluster.primary()} is primary"]
         recipes.assert_sane(cluster)
         for node in cluster.hosts:
             cluster.sh(node, FAILED_UPLOAD)
         for node in cluster.hosts:
-            assert "not uploaded" in mailbox.wait(f"backup_failed on {node}")
-        assert headlines(mailbox.take()) == ["backup_failed on n1", "backup_failed on n2"]
+            assert "not uploaded" in mailbox.wait(f"backup failed on {node}")
+        assert headlines(mailbox.take()) == ["backup failed on n1", "backup failed on n2"]
         assert "food-mail" not in cluster.sh("n1", "cibadmin --query"), "the record would make the scheduler run"
         yield mailbox
 
@@ -96,20 +93,20 @@ def test_a_crash_is_mailed_with_its_cause_and_its_end(pair, mailbox):
     backup = other(pair, primary)
     pair.kill(primary)
     assert "signal" in mailbox.wait("failed")
-    assert sorted(mailbox.take()) == [BACK, f"failed on {primary}", f"{backup} is primary"]
+    assert sorted(mailbox.take()) == [BACK, f"food failed on {primary}", f"{backup} is primary"]
 
     pair.kill(primary)  # which is now the backup node
     assert "signal" in mailbox.wait("failed")
-    assert mailbox.take() == [f"failed on {primary}", BACK]
+    assert mailbox.take() == [f"food failed on {primary}", BACK]
 
 
 def test_a_lost_witness_is_one_problem_of_both_nodes(pair, mailbox):
     witness.stop(pair.lab)
     mailbox.wait("witness")
-    assert mailbox.take() == ["witness_unreachable"]
+    assert mailbox.take() == ["witness unreachable"]
     witness.start(pair.lab)
-    mailbox.wait("resolved")
-    assert mailbox.take() == ["resolved: witness_unreachable"]
+    mailbox.wait("RESOLVED")
+    assert mailbox.take() == ["'witness unreachable' is over"]
 
 
 def test_a_lost_primary_is_mailed_once(pair, mailbox):
@@ -121,6 +118,21 @@ def test_a_lost_primary_is_mailed_once(pair, mailbox):
     pair.boot(primary)
     mailbox.wait(BACK)
     assert mailbox.take() == [BACK]
+
+
+def test_a_loss_that_stops_writes_is_critical_from_the_first_mail_on(pair, mailbox):
+    primary = pair.primary()
+    witness.stop(pair.lab)
+    mailbox.wait("a failover would not work")
+    mailbox.take()
+    pair.lab.kill(primary)
+    assert "foodctl doctor" in mailbox.wait("is lost")
+    assert f"CRITICAL: writes have stopped; {primary} is lost" in mailbox.new()[0][0]
+    witness.start(pair.lab)
+    mailbox.wait("writes have resumed")
+    pair.boot(primary)
+    mailbox.wait(BACK)
+    assert headlines(mailbox.take()).count("writes have resumed") == 1
 
 
 def test_the_other_node_mails_what_a_lost_node_could_not(pair, mailbox):
@@ -135,7 +147,7 @@ def test_the_other_node_mails_what_a_lost_node_could_not(pair, mailbox):
     (sender,) = mailbox.watching_nodes()
     survivor = other(pair, sender)
     pair.kill(survivor)
-    pair.wait(lambda: refusing_nodes() == [sender], "a failed mail")
+    pair.wait(lambda: sender in refusing_nodes(), "a failed mail")
     pair.wait(lambda: pair.failures(), "the recorded failure")
     takeovers.wait_takeover_ready(pair)
 
@@ -143,11 +155,11 @@ def test_the_other_node_mails_what_a_lost_node_could_not(pair, mailbox):
     pair.wait(lambda: survivor in refusing_nodes(), "a failed mail on the other node")
     pair.sh(survivor, f"rm {BROKEN}")
     mailbox.wait(f"{sender} is lost")
-    faults = [one for one in headlines(mailbox.take()) if "primary" not in one]
-    assert faults == [f"failed on {survivor}", f"{sender} is lost"]
+    faults = [one for one in headlines(mailbox.take()) if "primary" not in one and "mail" not in one]
+    assert faults == [f"food failed on {survivor}", f"{sender} is lost"]
     pair.boot(sender)
     mailbox.wait(BACK)
-    assert mailbox.take() == [BACK]
+    assert [one for one in headlines(mailbox.take()) if "mail" not in one] == [BACK]
 
 
 def test_a_stop_of_the_whole_cluster_is_not_mailed(pair, mailbox):
@@ -159,8 +171,8 @@ def test_a_stop_of_the_whole_cluster_is_not_mailed(pair, mailbox):
 
     pair.lab.kill(*pair.hosts)
     takeovers.boot_all(pair)
-    mailbox.wait("backup_failed")
-    assert headlines(mailbox.take()) == ["backup_failed on n1", "backup_failed on n2", f"{pair.primary()} is primary"]
+    mailbox.wait("backup failed")
+    assert headlines(mailbox.take()) == ["backup failed on n1", "backup failed on n2", f"{pair.primary()} is primary"]
 
 
 def test_a_mail_that_is_due_while_corosync_awaits_a_lost_node_is_sent_once(pair, mailbox):

@@ -70,10 +70,7 @@ def test_the_doctor_and_the_monitoring_need_no_role(pair):
 
 def test_a_restart_and_a_crash_are_survived_and_mailed(pair):
     mailbox = Mailbox(pair)
-    mailbox.install(*pair.hosts)
     mailbox.register()
-    mailbox.wait("is primary")
-    mailbox.take()
     pair.foodctl("restart", "--yes", code=0, timeout_s=3 * COMMAND_S)
     assert mailbox.take()[-1] == f"{pair.primary()} is primary"
     assert_only_root_and_roles_count(pair)

@@ -106,9 +106,7 @@ def test_no_mark_reaches_a_log_an_attribute_a_mail_a_metric_or_a_report(tmp_path
     with takeovers.cluster_for("pair", tmp_path, *parameters) as pair:
         takeovers.wait_takeover_ready(pair)
         mailbox, observer = Mailbox(pair), Observer(pair)
-        mailbox.install(*pair.hosts)
         mailbox.register()
-        mailbox.wait("is primary")
         first, values = pair.primary(), {place: marked_value() for place in ("memory", "disk")}
         for place, value in values.items():
             pair.foodctl("put", marked_key(place), value, code=0)

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.cluster, only_long]
 GUIDES = ROOT / "deploy/handbook/guides"
 SUBNET = layout.SUBNETS[0]
 VIRTUAL_IP = f"{SUBNET}.100"
-ALERT, UPLOADER = "/usr/local/sbin/food-alert", "/etc/food/food.backup-upload"
+ALERT, UPLOADER = "/usr/local/sbin/other-alert", "/etc/food/food.backup-upload"
 FENCE_AGENT, PASSWORD_SCRIPT = "/usr/sbin/fence_lab", "/etc/fence-password"
 BACKUP = "mkdir -p /var/log/backups; foodctl backup --keep 14 --overdue-h 26 /var/log/backups"
 MAILER = '#!/bin/sh\necho "$2: $(cat)" >>/var/log/mails\n'
@@ -82,7 +82,6 @@ class Safeguard(NamedTuple):
 
 def safeguards():
     install_certificates = blocks("etcd-tls.md", "Enable TLS")[0]
-    install_alert = blocks("monitoring.md", "Get a mail when the health changes")[0]
     firewall = "\n".join(blocks("security.md", "Set up the firewall"))
     etcdctl = "etcdctl --endpoints=https://$(uname -n):2379 --cacert=ca.pem --cert=client.pem --key=client.key"
     return [
@@ -90,7 +89,7 @@ def safeguards():
         Safeguard(f"install /bin/true {PASSWORD_SCRIPT}", PASSWORD_SCRIPT, "lacks.*password_script"),
         Safeguard(install_certificates, f"{etcdctl} get kept | grep yes", "certificate"),
         Safeguard("install mail /usr/local/bin; install -m 666 /dev/null /var/log/mails", "which mail", "lacks.*mail"),
-        Safeguard(f"cd {ROOT}/deploy/recipes; {install_alert}", f"test -x {ALERT}", "no-alert-agent"),
+        Safeguard(f"install /bin/true {ALERT}", f"test -x {ALERT}", "no-alert-agent"),
         Safeguard("touch /etc/food/fence-alert.conf", "cat /etc/food/fence-alert.conf", "lacks.*fence-alert.conf"),
         Safeguard("usermod -aG food app", "runuser -u app foodctl get kept", "lacks.*app in the group", "COMMAND"),
         Safeguard(
@@ -167,7 +166,8 @@ def pair(tmp_path_factory):
             "n1", blocks("etcd-tls.md", "Enable TLS")[1] + " etcd_port=2379 --yes --allow-restart", timeout_s=240
         )
         cluster.sh("n1", blocks("configure.md", "Add a virtual IP")[0])
-        cluster.sh("n1", blocks("monitoring.md", "Get a mail when the health changes")[1])
+        cluster.sh("n1", blocks("monitoring.md", "Get a mail when the health changes")[0].strip() + " --yes")
+        cluster.sh("n1", f"pcs alert create path={ALERT}")
         for node in cluster.hosts:
             assert [one.works for one in safeguards() if not works(cluster, node, one)] == []
         for node in cluster.hosts:

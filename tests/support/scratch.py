@@ -21,7 +21,7 @@ def in_scratch(directory: Path, script: str) -> subprocess.CompletedProcess[str]
     lines += [f"mount -n -t tmpfs tmpfs {place}" for place in ("/run", "/var/log")]
     # food may be installed on this machine: the test must not pass because of that.
     lines.append("rm -rf /usr/local/lib/food /usr/lib/ocf/resource.d/food /usr/local/bin/food /usr/local/bin/foodctl")
-    lines.append("rm -rf /usr/sbin/fence_food_gate /var/lib/food /var/lib/dpkg/info/food.*")
+    lines.append("rm -rf /usr/sbin/fence_food_gate /usr/lib/food /var/lib/food /var/lib/dpkg/info/food.*")
     lines.append("rm -f /var/lib/man-db/auto-update")  # or each dpkg takes seconds to rewrite this machine's index
     lines.append("sed -i /^food:/d /etc/passwd /etc/group /etc/shadow /etc/gshadow")
     return subprocess.run(

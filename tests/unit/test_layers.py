@@ -48,7 +48,7 @@ MAY_IMPORT = {
     "etcd_snapshot": {"etcd_snapshot"},
     "witness": {"witness", "client", "conditions", "shared", "guardian.processes", "guardian.standalone"},
     "salvage": {"salvage", "client", "core", "daemon", "shared", "foodctl.backups.save", "foodctl.data_text"},
-    "foodctl": {"foodctl", "etcd_snapshot", "client", "pacemaker", "conditions", "shared"},
+    "foodctl": {"foodctl", "alert", "etcd_snapshot", "client", "pacemaker", "conditions", "shared"},
     "install": {
         "install",
         "shared.files.durable",

@@ -1,8 +1,8 @@
 """`foodctl setup`: create or complete the clone, with the cluster settings that make it safe.
 
-Begin with command.py. defaults.py chooses a new clone's parameters. plan.py, fencing_delay.py and gate.py derive the
-changes from the `Facts`. planner.py tries them on a copy of the CIB (draft.py), and has Pacemaker's scheduler simulate
-the result. refusals.py then runs the doctor's checks on that copy and on this host.
+Begin with command.py. defaults.py chooses a new clone's parameters. plan.py, fencing_delay.py, gate.py and mail.py
+derive the changes from the `Facts`. planner.py tries them on a copy of the CIB (draft.py), and has the scheduler
+simulate the result. refusals.py then runs the doctor's checks on that copy and on this host.
 
 Invariants:
 - A plan changes the cluster's configuration atomically, and only if that is still the one that the plan was made from.

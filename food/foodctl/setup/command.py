@@ -26,7 +26,7 @@ from food.foodctl.interface import (
     report_error,
 )
 from food.foodctl.messages import warn
-from food.foodctl.setup import defaults, refusals, report
+from food.foodctl.setup import defaults, mail, refusals, report
 from food.foodctl.setup.draft import Draft, scratch_directory
 from food.foodctl.setup.plan import Plan
 from food.foodctl.setup.readiness import Ineffective, Readiness
@@ -108,7 +108,7 @@ def offer_plan(resource: str, reason: str = "allows for a margin") -> None:
     A refusal or an error is only printed, because the caller's exit code is about the caller's own task.
     """
     options = argparse.Namespace(id=resource, timeout=None, output="text", parameters=[])
-    vars(options).update(yes=False, dry_run=False, allow_restart=False, fence_s=None, shorten_delay=False)
+    vars(options).update(yes=False, dry_run=False, allow_restart=False, fence_s=None, shorten_delay=False, mail=[])
     try:
         with scratch_directory() as directory:
             plan, _ = _make_plan(queries.read_cluster_or_explain(), _parse_request(options), resource, directory)
@@ -124,7 +124,8 @@ def _parse_request(options: argparse.Namespace) -> Request:
     declared = read_declarations()
     parameters = parse_parameters(options.parameters, declared)
     may_disrupt = options.allow_restart or not options.yes
-    return Request("", parameters, declared, options.fence_s, options.shorten_delay, may_disrupt)
+    recipients = mail.parse_recipients(options.mail)
+    return Request("", parameters, declared, options.fence_s, options.shorten_delay, may_disrupt, recipients)
 
 
 def _make_plan(facts: Facts, request: Request, given_id: str | None, directory: str) -> tuple[Plan, Draft]:
@@ -175,7 +176,11 @@ def _wait_and_report(options: argparse.Namespace, plan: Plan, baseline: Baseline
     food = plan.facts.foods[0]
     if plan.changes:
         _show(options, ["The plan is applied. Waiting until a failover would work."])
-    health = Readiness(food, baseline, plan.witness, plan.takeover_ms).wait(options.timeout or SETUP_S)
+    with mail.requesting_test(plan.facts, options.mail) as test:
+        health = Readiness(food, baseline, plan.witness, plan.takeover_ms).wait(options.timeout or SETUP_S)
+        if test:
+            mail.await_test(plan.facts, options.mail, test)
+            _show(options, [f"A test mail is on its way to {', '.join(options.mail)}. Check that it arrives."])
     facts = gather.gather_facts(food.resource.id)
     findings, steps = run_checks(facts, include_host=True), list(report.remaining_steps(facts))
     suggested, is_safe = list(suggestions(facts)), all(finding.level != DANGER for finding in findings)

@@ -122,7 +122,7 @@ NEEDS = (
     Need("[The certificates of the etcd port](../guides/etcd-tls.md#enable-tls)", "certificate"),
     Need("The agent and the network of a [virtual IP](../guides/configure.md#add-a-virtual-ip)", "follower-stranded"),
     Need("[Open ports in firewalld](../guides/hardened-systems.md#open-the-ports-in-firewalld)", "firewall"),
-    Need("The program of each alert, such as [the mail](../guides/monitoring.md)", "no-alert-agent"),
+    Need("The program of each alert", "no-alert-agent"),
     Need("[Scheduled backups](../guides/backup.md#schedule-backups) with their settings and upload", "backups-ended"),
     Need("[A drill](../guides/drill.md), if the cluster still counts that of the old machine", "drill-outdated"),
     Need("The fence devices' password scripts and identity files", "node-lacks"),

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from food.foodctl.backups.schedule_record import read_schedule_records
 from food.foodctl.backups.upload import UPLOAD_PROGRAM
 from food.foodctl.doctor.checks.backups import backups_ended
+from food.pacemaker import mail_alert
 from food.pacemaker.checks import node_needs
 from food.pacemaker.checks.finding import WARNING, Finding
 from food.pacemaker.facts import drill_times, fence_devices
@@ -40,10 +41,13 @@ def _alert_agents(facts: Facts) -> Iterator[Finding]:
         path = alert.get("path", "")
         if not os.access(path, os.X_OK):
             text = f"{facts.local} cannot run the alert {alert.get('id')}, because it has no executable file {path}"
-            yield Finding(WARNING, "no-alert-agent", text, "Copy it from another node, with the files that it reads")
+            remedy = "Copy it from another node, with the files that it reads"
+            if path == mail_alert.AGENT:
+                remedy = "Install the current version of food on this node"
+            yield Finding(WARNING, "no-alert-agent", text, remedy)
         elif _is_denied_to_alert_user(path):
             text = f"{facts.local} cannot run the alert {alert.get('id')}, because {ALERT_USER} may not execute {path}"
-            remedy = "Let that user read and execute it, and enter its directories"
+            remedy = "Let that user read and execute it, and enter its directories, without a supplementary group"
             yield Finding(WARNING, "no-alert-agent", text, remedy)
 
 
@@ -51,11 +55,9 @@ def _is_denied_to_alert_user(path: str) -> bool:
     """Return whether the user that runs Pacemaker's alerts may not run a program. Only root can find that out."""
     try:
         user = pwd.getpwnam(ALERT_USER)
-        groups = os.getgrouplist(user.pw_name, user.pw_gid)
         argv = ["test", "-r", path, "-a", "-x", path]
-        probe = subprocess.run(
-            argv, user=user.pw_uid, group=user.pw_gid, extra_groups=groups, timeout=PROBE_S, check=False
-        )
+        # Pacemaker drops the user's supplementary groups.
+        probe = subprocess.run(argv, user=user.pw_uid, group=user.pw_gid, extra_groups=[], timeout=PROBE_S, check=False)
     except (KeyError, OSError, subprocess.TimeoutExpired):
         return False
     return probe.returncode != 0

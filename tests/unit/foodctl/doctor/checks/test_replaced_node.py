@@ -90,6 +90,18 @@ def test_an_alert_that_only_root_can_run_is_reported(facts_with, monkeypatch, di
             assert names(facts) == expected
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_an_alert_that_needs_a_supplementary_group_is_reported(facts_with, monkeypatch):
+    monkeypatch.setattr(local_files, "ALERT_USER", "nobody")
+    monkeypatch.setattr(os, "getgrouplist", lambda _, group: [group, 4711])
+    facts = facts_with()
+    with tempfile.NamedTemporaryFile(dir="/var/tmp") as program:
+        facts.cib.root.find(".//alert").set("path", program.name)
+        os.chown(program.name, 0, 4711)
+        os.chmod(program.name, 0o750)
+        assert names(facts) == ["no-alert-agent"]
+
+
 def test_overdue_backups_are_reported_once(facts_with, tmp_path):
     facts = replace(facts_with(), now=MADE_S + 27 * 3600)
     (tmp_path / "note").unlink()

@@ -1,0 +1,111 @@
+"""Set up the mail on a pair: with Debian's own `mail`, by the previous release's manual, and with a broken mailer."""
+
+import mailbox as mbox
+import subprocess
+
+import pytest
+from cluster import takeovers
+from cluster.mailbox import BROKEN, Mailbox
+from cluster.operations import new_cluster
+from cluster.pairs import other
+from support import older_versions
+from support.mails import gist
+from support.marks import only_long
+
+from food.foodctl.interface import REFUSED, UNAVAILABLE
+from food.pacemaker import mail_alert
+
+pytestmark = [pytest.mark.cluster, only_long]
+
+PACKAGES = "bsd-mailx", "dma", "liblockfile1"  # dma delivers to a local user without a service or the network
+# The lab's nodes share the machine's /var, so they get directories of their own for the mail.
+INSTALL_MAIL = """
+mount -t tmpfs spool /var/spool
+mount -t tmpfs -o mode=2775,gid=$(id -g mail) mail /var/mail
+for deb in {directory}/*.deb; do
+    dpkg-deb --fsys-tarfile $deb | tar -x --no-overwrite-dir --keep-directory-symlink -C /
+done
+ln -s bsd-mailx /usr/bin/mail
+"""
+
+
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory):
+    with new_cluster("mail", 2, tmp_path_factory.mktemp("mail")) as cluster:
+        cluster.set_property("load-threshold", "10000%")
+        yield cluster
+
+
+def test_one_command_sets_up_food_and_debians_mail_delivers(pair, tmp_path):
+    def delivered():
+        (tmp_path / "mbox").write_text("".join(pair.sh(node, "cat /var/mail/daemon || true") for node in pair.hosts))
+        box = mbox.mbox(tmp_path / "mbox")
+        mails = [(" ".join(one["Subject"].split()), one.get_payload()) for one in box]
+        box.close()
+        return mails
+
+    for node in pair.hosts:
+        pair.sh(node, "rm -f /usr/bin/mail")
+    assert "bsd-mailx" in pair.foodctl("setup", "--yes", "--mail=daemon", "witness=", code=REFUSED).err
+    subprocess.run(["apt-get", "download", *PACKAGES], cwd=pair.directory, check=True, capture_output=True)
+    for node in pair.hosts:
+        pair.sh(node, INSTALL_MAIL.format(directory=pair.directory))
+    assert "test mail" in takeovers.set_up(pair, "--mail=daemon", "witness=").out
+    pair.wait(delivered, "the test mail")
+    first = pair.primary()
+    pair.foodctl("switchover", code=0)
+    pair.wait(lambda: len(delivered()) > 1, "the mail about the switchover")
+    assert {gist(subject) for subject, _ in delivered()} == {
+        f"test mail; {first} is primary",
+        f"{other(pair, first)} is primary",
+    }
+    name = pair.sh("n1", "crm_attribute --name cluster-name --query --quiet").strip()
+    assert all(f"[{name}] INFO" in subject and f"Cluster:  {name}\n" in text for subject, text in delivered())
+    pair.sh("n1", "pcs alert delete food-alert")
+
+
+@pytest.fixture(scope="module")
+def mailbox(pair):
+    takeovers.set_up(pair, "witness=")
+    return Mailbox(pair)
+
+
+def test_a_copied_script_keeps_working_until_setup_replaces_it(pair, mailbox, tmp_path):  # compat: 0.10
+    mailbox.take()
+    mailbox.register_copied_script(older_versions.checkout(older_versions.PREVIOUS, tmp_path, "deploy"))
+    mailbox.wait(f"{pair.primary()} is primary")
+    mailbox.take()
+    pair.foodctl("switchover", code=0)
+    assert mailbox.take() == [f"{pair.primary()} is primary"]
+    mailbox.register()
+    assert pair.configuration("alerts").count("<alert ") == 1 and mail_alert.AGENT in pair.configuration("alerts")
+
+
+def test_the_other_node_takes_over_from_a_broken_mailer_until_that_is_repaired(pair, mailbox):
+    mailbox.register()
+    # Attributes' alerts run on the node that writes them to the CIB.
+    pair.operator("attrd_updater", "--name=trigger", "--update=1")
+    pair.wait(mailbox.watching_nodes, "an alert")
+    (sender,) = mailbox.watching_nodes()
+    pair.sh(sender, f"touch {BROKEN}")
+    pair.foodctl("switchover", code=0)
+    mailbox.wait("is primary")
+    assert f"{sender} cannot send mail" in mailbox.wait("a node cannot send mail")
+    assert f"{sender} cannot send mail, because its mailer exited with 75" in pair.foodctl("check", code=1).out
+
+    pair.sh(sender, f"rm {BROKEN}")
+    mailbox.wait("is over")
+    assert mailbox.take() == [
+        f"{pair.primary()} is primary",
+        "a node cannot send mail",
+        f"{sender} can send mail again",
+        "'a node cannot send mail' is over",
+    ]
+    pair.foodctl("check", code=0)
+
+
+def test_setup_fails_if_no_node_sends_the_test_mail(pair, mailbox):
+    mailbox.register()
+    pair.sh("n1", "pcs alert update food-alert options food_mailer='exit 9'")
+    error = pair.foodctl("setup", "--yes", "--mail=ops@example.com", code=UNAVAILABLE, timeout_s=180).err
+    assert all(f"{node} cannot send mail, because its mailer exited with 9" in error for node in pair.hosts)

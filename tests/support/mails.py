@@ -1,0 +1,12 @@
+"""Read the subjects of the alert's mails."""
+
+import re
+
+SUBJECT = re.compile(r"food: \[[^]]+\] (?:CRITICAL|WARNING|RESOLVED|INFO): (.+)")
+EFFECTS = ("writes continue", "writes go to one disk", "writes that need space")
+
+
+def gist(subject):
+    """Return what a subject says has happened, without the cluster, the severity, the pause, and a lesser effect."""
+    clauses = SUBJECT.fullmatch(subject)[1].split("; ")
+    return "; ".join(clause.partition(" after a pause")[0] for clause in clauses if not clause.startswith(EFFECTS))
