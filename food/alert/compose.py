@@ -17,6 +17,7 @@ from food.alert.view import View
 from food.conditions.catalog import Code
 from food.conditions.entry import Kind, Trait
 from food.conditions.timeline import ONGOING_MS, Event, describe_cause, describe_duration, describe_pause
+from food.shared.cluster.resource_name import DEFAULT_RESOURCE
 
 LINE_CHARS_MAX = 72
 SUBJECT_CHARS_MAX = 200
@@ -31,6 +32,11 @@ class Message(NamedTuple):
     text: str
 
 
+class Advice(NamedTuple):
+    text: str
+    command: str = ""  # of foodctl
+
+
 class Due(NamedTuple):
     """A fact that has lasted long enough to be mailed."""
 
@@ -41,13 +47,13 @@ class Due(NamedTuple):
 
 def about_test(view: View) -> Message:
     fields = [("Time", _format_time(view.now_s))]
-    advice = "Nothing. `foodctl setup --mail` has asked for this mail. Faults and each new primary will be mailed, too."
+    advice = Advice("Nothing. `foodctl setup --mail` has asked for this mail. Faults and new primaries will follow.")
     return _message(view, INFO, ["test mail", f"{view.primary} is primary"], fields, advice)
 
 
 def about_repair(view: View, node: str) -> Message:
     fields = [("Time", _format_time(view.now_s))]
-    advice = "If no other node could send mail either, see what you have missed: foodctl history"
+    advice = Advice("If no other node could send mail either, see what you have missed:", "history")
     return _message(view, RESOLVED, [f"{node} can send mail again"], fields, advice)
 
 
@@ -64,10 +70,10 @@ def about_primary(view: View, due: Sequence[Due], former: str, event: Event | No
     if not view.writer:
         return _message(view, CRITICAL, headlines, fields, _advice(view, []))
     if any(one.fact.key == OUTAGE for one in due):
-        return _message(view, RESOLVED, headlines, fields, "Check what is left to repair: foodctl status")
+        return _message(view, RESOLVED, headlines, fields, Advice("Check what is left to repair:", "status"))
     if event and event.is_failure:
-        return _message(view, WARNING, headlines, fields, "Check that all members are back in sync: foodctl status")
-    return _message(view, INFO, headlines, fields, "Nothing, if you expected this. Otherwise: foodctl history")
+        return _message(view, WARNING, headlines, fields, Advice("Check that all members are back in sync:", "status"))
+    return _message(view, INFO, headlines, fields, Advice("Nothing, if you expected this. Otherwise:", "history"))
 
 
 def about_problems(view: View, due: Sequence[Due], resolved: Sequence[str]) -> Message:
@@ -121,20 +127,20 @@ def _effect(view: View) -> str:
     return "writes continue"
 
 
-def _advice(view: View, facts: Sequence[Fact]) -> str:
+def _advice(view: View, facts: Sequence[Fact]) -> Advice:
     if not view.writer:
-        return "Find the cause and its remedy, as root on a node that is up: foodctl doctor"
-    if lost := [fact.node for fact in facts if fact.is_node_fault and not view.nodes[fact.node].is_online]:
-        return f"Boot {lost[0]}, and start the cluster there. food then rejoins by itself. Check that: foodctl status"
+        return Advice("Find the cause and its remedy, as root on a node that is up:", "doctor")
+    if lost := [fact.node for fact in facts if fact.is_node_fault and fact.node not in view.online]:
+        return Advice(f"See that {lost[0]} boots and starts the cluster. food then rejoins by itself:", "status")
     if any(fact.is_node_fault for fact in facts):
-        return "Pacemaker restarts food by itself. Check that it has: foodctl status"
+        return Advice("Pacemaker restarts food by itself. Check that it has:", "status")
     if any(fact.event for fact in facts):
-        return "Check that node's disk, load and network. See whether this repeats: foodctl history"
+        return Advice("Check that node's disk, load and network. See whether this repeats:", "history")
     if facts:
-        return "See the remedy, as root on a node: foodctl doctor"
+        return Advice("See the remedy, as root on a node:", "doctor")
     if all(node.health == "ok" for node in view.nodes.values()):
-        return "Nothing."
-    return "See what is left to repair: foodctl status"
+        return Advice("Nothing.")
+    return Advice("See what is left to repair:", "status")
 
 
 def _event_fields(event: Event) -> list[tuple[str, str]]:
@@ -179,7 +185,7 @@ def _message(
     severity: str,
     headlines: Sequence[str],
     fields: Sequence[tuple[str, str]],
-    advice: str,
+    advice: Advice,
     earlier: Sequence[str] = (),
 ) -> Message:
     subject = f"{view.resource}: [{view.cluster}] {severity}: {'; '.join(dict.fromkeys(headlines))}"
@@ -189,10 +195,10 @@ def _message(
         ("Now", _effect(view) + f" ({view.writer} serves)" * bool(view.writer)),
     ]
     lines = [_wrap(f"{label}:".ljust(LABEL_CHARS), value) for label, value in fields]
-    action, _, command = advice.rpartition(": foodctl ")
-    lines += ["", _wrap("Next:".ljust(LABEL_CHARS), f"{action}:" if action else advice)]
-    if action:
-        lines.append(f"{' ' * LABEL_CHARS}  foodctl {f'--id {view.resource} ' * (view.resource != 'food')}{command}")
+    lines += ["", _wrap("Next:".ljust(LABEL_CHARS), advice.text)]
+    if advice.command:
+        program = "foodctl" if view.resource == DEFAULT_RESOURCE else f"foodctl --id {view.resource}"
+        lines.append(f"{' ' * LABEL_CHARS}  {program} {advice.command}")
     lines += ["", f"The nodes at {_format_time(view.now_s)}:", *_describe_nodes(view), *earlier]
     return Message(textwrap.shorten(_to_ascii(subject), SUBJECT_CHARS_MAX, placeholder=" ..."), "\n".join(lines))
 

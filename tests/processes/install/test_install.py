@@ -35,6 +35,7 @@ def test_install_works_and_is_removed_only_once_no_guardian_runs(tmp_path: Path)
         systemd-analyze verify /usr/local/lib/systemd/system/food@a.service
         [ -e /usr/local/lib/systemd/system/food@.service ]
         [ -e /etc/needrestart/conf.d/food-local.conf ]
+        runuser -u nobody -- test -x /usr/lib/food/alert-agent
         ls /usr/lib/firewalld/services/food.xml /usr/lib/firewalld/services/food-client.xml
         ls /usr/local/share/man/man1/foodctl.1 /usr/local/share/man/man8/food.8
         grep -q _foodctl /usr/local/share/bash-completion/completions/foodctl
@@ -49,6 +50,7 @@ def test_install_works_and_is_removed_only_once_no_guardian_runs(tmp_path: Path)
         [ ! -e /usr/local/lib/systemd/system/food@.service ]
         [ ! -e /etc/needrestart/conf.d/food-local.conf ]
         [ ! -e /usr/lib/firewalld/services/food.xml ]
+        [ ! -e /usr/lib/food ]
         [ -z "$(find /usr/local/share -name '*food*')" ]
         [ ! -e /var/lib/food ]
         (! getent passwd food)
