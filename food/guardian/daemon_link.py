@@ -273,8 +273,6 @@ class DaemonLink:
             ):
                 self._daemon.send({"paused_s": longest_s})
         for peer_check in outbox.peer_checks:
-            error = self._reconciler.peer_checks.error
-            self._daemon.send({"look": peer_check} if peer_check else {"look": None, "query_error": error})
+            self._daemon.send({"look": peer_check, "query_error": self._reconciler.peer_checks.error})
         for status in outbox.cluster_statuses:
-            error = self._reconciler.cluster_status.error
-            self._daemon.send({"survey": status} if status else {"survey": None, "query_error": error})
+            self._daemon.send({"survey": status, "query_error": self._reconciler.cluster_status.error})

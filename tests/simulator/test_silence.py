@@ -136,6 +136,14 @@ def test_the_check_is_never_ok_without_a_takeover_and_names_what_hangs(size, fau
 
 
 @only_long
+def test_a_hanging_query_of_corosync_is_named_although_the_peer_check_goes_on_without_it():
+    sim = TakeoverSimulation(2)
+    hang("corosync-cmapctl")(sim, sim._primary())
+    sim.run_script(sim.sleep(45))
+    assert "corosync-cmapctl: timed out" in sim._check().text
+
+
+@only_long
 def test_a_primary_whose_guardian_is_frozen_no_longer_says_that_it_could_prove_the_end_of_its_peer():
     sim = TakeoverSimulation(2)
     sim.instances[sim._primary()].is_frozen = True

@@ -48,7 +48,7 @@ class ClusterStatusController(Controller):
         self._unclean_nodes: list[str] = []  # whose fencing history that poll still needs
         self._history: FencingHistory | None = None  # that no poll has used yet
         self._history_due_at = 0.0  # when that poll ends without its own history
-        self.error = ""  # why the last poll that failed did so
+        self.error = ""  # why the last poll has failed
         self._backoff = Backoff("reading Pacemaker's status", outbox)
         self._scheduler_backoff = Backoff("asking Pacemaker's scheduler whether it would promote this node", outbox)
 
@@ -107,6 +107,7 @@ class ClusterStatusController(Controller):
             self._outbox.cluster_statuses.append(None)
             return
         self._backoff.on_success()
+        self.error = ""
         self._status, bans = summarize_status(result.value, self._instance)
         self._scenario = None
         if question := self._question:

@@ -64,7 +64,8 @@ class PeerCheckController(Controller):
         # A shorter pause of this machine cannot get it fenced (protocol.md, T9).
         self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S
         self._external_nodes: set[str] = set()  # nodes whose food-store last said that systemd started the daemon
-        self.error = ""  # why the last check that failed did so
+        self.error = ""  # why the last check has failed, or lacks Corosync's membership
+        self._membership_error = ""
         self._failure_log = Backoff("checking the peer's state in Pacemaker", outbox)  # only for its logging
 
     def request(self, request_id: int, node: str, began: Moment | None = None) -> None:
@@ -121,6 +122,7 @@ class PeerCheckController(Controller):
             self._state = parsed
         elif isinstance(parsed, CorosyncMembership):
             self._membership = parsed
+            self._membership_error = result.error if result.status < 0 else ""  # it was killed for hanging
             # A reload may have shortened the timeouts, so the previous threshold cannot stand in for an unknown one.
             fallback_s = min(self.pause_threshold_s, FALLBACK_PAUSE_THRESHOLD_S)
             self.pause_threshold_s = parsed.pause_threshold_s() or fallback_s
@@ -149,6 +151,7 @@ class PeerCheckController(Controller):
         if is_running and has_membership and not self.has_reused_state:
             self._reusable = RunningPeer(self._node, fencing, state, membership, self._started_at)
         self._failure_log.on_success()
+        self.error = self._membership_error
         self._outbox.peer_checks.append(check)
         self._node = ""
 
