@@ -122,6 +122,7 @@ STATUS = NodeStatus(
     denied=0,
     failures=0,
     fenced_leases_ended=0,
+    alone_count=0,
     damage_findings=0,
     scrubbed_s_ago=0,
     saves=(1, 1.0),

@@ -1,7 +1,7 @@
 """The rows of the timeline that `foodctl history` shows, and the words for their causes.
 
 Invariant: each promotion, each pause of writes from PAUSE_MS_MIN on, and each time on one disk leaves one row that says
-when, how long, and why. food/daemon/timeline writes the rows, and food/core/raft/history.py keeps them.
+when, how long, and why. food/daemon/timeline writes the rows, and food/core/raft/promotions.py keeps them.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import NamedTuple
 PAUSE_MS_MIN = 1_000  # a shorter pause gets no row of its own
 UNKNOWN_MS = -1
 ONGOING_MS = -2  # in `alone_ms`: the writes still go to one disk
-AT_MS_MAX = 2**45  # a later time could not be shown as a date
+AT_MS_MAX = 253_402_300_800_000  # the year 10000: no calendar goes beyond
 ATTRIBUTE = "timeline"  # the primary's node attribute, after the resource's name and a hyphen
 
 
@@ -31,6 +31,7 @@ class Cause(StrEnum):
     STOPPED = "stopped"
     REMOVED = "removed"
     MOVED = "moved"
+    INTERIM_ENDED = "interim_ended"
     UNKNOWN = "unknown"
     RESOURCE_FAILED = "resource_failed"
     UNFIT = "unfit"
@@ -45,7 +46,7 @@ class Cause(StrEnum):
 
 
 PLANNED = frozenset({Cause.REQUESTED, Cause.STANDBY, Cause.STOPPED, Cause.REMOVED})
-FAILURES = frozenset(Cause) - PLANNED - {Cause.MOVED, Cause.UNKNOWN}
+FAILURES = frozenset(Cause) - PLANNED - {Cause.MOVED, Cause.INTERIM_ENDED, Cause.UNKNOWN}
 
 WORDS: dict[str, str] = {
     Cause.REQUESTED: "an operator moved the primary away from {subject}",
@@ -53,9 +54,10 @@ WORDS: dict[str, str] = {
     Cause.STOPPED: "food was stopped on {subject}",
     Cause.REMOVED: "an operator removed {subject} from the members",
     Cause.MOVED: "Pacemaker demoted {subject}",
+    Cause.INTERIM_ENDED: "the interim primary {subject} gave way to the promoted node",
     Cause.UNKNOWN: "cause unknown",
-    Cause.RESOURCE_FAILED: "Pacemaker demoted {subject} after the resource {detail} failed there",
-    Cause.UNFIT: "{subject} could not write ({detail}), and gave way",
+    Cause.RESOURCE_FAILED: "the resource {detail} failed on {subject}",
+    Cause.UNFIT: "{subject} had trouble writing ({detail}), and gave way",
     Cause.CRASHED: "food crashed or was killed on {subject}",
     Cause.NODE_DOWN: "{subject} lost power or rebooted without a shutdown",
     Cause.FENCED: "{subject} stopped answering, and was fenced",
@@ -77,7 +79,7 @@ class Event(NamedTuple):
     node: str  # the primary after the event
     former: str  # of a promotion: the previous primary, or "" if `node` has not heard one since its start
     why: str  # of a promotion: what the election showed of `former`
-    at_ms: int  # when the writes resumed, in Unix time by the clock of `node`
+    at_ms: int  # when the election ended, or else the pause, in Unix time by the clock of `node`
     unserved_ms: int  # of a promotion: from the last message of `former` to the election's end
     number: int = 0  # counts the rows of an epoch; 0 is its promotion
     revision: int = 0  # 0 if only the first six fields are known
@@ -87,7 +89,8 @@ class Event(NamedTuple):
     detail: str = ""  # a resource's name or a condition's code, for the causes whose words have one
     pause_ms: int = UNKNOWN_MS  # for how long no write could be acknowledged
     is_upper_bound: bool = False  # no daemon saw the pause begin, so `pause_ms` counts from the last write
-    alone_ms: int = 0  # for how long from `at_ms` on the writes went to one disk; 0 if they did not
+    alone_ms: int = 0  # for how long after the pause the writes went to one disk; 0 if they did not
+    resumed_after_ms: int = 0  # of a promotion: from `at_ms` until the writes resumed
 
     @property
     def key(self) -> tuple[int, int]:
@@ -95,9 +98,14 @@ class Event(NamedTuple):
         return self.epoch, self.number
 
     @property
+    def resumed_ms(self) -> int:
+        """When the pause ended, in Unix time."""
+        return self.at_ms + self.resumed_after_ms
+
+    @property
     def began_ms(self) -> int:
         """When the pause began, in Unix time."""
-        return max(0, self.at_ms - max(0, self.pause_ms))
+        return max(0, self.resumed_ms - max(0, self.pause_ms))
 
     @property
     def is_planned(self) -> bool:
@@ -109,7 +117,7 @@ class Event(NamedTuple):
         return self.cause in FAILURES
 
 
-FIELD_TYPES = (int, str, str, str, int, int, int, int, str, str, str, str, int, bool, int)
+FIELD_TYPES = (int, str, str, str, int, int, int, int, str, str, str, str, int, bool, int, int)
 PROMOTION_FIELDS = 6
 
 
@@ -120,13 +128,14 @@ def parse_event(fields: object) -> Event | None:
     if not all(map(isinstance, fields, FIELD_TYPES)):
         return None
     event = Event(*fields[: len(FIELD_TYPES)])
-    return event if 0 <= event.at_ms < AT_MS_MAX else None
+    return event if 0 <= event.at_ms <= event.resumed_ms < AT_MS_MAX else None
 
 
 def merge_events(events: Iterable[Event]) -> list[Event]:
     """Return the last revision of each row, oldest row first."""
-    latest = {event.key: event for event in sorted(events, key=lambda event: (event.key, event.revision))}
-    return list(latest.values())
+    # A node that has missed the end of a time on one disk revises that row too, but with an unknown length.
+    ordered = sorted(events, key=lambda event: (event.key, event.revision, event.alone_ms))
+    return list({event.key: event for event in ordered}.values())
 
 
 # --- Words ---

@@ -123,8 +123,8 @@ def test_both_data_directories_are_renamed_and_moved_back(settled_pair: Cluster)
     cluster.assert_converged()
     assert [times_logged(cluster, node, NO_HISTORY) for node in cluster.hosts] == complaints
     for node in cluster.hosts:
-        # The page has named every file except the scrubber's progress, which food writes again.
-        cluster.sh(node, f"rm -f {OLD}/scrub.json && rmdir {OLD}")
+        # The page has named every file except the scrubber's progress and the last run, which food writes again.
+        cluster.sh(node, f"rm -f {OLD}/scrub.json {OLD}/last-run.json && rmdir {OLD}")
 
 
 @only_long

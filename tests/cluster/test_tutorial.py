@@ -26,6 +26,7 @@ def normalize(output: str) -> str:
     output = re.sub(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d", "…", output)
     output = re.sub(r", at \S+ Revision", ", at ADDRESS. Revision", output)  # a socket's path if n1 is the primary
     output = re.sub(r"NODE (not yet|\d+ s ago)", "NODE AGE", output)  # of the scrubber's last check
+    output = output.replace(", and was fenced", "")  # the history adds that a few seconds later
     output = re.sub(r"read_s=\S+", "read_s=0", output)
     return re.sub(r"(?<=\S) +", " ", output)
 

@@ -76,6 +76,9 @@ class Silence:
         if sender.store == self._local.promise.candidate:
             self._ended_epoch = self._local.promise
 
+    def has_said_goodbye(self, peer: Member) -> bool:
+        return peer.store in self._exited_stores
+
     def on_resign(self, epoch: Epoch) -> None:
         """Record that this node has left the role in `epoch` because of Pacemaker, and not because of a fault."""
         self._ended_epoch = epoch

@@ -1,7 +1,8 @@
-"""The promotion history for operators: which node took over from which, when, why, and after what outage.
+"""The history for operators: the promotions, and the other rows of the timeline (food/conditions/timeline.py).
 
-A new primary records its promotion in its barrier (the epoch's no-op entry), so all nodes read the same history.
-Nothing else depends on it, and a barrier with missing or unknown data is skipped.
+A new primary records its promotion in its barrier (the epoch's no-op entry), so all nodes read the same history. From
+log version 9 on, further no-op entries add rows or revise them. Nothing else depends on the history, and an entry with
+missing or unknown data is skipped.
 """
 
 from __future__ import annotations
@@ -10,10 +11,15 @@ from typing import NamedTuple
 
 import msgpack
 
+from food.conditions.timeline import PROMOTION_FIELDS, Event, EventKind, merge_events, parse_event
 from food.core.raft.messages import Entry
 from food.shared.wire.unpack import is_uint63, unpack_one
 
-PROMOTIONS_MAX = 100
+ROWS_MAX = 100  # of each kind
+FIELDS_MAX = 32  # a later release may append some
+KINDS = frozenset(EventKind)
+
+Row = tuple[object, ...]
 
 
 class Promotion(NamedTuple):
@@ -31,19 +37,44 @@ def pack_promotion(promotion: Promotion) -> bytes:
     return packed
 
 
-def with_promotion_from(promotions: tuple[Promotion, ...], barrier: Entry) -> tuple[Promotion, ...]:
-    """Return the promotion history with the record from `barrier`, a new primary's no-op entry, appended.
+def pack_event(event: Event) -> bytes:
+    """Encode a new or revised row as the data of a no-op entry."""
+    packed: bytes = msgpack.packb(event)
+    return packed
 
-    An invalid or already known record is ignored. Only the last PROMOTIONS_MAX records are kept.
+
+def with_row_from(history: tuple[Event, ...], no_op: Entry) -> tuple[Event, ...]:
+    """Return the history with the row in a no-op entry, unless that is invalid or no newer than the known one.
+
+    The last ROWS_MAX rows of each kind are kept, so that a series of pauses displaces no promotion.
     """
+    row = _unpack_row(no_op)
+    if row is None or any(known.key == row.key and known.revision >= row.revision for known in history):
+        return history
+    rows = merge_events([*history, row])
+    same_kind = [known for known in rows if known.kind == row.kind]
+    if len(same_kind) > ROWS_MAX:
+        rows.remove(same_kind[0])
+    return tuple(rows)
+
+
+def _unpack_row(no_op: Entry) -> Event | None:
     try:
-        fields = unpack_one(barrier.data, len(Promotion._fields))
+        fields = unpack_one(no_op.data, FIELDS_MAX)
     except ValueError:
-        return promotions
-    if barrier.epoch.number <= (promotions[-1].epoch if promotions else 0):
-        return promotions
+        return None
     match fields:
         case [str(node), str(former), str(why), at_ms, int(unserved_ms)] if is_uint63(at_ms):
-            added = Promotion(barrier.epoch.number, node, former, why, at_ms, unserved_ms)
-            return (*promotions, added)[-PROMOTIONS_MAX:]
-    return promotions
+            return Event(no_op.epoch.number, node, former, why, at_ms, unserved_ms)
+    row = parse_event(fields)
+    return row if row and row.revision > 0 and row.kind in KINDS else None
+
+
+def stored_history(history: tuple[Event, ...]) -> tuple[Row, ...]:
+    """Return the rows as they are stored. Only a revised one, which needs log version 9, has more than six fields."""
+    return tuple(row if row.revision else row[:PROMOTION_FIELDS] for row in history)
+
+
+def promotion_rows(history: tuple[Event, ...]) -> list[list[object]]:
+    """Return the reply to the query `history` without arguments: the promotions, with their first six fields."""
+    return [list(row[:PROMOTION_FIELDS]) for row in history if row.kind == EventKind.PROMOTION]

@@ -11,7 +11,7 @@ from typing import Literal
 from food.core.raft.local_metadata import MetadataRows
 from food.core.raft.log import EpochStarts
 from food.core.raft.messages import COMMAND, Entry, Epoch, FetchChunk, MemberList, Message, Position
-from food.core.raft.promotions import Promotion
+from food.core.raft.promotions import Row
 from food.core.raft.snapshot import SnapshotHeader, StagedChunk
 from food.core.state.machine import Changes, Result
 from food.core.state.recent_changes import UnsavedHistory
@@ -36,7 +36,7 @@ class Save:
     metadata_rows: MetadataRows = field(default_factory=dict)  # the changed rows of the local metadata
     history: UnsavedHistory | None = None  # written before the transaction; a failure is not fatal
     changes: Changes | None = None  # to the state tables
-    promotions: tuple[Promotion, ...] = ()  # the promotion history, if it changed; never forces a transaction
+    promotions: tuple[Row, ...] = ()  # the history for operators, if it changed; never forces a transaction
     compact: tuple[Position, MemberList] | None = None  # remove entries through this position; the membership there
     epoch_starts: EpochStarts = ()  # up to the position in `compact`, and saved only with it
     commit: int = 0  # saved with every transaction; only a committed membership change forces one

@@ -149,7 +149,7 @@ class Pair:
         peer = self.paired_peer()
         if peer is None or not self.termination_cause(peer):
             return None
-        if self._proofs.is_self_reported(peer.member.node, process_of(peer)):
+        if self.is_exit_reported(peer):
             return peer.member
         # A fence agent may be wrong about both nodes. Both would then write alone while they hear each other (T13).
         return peer.member if self.silent_peer(now_ms) else None
@@ -172,6 +172,10 @@ class Pair:
         if replaced and process_of(replaced) == process:
             return "replaced"
         return self._proofs.termination_cause(node, process)
+
+    def is_exit_reported(self, peer: Peer) -> bool:
+        """Return whether the peer's process or its guardian has reported its exit."""
+        return self._proofs.is_self_reported(peer.member.node, process_of(peer))
 
     def was_seen_running(self, peer: Peer) -> bool:
         """Return whether a peer check has shown the peer's process. Only then can a later one prove its end."""

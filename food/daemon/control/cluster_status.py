@@ -3,8 +3,9 @@
 The daemon alone cannot distinguish a constraint from a slow failover or slow fencing. A backup that has a promotion
 score therefore asks the guardian to poll the cluster status (food/guardian/controllers/cluster_status.py), and polls
 more often while it could be primary and no node is. Each of these polls has a question for the scheduler
-(promotion_outlook.py). A primary polls in two cases only. While a node that is no member does not answer, it learns
+(promotion_outlook.py). A primary polls in three cases only. While a node that is no member does not answer, it learns
 whether food is meant to run there. While it is cut off from its only peer, it learns whether that has taken over.
+After a demote or a stop, it learns the reason for the timeline.
 
 This module does no I/O: the time is passed in, and the core is only read.
 """
@@ -19,6 +20,7 @@ from food.daemon.control.promotion_outlook import (
     leadership_question,
     may_be_replaced,
     offer_question,
+    reasons_question,
     successor_question,
 )
 from food.daemon.health.food_state import NodeHealth
@@ -86,6 +88,8 @@ class ClusterStatusPoller:
             self._polled_ms = now_ms  # restarting the interval at every tick keeps it from polling
         if replica.handover.start_due_query():
             self.question = offer_question(replica, now_ms)
+        elif not is_eligible and not may_be_replaced(replica) and self._health.timeline.start_due_question():
+            self.question = reasons_question(now_ms)
         elif replica.handover.offering_node or not self._is_poll_due(is_eligible, now_ms):
             return False  # another question could replace the offer's before the guardian has begun with that
         elif may_be_replaced(replica):
@@ -129,6 +133,8 @@ class ClusterStatusPoller:
         self._polled_ms = now_ms
         self._is_poll_running = False
         self.outlook.on_status(status, now_ms)
+        if status and (plan := status.get("plan")):
+            self._health.timeline.on_reasons(plan.get("reasons", {}), now_ms)
         # Require two equal results: a daemon that has just started may not have answered yet.
         running = {name.lower() for name in status.get("running", ())} if status else set()
         unreachable = {name for name in _silent_non_members(self._replica, now_ms) if name.lower() in running}

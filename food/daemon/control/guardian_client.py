@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from food.conditions.catalog import Code, Condition
+from food.conditions.timeline import ATTRIBUTE
 from food.core.environment import Promotability
 from food.core.failover.promotion_score import DesiredScore
 from food.core.raft import quorum
@@ -233,6 +234,7 @@ class GuardianClient:
             "problems": self.summary.codes,
             "health": self.summary.level.name.lower(),
             "keys": self.keys_text,
+            ATTRIBUTE: self.health.timeline.attribute,
         }
         is_quiet = now_ms - self.summary.changed_ms >= ATTRIBUTE_QUIET_MS
         is_outdated = current != self._attributes
@@ -258,6 +260,7 @@ class GuardianClient:
             # `store` shows an operator a store that was copied or rolled back; `keys`, two nodes with different keys.
             store = store_text(local, "external" if self._external else "")
             texts: dict[str, str | None] = {"store": store, **current}  # first, because a failover needs it
+            texts[ATTRIBUTE] = current[ATTRIBUTE] or None
             if one_of_two:
                 texts["ended"] = None
             # Nodes with different keys cannot exchange conditions, so the doctor reads this one from Pacemaker.

@@ -30,6 +30,7 @@ class Purpose(StrEnum):
     OFFER = "offer"  # will it be promoted in place of the primary that offers its role?
     INTERIM = "interim"  # may it go on leading?
     SUCCESSOR = "successor"  # has the peer of this isolated primary taken over, and would it be promoted?
+    REASONS = "reasons"  # why has Pacemaker demoted or stopped a node? Only the timeline uses the answer
 
 
 def offer_question(replica: Replica, now_ms: int) -> Question:
@@ -48,6 +49,10 @@ def successor_question(replica: Replica, now_ms: int) -> Question:
     """Return the question which node Pacemaker would promote if this primary withdrew its score."""
     scores = {replica.local.member.node: -INFINITY}
     return Question(scenario={"scores": scores}, ignores_bans=False, purpose=Purpose.SUCCESSOR, asked_ms=now_ms)
+
+
+def reasons_question(now_ms: int) -> Question:
+    return Question(scenario={"scores": {}}, ignores_bans=False, purpose=Purpose.REASONS, asked_ms=now_ms)
 
 
 def interim_successor(plan: Plan | None) -> str:
@@ -152,7 +157,7 @@ class PromotionOutlook:
             replica.handover.on_outlook(None)
             return
         question, plan = status.get("question"), status.get("plan")
-        if question is None:
+        if question is None or question["purpose"] == Purpose.REASONS:
             return
         if not status["managed"] and question["purpose"] != Purpose.INTERIM:
             plan = None  # no node begins to lead while an instance is blocked

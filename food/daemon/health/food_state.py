@@ -21,6 +21,7 @@ from food.daemon.health.score_reason import explain
 from food.daemon.health.slow_parts import SlowParts
 from food.daemon.net.peer_releases import PeerReleases
 from food.daemon.scrub.record import ScrubRecord
+from food.daemon.timeline.recorder import TimelineRecorder
 from food.shared.wire.guardian_packets import Hello, ToDaemon
 from food.shared.wire.restore_leases import RESTORE_LEASES
 from food.shared.wire.roles import Role
@@ -57,6 +58,7 @@ class NodeHealth:
         self.query_problem: Condition | None = None  # why the queries about Pacemaker get no answer
         self.inode_shortage: Condition | None = None
         self.limit_warnings: list[Condition] = []  # the daemon's shared limits that are near
+        self.timeline = TimelineRecorder(replica)
         self.slow_parts = SlowParts()
         self.low_memory = False  # memory is low, or was recently
         self.cib_update_error: Condition | None = None  # why Pacemaker lacks this node's score or attributes
@@ -193,6 +195,7 @@ class NodeHealth:
             conditions=tuple((problem.kind, problem.text) for problem in self.problems),
             condition_codes=tuple(str(problem.code) for problem in self.problems),
             stranded=self.stranded_followers,
+            last_run=self.timeline.last_run,
         )
 
 

@@ -126,6 +126,7 @@ def node_status(replica: Replica, health: NodeHealth, transport: Transport, now_
         takeover_ms=environment.takeover_ms or None,
         interim=replica.takeover.is_interim or None,
         loses_takeover=_loses_takeover(replica) or None,
+        alone_count=health.timeline.alone_count,
         confirmed_at_ms=replica.primary_tracker.confirmed_at_ms,
         gateway_starting=health.is_gateway_starting,
         port_kept=health.is_port_kept,

@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from food.core.memory_budget import MIB
+from food.core.raft.promotions import stored_history
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import ReplicaState
 from food.core.state.machine import Changes, State
@@ -254,7 +255,7 @@ class Rewrite(Store):
                 entries=log.between(self._applied, log.last.index),
                 promise=local.promise,
                 metadata_rows=local.metadata.to_rows(local.store),
-                promotions=local.promotion_history,
+                promotions=stored_history(local.promotion_history),
                 compact=(log.position(self._applied), members) if members else None,
                 epoch_starts=log.epoch_starts(self._applied),
                 commit=local.commit,

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from food.conditions.timeline import Event
 from food.core.memory_budget import LARGE, MemoryBudget
 from food.core.raft.local_metadata import LocalMetadata, MetadataRows
 from food.core.raft.log import (
@@ -45,7 +46,6 @@ from food.core.raft.messages import (
     Position,
     data_bytes,
 )
-from food.core.raft.promotions import Promotion
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import Recovered
 from food.core.raft.snapshot import SnapshotHeader
@@ -94,7 +94,7 @@ SCHEMA = (
     SESSIONS,
 )
 META_DEFAULTS = {"starts": 0, "promise": NO_EPOCH, "commit": 0, "base": [START, None], "state": [0, 0, "0"]}
-PROMOTION_HISTORY = "promotions"  # in `meta`: the most recent promotions, for operators
+PROMOTION_HISTORY = "promotions"  # in `meta`: the rows of the timeline
 EPOCH_STARTS = "epochs"  # in `meta`: where the epochs of the compacted log began (protocol.md, L8)
 REWRITE_DIRECTORY = "rewriting"  # holds the unfinished result of food/daemon/storage/rewrite.py
 METADATA_PREFIX = "seen "  # in `meta`, before each key of the local metadata: food/core/raft/local_metadata.py
@@ -322,7 +322,7 @@ class Store:
             for name, row in meta.items()
             if name.startswith(METADATA_PREFIX)
         }
-        promotions = tuple(Promotion(*fields) for fields in meta.get(PROMOTION_HISTORY, ()))
+        promotions = tuple(Event(*fields) for fields in meta.get(PROMOTION_HISTORY, ()))
         return Recovered(member, starts, promise, log, commit, state, metadata_rows, promotions)
 
     def _run_sqlite_quick_check(self) -> None:

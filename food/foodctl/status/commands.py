@@ -19,10 +19,11 @@ from food.conditions.catalog import Condition
 from food.foodctl.arguments import Commands, add_stale_option
 from food.foodctl.endpoints import has_named_endpoints, is_deleted
 from food.foodctl.health.evaluation import CRITICAL, LEVEL_NAMES, UNKNOWN, Health, evaluate_status, probe, summary
-from food.foodctl.health.status_text import describe, describe_history
+from food.foodctl.health.status_text import describe
 from food.foodctl.interface import NOT_FOUND, UNAVAILABLE, as_json, make_client, print_result, print_text
 from food.foodctl.members import DOCTOR_HINT
 from food.foodctl.messages import warn
+from food.foodctl.status.history import describe_history, event_as_json
 
 if TYPE_CHECKING:
     from food.foodctl.doctor.diagnosis import Diagnosis
@@ -44,9 +45,10 @@ def add_commands(commands: Commands) -> None:
     history = commands.add(
         "history",
         do_history,
-        "Shows recent promotions: when, the previous primary, the cause, and the downtime.",
+        "Shows each recent promotion, pause of writes and time on one disk: when, how long, and why.",
     )
     add_stale_option(history)
+    history.add_argument("--all", action="store_true", help="with --output json: all rows, not only the promotions")
     commands.add(
         "check",
         do_check,
@@ -107,11 +109,11 @@ def _colorize(text: str, level: int) -> str:
 def do_history(options: argparse.Namespace) -> int:
     options.timeout = options.timeout or TIMEOUT_S  # whoever looks into an outage should not wait for failover_s
     with make_client(options) as client:
-        promotions = client.history(stale=options.stale)
-    if options.output == "json":
-        print(json.dumps([promotion._asdict() for promotion in promotions]))
-    else:
-        print(describe_history(promotions))
+        if options.output == "json" and not options.all:
+            print(json.dumps([promotion._asdict() for promotion in client.history(stale=options.stale)]))
+            return 0
+        events = client._timeline(options.stale)
+    print(json.dumps([*map(event_as_json, events)]) if options.output == "json" else describe_history(events))
     return 0
 
 

@@ -173,6 +173,9 @@ def counters(status: NodeStatus) -> Iterator[Metric]:
     if status.failures is not None:
         text = "Total failures of the food resource on this node since the machine booted."
         yield CounterMetricFamily("food_failures", text, status.failures)
+    if status.alone_count is not None:
+        text = "Total times that this node's daemon has continued without its peer, so that writes went to one disk."
+        yield CounterMetricFamily("food_times_alone", text, status.alone_count)
     if status.damage_findings is not None:
         text = "Total findings of damaged data in this node's memory or on its disk."
         yield CounterMetricFamily("food_damage_findings", text, status.damage_findings)

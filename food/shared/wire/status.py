@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Kind, Trait
+from food.conditions.timeline import AT_MS_MAX
 from food.shared.wire.roles import Role
 from food.shared.wire.schema import (
     IfEmpty,
@@ -32,8 +33,6 @@ from food.shared.wire.schema import (
     text,
     wire,
 )
-
-AT_MS_MAX = 253_402_300_800_000  # the year 10000: no calendar goes beyond
 
 
 class Trouble(NamedTuple):
@@ -261,6 +260,8 @@ class NodeStatus:
     planned: bool | None = wire("planned", optional_flag, IfEmpty.OMIT)  # it gives or takes the role in a handover
     # The witness is unreachable or refuses this node, so a silent peer may be taking writes. For the gateway.
     loses_takeover: bool | None = wire("loses_takeover", optional_flag, IfEmpty.OMIT)
+    # How often this process has begun to write to one disk only.
+    alone_count: int | None = wire("alone_count", optional_int, IfEmpty.OMIT)
     # The Unix time at which Pacemaker last promoted this process as an interim primary, for `foodctl drill`.
     confirmed_at_ms: int | None = wire("confirmed_at_ms", optional_int, IfEmpty.OMIT)
     # Why no backup node would take over, although a failover may work. Only a primary with the parameter sends these.

@@ -219,11 +219,15 @@ def test_history_shows_each_new_primary_and_the_length_of_the_outage() -> None:
         n1.kill()
         cluster.promote("n2")
         last = cluster.foodctl("--output", "json", "history", code=0).json()[-1]
+        assert [*last] == ["epoch", "node", "former", "why", "at_ms", "unserved_ms"]
         assert (last["node"], last["former"], last["why"]) == ("n2", "n1", "no answer")
         assert began_ms < last["at_ms"] - last["unserved_ms"] < last["at_ms"] <= time.time() * 1000
         n2.kill()
         n2.start()  # the history is on the disk
-        assert re.search(r"  n2 +n1: no answer +\d+\.\d s$", n2.foodctl("history", "--stale", code=0).out.rstrip())
+        shown = n2.foodctl("history", "--stale", code=0).out
+        assert re.search(r"  n2 \(new\) +\d+\.\d s +- +n1 stopped answering$", shown, re.MULTILINE), shown
+        rows = n2.foodctl("--output", "json", "history", "--stale", "--all", code=0).json()
+        assert [(row["cause"], row["subjects"]) for row in rows if row["kind"] == "promotion"] == [("silent", ["n1"])]
 
 
 @only_long

@@ -6,10 +6,12 @@ import pytest
 from simulator.scripted import ScriptedSimulation
 from unit.core.clusters import bootstrapped, paired
 
+from food.conditions.timeline import Event, EventKind
 from food.core.raft.messages import Entry, Epoch, Kind
-from food.core.raft.promotions import PROMOTIONS_MAX, Promotion, pack_promotion, with_promotion_from
+from food.core.raft.promotions import ROWS_MAX, Promotion, pack_event, pack_promotion, stored_history, with_row_from
 
 WALL_MS = 1_700_000_000_000
+PAUSE = Event(1, "n1", "", "", WALL_MS, -1, number=1, revision=1, kind=EventKind.PAUSE, pause_ms=1_200)
 
 
 def promote(sim: ScriptedSimulation, name: str) -> None:
@@ -19,7 +21,7 @@ def promote(sim: ScriptedSimulation, name: str) -> None:
     assert sim.role(name) == "primary"
 
 
-def last(sim: ScriptedSimulation) -> Promotion:
+def last(sim: ScriptedSimulation) -> Event:
     """Return the latest promotion, and assert that all running nodes have the same history."""
     found = {node.running.local.promotion_history for node in sim.nodes if node.up}
     assert len(found) == 1
@@ -80,7 +82,16 @@ def test_any_node_serves_the_history() -> None:
     sim.replica("n3").read_stale("the question", "history", [])
     sim.run_iteration("n3")
     answer = next(result for request, result in sim.replies if request == "the question")
-    assert answer.value == [list(last(sim))]
+    assert answer.value == [list(last(sim)[:6])]
+
+
+def test_a_row_within_an_epoch_reaches_all_nodes_and_is_no_promotion() -> None:
+    sim = bootstrapped(3)
+    sim.replica("n1").primary.append_no_op(pack_event(PAUSE))
+    sim.run(300)
+    assert last(sim) == PAUSE
+    assert sim.replica("n3").local.query("history", []).value == []
+    assert sim.replica("n3").local.query("history", ["all"]).value == [list(PAUSE)]
 
 
 def barrier(number: int, data: bytes) -> Entry:
@@ -88,19 +99,47 @@ def barrier(number: int, data: bytes) -> Entry:
 
 
 def test_the_last_ones_are_kept() -> None:
-    promotions: tuple[Promotion, ...] = ()
-    for number in range(1, PROMOTIONS_MAX + 3):
-        promotions = with_promotion_from(promotions, barrier(number, pack_promotion(Promotion(0, "n1", "", "", 1, -1))))
-    assert [promotion.epoch for promotion in promotions] == list(range(3, PROMOTIONS_MAX + 3))
+    promotions: tuple[Event, ...] = ()
+    for number in range(1, ROWS_MAX + 3):
+        promotions = with_row_from(promotions, barrier(number, pack_promotion(Promotion(0, "n1", "", "", 1, -1))))
+    assert [promotion.epoch for promotion in promotions] == list(range(3, ROWS_MAX + 3))
 
 
 def test_a_log_that_is_applied_again_adds_nothing() -> None:
     entry = barrier(7, pack_promotion(Promotion(0, "n1", "n2", "fenced", 1, 2)))
-    once = with_promotion_from((), entry)
-    assert once == (Promotion(7, "n1", "n2", "fenced", 1, 2),)
-    assert with_promotion_from(once, entry) == once
+    once = with_row_from((), entry)
+    assert once == (Event(7, "n1", "n2", "fenced", 1, 2),)
+    assert with_row_from(once, entry) == once
 
 
-@pytest.mark.parametrize("data", [b"", b"\xc1", b"\x01", b"\x95\x01\x01\x01\x01\x01"])
+def test_pauses_displace_no_promotion() -> None:
+    history = with_row_from((), barrier(1, pack_promotion(Promotion(0, "n1", "", "", 1, -1))))
+    for number in range(1, ROWS_MAX + 3):
+        history = with_row_from(history, barrier(1, pack_event(PAUSE._replace(number=number))))
+    assert [row.number for row in history] == [0, *range(3, ROWS_MAX + 3)]
+
+
+def test_only_a_later_revision_replaces_a_row() -> None:
+    entry = barrier(7, pack_promotion(Promotion(0, "n1", "n2", "stopped", 1, 2)))
+    history = with_row_from((), entry)
+    assert stored_history(history) == ((7, "n1", "n2", "stopped", 1, 2),), "0.10.0 reads exactly these fields"
+    revised = history[0]._replace(revision=1, cause="crashed")
+    history = with_row_from(history, barrier(7, pack_event(revised)))
+    assert stored_history(with_row_from(history, entry)) == (revised,)
+
+
+INVALID_ROWS = [pack_event(PAUSE._replace(kind="other")), pack_event(PAUSE._replace(revision=0))]
+
+
+@pytest.mark.parametrize("data", [b"", b"\xc1", b"\x01", b"\x95\x01\x01\x01\x01\x01", *INVALID_ROWS])
 def test_unreadable_barrier_data_is_skipped(data: bytes) -> None:
-    assert with_promotion_from((), barrier(7, data)) == ()
+    assert with_row_from((), barrier(7, data)) == ()
+
+
+def test_a_goodbye_tells_a_stop_from_a_crash() -> None:
+    sim = bootstrapped(3)
+    members = [sim.replica(name).local.member for name in ("n2", "n3")]
+    sim.node("n2").stop()
+    sim.node("n3").crash()
+    sim.flow()
+    assert [*map(sim.replica("n1").silence.has_said_goodbye, members)] == [True, False]

@@ -144,6 +144,11 @@ def test_the_scrubbers_findings_and_last_check_are_reported() -> None:
     assert found["food_damage_findings_total"] == 2 and gauges(status, [])["scrub_age_seconds"][1] == 40
 
 
+def test_the_times_on_one_disk_are_counted() -> None:
+    found = {sample.name: sample.value for metric in counters(NodeStatus(alone_count=3)) for sample in metric.samples}
+    assert found["food_times_alone_total"] == 3
+
+
 def test_diverged_member_is_reported(transport: Transport) -> None:
     replica = one_of_two(BOTH)
     replica.step(N2, Digest(((1, 0xABC),), True), 0)

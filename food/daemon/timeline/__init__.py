@@ -1,0 +1,8 @@
+"""Writes the timeline, whose rows and invariant are in food/conditions/timeline.py.
+
+    recorder.py   measures the pauses and the times on one disk, and appends their rows to the log
+    causes.py     concludes why, from what the peers and Pacemaker have shown
+    last_run.py   remembers across a restart how the last daemon on this node ended
+
+Nothing in the protocol depends on this package. Only last_run.py does I/O.
+"""

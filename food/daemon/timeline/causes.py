@@ -1,0 +1,143 @@
+"""Conclude why writes paused or a node left. Each conclusion names only what was observed."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from food.conditions.entry import Kind
+from food.conditions.timeline import Cause
+from food.core.raft.messages import LastRun, PollReply, TakeoverFlag
+from food.core.raft.peers import POLL_INTERVAL_MS, Peer
+from food.core.replica import Replica
+from food.core.roles.primary import Primary
+from food.shared.wire.roles import DEMOTED, TAKEN_OVER
+
+STALL_MS = 2 * POLL_INTERVAL_MS  # even an idle daemon ticks more often
+TOGETHER_MS = 10_000  # daemons that last saw a primary within this time count as having ended together
+
+
+class Reason(NamedTuple):
+    """The fields of a row that say why."""
+
+    cause: str = Cause.UNKNOWN
+    subject: str = ""
+    detail: str = ""
+
+
+def has_restarted(replica: Replica, peer: Peer) -> bool:
+    """Return whether another process has replied from the peer's node since the reply in `peer`."""
+    latest = latest_from_node(replica, peer)
+    is_identified = bool(peer.reply.own_incarnation)  # a process's first replies do not name it
+    return latest.member != peer.member or (
+        is_identified and latest.reply.own_incarnation != peer.reply.own_incarnation
+    )
+
+
+def latest_from_node(replica: Replica, peer: Peer) -> Peer:
+    known = replica.peers.known.values()
+    return next((one for one in known if one.member.node == peer.member.node), peer)
+
+
+def end_of(replica: Replica, peer: Peer) -> str:
+    """Return how the process that sent the reply in `peer` has ended, or "" if that is not known."""
+    proof = replica.pair.termination_cause(peer)
+    if proof == "fenced":
+        return Cause.FENCED
+    if has_restarted(replica, peer):
+        return latest_from_node(replica, peer).reply.last_run.end
+    if replica.silence.has_said_goodbye(peer.member):
+        return Cause.STOPPED
+    # Without a goodbye, the report is the guardian's, which makes none after a stop.
+    return Cause.CRASHED if replica.pair.is_exit_reported(peer) else ""
+
+
+def of_former_primary(replica: Replica, former: Peer, why: str, unfit_code: str, now_ms: int) -> Reason:
+    """Return why the node whose last reply as a serving primary is in `former` has lost its role.
+
+    `why` is what the election has shown of it, and `unfit_code` what it had last reported against its own role.
+    """
+    node = former.member.node
+    if end := end_of(replica, former):
+        return Reason(end, node)
+    # A majority can elect a node before the former primary's reply arrives.
+    is_answering = why == DEMOTED or now_ms - latest_from_node(replica, former).polled_ms < STALL_MS
+    if has_restarted(replica, former) or not is_answering:
+        return Reason(Cause.SILENT, node)
+    if unfit_code:
+        return Reason(Cause.UNFIT, node, unfit_code)
+    if why == TAKEN_OVER:
+        return Reason(Cause.SILENT, node)
+    if former.reply.takeover & TakeoverFlag.INTERIM and replica.leadership.promoted:
+        return Reason(Cause.INTERIM_ENDED, node)
+    return Reason(Cause.MOVED, node)
+
+
+def unfit_code_of(reply: PollReply) -> str:
+    """Return the code of a reported condition for which a primary gives its role away, or ""."""
+    conditions = zip(reply.conditions, reply.condition_codes, strict=False)
+    # A slow or full disk is the reason only if the primary has withdrawn its promotion score.
+    kinds = (Kind.WRITES,) if reply.score else (Kind.WRITES, Kind.SPACE, Kind.SLOW_DISK)
+    return next((code for (kind, _), code in conditions if kind in kinds), "")
+
+
+def of_restart(runs: Mapping[str, LastRun]) -> tuple[Reason, int]:
+    """Return why no primary has served since this daemon's start, and the Unix time at which one last did, or 0.
+
+    `runs` has each node's last run. Those that ended last are the reason.
+    """
+    last = max(runs.values(), key=lambda run: run.served_at_ms)
+    if not last.end or not last.served_at_ms:
+        return Reason(), 0
+    together = (node for node, run in runs.items() if last.served_at_ms - run.served_at_ms < TOGETHER_MS)
+    nodes = sorted(node for node in together if runs[node].end == last.end)
+    return Reason(last.end, " ".join(nodes)), last.served_at_ms
+
+
+class Wait:
+    """What a primary has observed since it could last acknowledge a write."""
+
+    def __init__(self, began_ms: int):
+        self._began_ms = began_ms  # by the core's clock, which skips this daemon's stalls
+        self._stalled_ms = 0
+        self._was_suspended = False
+        self._silent_ms = 0  # the longest time without a reply from any of `awaited`
+        self.awaited: list[Peer] = []  # the voters that lagged, as of the last tick in which any did
+        self.was_demoted = False
+
+    def on_tick_gap(self, gap_ms: int) -> None:
+        if gap_ms >= STALL_MS:
+            self._stalled_ms += gap_ms
+
+    def observe(self, replica: Replica, now_ms: int) -> None:
+        state = replica.leadership.state
+        self._was_suspended |= state.is_suspended
+        self.was_demoted |= not state.is_promoted and not state.is_interim
+        if replica.primary and (lagging := _lagging_voters(replica, replica.primary)):
+            first = {peer.member: peer for peer in self.awaited}  # a later reply may be from another process
+            self.awaited = [first.get(peer.member, peer) for peer in lagging]
+            replied_ms = max(self._began_ms, *(peer.polled_ms for peer in lagging))
+            self._silent_ms = max(self._silent_ms, now_ms - replied_ms)
+
+    def reason(self, replica: Replica, pause_ms: int) -> Reason:
+        """Return why the writes have waited for `pause_ms`."""
+        own_node = replica.local.member.node
+        if self._was_suspended:
+            return Reason(Cause.NOT_PROMOTED, own_node)
+        if self._stalled_ms > pause_ms // 2:
+            return Reason(Cause.STALLED, own_node)
+        if not self.awaited:
+            return Reason()
+        nodes = " ".join(sorted(peer.member.node for peer in self.awaited))
+        ends = {end_of(replica, peer) for peer in self.awaited}
+        if len(ends) == 1 and (end := ends.pop()):
+            return Reason(end, nodes)
+        return Reason(Cause.SILENT if self._silent_ms >= (pause_ms - self._stalled_ms) * 0.6 else Cause.SLOW, nodes)
+
+
+def _lagging_voters(replica: Replica, primary: Primary) -> list[Peer]:
+    """Return the other voters that lack an uncommitted entry, or all of them if there is no such entry."""
+    local = replica.local
+    stores = {*local.voters, *local.extra_quorum_stores}
+    peers = (peer for store, peer in replica.peers.known.items() if store in stores)
+    return [peer for peer in peers if primary.matched(peer.member.store) <= local.commit]

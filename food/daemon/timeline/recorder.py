@@ -1,0 +1,362 @@
+"""Measure the pauses of writes and the times on one disk, and append their rows to the log.
+
+Every node tracks when a write could last be acknowledged, because any may become the primary. Only the primary writes
+rows. It revises those of its epoch when it learns more, and ends any node's time on one disk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from food.conditions.timeline import (
+    ONGOING_MS,
+    PAUSE_MS_MIN,
+    UNKNOWN_MS,
+    Cause,
+    Event,
+    EventKind,
+    format_attribute,
+    merge_events,
+)
+from food.core.raft.messages import LastRun
+from food.core.raft.peers import Peer
+from food.core.raft.promotions import pack_event
+from food.core.replica import Replica
+from food.core.roles.primary import Primary
+from food.core.roles.transitions import Phase
+from food.core.state.commands import TIMELINE_VERSION
+from food.daemon.timeline import causes
+from food.daemon.timeline.causes import Reason, Wait
+from food.shared.wire.roles import DEMOTED, Role
+
+# On a slow disk, saving a row is itself a pause. So until a client writes, pauses this close together get one row.
+IDLE_PAUSES_APART_MS = 60_000
+ANSWER_MS_MAX = 10_000  # what Pacemaker shows this long before or after a row does not explain that row
+DEMOTIONS = (Cause.MOVED, Cause.UNFIT)
+REVISABLE = (*DEMOTIONS, Cause.SILENT, Cause.STOPPED)
+
+
+class Service(NamedTuple):
+    """The last moment at which this node knew that a write could be acknowledged."""
+
+    core_ms: int
+    real_ms: int  # the core's clock skips this daemon's stalls, and this one does not
+    epoch: int
+    primary: Peer | None  # with its last reply; None if it was this node
+
+
+class Inquiry(NamedTuple):
+    """A row whose cause may still become clearer."""
+
+    key: tuple[int, int]
+    reason: Reason
+    peer: Peer | None  # the process that the cause speaks of, until it has answered again or its end is known
+    since_ms: int
+
+
+class TimelineRecorder:
+    def __init__(self, replica: Replica):
+        self.last_run = LastRun()  # of the daemon before this one
+        self.alone_count = 0  # how often this process has begun to write to one disk
+        self._replica = replica
+        self._local = replica.local
+        self._now_ms = self._real_ms = 0  # as of the last tick
+        self._commit = replica.local.commit
+        self._service: Service | None = None
+        self._wait = Wait(0)
+        self._unfit_code = ""  # from the last reply of the primary that this node has followed
+        self._members = replica.local.committed_members
+        self._removed: list[Peer] | None = None  # set from a change to one member until that has its row
+        self._rejoined_at_ms = 0  # the Unix time at which this process last saw a second member committed
+        self._must_check_alone = False
+        self._number = 0  # of this epoch's last row
+        self._unwritten: dict[tuple[int, int], Event] = {}
+        self._unapplied: list[Event] = []
+        self._written_index = 0  # of the last row's entry
+        self._idle_index = 0  # while the log ends here, it has only rows since the last pause
+        self._paused_ms = 0  # when that pause ended
+        self._inquiries: list[Inquiry] = []
+        self._is_question_due = False
+        self._answer: tuple[int, Mapping[str, Sequence[str]]] | None = None  # its time, and each node's reason
+        self._attribute: tuple[object, str] = (None, "")  # the history, and its text
+
+    @property
+    def _unix_ms(self) -> int:
+        return self._now_ms + self._replica.primary_tracker.wall_clock_offset_ms
+
+    @property
+    def attribute(self) -> str:
+        """The value of the node attribute from which the alert learns the newest rows; empty on a backup node."""
+        history = self._local.promotion_history
+        if history is not self._attribute[0]:
+            self._attribute = (history, format_attribute(history))
+        return self._attribute[1] if self._replica.serves_clients else ""
+
+    def stopped_run(self) -> LastRun:
+        """Return what the next daemon should know of this one, which is being stopped."""
+        if self._service is None:  # the outage that it found at its start continues
+            return self.last_run._replace(end=self.last_run.end or Cause.STOPPED)
+        return LastRun(Cause.STOPPED, self._unix_ms - (self._real_ms - self._service.real_ms))
+
+    def tick(self, now_ms: int, real_ms: int) -> None:
+        """Observe the replica after its tick at `now_ms`. Unlike that time, `real_ms` includes this daemon's stalls."""
+        if self._service:
+            self._wait.on_tick_gap(real_ms - self._real_ms)
+        self._now_ms = now_ms
+        self._real_ms = real_ms
+        self._track_members()
+        primary = self._replica.primary
+        service = self._own_service(primary) if primary else self._followed_service()
+        self._commit = self._local.commit
+        if service and (self._service is None or service.core_ms > self._service.core_ms):
+            if primary:
+                self._on_own_service(service)
+            self._service = service
+            self._wait = Wait(service.core_ms)
+        else:
+            self._wait.observe(self._replica, now_ms)
+        if primary is None:
+            self._unwritten.clear()
+            self._unapplied.clear()
+            self._inquiries.clear()
+            return
+        if self._inquiries:
+            self._inquiries = [pending for one in self._inquiries if (pending := self._pursue(one))]
+        if self._unwritten:
+            self._append_rows(primary)
+
+    # --- When writes were possible ---
+
+    def _own_service(self, primary: Primary) -> Service | None:
+        local = self._local
+        if not self._replica.serves_clients or primary.draining:
+            return None
+        if local.commit == primary.barrier < local.log.last.index and not self._promotion(primary.epoch.number):
+            return None  # the epoch began with a membership, and its promotion is not applied yet
+        if local.members_pending and len(local.voters) == 1:
+            return None  # the pause and the time on one disk share a row
+        if local.commit == self._commit and (primary.pending or local.members_pending):
+            return None
+        return self._service_at(primary.quorum_contact_ms(self._now_ms), primary.epoch.number, None)
+
+    def _followed_service(self) -> Service | None:
+        backup = self._replica.backup
+        peer = self._replica.peers.known.get(backup.primary.store) if backup else None
+        if backup is None or peer is None or peer.reply.role != Role.PRIMARY:
+            return None
+        self._unfit_code = causes.unfit_code_of(peer.reply)
+        if not peer.accepts_writes:
+            return None
+        if self._commit == self._local.commit < self._local.log.last.index:
+            return None  # a primary that cannot commit still sends heartbeats
+        return self._service_at(backup.received_ms, backup.epoch.number, peer)
+
+    def _service_at(self, core_ms: int, epoch: int, primary: Peer | None) -> Service:
+        return Service(core_ms, self._real_ms - (self._now_ms - core_ms), epoch, primary)
+
+    def _track_members(self) -> None:
+        former = self._members
+        members = self._members = self._local.committed_members
+        if members is former or not members or not former:
+            return
+        self._must_check_alone = True
+        if len(members.members) > 1:
+            self._removed = None
+            if len(former.members) == 1:
+                self._rejoined_at_ms = self._unix_ms
+        elif len(former.members) > 1 and members.stores == (self._local.store,):
+            self.alone_count += 1
+            self._removed = [peer for peer in self._replica.peers.known.values() if peer.member in former.members]
+
+    # --- New rows ---
+
+    def _on_own_service(self, service: Service) -> None:
+        """Write the row for whatever has happened since the last service."""
+        last = self._service
+        is_new_epoch = last is None or last.epoch != service.epoch
+        pause_ms = service.real_ms - last.real_ms if last else UNKNOWN_MS
+        is_newly_alone = (is_new_epoch or self._must_check_alone) and self._update_time_alone()
+        if is_new_epoch:
+            self._number = 0
+            self._complete_promotion(service.epoch, pause_ms, is_newly_alone)
+        elif is_newly_alone:
+            reason, peer = self._reason_for_being_alone(pause_ms)
+            self._add_row(service.epoch, EventKind.ALONE, reason, peer, pause_ms)
+        elif pause_ms >= PAUSE_MS_MIN and self._deserves_row():
+            reason = self._wait.reason(self._replica, pause_ms)
+            self._add_row(service.epoch, EventKind.PAUSE, reason, None, pause_ms)
+
+    def _deserves_row(self) -> bool:
+        """Note a pause, and return whether it is more than the effect of saving the last one's row."""
+        last_index = self._local.log.last.index
+        is_echo = last_index == self._idle_index and self._real_ms - self._paused_ms < IDLE_PAUSES_APART_MS
+        self._idle_index = last_index
+        self._paused_ms = self._real_ms
+        return not is_echo
+
+    def _update_time_alone(self) -> bool:
+        """End the rows whose time on one disk is over, and return whether a new such time needs a row."""
+        self._must_check_alone = False
+        members = self._members
+        assert members is not None
+        is_alone = len(members.members) == 1
+        needs_row = is_alone and (bool(members.away) or self._removed is not None)
+        rows = [row for row in self._rows() if row.alone_ms]
+        for row in rows:
+            if row.alone_ms != ONGOING_MS:
+                continue
+            has_seen_end = row is rows[-1] and self._rejoined_at_ms > row.began_ms
+            if is_alone and row is rows[-1] and row.node == self._local.member.node and self._removed is None:
+                needs_row = False  # it goes on after a restart or a new election
+            else:
+                self._revise(
+                    row, alone_ms=max(1, self._rejoined_at_ms - row.resumed_ms) if has_seen_end else UNKNOWN_MS
+                )
+        return needs_row
+
+    def _complete_promotion(self, epoch: int, pause_ms: int, is_alone: bool) -> None:
+        row = self._promotion(epoch)
+        self._removed = None
+        if row is None:  # a new cluster's first primary
+            return
+        last = self._service
+        peer = last.primary if last else None
+        is_upper_bound = False
+        if peer:
+            reason = causes.of_former_primary(self._replica, peer, row.why, self._unfit_code, self._now_ms)
+        elif last and self._wait.was_demoted:
+            reason = Reason(Cause.MOVED, row.node)
+        elif last:
+            reason = self._wait.reason(self._replica, pause_ms)
+        else:
+            runs = {peer.member.node: peer.reply.last_run for peer in self._replica.peers.known.values()}
+            reason, served_at_ms = causes.of_restart(runs | {row.node: self.last_run})
+            pause_ms = max(0, self._unix_ms - served_at_ms) if served_at_ms else UNKNOWN_MS
+            is_upper_bound = bool(served_at_ms) and reason.cause != Cause.STOPPED
+        if abandoned := self._abandoned_nodes(epoch):
+            reason = Reason(Cause.ABANDONED, abandoned)
+        self._revise(
+            row,
+            **reason._asdict(),
+            pause_ms=pause_ms,
+            is_upper_bound=is_upper_bound,
+            alone_ms=ONGOING_MS if is_alone else 0,
+            resumed_after_ms=max(0, self._unix_ms - row.at_ms),
+        )
+        if last:
+            self._inquire(row.key, reason, None if row.why == DEMOTED else peer)
+
+    def _abandoned_nodes(self, epoch: int) -> str:
+        """Return the nodes that `foodctl member survive` has given up for this epoch."""
+        log = self._local.log
+        members = log.members
+        assert members is not None
+        if log.members_index <= log.base.index or log.entry(log.members_index).epoch.number != epoch:
+            return ""
+        former = log.members_at(log.members_index - 1)
+        return " ".join(members.away) if former and former.cluster != members.cluster else ""
+
+    def _reason_for_being_alone(self, pause_ms: int) -> tuple[Reason, Peer | None]:
+        """Return why this primary has become the only member, and the process that has left."""
+        assert self._members is not None
+        peer = self._removed[0] if self._removed else None
+        self._removed = None
+        node = peer.member.node if peer else " ".join(self._members.away)
+        if not self._members.away:
+            return Reason(Cause.REMOVED, node), None
+        # The wait has the last reply of the process that was dropped, even if another has started since.
+        peer = self._wait.awaited[0] if self._wait.awaited else peer
+        if peer and (end := causes.end_of(self._replica, peer)):
+            return Reason(end, node), peer
+        reason = self._wait.reason(self._replica, pause_ms)
+        return reason if reason.subject else Reason(Cause.SILENT, node), peer
+
+    def _add_row(self, epoch: int, kind: EventKind, reason: Reason, peer: Peer | None, pause_ms: int) -> None:
+        self._number += 1
+        row = Event(epoch, self._local.member.node, "", "", self._unix_ms, UNKNOWN_MS, self._number, kind=kind)
+        self._revise(row, **reason._asdict(), pause_ms=pause_ms, alone_ms=ONGOING_MS if kind is EventKind.ALONE else 0)
+        if peer:
+            self._inquire(row.key, reason, peer)
+
+    # --- Causes that become clear later ---
+
+    def _inquire(self, key: tuple[int, int], reason: Reason, peer: Peer | None) -> None:
+        if reason.cause in REVISABLE:
+            self._inquiries.append(Inquiry(key, reason, peer, self._now_ms))
+            self._is_question_due = reason.cause != Cause.SILENT
+
+    def _pursue(self, inquiry: Inquiry) -> Inquiry | None:
+        """Revise the row's cause if more is known by now. Return what remains to be learned, if anything."""
+        reason = inquiry.reason
+        waited_ms = self._now_ms - inquiry.since_ms
+        if peer := inquiry.peer:
+            end = causes.end_of(self._replica, peer)
+            if end and end != Cause.STOPPED:
+                self._set_reason(inquiry, Reason(end, reason.subject))
+                return None
+            if causes.latest_from_node(self._replica, peer).polled_ms > inquiry.since_ms:
+                return inquiry._replace(peer=None)  # whatever happens to that node from now on is another event
+            if reason.cause in DEMOTIONS and not end:  # that assumed a node that still answers
+                if waited_ms < PAUSE_MS_MIN:
+                    return inquiry
+                return self._set_reason(inquiry, Reason(Cause.SILENT, reason.subject))
+        if reason.cause == Cause.SILENT:
+            return inquiry if peer else None
+        if shown := self._pacemakers_reason(inquiry):
+            self._set_reason(inquiry, shown)
+            return None
+        return inquiry if waited_ms < ANSWER_MS_MAX else None
+
+    def _pacemakers_reason(self, inquiry: Inquiry) -> Reason | None:
+        """Return why Pacemaker has demoted or stopped the node that a row speaks of, if its last answer shows that."""
+        if self._answer is None or abs(self._answer[0] - inquiry.since_ms) >= ANSWER_MS_MAX:
+            return None
+        node = inquiry.reason.subject
+        match self._answer[1].get(node.lower()):
+            case [Cause.REQUESTED, _] if inquiry.reason.cause == Cause.STOPPED:
+                return inquiry.reason  # as for `foodctl restart`
+            case [str(cause), str(detail)]:
+                return Reason(cause, node, detail)
+        return None
+
+    def _set_reason(self, inquiry: Inquiry, reason: Reason) -> Inquiry:
+        for row in self._rows():
+            if row.key == inquiry.key and reason != inquiry.reason:
+                self._revise(row, **reason._asdict())
+        return inquiry._replace(reason=reason)
+
+    def start_due_question(self) -> bool:
+        """Return whether to ask why Pacemaker has demoted or stopped a node. The answer goes to `on_reasons`."""
+        is_due = self._is_question_due and bool(self._inquiries)
+        self._is_question_due = False
+        return is_due
+
+    def on_reasons(self, reasons: Mapping[str, Sequence[str]], now_ms: int) -> None:
+        """Record what the CIB shows against each node (food/pacemaker/demotion.py)."""
+        self._answer = (now_ms, reasons)
+
+    # --- The log ---
+
+    def _rows(self) -> list[Event]:
+        return merge_events([*self._local.promotion_history, *self._unapplied, *self._unwritten.values()])
+
+    def _promotion(self, epoch: int) -> Event | None:
+        return next((row for row in reversed(self._local.promotion_history) if row.key == (epoch, 0)), None)
+
+    def _revise(self, row: Event, **changes: Any) -> None:
+        self._unwritten[row.key] = row._replace(revision=row.revision + 1, **changes)
+
+    def _append_rows(self, primary: Primary) -> None:
+        if self._replica.leadership.state.phase is not Phase.LEADING:
+            return  # a successor should not have to fetch another entry
+        if self._local.commit >= self._written_index:
+            self._unapplied.clear()
+        if primary.log_version >= TIMELINE_VERSION:
+            is_idle = self._local.log.last.index == self._idle_index
+            for row in self._unwritten.values():
+                self._written_index = primary.append_no_op(pack_event(row))
+                self._unapplied.append(row)
+            if is_idle:
+                self._idle_index = self._written_index
+        self._unwritten.clear()

@@ -1,0 +1,44 @@
+"""How a daemon's end is remembered across a restart."""
+
+import os
+
+import pytest
+
+from food.conditions.timeline import Cause
+from food.core.raft.messages import LastRun
+from food.daemon.timeline.last_run import FILE, MARKER_FILE, LastRunFile
+
+
+def start(directory, last_index):
+    return LastRunFile(directory, directory).on_start(last_index)
+
+
+def write_store(directory, at_s):
+    (directory / "food.db-wal").touch()
+    os.utime(directory / "food.db-wal", (at_s, at_s))
+
+
+def test_a_stop_is_reported_once(tmp_path):
+    assert start(tmp_path, 1) == LastRun()
+    LastRunFile(tmp_path, tmp_path).save(LastRun(Cause.STOPPED, 5_000), 9)
+    assert start(tmp_path, 9) == (Cause.STOPPED, 5_000)
+    write_store(tmp_path, 7)
+    assert start(tmp_path, 10) == (Cause.CRASHED, 7_000)
+
+
+def test_an_outage_counts_from_the_last_write_through_further_starts(tmp_path):
+    start(tmp_path, 1)
+    for written_s in (7, 60):
+        write_store(tmp_path, written_s)
+        (tmp_path / MARKER_FILE).unlink()  # as a boot does
+        assert start(tmp_path, 9) == (Cause.NODE_DOWN, 7_000)
+
+
+@pytest.mark.parametrize("data", [b"", b"\xff", b"[]", b'{"end": "stopped", "served_at_ms": -1, "last_index": 1}'])
+def test_a_damaged_file_says_nothing(tmp_path, data):
+    (tmp_path / FILE).write_bytes(data)
+    assert start(tmp_path, 1) == LastRun()
+
+
+def test_a_directory_that_cannot_be_written_prevents_no_start(tmp_path):
+    assert start(tmp_path / "missing", 1) == LastRun()

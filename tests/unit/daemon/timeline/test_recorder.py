@@ -1,0 +1,221 @@
+"""Scripted and random runs in which the nodes write the timeline."""
+
+import pytest
+from simulator.scripted import bootstrapped, paired
+from simulator.timeline import recording, restart_after, rows_of
+from simulator.witness import witnessed_pair
+
+from food.conditions.catalog import Code
+from food.conditions.timeline import ONGOING_MS, Cause, describe_cause, describe_pause, parse_attribute
+from food.core.environment import Promotability
+from food.core.raft.messages import Append, FetchReply
+from food.core.state.commands import TIMELINE_VERSION
+from food.core.two_nodes.proof import ProcessId
+
+
+@pytest.fixture(autouse=True)
+def _record():
+    with recording():
+        yield
+
+
+def default_pair():
+    sim = witnessed_pair()
+    for node in sim.nodes:
+        node.change_environment(takeover_ms=1_000, promotability=Promotability.ALLOWED)
+    sim.run(1_500)
+    return sim
+
+
+def summary(sim):
+    return [(row.kind, row.node, row.cause, row.subject) for row in rows_of(sim.nodes)]
+
+
+def switch_over(sim):
+    sim.demote("n1")
+    sim.run(200)
+    sim.promote("n2")
+    sim.run(300)
+
+
+def test_a_healthy_cluster_has_no_rows():
+    sim = default_pair()
+    sim.propose("n1", b"value")
+    sim.run(3_000)
+    assert summary(sim) == []
+
+
+def test_a_crash_that_the_guardian_reports_is_no_stop():
+    sim = paired()
+    process = ProcessId("n1.1", sim.node("n1").disk.starts)
+    sim.node("n1").crash()
+    sim.run(700)
+    sim.replica("n2").peer_checks.on_result(sim.peer_check("n1")._replace(process=process, ended=True), sim.now)
+    sim.promote("n2")
+    sim.run(200)
+    (row,) = rows_of(sim.nodes)
+    assert (row.why, describe_cause(row)) == ("stopped", "food crashed or was killed on n1")
+    assert 700 <= row.pause_ms <= 900 and row.alone_ms == ONGOING_MS
+    assert parse_attribute(sim.node("n2").health.timeline.attribute) == [row]
+
+
+def test_a_stopped_backup_node_leaves_a_row_until_its_return():
+    sim = paired()
+    sim.node("n2").stop()
+    stopped_ms = sim.now
+    sim.flow()
+    sim.run(2_000)
+    restart_after(sim.node("n2"), Cause.STOPPED, stopped_ms)
+    sim.power_on("n2", "n1")
+    (row,) = rows_of(sim.nodes)
+    assert summary(sim) == [("alone", "n1", "stopped", "n2")] and row.is_planned
+    assert row.pause_ms < 300 and 2_000 <= row.alone_ms <= sim.now - stopped_ms
+    assert [node.health.timeline.alone_count for node in sim.nodes] == [1, 0]
+    assert not sim.node("n2").health.timeline.attribute
+
+
+def test_a_takeover_learns_of_the_fencing_later():
+    sim = default_pair()
+    sim.node("n1").crash()
+    sim.run(2_500)
+    assert summary(sim) == [("promotion", "n2", "silent", "n1")]
+    sim.show_terminated("n2", "n1")
+    sim.run(200)
+    assert summary(sim) == [("promotion", "n2", "fenced", "n1")]
+    assert 1_500 <= rows_of(sim.nodes)[0].pause_ms <= 1_800
+
+
+@pytest.mark.parametrize("end", [Cause.CRASHED, Cause.NODE_DOWN])
+def test_a_node_that_returns_says_how_it_ended(end):
+    sim = bootstrapped(3)
+    sim.node("n1").crash()
+    sim.run(1_000)
+    sim.promote("n2")
+    sim.run(200)
+    restart_after(sim.node("n1"), end, 1)
+    sim.run(600)
+    assert summary(sim) == [("promotion", "n2", end, "n1")]
+
+
+def test_a_promote_right_after_a_crash_is_no_demotion():
+    sim = bootstrapped(3)
+    sim.run(300)
+    sim.node("n1").crash()
+    sim.run(50)
+    sim.promote("n2")
+    sim.run(1_500)
+    assert summary(sim) == [("promotion", "n2", "silent", "n1")]
+
+
+def test_a_primary_without_space_gives_way():
+    sim = default_pair()
+    sim.node("n1").low_space_until_ms = sim.now + 10_000
+    sim.node("n1").health.problems = (Code.NO_SPACE(),)
+    sim.run(600)
+    switch_over(sim)
+    assert [*map(describe_cause, rows_of(sim.nodes))] == ["n1 had trouble writing (no_space), and gave way"]
+
+
+def test_a_later_crash_is_not_the_cause_of_an_earlier_silence():
+    sim = default_pair()
+    sim.run(1_500, "n1")
+    sim.run(600)
+    sim.node("n2").crash()
+    restart_after(sim.node("n2"), Cause.CRASHED, sim.now)
+    sim.run(600)
+    assert summary(sim) == [("alone", "n1", "silent", "n2")]
+
+
+def test_a_peer_that_answers_but_gets_no_entries_holds_writes_up():
+    sim = default_pair()
+    sim.propose("n1", b"value")
+    for _ in range(40):
+        sim.drop(kind=Append | FetchReply)
+        sim.tick()
+        sim.flow_except(kind=Append | FetchReply)
+    assert summary(sim) == [("alone", "n1", "slow", "n2")]
+
+
+@pytest.mark.parametrize(("cut_ms", "expected"), [(600, []), (2_000, [("pause", "n1", "silent", "n2")])])
+def test_a_pause_without_any_change_has_a_row_from_a_second_on(cut_ms, expected):
+    sim = paired()
+    sim.propose("n1", b"value")
+    sim.run(cut_ms, "n1")
+    sim.run(600)
+    assert summary(sim) == expected
+    assert all(cut_ms <= row.pause_ms <= cut_ms + 500 for row in rows_of(sim.nodes))
+
+
+def test_saving_a_row_on_a_slow_disk_causes_no_further_row():
+    sim = bootstrapped(1)
+    for _ in range(5):
+        sim.tick(ms=1_500)
+    assert summary(sim) == [("pause", "n1", "stalled", "n1")]
+    sim.propose("n1", b"value")
+    sim.tick(ms=1_500)
+    assert len(summary(sim)) == 2
+
+
+@pytest.mark.parametrize(
+    ("reasons", "text"),
+    [
+        ({}, "Pacemaker demoted n1"),
+        ({"n2": ["standby", ""]}, "Pacemaker demoted n1"),
+        ({"n1": ["requested", ""]}, "an operator moved the primary away from n1"),
+        ({"n1": ["resource_failed", "web"]}, "the resource web failed on n1"),
+    ],
+)
+def test_a_demote_gets_the_reason_that_pacemaker_shows(reasons, text):
+    sim = paired()
+    switch_over(sim)
+    timeline = sim.node("n2").health.timeline
+    assert timeline.start_due_question() and not timeline.start_due_question()
+    timeline.on_reasons(reasons, sim.now)
+    sim.run(200)
+    assert [*map(describe_cause, rows_of(sim.nodes))] == [text]
+
+
+@pytest.mark.parametrize(
+    ("end", "text", "pause"),
+    [
+        (Cause.STOPPED, "food was stopped on n1, n2 and n3", "100."),
+        (Cause.NODE_DOWN, "n1, n2 and n3 lost power or rebooted without a shutdown", "up to 100."),
+    ],
+)
+def test_a_restart_of_all_nodes_is_told_from_their_loss(end, text, pause):
+    sim = bootstrapped(3)
+    served_at_ms = sim.now
+    for node in sim.nodes:
+        node.crash()
+    sim.now += 99_500
+    for node in sim.nodes:
+        restart_after(node, end, served_at_ms)
+    sim.run(600)
+    sim.promote("n2")
+    sim.run(200)
+    (row,) = rows_of(sim.nodes)
+    assert describe_cause(row) == text and describe_pause(row).startswith(pause)
+    assert row[2:4] == ("", "") and row.unserved_ms == -1
+
+
+def test_a_time_on_one_disk_keeps_its_row_through_a_restart():
+    sim = paired()
+    sim.power_off("n2", "n1")
+    sim.node("n1").crash()
+    restart_after(sim.node("n1"), Cause.CRASHED, sim.now)
+    sim.show_terminated("n1", "n2")
+    sim.promote("n1")
+    sim.show_terminated("n1", "n2")
+    sim.run(500)
+    sim.power_on("n2", "n1")
+    assert summary(sim) == [("alone", "n1", "fenced", "n2"), ("promotion", "n1", "crashed", "n1")]
+    assert [row.alone_ms > 500 for row in rows_of(sim.nodes)] == [True, False]
+
+
+def test_an_older_log_version_gets_only_the_short_rows():
+    sim = bootstrapped(3, TIMELINE_VERSION - 1)
+    switch_over(sim)
+    sim.tick("n2", ms=2_000)
+    sim.run(500)
+    (row,) = rows_of(sim.nodes)
+    assert not row.revision and describe_cause(row) == "n1: demoted"

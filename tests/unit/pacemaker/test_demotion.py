@@ -1,0 +1,64 @@
+"""The reasons for a demote or a stop that the CIB shows."""
+
+from xml.etree import ElementTree
+
+import pytest
+
+from food.foodctl.pacemaker.temporary_constraints import Purpose, preference
+from food.pacemaker.cib import Cib
+from food.pacemaker.demotion import demotion_reasons
+
+NOW_S = 1_000
+CIB = """<cib><configuration><crm_config/>
+<nodes><node id="1" uname="N1"/><node id="2" uname="n2"/></nodes>
+<resources>
+  <clone id="food-clone"><primitive id="food" class="ocf" provider="food" type="food"/>
+    <meta_attributes id="m"><nvpair id="m1" name="promotable" value="true"/>{meta}</meta_attributes></clone>
+  <group id="apps"><primitive id="web" class="ocf" provider="heartbeat" type="Dummy"/></group>
+  <primitive id="other" class="ocf" provider="heartbeat" type="Dummy"/>
+</resources>
+<constraints>
+  <rsc_colocation id="c" rsc="apps" with-rsc="food-clone" with-rsc-role="Promoted" score="INFINITY"/>{constraint}
+</constraints></configuration>
+<status><node_state id="1" uname="N1"><transient_attributes id="1"><instance_attributes id="s">
+  <nvpair id="s1" name="{name}" value="{value}"/>
+  <nvpair id="s2" name="fail-count-web#start_0" value="{fail_count}"/>
+</instance_attributes></transient_attributes></node_state></status></cib>"""
+MOVE = '<rsc_location id="cli-prefer-{0}" rsc="{0}" node="{1}" score="INFINITY"/>'
+
+
+def cib(name="unused", value="", constraint="", meta="", fail_count="1"):
+    return ElementTree.fromstring(
+        CIB.format(name=name, value=value, constraint=constraint, meta=meta, fail_count=fail_count)
+    )
+
+
+def switchover():
+    food = next(one for one in Cib(cib()).resources if one.id == "food")
+    return ElementTree.tostring(preference(food, Purpose.SWITCHOVER, "n2", 60), "unicode")
+
+
+@pytest.mark.parametrize(
+    ("root", "expected"),
+    [
+        (cib(), None),
+        (cib("standby", "on"), ("standby", "")),
+        (cib("shutdown", "999"), ("standby", "")),
+        (cib("shutdown", "0"), None),
+        (cib(meta='<nvpair id="m2" name="target-role" value="Stopped"/>'), ("stopped", "")),
+        (cib("last-failure-web#start_0", "995"), ("resource_failed", "web")),
+        (cib("last-failure-food#monitor_10000", "995"), ("resource_failed", "food")),
+        (cib("last-failure-web#start_0", "950"), None),
+        (cib("last-failure-web#start_0", "950", fail_count="INFINITY"), ("resource_failed", "web")),
+        (cib("last-failure-web#start_0", "100", fail_count="INFINITY"), None),
+        (cib("last-failure-other#start_0", "995"), None),
+        (cib("last-failure-web#start_0", "995", switchover()), ("requested", "")),
+        (cib("last-failure-web#start_0", "995", MOVE.format("food-clone", "n2")), ("requested", "")),
+        (cib(constraint=MOVE.format("food-clone", "n2")), ("requested", "")),
+        (cib(constraint=MOVE.format("food-clone", "N1")), None),
+        (cib(constraint=MOVE.format("other", "n2")), None),
+        (cib(constraint='<rsc_location id="cli-ban-apps-on-N1" rsc="apps" node="N1"/>'), ("requested", "")),
+    ],
+)
+def test_the_reason_against_a_node(root, expected):
+    assert demotion_reasons(root, "food", NOW_S).get("n1") == expected
