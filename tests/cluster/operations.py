@@ -25,7 +25,7 @@ from support.load_process import LoadProcess as Load
 from support.waiting import eventually
 
 from food.conditions.catalog import Code
-from food.shared.cluster.cluster_options import HAD_DATA
+from food.shared.cluster.cluster_options import HAD_DATA_VALUE
 
 CLONE = f"{RESOURCE}-clone"
 AGENT = "/usr/lib/ocf/resource.d/food/food"
@@ -127,7 +127,7 @@ class Cluster(Operator):
     def configuration(self, scope: str = "configuration") -> str:
         """Return a part of the CIB, without the record that a guardian adds some time after the first start."""
         lines = self.sh(self.on()[0], f"cibadmin --query --scope {scope}").splitlines(keepends=True)
-        return "".join(line for line in lines if f'name="{HAD_DATA}"' not in line)
+        return "".join(line for line in lines if f'value="{HAD_DATA_VALUE}"' not in line)
 
     def sh(self, node: str, script: str, **options: Any) -> str:
         """Run a shell script on a node, and return its output. `options` are those of Lab.run."""

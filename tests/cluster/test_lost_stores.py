@@ -16,7 +16,7 @@ from support.marks import only_long
 
 from food.conditions.catalog import Code
 from food.foodctl.interface import REFUSED
-from food.shared.cluster.cluster_options import HAD_DATA
+from food.shared.cluster.cluster_options import HAD_DATA, HAD_DATA_NAME, HAD_DATA_VALUE
 
 pytestmark = pytest.mark.cluster
 
@@ -42,7 +42,8 @@ def noted(cluster: Cluster) -> None:
 
 
 def wait_for_clone_record(cluster: Cluster) -> None:
-    query = ["cibadmin", "--query", "--xpath", f"//clone[@id='{CLONE}']/meta_attributes/nvpair[@name='{HAD_DATA}']"]
+    record = f"//clone[@id='{CLONE}']/meta_attributes/nvpair[@value='{HAD_DATA_VALUE}']"
+    query = ["cibadmin", "--query", "--xpath", record]
     cluster.wait(lambda: cluster.lab.run(cluster.on()[0], query, check=False).returncode == 0, "the clone's record")
 
 
@@ -65,21 +66,24 @@ def test_the_default_setup_never_starts_empty_without_a_command(tmp_path: Path) 
         cluster.operator("foodctl", "put", "lamp", "on")
         wait_for_clone_record(cluster)
         before = recipes.undisturbed(cluster)
-        for delete in (f"pcs resource meta {CLONE} {HAD_DATA}=", f"crm resource meta {CLONE} delete {HAD_DATA}"):
+        for delete in (
+            f"pcs resource meta {CLONE} {HAD_DATA_NAME}=",
+            f"crm resource meta {CLONE} delete {HAD_DATA_NAME}",
+        ):
             cluster.sh("n1", delete)
             wait_for_clone_record(cluster)
         cluster.settle()
         assert recipes.undisturbed(cluster) == before
-        assert f"{HAD_DATA}=true" in cluster.operator("pcs", "resource", "config", CLONE)
+        assert HAD_DATA in cluster.operator("pcs", "resource", "config", CLONE)
         cluster.sh("n1", "crm configure show >/run/shown && crm configure load update /run/shown")
         cluster.sh("n1", "crm configure verify && pcs cluster verify --full")
-        assert HAD_DATA not in cluster.foodctl("doctor", code=0).out
+        assert HAD_DATA_VALUE not in cluster.foodctl("doctor", code=0).out
 
         # Both nodes are reinstalled, and the configuration is written anew. Only the witness remembers.
         cluster.operator("pcs", "resource", "disable", RESOURCE, "--wait=60")
         for node in cluster.hosts:
             cluster.sh(node, REINSTALL)
-        cluster.sh("n1", f"pcs resource meta {CLONE} {HAD_DATA}= && pcs resource enable {RESOURCE}")
+        cluster.sh("n1", f"pcs resource meta {CLONE} {HAD_DATA_NAME}= && pcs resource enable {RESOURCE}")
         assert_nothing_is_served(cluster, "the witness's record", *cluster.hosts)
         cluster.operator("foodctl", "member", "bootstrap", *cluster.hosts, "--yes")
         cluster.wait_primary_not()

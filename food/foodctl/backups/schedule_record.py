@@ -11,8 +11,10 @@ from typing import NamedTuple
 
 from food.pacemaker import cli
 from food.pacemaker.cib import Cib
+from food.shared.cluster.cluster_options import FIRST_SET
 
 PREFIX = "food-backup-"  # the clone's name and the node's follow
+SET = "food-backup-records"  # crmsh warns of unknown properties in Pacemaker's own set
 SECONDS_MAX = 253_402_300_800  # the year 10000: no calendar goes beyond
 
 
@@ -48,10 +50,15 @@ class ScheduleRecord(NamedTuple):
 
         An earlier upload stays on record. Otherwise the first backup on a new machine would hide that it has ended.
         """
-        attribute = ("crm_attribute", "--type", "crm_config", "--name", self.property_name)
-        earlier = cli.run(*attribute, "--query", "--quiet", "--default=none")
+        earlier = " ".join(self._run(name, "--query", "--quiet", "--default=none") for name in (SET, FIRST_SET))
         record = self._replace(is_uploaded=self.is_uploaded or "uploaded=1" in earlier.split())
-        cli.run(*attribute, "--update", record.format())
+        self._run(SET, "--update", record.format())
+        self._run(FIRST_SET, "--delete")  # where releases up to 0.10.0 stored it
+
+    def _run(self, property_set: str, *options: str) -> str:
+        return cli.run(
+            "crm_attribute", "--type=crm_config", "--set-name", property_set, "--name", self.property_name, *options
+        )
 
 
 def read_schedule_records(cib: Cib, clone: str) -> list[ScheduleRecord]:

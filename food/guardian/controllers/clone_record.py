@@ -16,7 +16,7 @@ from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
 from food.guardian.controllers.cib_version import CibReading
 from food.pacemaker.tools import EXIT_NO_SUCH, Argv, Instance, parse_xml_tree, xpath_literal
-from food.shared.cluster.cluster_options import HAD_DATA
+from food.shared.cluster.cluster_options import HAD_DATA, HAD_DATA_NAME, HAD_DATA_VALUE
 
 CHECK_S = 15.0  # while the CIB keeps changing: an operator may push a configuration that lacks the record
 
@@ -33,12 +33,13 @@ def parse_clone(status: int, output: str) -> tuple[bool, tuple[str, bool] | None
     _, clone = parse_xml_tree(status, output)
     if clone is None:
         return False, None
-    has_record = clone.find(f"meta_attributes/nvpair[@name='{HAD_DATA}']") is not None
+    has_record = clone.find(f"meta_attributes/nvpair[@name='{HAD_DATA_NAME}'][@value='{HAD_DATA_VALUE}']") is not None
     return True, (clone.get("id", ""), has_record)
 
 
 def set_clone_record(instance: Instance, clone: str) -> Argv:
-    return ["crm_resource", "--resource", clone, "--meta", f"--set-parameter={HAD_DATA}", "--parameter-value=true"]
+    change = f"--set-parameter={HAD_DATA_NAME}", f"--parameter-value={HAD_DATA_VALUE}"
+    return ["crm_resource", "--resource", clone, "--meta", *change]
 
 
 class CloneRecordController(Controller):

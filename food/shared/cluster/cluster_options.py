@@ -8,7 +8,10 @@ from __future__ import annotations
 
 INFINITY = 1_000_000  # the greatest score
 PROMOTED = ("Promoted", "Master")  # the role's name, and the former one, which Pacemaker 2.1 can still be built with
-HAD_DATA = "food-had-data"  # a meta attribute of the clone: food/guardian/controllers/clone_record.py
+# A meta attribute of the clone (food/guardian/controllers/clone_record.py). crmsh warns of any name that it does not
+# know. It knows this one, which Pacemaker does not use.
+HAD_DATA_NAME, HAD_DATA_VALUE = "clone-state", "food-had-data"
+HAD_DATA = f"{HAD_DATA_NAME}={HAD_DATA_VALUE}"
 FIRST_SET = "cib-bootstrap-options"  # takes precedence over the other sets, whatever their scores
 # The feature sets of Pacemaker's releases. The CIB has that of the DC, which is the oldest Pacemaker in the cluster.
 PACEMAKER_3_0_0, PACEMAKER_3_0_2 = (3, 20, 0), (3, 20, 5)

@@ -8,7 +8,7 @@ from math import inf
 
 from food.guardian.cli_runner import CliProcess
 from food.pacemaker.tools import EXIT_NO_SUCH
-from food.shared.cluster.cluster_options import HAD_DATA
+from food.shared.cluster.cluster_options import HAD_DATA_NAME, HAD_DATA_VALUE
 
 NAMES = (
     "crm_master",
@@ -85,7 +85,7 @@ def run_command(cib, own, argv):
             for state in cib.values():
                 state.clone_had_data = True
         case "cibadmin" if "self::clone" in argv[-1]:
-            record = f'<nvpair name="{HAD_DATA}" value="true"/>' if node.clone_had_data else ""
+            record = f'<nvpair name="{HAD_DATA_NAME}" value="{HAD_DATA_VALUE}"/>' if node.clone_had_data else ""
             return 0, f'<clone id="food-clone"><meta_attributes>{record}</meta_attributes></clone>'
         case "crm_resource":
             node.failed += node.role != "stopped"

@@ -7,7 +7,7 @@ from food.guardian.controllers.attributes import QUIET_S
 from food.guardian.controllers.clone_record import CHECK_S, parse_clone
 from food.pacemaker.tools import EXIT_NO_SUCH
 
-RECORD = '<meta_attributes><nvpair name="food-had-data" value="true"/></meta_attributes>'
+RECORD = '<meta_attributes><nvpair name="clone-state" value="food-had-data"/></meta_attributes>'
 
 
 def is_recorded(guardians):
