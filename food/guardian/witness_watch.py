@@ -15,9 +15,9 @@ from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
 from food.guardian.startup.last_good import shortened, write_json
 from food.shared.net.addresses import is_numeric_address
-from food.shared.parameter_files import read_json
 from food.shared.parameters import UNKNOWN_PATH, Value
 from food.shared.security.witness_file import WitnessFile, read_witness_file
+from food.shared.witness_addresses import read_saved_addresses, saved_addresses_path
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ class WitnessWatch:
     """Keeps `witness`, the value for the daemon, up to date. An unusable file's last good content stays in use."""
 
     def __init__(self, data_dir: str) -> None:
-        self._addresses_path = f"{data_dir.rstrip('/')}.witness-addresses"
+        self._addresses_path = saved_addresses_path(data_dir)
         self.witness: Witness | None = {"file": "", "addresses": []}
         self.condition: Condition | None = None
         self._path = UNKNOWN_PATH
@@ -84,8 +84,7 @@ def _addresses_of(file: WitnessFile, addresses_path: str, has_addresses: bool) -
 
     Until the daemon `has_addresses`, the saved ones come first, because a name server may hang for a long time.
     """
-    listed = read_json(addresses_path).get(file.host)
-    saved = [one for one in listed if type(one) is str and is_numeric_address(one)] if type(listed) is list else []
+    saved = read_saved_addresses(addresses_path, file.host)
     if saved and not has_addresses:
         return saved
     try:

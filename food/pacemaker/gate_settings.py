@@ -22,6 +22,7 @@ class GateSettings(NamedTuple):
     here: str
     target: str
     witness_path: str  # UNKNOWN_PATH if the configuration cannot be read
+    data_dir: str
 
 
 def read_gate_settings(resource: str, target: str) -> GateSettings | None:
@@ -33,14 +34,15 @@ def read_gate_settings(resource: str, target: str) -> GateSettings | None:
         given = read_clones(CIB_FILE).get(resource)
         cib = ElementTree.fromstring(read_bytes(CIB_FILE, CIB_BYTES_MAX)[0])
     except (UnreadableFile, ElementTree.ParseError):
-        return GateSettings(here, target or "its peer", UNKNOWN_PATH)
+        return GateSettings(here, target or "its peer", UNKNOWN_PATH, UNKNOWN_PATH)
     nodes = _cluster_nodes(cib)
     if given is None or len(nodes) != 2:
         return None
     values = resolve(resource, given).values
     if "witness" not in values or not int(values.get("takeover_ms", 0)):
         return None
-    return GateSettings(here, target or next(node for node in nodes if node != here), values["witness"])
+    target = target or next(node for node in nodes if node != here)
+    return GateSettings(here, target, values["witness"], values.get("data_dir", f"/var/lib/food/{resource}"))
 
 
 def _cluster_nodes(cib: ElementTree.Element) -> list[str]:

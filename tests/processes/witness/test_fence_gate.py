@@ -1,9 +1,11 @@
 """The fence agent fence_food_gate: with a stand-in for food, and with two real daemons and their witness."""
 
+import json
 import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from xml.etree import ElementTree
 
@@ -161,10 +163,37 @@ def write_witness_file(path, file):
     path.write_text(file.format())
 
 
+def new_reader(context, tmp_path):
+    return WitnessReader(
+        context, str(tmp_path / "witness"), str(tmp_path / "data"), lambda: int(time.monotonic() * 1000)
+    )
+
+
+@pytest.mark.parametrize("is_dns_down", [True, False])
+def test_the_gates_reader_uses_the_saved_addresses_until_dns_answers(tmp_path, monkeypatch, is_dns_down):
+    with WitnessHost(WITNESS_PORT) as host, zmq.Context() as context:
+        [file] = host.add("a")
+        address, file.host = file.host, "witness.invalid"
+        write_witness_file(tmp_path / "witness", file)
+        saved = address if is_dns_down else "127.0.9.9"  # an outdated one
+        (tmp_path / "data.witness-addresses").write_text(json.dumps({file.host: [saved]}))
+        may_answer = threading.Event()
+        monkeypatch.setattr(type(file), "resolve", lambda _: may_answer.wait() and [address])
+        reader = new_reader(context, tmp_path)
+        try:
+            if not is_dns_down:
+                assert eventually("a failed call", lambda: reader.poll(0.1))[0].record is None
+                may_answer.set()
+            eventually("the record", lambda: (result := reader.poll(0.1)) and result[0].record is not None)
+        finally:
+            may_answer.set()
+            reader.disconnect()
+
+
 @only_long
 def test_the_gates_reader_outlasts_a_missing_file_and_a_restart_of_the_witness(tmp_path):
     with WitnessHost(WITNESS_PORT) as host, zmq.Context() as context:
-        reader = WitnessReader(context, str(tmp_path / "witness"), lambda: int(time.monotonic() * 1000))
+        reader = new_reader(context, tmp_path)
 
         def wait_for_result(has_record):
             eventually(

@@ -8,6 +8,7 @@ from food.shared.parameters import UNKNOWN_PATH
 
 pytestmark = pytest.mark.quick
 
+DATA_DIR = "/var/lib/food/food"
 GATED = {"witness": "/w", "takeover_ms": "1000"}
 
 
@@ -35,7 +36,7 @@ def write_cib(tmp_path, monkeypatch):
 @pytest.mark.parametrize("target", ["n2", ""])
 def test_the_witness_of_a_pair_with_the_takeover_decides(write_cib, parameters, target):
     write_cib(parameters)
-    assert read_gate_settings("food", target) == GateSettings("n1", "n2", "/w")
+    assert read_gate_settings("food", target) == GateSettings("n1", "n2", "/w", DATA_DIR)
 
 
 @pytest.mark.parametrize("missing", GATED)
@@ -51,7 +52,7 @@ def test_it_decides_nothing_for_another_resource_for_this_node_itself_or_among_t
     assert read_gate_settings("food", "n2") is None
 
 
-@pytest.mark.parametrize(("ids", "settings"), [("13", GateSettings("n1", "n3", "/w")), ("123", None)])
+@pytest.mark.parametrize(("ids", "settings"), [("13", GateSettings("n1", "n3", "/w", DATA_DIR)), ("123", None)])
 def test_a_node_that_has_left_corosync_does_not_count(write_cib, tmp_path, ids, settings):
     lines = "".join(f"echo 'nodelist.node.{position}.nodeid (u32) = {one}'\n" for position, one in enumerate(ids))
     (tool := tmp_path / "corosync-cmapctl").write_text(f"#!/bin/sh\n{lines}")
@@ -61,4 +62,9 @@ def test_a_node_that_has_left_corosync_does_not_count(write_cib, tmp_path, ids, 
 
 
 def test_a_configuration_that_cannot_be_read_is_no_permission(write_cib):
-    assert read_gate_settings("food", "n2") == GateSettings("n1", "n2", UNKNOWN_PATH)
+    assert read_gate_settings("food", "n2") == GateSettings("n1", "n2", UNKNOWN_PATH, UNKNOWN_PATH)
+
+
+def test_the_data_directory_tells_where_the_witnesss_addresses_are_saved(write_cib):
+    write_cib(GATED | {"data_dir": "/srv/food"})
+    assert read_gate_settings("food", "n2").data_dir == "/srv/food"
