@@ -254,6 +254,22 @@ def test_the_doctor_finds_each_fault_and_its_command_repairs_it(gated, name, fau
     assert gated.resource(DEVICE).parameters["pcmk_delay_base"] == "n1:1s"
 
 
+@only_long
+@pytest.mark.parametrize(
+    "change",
+    [
+        f"crm_resource --resource {DEVICE} --meta --set-parameter target-role --parameter-value Stopped",
+        f"cibadmin --delete-all --force --xpath \"//fencing-level[@devices='{DEVICE}'] | //primitive[@id='{DEVICE}']\"",
+    ],
+    ids=["disabled", "deleted"],
+)
+def test_the_gate_alone_is_no_fencing_although_pcs_counts_it(gated, change):
+    gated.sh(change)
+    assert "no-fence-device" in [one.name for one in doctor(gated)]
+    codes = {one.code for one in fencing_health.conditions(facts_of(gated))}
+    assert codes & {Code.GATE_WITHOUT_DEVICE, Code.FENCING_WOULD_FAIL}
+
+
 def add_unfencing_device(cluster, agent="fence_lab", provides="unfencing", hosts=""):
     xml = f'<primitive id="disk" class="stonith" type="{agent}"/>'
     cluster.sh(f"cibadmin --create --scope resources --xml-text '{xml}'")
