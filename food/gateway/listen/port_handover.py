@@ -11,6 +11,7 @@ ports.sock      where the lingering gateway waits. It sends one JSON packet with
 
 from __future__ import annotations
 
+import array  # noqa: F401  # from Python 3.15 on, send_fds imports it, when an upgrade may have replaced its file
 import asyncio
 import fcntl
 import json
