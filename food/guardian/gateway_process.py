@@ -37,6 +37,12 @@ ERRORS_BYTES_MAX = 64 * 1024
 OOM_EARLY = 1000  # if memory runs out, the kernel kills the gateway before a daemon of any size
 
 
+def parse_near_limits(line: str) -> list[Condition]:
+    """Return the warnings in a gateway's line about the limits that are near. Raises ValueError if it was cut."""
+    maximums = json.loads(line.removeprefix(NEAR_LIMITS_PREFIX))  # a newer gateway may name further limits
+    return [limit.warning(maximums[limit.name]) for limit in Limit if limit.name in maximums]
+
+
 class GatewayProcess:
     def __init__(self, owner: Owner, outbox: Outbox, log: Callable[[str, str], None], lock_path: str) -> None:
         """Prepare to start a gateway. `lock_path` is the file that a lingering one locks."""
@@ -173,7 +179,11 @@ class GatewayProcess:
         self._argv, self._started_at, self._heartbeat_deadline, self._last_error = argv, now, now + START_S_MAX, ""
         self.is_starting, self._warning_until = True, 0.0  # the new process repeats a warning that still applies
         self.has_inherited_port = False
-        self._stderr, stderr_write_end = os.pipe()
+        try:
+            self._stderr, stderr_write_end = os.pipe()
+        except OSError as error:  # no descriptor is free
+            self._failed(str(error.strerror), now)
+            return
         os.set_blocking(self._stderr, False)
         try:
             self.pid = start_child(argv, self._owner, stderr_write_end, lambda: set_oom_score(OOM_EARLY))
@@ -205,10 +215,9 @@ class GatewayProcess:
         self._backoff.on_failure(now, why)
         self.condition = Code.GATEWAY_DOWN(cause=why)
 
-    def _on_near_limits(self, text: str, now: float) -> None:
-        with contextlib.suppress(ValueError):  # the line was cut
-            maximums = json.loads(text)  # a gateway of a newer version may name further limits
-            self.limit_warnings = [limit.warning(maximums[limit.name]) for limit in Limit if limit.name in maximums]
+    def _on_near_limits(self, line: str, now: float) -> None:
+        with contextlib.suppress(ValueError):
+            self.limit_warnings = parse_near_limits(line)
             self._limit_warnings_until = now + NEAR_LIMITS_TTL_S
 
     def _read_stderr(self, now: float) -> None:
@@ -224,7 +233,7 @@ class GatewayProcess:
                         self.cert_expiries = json.loads(line.removeprefix(EXPIRES_PREFIX))
                     continue
                 if line.startswith(NEAR_LIMITS_PREFIX):
-                    self._on_near_limits(line.removeprefix(NEAR_LIMITS_PREFIX), now)
+                    self._on_near_limits(line, now)
                     continue
                 if line == LISTENING_LINE:
                     self.is_starting = False

@@ -23,15 +23,16 @@ from food.shared.limits import Limit
 NO_LOCK = "/nonexistent/gateway.lock"
 
 
-def test_failed_gateway_fork_does_not_crash_the_guardian(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("call", ["fork", "pipe"])
+def test_failed_gateway_start_does_not_crash_the_guardian(monkeypatch: pytest.MonkeyPatch, call: str) -> None:
     """The daemon would die with the guardian."""
 
-    def fork() -> int:
+    def fail() -> int:
         tries.append(1)
         raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN))
 
     tries: list[int] = []
-    monkeypatch.setattr(os, "fork", fork)
+    monkeypatch.setattr(os, call, fail)
     gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None, NO_LOCK)
     for now in (1.0, 1.1):
         gateway.reconcile(["gateway"], now)
