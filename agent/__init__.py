@@ -9,6 +9,7 @@ processes       starting, waiting for and signaling processes
 background      jobs that outlive the action, and Pacemaker's command-line tools
 daemon_client   requests to the daemon
 diagnosis       why the daemon is not running
+shortage        waiting for free descriptors and processes
 startup         starting the guardian, or adopting one that systemd started
 lingering       the gateway that outlives a stop by `foodctl restart`
 shutdown        stopping the guardian, or releasing it

@@ -36,6 +36,7 @@ from agent.run_directory import (
     run_path,
     write_run_file,
 )
+from agent.shortage import wait_out_shortage
 from agent.shutdown import stop_instance
 
 TYPE_CHECKING = False
@@ -46,6 +47,7 @@ NOT_UP = "the daemon is not up yet"
 # The first request's timeout is short, because the daemon may be replaced meanwhile. Each timeout doubles it.
 FIRST_REQUEST_TIMEOUT_S = 1.0
 UNIT_START_TIMEOUT_S = 15.0  # for a systemd unit that is just starting its daemon, at boot or after a crash
+SHORTAGE_S_MAX = 20.0  # of descriptors or processes; a pending start holds up the promote on another node
 SCORE_TOOL_TIMEOUT_S = 2.0  # a slow CIB must not fail a start
 
 
@@ -67,13 +69,26 @@ def start_instance(arguments: list[str]) -> None:
                 OCF_ERR_GENERIC, f"food already runs here and was not restarted, but is not ready: {problem}"
             )
     elif not is_already_ready():
+        launch_with_retries(arguments)
+
+
+def launch_with_retries(arguments: list[str]) -> None:
+    """Launch the guardian, and try again after a failure whose cause may pass.
+
+    After a failed start, Pacemaker bans this node until an operator's cleanup.
+    """
+    deadline = min(timer.started_s + SHORTAGE_S_MAX, timer.deadline(0.5))
+    wait_out_shortage(deadline)  # first, because one that ends during a launch would leave no trace
+    has_died = False
+    while True:
         try:
-            launch_guardian(arguments)
-        except DiedDuringStart as error:
-            # The machine may just be busy, as after a boot. Retry, because after a failed start Pacemaker bans this
-            # node until an operator's cleanup.
+            return launch_guardian(arguments)
+        except (OcfError, OSError) as error:
+            if not wait_out_shortage(deadline):
+                if has_died or not isinstance(error, DiedDuringStart):
+                    raise
+                has_died = True  # the machine may just be busy, as after a boot
             ocf_log("error", f"retrying the start: {error}")
-            launch_guardian(arguments)
 
 
 def launch_guardian(arguments: list[str]) -> None:

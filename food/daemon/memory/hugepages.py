@@ -28,7 +28,8 @@ ENABLED = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 
 def start() -> None:
     """Start a thread that collapses memory into huge pages whenever the process has grown significantly."""
-    threading.Thread(target=_run, name="hugepages", daemon=True).start()
+    with contextlib.suppress(RuntimeError):  # the limit on tasks or memory is reached, which costs only speed
+        threading.Thread(target=_run, name="hugepages", daemon=True).start()
 
 
 def _run() -> None:

@@ -55,9 +55,16 @@ def connections_max(memory_bytes: int) -> int:
     return max(CONNECTIONS_MIN, memory_bytes // CONNECTION_BYTES)
 
 
+_last_usage = MemoryUsage(0, 0, 0)
+
+
 def current_usage() -> MemoryUsage:
-    addresses, resident, _, _, _, data, *_ = (int(n) * mmap.PAGESIZE for n in (PROC / "statm").read_text().split())
-    return MemoryUsage(resident, data, addresses)
+    """Return this process's memory usage. While that cannot be read, as without a free descriptor, repeat the last."""
+    global _last_usage
+    with contextlib.suppress(OSError):
+        addresses, resident, _, _, _, data, *_ = (int(n) * mmap.PAGESIZE for n in _read_words(f"{PROC}/statm"))
+        _last_usage = MemoryUsage(resident, data, addresses)
+    return _last_usage
 
 
 def used_by_process_tree(root: int) -> int:

@@ -88,3 +88,9 @@ def test_other_processes_count_against_the_machine_but_not_against_the_rlimits()
     assert memory.used_by_process_tree(parent.pid) == memory.used_by_process_tree(os.getpid()) == 0
     assert Limits(100, UNLIMITED, UNLIMITED).headroom(MemoryUsage(10, 10, 10), 30) == 60
     assert Limits(UNLIMITED, 100, 100).headroom(MemoryUsage(10, 10, 10), 30) == 90
+
+
+def test_a_usage_that_cannot_be_read_is_the_last_one(monkeypatch, tmp_path):
+    usage = memory.current_usage()
+    monkeypatch.setattr(memory, "PROC", tmp_path)
+    assert memory.current_usage() == usage and usage.resident
