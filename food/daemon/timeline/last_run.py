@@ -24,33 +24,52 @@ class LastRunFile:
     def __init__(self, data_dir: Path, run_dir: Path):
         """Note the time of the store's last write. Call this before opening the store, which writes too."""
         self._path = data_dir / FILE
+        self._temporary = data_dir / f"{FILE}.new"
+        self._outage_since_ms = 0  # as in the file
         self._marker = run_dir / MARKER_FILE
         self._written_at_ms = max(_modified_at_ms(data_dir / name) for name in WRITTEN_FILES)
 
-    def on_start(self, last_index: int) -> LastRun:
-        """Return how the last daemon ended, and record that one is running. The log ends at `last_index`."""
+    def on_start(self) -> LastRun:
+        """Return how the last daemon ended, and record that one is running."""
         last_run = LastRun()
         with contextlib.suppress(OSError, ValueError, RecursionError):
-            last_run = self._interpret(json.loads(self._path.read_bytes()), last_index)
+            last_run = self._interpret(json.loads(self._path.read_bytes()))
         with contextlib.suppress(OSError):
             self._marker.touch()
-        self.save(LastRun(RUNNING, last_run.served_at_ms), last_index)
+        self._outage_since_ms = last_run.served_at_ms
+        self.save(LastRun(RUNNING, last_run.served_at_ms))
         return last_run
 
-    def _interpret(self, saved: object, last_index: int) -> LastRun:
+    def _interpret(self, saved: object) -> LastRun:
         match saved:
-            case {"end": str(end), "served_at_ms": int(at_ms), "last_index": int(index)} if 0 <= at_ms < AT_MS_MAX:
+            case {"end": str(end), "served_at_ms": int(at_ms)} if 0 <= at_ms < AT_MS_MAX:
                 if end != RUNNING:
                     return LastRun(end, at_ms)
-                cause = Cause.CRASHED if self._marker.exists() else Cause.NODE_DOWN
-                # Without a new entry, the store's last write was only that of the start.
-                return LastRun(cause, at_ms if index == last_index else self._written_at_ms)
+                return LastRun(
+                    Cause.CRASHED if self._marker.exists() else Cause.NODE_DOWN, at_ms or self._written_at_ms
+                )
         return LastRun()
 
-    def save(self, run: LastRun, last_index: int) -> None:
-        data = json.dumps({**run._asdict(), "last_index": last_index}).encode()
+    def note_outage(self, since_ms: int) -> None:
+        """Record the Unix time since which no primary has served, or 0 if one does.
+
+        The store is also written during an outage, so its last write would make that look shorter. This does not sync,
+        because the clients' writes may have just resumed.
+        """
+        if since_ms == self._outage_since_ms:
+            return
+        self._outage_since_ms = since_ms
         with contextlib.suppress(OSError):
-            replace_file(self._path, data, 0o600, f"{self._path}.new")
+            self._temporary.write_bytes(_encode(LastRun(RUNNING, since_ms)))
+            self._temporary.replace(self._path)
+
+    def save(self, run: LastRun) -> None:
+        with contextlib.suppress(OSError):
+            replace_file(self._path, _encode(run), 0o600, str(self._temporary))
+
+
+def _encode(run: LastRun) -> bytes:
+    return json.dumps(run._asdict()).encode()
 
 
 def _modified_at_ms(path: Path) -> int:

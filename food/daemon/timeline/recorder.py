@@ -32,6 +32,7 @@ from food.shared.wire.roles import DEMOTED, Role
 
 # On a slow disk, saving a row is itself a pause. So until a client writes, pauses this close together get one row.
 IDLE_PAUSES_APART_MS = 60_000
+OUTAGE_MS_MIN = 2_000
 ANSWER_MS_MAX = 10_000  # what Pacemaker shows this long before or after a row does not explain that row
 DEMOTIONS = (Cause.MOVED, Cause.UNFIT)
 REVISABLE = (*DEMOTIONS, Cause.SILENT, Cause.STOPPED)
@@ -42,6 +43,7 @@ class Service(NamedTuple):
 
     core_ms: int
     real_ms: int  # the core's clock skips this daemon's stalls, and this one does not
+    unix_ms: int
     epoch: int
     primary: Peer | None  # with its last reply; None if it was this node
 
@@ -93,11 +95,18 @@ class TimelineRecorder:
             self._attribute = (history, format_attribute(history))
         return self._attribute[1] if self._replica.serves_clients else ""
 
+    @property
+    def outage_since_ms(self) -> int:
+        """The Unix time since which no primary has served, or 0 unless that is known and longer ago than a takeover."""
+        if self._service is None:
+            return self.last_run.served_at_ms
+        return self._service.unix_ms if self._real_ms - self._service.real_ms >= OUTAGE_MS_MIN else 0
+
     def stopped_run(self) -> LastRun:
         """Return what the next daemon should know of this one, which is being stopped."""
         if self._service is None:  # the outage that it found at its start continues
             return self.last_run._replace(end=self.last_run.end or Cause.STOPPED)
-        return LastRun(Cause.STOPPED, self._unix_ms - (self._real_ms - self._service.real_ms))
+        return LastRun(Cause.STOPPED, self._service.unix_ms)
 
     def tick(self, now_ms: int, real_ms: int) -> None:
         """Observe the replica after its tick at `now_ms`. Unlike that time, `real_ms` includes this daemon's stalls."""
@@ -153,7 +162,8 @@ class TimelineRecorder:
         return self._service_at(backup.received_ms, backup.epoch.number, peer)
 
     def _service_at(self, core_ms: int, epoch: int, primary: Peer | None) -> Service:
-        return Service(core_ms, self._real_ms - (self._now_ms - core_ms), epoch, primary)
+        age_ms = self._now_ms - core_ms
+        return Service(core_ms, self._real_ms - age_ms, self._unix_ms - age_ms, epoch, primary)
 
     def _track_members(self) -> None:
         former = self._members

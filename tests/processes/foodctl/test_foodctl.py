@@ -231,6 +231,25 @@ def test_history_shows_each_new_primary_and_the_length_of_the_outage() -> None:
 
 
 @only_long
+def test_history_tells_a_stall_a_crash_and_a_stop_apart() -> None:
+    with serving(1, PORT) as cluster:
+        (n1,) = cluster
+        n1.kill(signal.SIGSTOP, wait_for_exit=False)
+        time.sleep(1.5)
+        n1.kill(signal.SIGCONT, wait_for_exit=False)
+        for number in (signal.SIGKILL, signal.SIGTERM):
+            eventually("the pause has a row", lambda: "stalled" in n1.foodctl("history").out)
+            n1.foodctl("put", "key", "value", code=0)
+            n1.kill(number)
+            n1.start()
+            cluster.promote("n1")
+        stall, *rows = n1.foodctl("--output", "json", "history", "--all", code=0).json()
+        assert stall["cause"] == "stalled" and stall["pause_ms"] >= 1_500
+        promotions = [(row["cause"], row["pause_is_upper_bound"]) for row in rows if row["kind"] == "promotion"]
+        assert promotions == [("crashed", True), ("stopped", False)]
+
+
+@only_long
 def test_history_goes_back_beyond_a_replaced_disk() -> None:
     """The new disk received a snapshot, which has no promotions. Its node is primary now."""
     with serving(3, PORT, [str(SUPPORT / "small_limits.py")]) as cluster:

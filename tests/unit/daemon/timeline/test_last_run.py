@@ -9,8 +9,8 @@ from food.core.raft.messages import LastRun
 from food.daemon.timeline.last_run import FILE, MARKER_FILE, LastRunFile
 
 
-def start(directory, last_index):
-    return LastRunFile(directory, directory).on_start(last_index)
+def start(directory):
+    return LastRunFile(directory, directory).on_start()
 
 
 def write_store(directory, at_s):
@@ -19,26 +19,30 @@ def write_store(directory, at_s):
 
 
 def test_a_stop_is_reported_once(tmp_path):
-    assert start(tmp_path, 1) == LastRun()
-    LastRunFile(tmp_path, tmp_path).save(LastRun(Cause.STOPPED, 5_000), 9)
-    assert start(tmp_path, 9) == (Cause.STOPPED, 5_000)
+    assert start(tmp_path) == LastRun()
+    LastRunFile(tmp_path, tmp_path).save(LastRun(Cause.STOPPED, 5_000))
+    file = LastRunFile(tmp_path, tmp_path)
+    assert file.on_start() == (Cause.STOPPED, 5_000)
+    file.note_outage(0)
     write_store(tmp_path, 7)
-    assert start(tmp_path, 10) == (Cause.CRASHED, 7_000)
+    assert start(tmp_path) == (Cause.CRASHED, 7_000)
 
 
-def test_an_outage_counts_from_the_last_write_through_further_starts(tmp_path):
-    start(tmp_path, 1)
+def test_an_outage_keeps_its_beginning_through_later_writes_and_starts(tmp_path):
+    file = LastRunFile(tmp_path, tmp_path)
+    file.on_start()
+    file.note_outage(5_000)
     for written_s in (7, 60):
         write_store(tmp_path, written_s)
         (tmp_path / MARKER_FILE).unlink()  # as a boot does
-        assert start(tmp_path, 9) == (Cause.NODE_DOWN, 7_000)
+        assert start(tmp_path) == (Cause.NODE_DOWN, 5_000)
 
 
-@pytest.mark.parametrize("data", [b"", b"\xff", b"[]", b'{"end": "stopped", "served_at_ms": -1, "last_index": 1}'])
+@pytest.mark.parametrize("data", [b"", b"\xff", b"[]", b'{"end": "stopped", "served_at_ms": -1}'])
 def test_a_damaged_file_says_nothing(tmp_path, data):
     (tmp_path / FILE).write_bytes(data)
-    assert start(tmp_path, 1) == LastRun()
+    assert start(tmp_path) == LastRun()
 
 
 def test_a_directory_that_cannot_be_written_prevents_no_start(tmp_path):
-    assert start(tmp_path / "missing", 1) == LastRun()
+    assert start(tmp_path / "missing") == LastRun()

@@ -212,6 +212,17 @@ def test_a_time_on_one_disk_keeps_its_row_through_a_restart():
     assert [row.alone_ms > 500 for row in rows_of(sim.nodes)] == [True, False]
 
 
+def test_the_beginning_of_an_outage_is_known_while_it_lasts():
+    sim = paired()
+    timeline = sim.node("n2").health.timeline
+    crashed_ms = sim.now
+    sim.node("n1").crash()
+    sim.run(1_500)
+    assert timeline.outage_since_ms == 0
+    sim.run(1_000)
+    assert crashed_ms - 200 <= timeline.outage_since_ms == timeline.stopped_run().served_at_ms <= crashed_ms
+
+
 def test_an_older_log_version_gets_only_the_short_rows():
     sim = bootstrapped(3, TIMELINE_VERSION - 1)
     switch_over(sim)
