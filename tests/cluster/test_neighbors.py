@@ -6,10 +6,12 @@ import pytest
 from cluster import takeovers
 from cluster.nemesis import neighbors
 from cluster.operations import CLONE, assert_clean
+from cluster.page_reader import code_blocks
 from cluster.pairs import other, wait_served
 from cluster.takeovers import TAKEOVER, wait_interim, wait_takeover_ready
 from lab import layout
 from support.marks import only_long
+from support.paths import ROOT
 
 pytestmark = [pytest.mark.cluster, only_long]
 
@@ -50,6 +52,43 @@ def test_the_role_returns_with_its_resource_to_a_node_that_has_lost_power(ready)
         wait_served(ready, load)
     assert_clean(load)
     assert not ready.failures()
+
+
+def test_an_application_follows_the_primary_as_the_guide_says(ready):
+    page = (ROOT / "deploy/handbook/guides/configure.md").read_text()
+    follow, order, uncritical = (text for _, _, text in code_blocks(page, "Make an application follow the primary"))
+    first = ready.primary()
+    second = other(ready, first)
+
+    def let_start_only_on(*nodes):
+        for node in (first, second):
+            ready.sh(node, "mkdir -p /run/app" if node in nodes else "rm -rf /run/app")
+        ready.sh(first, "pcs resource cleanup app && crm_resource --wait")
+
+    def wait_for_warning():
+        ready.wait(lambda: "app has failed and runs on no node" in ready.foodctl("check").out, "the warning")
+        print(ready.foodctl("check", code=1).out, ready.foodctl("doctor").out)
+
+    ready.sh(second, "mkdir -p /run/app")
+    create = follow.replace("systemd:myapp", "ocf:pacemaker:Dummy state=/run/app/state")
+    ready.sh(first, f"set -e; pcs resource delete app --force\n{create}\n{order}")
+    ready.wait(lambda: ready.instances().get(second) == "Promoted", "the move after the failed start")
+    ready.settle()
+    assert ready.sh(second, "ls /run/app").split() == ["state"]
+
+    ready.sh(first, f"{uncritical}\npcs resource disable app --wait")
+    let_start_only_on(first)
+    ready.sh(first, "pcs resource enable app")
+    wait_for_warning()
+    assert ready.primary() == second
+
+    ready.sh(first, "pcs resource meta app critical=")
+    let_start_only_on()
+    wait_for_warning()
+    ready.foodctl("put", "served", "1", code=0)
+
+    let_start_only_on(first, second)
+    ready.wait(lambda: ready.foodctl("check").code == 0, "the end of the warning")
 
 
 def test_a_sticky_resource_leaves_a_primary_that_a_takeover_has_replaced(ready):

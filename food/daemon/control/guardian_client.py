@@ -168,6 +168,7 @@ class GuardianClient:
         self.health.promotion_blocker = poller.promotion_blocker or self._pending_restart_blocker()
         self.health.unreachable_nodes = poller.unreachable_nodes
         self.health.scheduler_fault = poller.outlook.scheduler_fault
+        self.health.follower_fault = poller.outlook.follower_fault(now_ms)
         self.health.stranded_followers = poller.outlook.stranded_followers(now_ms)
         environment = self._replica.environment
         promotability = poller.outlook.promotability(now_ms) if self.is_adopted else Promotability.UNKNOWN

@@ -125,6 +125,7 @@ class PromotionOutlook:
         self._replica = replica
         self._is_promoted: bool | None = None  # in the last plan; None without one
         self._stranded: tuple[str, ...] = ()  # in the last plan for a failover that counts
+        self._down: tuple[str, ...] = ()  # the followers that had failed, and ran nowhere, at that time
         self._idle_ms = now_ms  # when the cluster was last seen idle, or this node began to ask
         self._answered_ms = now_ms
         self._valid_from_ms = now_ms  # the answers to older questions do not count
@@ -143,6 +144,7 @@ class PromotionOutlook:
         if not is_eligible or has_just_ended or self._replica.handover.offering_node:
             self._is_promoted = None
             self._stranded = ()
+            self._down = ()
             self._idle_ms = now_ms
             self._valid_from_ms = now_ms
         if not is_eligible:
@@ -178,7 +180,9 @@ class PromotionOutlook:
             self._idle_ms = now_ms
         # During a transition, a follower may only be waiting for another action. But a cluster can stay busy for good.
         if not status["busy"] or now_ms - self._idle_ms > BUSY_MS_MAX:
-            self._stranded = tuple(plan.get("stranded", ())) if plan and question["purpose"] == Purpose.FAILOVER else ()
+            is_failover = question["purpose"] == Purpose.FAILOVER
+            self._stranded = tuple(plan.get("stranded", ())) if plan and is_failover else ()
+            self._down = tuple(plan.get("down", ())) if plan and is_failover else ()
         # The refusal of a failover says nothing about a node that has accepted an offer since.
         is_refusal = self._is_promoted is False and question["purpose"] == Purpose.INTERIM
         self._refusals = self._refusals + 1 if is_refusal else 0
@@ -201,6 +205,11 @@ class PromotionOutlook:
     def stranded_followers(self, now_ms: int) -> tuple[str, ...]:
         """Return the resources that would stay stopped if this node replaced the primary."""
         return self._stranded if self._recent_answer(now_ms) else ()
+
+    def follower_fault(self, now_ms: int) -> Condition | None:
+        """Return the condition for resources that should follow the primary, but have failed and run nowhere."""
+        is_known = self._down and self._recent_answer(now_ms) is not None
+        return Code.FOLLOWER_DOWN(resources=", ".join(self._down)) if is_known else None
 
     @property
     def scheduler_fault(self) -> Condition | None:

@@ -71,6 +71,7 @@ class NodeHealth:
         self.backup_made_s: int | None = None  # the Unix time of this node's last scheduled backup
         self.promotion_blocker: Condition | None = None  # why Pacemaker would not promote this backup
         self.scheduler_fault: Condition | None = None  # why this backup cannot ask Pacemaker's scheduler
+        self.follower_fault: Condition | None = None  # set if a resource that follows the role runs nowhere
         self.stranded_followers: tuple[str, ...] = ()  # resources that would not follow the role to this backup
         self.unpromoted: Condition | None = None  # set if Pacemaker promotes no node although this one is ready
         self.unfenced: tuple[str, ...] = ()  # the lost nodes that Pacemaker neither has fenced nor is fencing
@@ -145,6 +146,7 @@ class NodeHealth:
             self.cib_update_error,
             self.query_problem,
             self.scheduler_fault,
+            self.follower_fault,
             *self.guardian_conditions,
             *self.limit_warnings,
             *self.slow_parts.conditions,  # last, so that CONDITIONS_MAX cuts off no other

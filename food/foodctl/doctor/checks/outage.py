@@ -40,6 +40,8 @@ def _has_outage_finding(facts: Facts, food: FoodResource) -> bool:
 
 
 def _has_own_finding(problem: Problem) -> bool:
+    if problem.cause.code is Code.FOLLOWER_DOWN:
+        return problem.blocks_failover  # it is then found as follower-stranded
     # A blocker's trait does not count: its cause, such as a device that does not know a node, may have no finding.
     conditions = [problem.cause, *(report.condition for report in problem.reports if not report.lost)]
     return any(condition.code.has(Trait.HAS_FINDING) for condition in conditions)

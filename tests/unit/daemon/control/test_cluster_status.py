@@ -239,6 +239,14 @@ def test_a_stranded_follower_is_reported_from_an_idle_cluster_and_permits_a_take
         assert (promotability(watched), watched.surveys.promotion_blocker) == (Promotability.ALLOWED, None)
 
 
+def test_a_follower_that_runs_nowhere_is_a_condition_of_its_own() -> None:
+    watched = with_takeover()
+    down = PROMOTES | {"plan": PROMOTES["plan"] | {"down": ["app"]}}
+    for status, fault in ((down | {"busy": True}, None), (down, Code.FOLLOWER_DOWN(resources="app")), (PROMOTES, None)):
+        watched.run(IDLE_INTERVAL_MS, status)
+        assert watched.surveys.outlook.follower_fault(watched.node.now) == fault
+
+
 def test_the_warning_about_a_follower_begins_and_ends_although_the_cluster_stays_busy(monkeypatch) -> None:
     monkeypatch.setattr(promotion_outlook, "BUSY_MS_MAX", 2 * IDLE_INTERVAL_MS)
     watched = with_takeover()
