@@ -28,7 +28,7 @@ from food.client.arguments import as_key, as_seconds, as_ttl_s, as_value, invali
 from food.client.conditions import Checkable, Condition, Text, absent
 from food.client.defaults import RENEWALS, TTL_S
 from food.client.errors import Compacted, FoodError, LeaseLost, Taken, Unavailable
-from food.client.listing import Item
+from food.client.listing import Item, span
 from food.client.retry import KEY_BYTES_MAX
 from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put, Txn
@@ -475,21 +475,25 @@ class Claim:
                 raise LeaseLost(f"{display_text(key)}: the lease ended before the lock was acquired")
             if term:
                 continue  # another thread has freed the key in the meantime, or begun a new lease
-            after, cluster, deleted = found.revision, "", False
-            while not deleted:
+            after, cluster = found.revision, ""
+            holder = found.answers[0].value if found.answers and found.answers[0] else None
+            while True:
                 if lease.stopped:
                     raise LeaseLost(f"{display_text(key)}: lock not acquired: the lease was ended meanwhile")
                 if give_up():
                     return None
                 if wait_s is not None and now_s() - started_s >= wait_s:
-                    holder = display_text(found.answers[0].value) if found.answers and found.answers[0] else None
-                    raise Taken(f"{display_text(key)} is locked by {'another client' if holder is None else holder}")
+                    who = "another client" if holder is None else display_text(holder)
+                    raise Taken(f"{display_text(key)} is locked by {who}")
                 try:
-                    changes = await lease.food.changes(key, after=after, exact=True, cluster=cluster)
+                    changes = await lease.food._wait_for_turn(key, key + b"\0", after, cluster)
                 except Compacted:
                     break
                 after, cluster = changes.revision, changes.cluster
-                deleted = any(event.deleted for event in changes.events)
+                if changes.events and changes.events[-1].deleted:
+                    break
+                if changes.events:  # another client has been faster
+                    holder = changes.events[-1].value
 
 
 async def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = None) -> Term:
@@ -671,8 +675,7 @@ class Queue:
             oldest = await self._food.range(self._name + b"waiting/", limit=len(ids) + 1)
             free = next((item for item in oldest if item.id not in ids), None)
             if free is None:
-                with suppress(Compacted):  # the next iteration reads the queue again
-                    await self._food.changes(self._name, after=revision)
+                await self._wait_for_change(revision)
                 continue
             claim, job = Claim(lease), None
             try:
@@ -683,3 +686,13 @@ class Queue:
                 if job is None:
                     claim.abandon()
                 raise
+            if not term:  # all workers want the same job, so those that have lost it go on one at a time
+                await self._wait_for_change(revision)
+
+    async def _wait_for_change(self, after: int) -> None:
+        """Wait until this worker's turn to look at a change of the queue after the revision `after`."""
+        first, stop = span("jobs", self._name, b"", None)
+        cluster = ""
+        with suppress(Compacted):  # the caller reads the queue again
+            while not (changes := await self._food._wait_for_turn(first, stop, after, cluster)).events:
+                after, cluster = changes.revision, changes.cluster

@@ -102,15 +102,15 @@ class Program:
 
     def before_waiting(self, action: Callable[[], object]) -> None:
         """Let the other application act when this one begins to wait for a change."""
-        changes = self.food.changes
+        changes = self.food._wait_for_turn
 
         def acting(*args: Any, **options: Any) -> Any:
-            del self.food.changes
+            del self.food._wait_for_turn
             with self.untraced():
                 action()
             return changes(*args, **options)
 
-        self.food.changes = acting
+        self.food._wait_for_turn = acting
 
 
 Scenario = Callable[[Program], Awaitable[None]]

@@ -211,6 +211,49 @@ def test_a_job_whose_worker_dies_is_given_to_another(food: Client) -> None:
         assert food.count("mail/") == 0
 
 
+def test_a_worker_that_loses_the_race_for_a_job_takes_the_next(food: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    queue, list_keys, rival = food.queue("mail"), food.range, []
+    queue.add("first")
+    queue.add("second")
+    with food.lease(ttl_s=60) as lease, food.lease(ttl_s=60) as rivals_lease:
+
+        def list_and_lose(*arguments, **options):
+            monkeypatch.setattr(food, "range", list_keys)
+            found = list_keys(*arguments, **options)
+            rival.append(next(iter(queue.jobs(rivals_lease))))
+            return found
+
+        monkeypatch.setattr(food, "range", list_and_lose)
+        assert (next(iter(queue.jobs(lease))).text, rival[0].text) == ("second", "first")
+
+
+@pytest.mark.parametrize("count", [30, pytest.param(200, marks=only_long)])
+def test_log_entries_of_a_handover_or_a_job_do_not_grow_with_the_waiters(node: Node, food: Client, count: int) -> None:
+    holders = []
+
+    async def take_turn(waiter: aio.Client, lease: aio.Lease) -> None:
+        async with waiter.lock("lock", lease) as term:
+            holders.append(term.token)
+
+    async def work(waiter: aio.Client, lease: aio.Lease) -> None:
+        job = await anext(waiter.queue("jobs").jobs(lease))
+        holders.append(job.term.token)
+        await job.done()
+
+    async def entries_for_each(action) -> float:
+        async with aio.Client(node.cluster.endpoints, HANG_TIMEOUT_S) as waiter, waiter.lease(200) as lease:
+            before = food.status().primary.last
+            await asyncio.gather(*(action(waiter, lease) for _ in range(count)))
+            return (food.status().primary.last - before) / count
+
+    for _ in range(count):
+        food.queue("jobs").add("job")
+    costs = [asyncio.run(entries_for_each(action)) for action in (take_turn, work)]
+    print(costs)
+    # Each makes one attempt on arrival, takes its turn and releases. Without turns, each would make about count / 2.
+    assert max(costs) <= 8 and len({*holders}) == 2 * count
+
+
 def test_a_watch_that_comes_too_late_is_told_so(food: Client) -> None:
     after = food.put("k", "0")
     food.put("k", "1")

@@ -309,22 +309,6 @@ def test_a_job_of_any_bytes_that_is_given_back_is_offered_again(client: Client) 
         assert next(iter(queue.jobs(lease))).value == b"\xff\x00"
 
 
-def test_a_worker_that_loses_the_race_for_a_job_takes_the_next(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    queue, list_keys, rival = client.queue("mail"), client.range, []
-    queue.add("first")
-    queue.add("second")
-    with client.lease(ttl_s=60) as lease, client.lease(ttl_s=60) as rivals_lease:
-
-        def list_and_lose(*arguments: Any, **options: Any) -> Any:
-            monkeypatch.setattr(client, "range", list_keys)
-            found = list_keys(*arguments, **options)
-            rival.append(next(iter(queue.jobs(rivals_lease))))
-            return found
-
-        monkeypatch.setattr(client, "range", list_and_lose)
-        assert (next(iter(queue.jobs(lease))).text, rival[0].text) == ("second", "first")
-
-
 @pytest.mark.parametrize("what", ["key", "job"])
 def test_an_interrupt_just_after_the_write_frees_what_was_taken(
     client: Client, monkeypatch: pytest.MonkeyPatch, what: str
@@ -350,7 +334,7 @@ def test_a_waiter_tries_the_lock_again_after_a_compaction(client: Client, monkey
         raise Compacted("compacted", 1)
 
     client.put("backup", "another client")
-    monkeypatch.setattr(client, "changes", release_and_compact)
+    monkeypatch.setattr(client, "_wait_for_turn", release_and_compact)
     with client.lease(ttl_s=60) as lease, client.lock("backup", lease) as term:
         assert term.held
 
@@ -362,6 +346,6 @@ def test_worker_rescans_jobs_after_compaction(client: Client, monkeypatch: pytes
         queue.add("hello")
         raise Compacted("the changes are gone", 9)
 
-    monkeypatch.setattr(client, "changes", changes)
+    monkeypatch.setattr(client, "_wait_for_turn", changes)
     with client.lease(ttl_s=60) as lease:
         assert next(iter(queue.jobs(lease))).text == "hello"
