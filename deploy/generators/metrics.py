@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 from prometheus_client.core import Metric
 
-from food.client.status import Promotion
 from food.conditions.catalog import Code
+from food.conditions.timeline import Event
 from food.gateway.services.metrics import Metrics
 from food.shared.limits import BURST_SAMPLES, Limit
 from food.shared.wire.status import MemberStatus, NodeStatus, Trouble
@@ -136,7 +136,7 @@ STATUS = NodeStatus(
 def families() -> list[Metric]:
     """Return every metric family that the gateway can export, each with at least one sample."""
     metrics = Metrics(None, SimpleNamespace(status=STATUS))
-    metrics._promotions, metrics._resident_bytes = [Promotion(1, "n1", "n2", "", 1, 1)], 1
+    metrics._promotions, metrics._resident_bytes = [Event(1, "n1", "n2", "", 1, 1)], 1
     metrics.refusals, metrics.expiries = {"user": 1}, {"etcd_cert": (1, 1)}
     metrics.counter("KV/Put")(0, 1.0)
     return sorted(metrics.collect(), key=lambda family: family.name)

@@ -186,10 +186,10 @@ groups:
           remedy: Compare the disk sync latency of all nodes. If every disk is fast, check the network and the CPU load.
 
       - alert: FoodFailsOver
-        expr: changes(food_epoch[1h]) > 3
+        expr: max by (job, cluster) (food_unplanned_promotions) > 3
         labels: {severity: warning}
         annotations:
-          summary: The primary role has moved more than three times within an hour.
+          summary: The primary role has moved more than three times within an hour, not counting planned moves.
           remedy: "`foodctl history` shows the reason for each move."
 
       - alert: FoodRefusesClients

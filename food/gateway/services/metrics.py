@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from itertools import accumulate
@@ -10,8 +11,9 @@ from itertools import accumulate
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
-from food.client.status import NodeStatus, Promotion, parse_history
+from food.client.status import NodeStatus, parse_timeline
 from food.conditions.refusals import ConnectionRefusal
+from food.conditions.timeline import Event, EventKind
 from food.gateway.backend.caller import GATEWAY, acting_as
 from food.gateway.backend.daemons import STATUS_S, Daemons
 from food.gateway.backend.identity import FRESH_S, Identity
@@ -28,7 +30,7 @@ WRONG_KEYS = ConnectionRefusal.OTHER_KEY, ConnectionRefusal.NOT_ADMITTED  # an a
 class Metrics:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._daemons, self._identity = daemons, identity
-        self._promotions: list[Promotion] = []
+        self._promotions: list[Event] = []
         self._resident_bytes: int | None = None
         self.refusals: Mapping[str, int] = {}  # by reason
         self.expiries: Mapping[str, tuple[int, int]] = {}
@@ -41,7 +43,8 @@ class Metrics:
     async def render(self) -> bytes:
         with suppress(EtcdError, ValueError, TimeoutError), acting_as(GATEWAY):
             async with asyncio.timeout(STATUS_S):  # a scrape that times out would lose the metrics that show the outage
-                self._promotions = parse_history(await self._daemons.query(queries.PROMOTIONS, stale=True))
+                events = parse_timeline(await self._daemons.query(queries.TIMELINE, stale=True))
+                self._promotions = [event for event in events if event.kind == EventKind.PROMOTION]
         self._resident_bytes = self._identity.status.resident_bytes
         with suppress(TimeoutError):  # `etcdctl check datascale` reads it right before and after its writes
             async with asyncio.timeout(FRESH_S):
@@ -207,12 +210,13 @@ def latency_histograms(status: NodeStatus) -> Iterator[Metric]:
             yield HistogramMetricFamily(f"{name}_duration_seconds", text, cumulative, total[1])
 
 
-def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[str, float]]:
+def gauges(status: NodeStatus, promotions: list[Event]) -> dict[str, tuple[str, float]]:
     """Return (help text, value) for each gauge by name, omitting values that this node does not know."""
     own = next((member for member in status.members if member.node == status.node), None)
     voting = [member for member in status.members if member.voting]
     away = [member for member in status.members if member.away]
     last, usage = promotions[-1] if promotions else None, status.usage
+    hour_ago_ms = 1000 * (time.time() - 3600)
     found: dict[str, tuple[str, float | None]] = {
         "up": ("Whether this node's daemon responds.", status.node is not None),
         "primary": ("Whether this node is the primary.", status.role == Role.PRIMARY),
@@ -261,6 +265,10 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
         "scrub_age_seconds": ("Time since this node last verified all of its data, in seconds.", status.scrubbed_s_ago),
         "backup_timestamp_seconds": ("Unix time of the last scheduled backup on this node.", status.backup_made_s),
         "role_seconds": ("Time since this node took its current role, in seconds.", own.since_s if own else None),
+        "unplanned_promotions": (
+            "Number of promotions in the last hour that were not a switchover, a standby or a stop.",
+            sum(not one.is_planned and one.at_ms > hour_ago_ms for one in promotions),
+        ),
         "promotion_timestamp_seconds": ("Unix time of the last promotion.", last.at_ms / 1000 if last else None),
         "promotion_unserved_seconds": (
             "Duration of the outage before the last promotion, in seconds.",

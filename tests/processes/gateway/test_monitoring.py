@@ -40,7 +40,8 @@ HEALTHY = {
     "food_quota_bytes": "100x40",
     "food_full": "0x40",
     "food_importing": "0x40",
-    "food_epoch": "7x40",
+    "food_epoch": "7+1x40",  # planned moves
+    "food_unplanned_promotions": "3x40",
     "food_etcd_certificate_renewal_timestamp_seconds": "9999x40",
     "food_failures_total": "2x40",
     'food_refused_connections{reason="silent"}': "1x40",
@@ -71,7 +72,7 @@ CAUSES = {
     "FoodSlowDisk": {"food_save_seconds_total": "0+9x40"},
     "FoodSlowLink": {'food_trouble{kind="slow_link"}': "1x40"},
     "FoodSlowCommits": {'food_commit_duration_seconds_bucket{le="0.256"}': "0+95x40"},
-    "FoodFailsOver": {"food_epoch": "7+1x40"},
+    "FoodFailsOver": {"food_unplanned_promotions": "4x40"},
     "FoodRefusesClients": {'food_refused_connections{reason="key not admitted"}': "1x40"},
 }
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
+import time
 from collections.abc import Awaitable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +23,7 @@ from unit.gateway.state_daemons import StateDaemons
 from food.client.status import MemberStatus, NodeStatus, parse
 from food.conditions.catalog import Code
 from food.conditions.refusals import ConnectionRefusal
+from food.conditions.timeline import Cause, Event
 from food.core.environment import Environment
 from food.core.raft.log import Log, pack_members
 from food.core.raft.messages import Digest, Entry, Epoch, Kind, Member, MemberList
@@ -142,6 +144,16 @@ def test_the_scrubbers_findings_and_last_check_are_reported() -> None:
     status = NodeStatus(damage_findings=2, scrubbed_s_ago=40)
     found = {sample.name: sample.value for metric in counters(status) for sample in metric.samples}
     assert found["food_damage_findings_total"] == 2 and gauges(status, [])["scrub_age_seconds"][1] == 40
+
+
+def test_only_recent_and_unplanned_promotions_are_counted() -> None:
+    now_ms = int(1000 * time.time())
+    promotions = [
+        Event(1, "n1", "n2", "", now_ms - age_s * 1000, 1, revision=1, cause=cause)
+        for age_s in (3_700, 3_500)
+        for cause in (Cause.REQUESTED, Cause.STANDBY, Cause.CRASHED, Cause.MOVED)
+    ]
+    assert gauges(NodeStatus(), promotions)["unplanned_promotions"][1] == 2
 
 
 def test_the_times_on_one_disk_are_counted() -> None:
