@@ -36,8 +36,14 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("damaged_keys.py", "time.strftime"),  # when the damage was found
         ("commands.py", "time.strftime"),  # above `foodctl status --watch`
         ("daemon.py", "time.time_ns"),  # for `foodctl history`, like the next two
-        ("status_text.py", "time.localtime"),
-        ("status_text.py", "time.strftime"),
+        ("history.py", "time.localtime"),
+        ("history.py", "time.strftime"),
+        ("__main__.py", "time.time"),  # whether a failure in the CIB is recent enough to be a row's cause
+        ("compose.py", "time.localtime"),  # in a mail, like the next one
+        ("compose.py", "time.strftime"),
+        ("mail.py", "time.time_ns"),  # identifies a request for a first mail
+        ("status_text.py", "time.time"),  # the age of the last backup
+        ("metrics.py", "time.time"),  # which promotions were in the last hour
         ("ocf.py", "time.strftime"),
         ("guardian.py", "time.strftime"),  # in the attribute food-last-failure
         ("guardian.py", "time.time"),  # to compare with Pacemaker's times: a jump can only repeat or skip a report
