@@ -69,6 +69,7 @@ TOOLS = (  # those that can overrun most come first
     Tool("failpoints", 1, script("tests/faults/failpoints --seed {seed} --minutes {minutes}")),
     Tool("fuzz", 1, fuzzer),
     Tool("simulate", 3, script("tests/simulator/simulate --from {seed} --minutes {minutes}")),
+    Tool("open-saves", 1, script("tests/simulator/simulate --steer saves --from {seed} --minutes {minutes}")),
     Tool("explore", 4, script("tests/search/explore --seed {seed} --minutes {minutes}")),
 )
 

@@ -3,6 +3,13 @@
 The shell (the daemon or the simulator) first passes all received input to the core. `finish_iteration` then
 publishes new entries to the backups, saves them in one transaction, and sends the messages that had to wait for the
 save. All writes of an iteration share that transaction (group commit).
+
+On a slow disk, the save may stay *open* (protocol.md, L5). The shell then continues the iteration like this:
+
+    while the save is in flight and `Replica.accepts_input`:
+        pass on requests and messages, but no tick and nothing else; then call `finish_read_iteration`
+    wait for the save, and call `end_open_save`
+    begin the next iteration with `Replica.replay_waiting`
 """
 
 from __future__ import annotations
@@ -12,7 +19,7 @@ from functools import partial
 from typing import Protocol
 
 from food.core.raft.messages import Fetch, Message
-from food.core.raft.ready import Save, Severity
+from food.core.raft.ready import Ready, Save, Severity
 from food.core.replica import Replica
 from food.core.state.machine import Result, State
 
@@ -27,6 +34,9 @@ class Shell(Protocol):
 
     def save(self, save: Save) -> None:
         """Write `save` to disk in one durable transaction; any failure must terminate the process."""
+
+    def begin_save(self, save: Save) -> None:
+        """Start to write `save` like `save`, but return before it is durable."""
 
     def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
         """Load the state from the snapshot that the last save installed on disk.
@@ -45,10 +55,11 @@ class Shell(Protocol):
         """Write a log line, with no other effect."""
 
 
-def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> bool:
+def finish_iteration(replica: Replica, shell: Shell, now_ms: int, may_open: bool = False) -> bool:
     """Carry out the replica's pending disk writes, then send its messages, replies and log lines.
 
-    Return whether the core has reported a change of its state, which the shell should follow up with ticks.
+    Return whether the core has reported a change of its state, which the shell should follow up with ticks. With
+    `may_open`, the save may still be in flight on return, which `replica.open_save` then shows.
 
     A primary may publish entries before saving them, because it counts itself toward the quorum only after the save.
     Fetch requests promise nothing, so they go first too, and so do replies that the save cannot affect. Nothing else
@@ -72,6 +83,10 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> bool:
             for request, result in ready.replies:
                 shell.reply(request, result)
             ready.replies.clear()
+        if may_open and len(readies) == 1 and replica.may_serve_during(ready.save):
+            replica.begin_open_save(ready, now_ms)
+            shell.begin_save(ready.save)
+            return finish_read_iteration(replica, shell, now_ms)
         shell.save(ready.save)
         if replica.local.needs_state_load:  # the save has installed a snapshot
             # Loading it takes long, so the shell repeats our fetches, or its sender would discard the entries after it.
@@ -80,7 +95,25 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> bool:
         replica.saved(now_ms)
         assert len(readies) <= SAVES_MAX, "a loop iteration needs too many saves"
 
-    # Everything is durable now, so the rest may leave.
+    return _release(readies, shell)  # everything is durable now
+
+
+def finish_read_iteration(replica: Replica, shell: Shell, now_ms: int) -> bool:
+    """Send what the input during an open save has made due. Return whether the core has reported a change."""
+    ready = replica.ready_without_save(now_ms)
+    for message in ready.publish:
+        shell.publish(message)
+    return _release([ready], shell)
+
+
+def end_open_save(replica: Replica, shell: Shell, now_ms: int) -> bool:
+    """Finish the iteration, now that its open save is durable. Return whether the core has reported a change."""
+    has_state_changed = _release([replica.end_open_save(now_ms)], shell)
+    return finish_read_iteration(replica, shell, now_ms) or has_state_changed
+
+
+def _release(readies: Sequence[Ready], shell: Shell) -> bool:
+    """Send the messages, replies and log lines that needed a save, and return whether a change is among them."""
     has_state_changed = False
     for ready in readies:
         for message in ready.publish_saved:

@@ -437,6 +437,17 @@ class RaftNode:
             self.backup.acknowledge()
         self._refused_stores.clear()
 
+    def on_heartbeat_during_save(self, sender: Member, heartbeat: Heartbeat, saved_index: int) -> None:
+        """Confirm the read round of a heartbeat that waits for an open save, if it is from this backup's primary."""
+        # Each epoch numbers its rounds anew, so a former primary's number would confirm reads that are yet to come.
+        if self.backup and (sender, heartbeat.epoch) == (self.backup.primary, self.backup.epoch):
+            self.confirm_round(saved_index, heartbeat.round)
+
+    def confirm_round(self, saved_index: int, read_round: int = 0) -> None:
+        """Let a voting backup confirm the newest read round during an open save."""
+        if self.backup and self.votes:
+            self.backup.confirm_round(saved_index, read_round)
+
     def on_saved(self, now_ms: int) -> None:
         """Tell the role that the last disk write is durable. A candidate then counts its vote, a primary its log."""
         if self.candidate:

@@ -48,6 +48,13 @@ DISARMING_ACTIONS = {
     "lose_saves": Excuse.LOST_STORE,
     "report_false_fencing": Excuse.SECOND_FAULT,
 }
+# These do not end an open save. The daemon handles the first group during one, and the second needs no daemon.
+INPUT_DURING_SAVE = frozenset({
+    "receive", "receive_beside_write", "receive_delayed", "write", "update", "write_in_session", "abandon_session",
+    "read", "get", "read_older", "watch", "compact", "lock", "relock", "share_lease", "renew", "read_lease",
+    "change_members", "bootstrap",
+})  # fmt: skip
+BESIDE_SAVE = frozenset({"lose_messages", "delay_messages", "duplicate_messages", "wait", "crash", "end_save"})
 
 _ACTIONS: dict[str, tuple[Callable[..., None], bool]] = {}  # by name: the function, and whether it needs a process
 
@@ -55,11 +62,22 @@ _ACTIONS: dict[str, tuple[Callable[..., None], bool]] = {}  # by name: the funct
 def perform(world: World, step: Action) -> None:
     function, needs_process = _ACTIONS[step[0]]
     node = world.nodes[step[1]]
+    if node.in_flight and step[0] not in BESIDE_SAVE:
+        with world.limits():
+            if step[0] not in INPUT_DURING_SAVE:
+                _run_until_saved(node)
+            elif not node.core.accepts_input(node.now_ms):
+                end_save(node)
     if node.is_up or not needs_process:
         if step[0] in DISARMING_ACTIONS:
             world.takeover_excuse = DISARMING_ACTIONS[step[0]]
         with world.limits():
             function(node, *step[2:])
+
+
+def _run_until_saved(node: Node) -> None:
+    while node.in_flight:
+        end_save(node)
 
 
 def describe_action(step: Action) -> str:
@@ -96,6 +114,27 @@ def iterate(node: Node) -> None:
 
 
 @process_action
+def wait(node: Node, passed_ms: int) -> None:
+    """Let time pass during an open save, and finish a read iteration if the node still may."""
+    if node.in_flight:
+        node.now_ms += passed_ms
+        if node.core.accepts_input(node.now_ms):
+            node.finish_iteration()
+
+
+@process_action
+def end_save(node: Node, with_write: bool = False) -> None:
+    """End an open save, and run the next iteration. That may also find a new write in the socket."""
+    if not node.in_flight:
+        return
+    node.end_save()
+    if node.is_up:
+        if with_write:
+            node.core.propose(*node.world.clients.write())
+        node.finish_iteration()
+
+
+@process_action
 def receive(node: Node, sender: str, count: int = QUEUE_MAX, lost_types: tuple[str, ...] = ()) -> None:
     """Take the oldest messages from a link, and handle those that are not of the `lost_types` in one iteration."""
     queue = node.inbox[sender]
@@ -106,12 +145,10 @@ def receive(node: Node, sender: str, count: int = QUEUE_MAX, lost_types: tuple[s
         if node.world.notes is not None:
             node.world.note(_describe_message(message))
         try:
-            node.core.step(member, message, node.now_ms)
+            node.step(member, message)
         except DeclaredDead:
-            node.world.note(f"{node.name} exits, because its peer has declared it dead")
-            node.end_process()
+            node.exit_as_declared_dead()
             return
-        node.watchers.on_message(message)
     node.finish_iteration()
 
 
@@ -314,6 +351,7 @@ def start(node: Node) -> None:
 def stop(node: Node) -> None:
     if node.core.prepare_exit(node.now_ms):
         node.finish_iteration()
+        _run_until_saved(node)
     if node.is_up:
         for peer in node.core.pair.goodbye_recipients():
             node.send(peer, node.core.goodbye())
@@ -322,7 +360,9 @@ def stop(node: Node) -> None:
 
 
 @process_action
-def crash(node: Node) -> None:
+def crash(node: Node, keeps_open_save: bool = False) -> None:
+    if node.in_flight and keeps_open_save:
+        node.disk.save(node.in_flight)
     node.end_process()
 
 
@@ -391,6 +431,12 @@ def limit_memory(node: Node, history_bytes: int, reply_bytes: int) -> None:
     """Limit the history, an iteration's replies and the rows that snapshots retain, so that a few changes reach all."""
     budget = node.budget._replace(history=history_bytes, replies=4 * reply_bytes, views=reply_bytes)
     node.budget = node.local.budget = budget
+
+
+@action
+def slow_down_disks(node: Node) -> None:
+    """Let the saves of all nodes stay in flight from now on."""
+    node.world.has_slow_disks = True
 
 
 @action

@@ -142,6 +142,45 @@ def incomplete_store_renounces():
         yield
 
 
+@contextmanager
+def input_overtakes_the_queue():
+    """Replay the input that has waited for a save only after the next iteration's own."""
+    replay_waiting = Replica.replay_waiting
+
+    def after_replay(original, self, now_ms):
+        replay_waiting(self, now_ms)
+        return original(self, now_ms)
+
+    with patch.object(Replica, "replay_waiting", lambda *_: None), replaced(Replica, "ready", after_replay):
+        yield
+
+
+@contextmanager
+def reply_overtakes_a_held_one():
+    """Keep the replies from before an open save until its end, but send the later ones at once."""
+
+    def delays_replies(original, self):
+        return True
+
+    def may_serve_during(original, self, save):
+        with patch.object(Save, "delays_replies", property(real_rule)):
+            return original(self, save)
+
+    real_rule = Save.delays_replies.fget
+    with replaced(Save, "delays_replies", delays_replies), replaced(Replica, "may_serve_during", may_serve_during):
+        yield
+
+
+OPEN_SAVE_DEFECTS = {
+    "early_ack_names_unsaved_index": simulated.early_ack_names_unsaved_index,
+    "older_epochs_round_confirmed": simulated.older_epochs_round_confirmed,
+    "commit_passes_saved_index": simulated.commit_passes_saved_index,
+    "every_save_is_open": simulated.every_save_is_open,
+    "save_never_closes": simulated.save_never_closes,
+    "input_overtakes_the_queue": input_overtakes_the_queue,
+    "reply_overtakes_a_held_one": reply_overtakes_a_held_one,
+}
+
 FROM_SIMULATOR = (
     "a_later_process_is_not_noticed", "alone_in_memory_only", "alone_in_the_former_primarys_epoch",
     "alone_without_a_new_list", "alone_without_a_pair", "alone_without_proof", "committed_rejoin_reverted",
@@ -171,6 +210,7 @@ DEFECTS = {
     "failed_comparison_counts_as_a_claim": lambda: replaced(Witness, "on_reply", failed_comparison_counts_as_a_claim),
     "O13": lambda: patch.object(Rejoin, "is_overdue", lambda *_: False),
     **CLIENT_DEFECTS,
+    **OPEN_SAVE_DEFECTS,
     **{name: simulated.DEFECTS[name] for name in FROM_SIMULATOR},
 }
 
@@ -252,7 +292,16 @@ for _defects in (DEFECTS, HARDER_DEFECTS, TAKEOVER_DEFECTS):
 # --- Where the tests look first for each defect, which only saves time ---
 
 _DEFECTS_BY_CONFIGURATION = {
-    "three": ("E1", "E4", "P3", "L2", "L4", "C3", *CLIENT_DEFECTS.keys() - {"learner_confirms_reads"}),
+    "three": (
+        "E1",
+        "E4",
+        "P3",
+        "L2",
+        "L4",
+        "C3",
+        *OPEN_SAVE_DEFECTS,
+        *CLIENT_DEFECTS.keys() - {"learner_confirms_reads"},
+    ),
     "pair": set(FROM_SIMULATOR) - {"former_pair_not_in_quorum"},
     "pair-and-learner": ("former_pair_not_in_quorum",),
     "witness": ("T21",),

@@ -21,6 +21,7 @@ from search.healthy import new_world
 from search.limping import limping_game
 from search.planned_changes import await_outcome, planned_change_game, possible_strikes
 from search.runs import Failure, Origin, Run
+from search.saving_games import saving_game
 from search.takeovers import possible_losses, takeover_game
 from search.walks import sample_interruptions, walk, with_eager_reads
 from search.world import World
@@ -38,6 +39,7 @@ STEPS_PER_THEMED_END_GAME = 60  # themes multiply the states, which get their en
 STEPS_PER_REPAIR, STEPS_PER_CLIENT_GAME, STEPS_PER_TAKEOVER_GAME = 500, 200, 500
 STEPS_PER_FAULT_GAME = STEPS_PER_PLANNED_CHANGE = 200
 STEPS_PER_LIMPING_GAME = 600
+STEPS_PER_SAVING_GAME = 300
 HEALTHY_GAME_SHARE = 0.7  # of client games and takeover games, which begin in the healthy cluster
 GC_THRESHOLDS = (50_000, 50, 1_000)  # the archive only grows, and scanning it often would take most of the time
 
@@ -53,6 +55,7 @@ class Explorer:
         self._fault_rng = Random(f"{configuration.name} {seed} faults")
         self._change_rng = Random(f"{configuration.name} {seed} changes")
         self._limp_rng = Random(f"{configuration.name} {seed} limps")
+        self._saving_rng = Random(f"{configuration.name} {seed} saves")
         self._archives = defaultdict[tuple[str, ...], Archive](Archive)  # by the themes that their traces may use
         self._end_game_counts: dict[object, int] = {}  # by durable state; it has all that were seen
         self._tried_losses: set[object] = set()
@@ -93,6 +96,8 @@ class Explorer:
             self._play(Run(self.configuration, self._start), fault_game, self._fault_rng)
         if self.configuration.has_takeover and self._take_turn("limping", STEPS_PER_LIMPING_GAME):
             self._play(Run(self.configuration, self._start), limping_game, self._limp_rng)
+        if self._take_turn("saving", STEPS_PER_SAVING_GAME):
+            self._play(Run(self.configuration, self._start), saving_game, self._saving_rng)
 
     def _take_turn(self, name: str, period_steps: int) -> bool:
         """Return whether something that happens once in so many steps is due, and if so, count it."""

@@ -21,6 +21,22 @@ class InventedWrite(Harm):
     """A write that was refused has taken effect."""
 
 
+class ReorderedWrites(Harm):
+    """Two writes that one node has received have taken effect in the opposite order."""
+
+
+class NotDurable(Harm):
+    """A reply or an acknowledgment rests on something that a crash of its node would lose."""
+
+
+class FalseConfirmation(Harm):
+    """A node confirms a read round that has not begun."""
+
+
+class HiddenStall(Harm):
+    """A node goes on answering while its disk hangs, so that its peers cannot notice that."""
+
+
 class EarlyLeaseEnd(Harm):
     """A lease has ended within its confirmed TTL, and its holder's node was not reported as fenced."""
 

@@ -7,20 +7,21 @@ from typing import TYPE_CHECKING, Any
 
 from simulator.disk import Disk
 
+from food.core import iteration
 from food.core.environment import Environment
-from food.core.iteration import finish_iteration
 from food.core.memory_budget import LARGE
-from food.core.raft.messages import ACCEPTS_NEW_FIELDS, Member, Message
+from food.core.raft.messages import ACCEPTS_NEW_FIELDS, Ack, Heartbeat, Member, Message
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import Result, State
+from food.core.two_nodes.pair import DeclaredDead
 from food.core.two_nodes.proof import PeerCheck, ProcessId
 from food.shared.wire.witness import WitnessCall, WitnessReply
 from search.clients import READ_ALL, Request
 from search.configurations import TINY_BOUNDS
-from search.harm import LostWrite
+from search.harm import FalseConfirmation, HiddenStall, LostWrite, NotDurable, ReorderedWrites
 from search.pacemaker import NodeRecord
 from search.watchers import Watch, Watchers
 
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 ISOLATION_MS = 1_000
 QUEUE_MAX = 16  # messages on one link; the oldest are lost
 CALLS_MAX = 2  # to the witness, in flight
+OPEN_SAVE_MS_MAX = 100
 
 Envelope = tuple[Member, Message]
 
@@ -72,6 +74,8 @@ class Node:
     @property
     def is_busy(self) -> bool:
         """Whether the node is so loaded that the daemon's loop would go on without sleeping."""
+        if self.in_flight:
+            return True
         if not self.is_up or not self.world.is_overloaded:
             return False
         with self.world.limits():
@@ -115,6 +119,10 @@ class Node:
         self.slow_check: PeerCheck | None = None  # it has read its facts, and has not ended
         self.last_checks: dict[str, PeerCheck] = {}  # by node
         self.witness_reply: WitnessReply | None = None  # in flight
+        self.in_flight: Save | None = None  # an open save
+        self._save_opened_ms = 0
+        self._unhandled: list[Message] = []  # those that have arrived during that save
+        self._last_write = b""  # the key of the last plain write that this process has acknowledged
         self._read_index = -1  # the commit index at the last stale read
 
     def tick(self, passed_ms: int) -> None:
@@ -126,19 +134,51 @@ class Node:
         self.wanted_check = self.core.peer_checks.start_due_check(self.now_ms) or self.wanted_check
         self.finish_iteration()
 
-    def finish_iteration(self) -> None:
-        """Carry out the core's effects. If that has changed the state, let a client read it with a stale read."""
+    def step(self, sender: Member, message: Message) -> None:
+        self.core.step(sender, message, self.now_ms)
+        if self.in_flight and not isinstance(message, Ack):
+            self._unhandled.append(message)
+        else:
+            self.watchers.on_message(message)
+
+    def exit_as_declared_dead(self) -> None:
+        self.world.note(f"{self.name} exits, because its peer has declared it dead")
+        self.end_process()
+
+    def end_save(self) -> None:
+        """Let the open save become durable, and begin the next iteration with the input that has waited for it."""
+        self.disk.save(self.in_flight)
+        self.in_flight = None
+        iteration.end_open_save(self.core, self, self.now_ms)
+        self._observe()
         try:
-            finish_iteration(self.core, self, self.now_ms)
+            self.core.replay_waiting(self.now_ms)
+        except DeclaredDead:
+            self.exit_as_declared_dead()
+        while self._unhandled:
+            self.watchers.on_message(self._unhandled.pop(0))
+
+    def finish_iteration(self) -> None:
+        """Carry out the core's effects, or during an open save those of a read iteration."""
+        try:
+            if self.in_flight:
+                iteration.finish_read_iteration(self.core, self, self.now_ms)
+            else:
+                may_open = self.world.has_slow_disks and not self.crash_point
+                iteration.finish_iteration(self.core, self, self.now_ms, may_open)
         except Crash:
             self.world.note(f"{self.name} crashes {self.crash_point}")
             self.end_process()
             return
+        self._observe()
+
+    def _observe(self) -> None:
+        """Start the calls that the core wants. If the state has changed, let a client read it with a stale read."""
         if self.core.raft.commit_conflict.exists:  # it stops voting, which would hide the loss from clients
             raise LostWrite(f"{self.name} reports that a primary lacks committed entries")
-        if call := self.core.witness.start_due_call(self.now_ms):
+        if not self.in_flight and (call := self.core.witness.start_due_call(self.now_ms)):
             self.witness_calls = [*self.witness_calls, (call, self.process)][-CALLS_MAX:]
-        if not self.world.service and self.core.handover.start_due_query():
+        if not self.in_flight and not self.world.service and self.core.handover.start_due_query():
             self.query_ms = self.now_ms
         if self.local.commit != self._read_index:
             self._read_index = self.local.commit
@@ -148,12 +188,17 @@ class Node:
     # --- Shell ---
 
     def send(self, node: str, message: Message) -> None:
+        self._check_may_speak()
+        if isinstance(message, Ack):
+            self._check_ack(message)
         queue = self.world.nodes[node].inbox[self.name]
         queue.append((self.disk.member, message))
         if len(queue) > QUEUE_MAX:
             del queue[0]
 
     def publish(self, message: Message) -> None:
+        if isinstance(message, Heartbeat):
+            self.world.read_rounds[message.epoch] = message.round
         for peer in self.peers:
             self.send(peer, message)
 
@@ -163,15 +208,48 @@ class Node:
         if self.crash_point:
             raise Crash
 
+    def begin_save(self, save: Save) -> None:
+        self.world.note(f"{self.name} begins a save")
+        self.in_flight = save
+        self._save_opened_ms = self.now_ms
+
     def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
         return self.disk.state()
 
     def reply(self, request: Request | Watch, result: Result) -> None:
+        self._check_may_speak()
+        self._check_reply_is_durable()
         if isinstance(request, Watch):
             self.watchers.replies.append((request, result))
         else:
+            self._check_order(request, result)
             self.world.on_reply(self, request, result)
 
     def log_line(self, severity: str, text: str) -> None:
         if severity != "debug":
             self.world.note(f"{self.name} logs: {text}")
+
+    # --- Oracles for what leaves this node (protocol.md, L5) ---
+
+    def _check_may_speak(self) -> None:
+        if self.in_flight and (saving_ms := self.now_ms - self._save_opened_ms) >= OPEN_SAVE_MS_MAX:
+            raise HiddenStall(f"{self.name} still answers after {saving_ms} ms of one save")
+
+    def _check_ack(self, ack: Ack) -> None:
+        if ack.matched > self.disk.last.index or ack.epoch > self.disk.promise:
+            raise NotDurable(f"{self.name} acknowledges entry {ack.matched} before it has saved that, or its promise")
+        if ack.round > self.world.read_rounds.get(ack.epoch, 0):
+            raise FalseConfirmation(f"{self.name} confirms round {ack.round} of epoch {ack.epoch.number}")
+
+    def _check_reply_is_durable(self) -> None:
+        local, disk = self.local, self.disk
+        if disk.promise != local.promise or disk.last.index < max(local.commit, local.log.members_index):
+            raise NotDurable(f"{self.name} replies before it has saved all that it has promised or applied")
+
+    def _check_order(self, request: Request, result: Result) -> None:
+        """Check that plain writes take effect in the order of their arrival, unless load defers some of them."""
+        if request.kind != "write" or result.status != 0 or self.world.is_overloaded:
+            return
+        if (len(request.key), request.key) < (len(self._last_write), self._last_write):  # the keys are numbered
+            raise ReorderedWrites(f"{self.name} writes {request.key.decode()} after {self._last_write.decode()}")
+        self._last_write = request.key

@@ -9,7 +9,7 @@ from simulator.excuses import Excuse
 from simulator.limits import bounded
 from simulator.witness import Witnesses
 
-from food.core.raft.messages import START, MemberList
+from food.core.raft.messages import START, Epoch, MemberList
 from food.core.state.machine import Result
 from food.shared.wire.witness import Record, unpack_record
 from search.clients import Clients, Request
@@ -30,6 +30,8 @@ class World:
         # What has happened since the cluster was healthy that may prevent a takeover, or None.
         self.takeover_excuse: Excuse | None = Excuse.NO_TAKEOVER
         self.is_overloaded = False
+        self.has_slow_disks = False  # saves stay in flight where the core allows it
+        self.read_rounds: dict[Epoch, int] = {}  # the newest that each epoch's primary has published
         self.service: Service | None = None  # set once a correct Pacemaker manages the cluster
         self.witnesses = Witnesses()
         for _ in WITNESSES:

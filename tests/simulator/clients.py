@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 KEYS = [b"a", b"ab", b"b", b"c", b"d"]
 RETRY_MS = 250  # interval between attempts to open a session
-QUIET_STEP_MS = 200
+QUIET_STEP_MS, DENSE_STEP_MS = 200, 8
 UNKNOWN_MAX = 8  # after this many "unknown" replies to one write, its result counts as no longer stored
 
 
@@ -289,6 +289,8 @@ class Clients:
 
     def _new(self, number: int) -> Client:
         behavior = self.sim.rng.choice(BEHAVIORS)
+        if self.sim.profile.has_slow_disks and behavior == DEFAULT:
+            behavior = behavior._replace(step_ms=DENSE_STEP_MS)
         return Client(self, number, behavior._replace(step_ms=QUIET_STEP_MS) if self._quiet else behavior)
 
     def on_reply(self, node: Node, request: object, result: Result) -> None:

@@ -250,7 +250,7 @@ class Cluster:
                 found = None if observer.frozen or observer.unaware else found  # the guardian reports a pause first
                 for report in self.false_reports if found else ():
                     report.on_peer_check(observer, found)
-                observer.running.peer_checks.on_result(found, observer.now)
+                observer.control(lambda: observer.running.peer_checks.on_result(found, observer.now))
                 observer.schedule_iteration()
 
         self._running_checks[observer.name] = complete

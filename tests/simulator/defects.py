@@ -556,6 +556,38 @@ def failed_save_ignored(original: Any, own: Replica, shell: Any, now_ms: int) ->
         original(own, shell, now_ms)
 
 
+# --- Open saves ---
+
+
+@defect(Backup, "confirm_round")
+def early_ack_names_unsaved_index(original: Any, self: Backup, saved_index: int, *args: int) -> None:
+    original(self, self.matched, *args)
+
+
+@defect(RaftNode, "on_heartbeat_during_save")
+def older_epochs_round_confirmed(original: Any, self: RaftNode, _: Member, heartbeat: Heartbeat, index: int) -> None:
+    self.confirm_round(index, heartbeat.round)
+
+
+@defect(Primary, "maybe_commit")
+def commit_passes_saved_index(original: Any, self: Primary) -> None:
+    """Commit what a majority holds, even if that does not include the primary."""
+    local = self._local
+    index = local.quorum_value({**self._matched, local.store: self.saved_index})
+    if index > local.commit and local.log.entry(index).epoch == self.epoch:
+        self.commit_and_reply(index)
+
+
+@defect(Replica, "may_serve_during")
+def every_save_is_open(original: Any, self: Replica, save: Save) -> bool:
+    return True
+
+
+@defect(Replica, "accepts_input")
+def save_never_closes(original: Any, self: Replica, now_ms: int) -> bool:
+    return not self.waiting.is_full
+
+
 # --- Member list ---
 
 

@@ -32,13 +32,13 @@ class Manager:
         if node.replica and not node.frozen:
             node.promoted = True
             self.sim.note(node.name, "action: promote")
-            node.replica.leadership.promote(node.now, node.now + budget_ms)
+            node.control(lambda: node.running.leadership.promote(node.now, node.now + budget_ms))
             node.schedule_iteration()
 
     def demote(self, node: Node) -> None:
         if node.replica and not node.frozen:
             self.sim.note(node.name, "action: demote")
-            node.replica.leadership.demote(node.now, DRAIN_MS, OFFER_MS)
+            node.control(lambda: node.running.leadership.demote(node.now, DRAIN_MS, OFFER_MS))
             node.schedule_iteration()
         node.promoted = False
 

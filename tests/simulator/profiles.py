@@ -26,6 +26,7 @@ class Profile(NamedTuple):
     slow_cli: float = 0.05  # fraction of CLI calls in peer checks that are slow
     flips_ms: int = 0  # longest time between two flipped bits; 0 for none: tests/simulator/damage.py
     loses_pair_disks: bool = False  # either disk of a healthy pair may be lost: tests/simulator/budget.py
+    has_slow_disks: bool = False  # saves stay in flight, among dense requests: tests/simulator/open_saves.py
     link_qualities: tuple[LinkQuality, ...] = (
         RELIABLE,
         LinkQuality(loss=0.02, double=0.02, slow=0.05),
@@ -96,7 +97,19 @@ LOSS = PAIR._replace(
 )  # fmt: skip
 # Bits flip in memory and on disk, also while a node is alone.
 FLIPS = LOSS._replace(name="flips", sizes=(1, 2, 2, 2, 3), faults_ms=(800, 2_000), wipes=0.05, power=0.4, flips_ms=800)
-BY_NAME = {profile.name: profile for profile in (*PROFILES, PAIR, SLOW, LATE, ALONE, DISKS, LOSS, FLIPS)}
+# Nodes serve reads during their saves, and crash during them.
+SAVES = Profile(
+    "saves",
+    (1, 2, 2, 3, 3, 3, 5),
+    hostile=0.2,
+    manage_ms=300,
+    primary_bias=0.4,
+    power=0.1,
+    lists=0.1,
+    has_slow_disks=True,
+    link_qualities=(RELIABLE, RELIABLE, LinkQuality(loss=0.02, double=0.1, slow=0.1, slow_ms=1_500)),
+)
+BY_NAME = {profile.name: profile for profile in (*PROFILES, PAIR, SLOW, LATE, ALONE, DISKS, LOSS, FLIPS, SAVES)}
 
 
 def profile(rng: Random) -> Profile:

@@ -52,7 +52,8 @@ class Quotas:
         if node.replica:
             local = node.replica.local
             local.budget = node.budget._replace(history=local.budget.history)
-            if (primary := node.replica.primary) and primary.bulk_writes.deferred:  # they get the new quota
+            primary = node.replica.primary
+            if primary and (primary.bulk_writes.deferred or node.replica.waiting.items):  # they get the new quota
                 self._highest[primary.epoch] = max(self._highest[primary.epoch], quota)
 
     def _raise(self) -> None:

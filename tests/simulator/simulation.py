@@ -27,6 +27,7 @@ from simulator.limits import MEDIUM, SMALL, Limits, bounded, sessions
 from simulator.manager import Manager
 from simulator.network import RELIABLE, Network
 from simulator.node import TICK_MS, Node
+from simulator.open_saves import SlowDiskNode
 from simulator.operators import Operators
 from simulator.profiles import Profile, profile
 from simulator.quotas import Quotas, has_quota
@@ -95,7 +96,8 @@ class Simulation:
         self.sessions = sessions(self._limits)
         self.invariants = self._new_invariants()
         self.cluster = self._new_cluster()
-        self.nodes = [Node(self, name) for name in self.names]
+        node_class = SlowDiskNode if self.profile.has_slow_disks else Node
+        self.nodes = [node_class(self, name) for name in self.names]
         self._by_name = {node.name: node for node in self.nodes}
         self.applications = Applications(self, seed)
         self.versions = Versions(self, seed) if seed % 100 >= PLAIN_RUNS else None

@@ -66,6 +66,11 @@ class Save:
         return any(entry.kind != COMMAND for entry in self.entries)
 
     @property
+    def is_only_new_commands(self) -> bool:
+        """Whether this save only appends commands that are not applied yet, so that reads may be served during it."""
+        return not (self.has_more_than_entries or self.staged or self.delays_replies)
+
+    @property
     def has_more_than_entries(self) -> bool:
         """Whether there are changes besides log entries, which need a transaction to be saved."""
         return bool(

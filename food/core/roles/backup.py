@@ -28,6 +28,7 @@ class Backup:
         self.received_ms = now_ms  # when the primary's last message came
         self.primary_last = local.log.last  # where the primary's log ends, as far as we know
         self._round = 0
+        self._early_round = 0  # the newest that was confirmed during a save
         self._ack_due = False
         self._fetcher = Fetcher(local, epoch, primary, now_ms)
 
@@ -92,6 +93,17 @@ class Backup:
                 self._local.iteration.on_primary_committed()
             self._local.advance(commit)
         assert self._local.commit <= self.matched <= self._local.log.last.index
+
+    def confirm_round(self, saved_index: int, read_round: int = 0) -> None:
+        """Queue an Ack for the newest read round during an open save, whose own Ack must wait (protocol.md, L5).
+
+        The log is on disk up to `saved_index`. `read_round` is that of a heartbeat which has not been handled yet.
+        """
+        read_round = max(read_round, self._round)
+        if read_round > self._early_round:
+            self._early_round = read_round
+            matched = min(self.matched, saved_index)  # or the primary could commit entries that a crash here loses
+            self._local.outbox.send(self.primary.node, new(Ack, (self.epoch, matched, read_round)))
 
     def acknowledge(self) -> None:
         """Queue an Ack with the matched log index if one is due; it is sent after the entries are saved.

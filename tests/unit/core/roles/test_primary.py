@@ -124,11 +124,13 @@ def test_primary_counts_itself_only_after_its_save() -> None:
     assert led.local.commit == 3
 
 
-def test_the_backups_alone_may_be_a_majority() -> None:
+def test_a_majority_of_backups_commits_only_what_the_primary_has_saved() -> None:
     led = Led()
     led.ready()
     led.ack("b", 3)
     led.ack("c", 3)
+    assert led.local.commit < 3
+    led.primary.on_saved(0)
     assert led.local.commit == 3
 
 
@@ -250,6 +252,7 @@ def test_lease_expiry_does_not_revoke_a_new_lease_with_the_same_id(led: Led) -> 
     led.primary.propose("revoke", command("revoke", 7))
     led.primary.propose("second", command("grant", 7, 1_000))
     led.primary.revoke_due_leases(1_000)  # the old lease's time is over, and neither command is committed
+    led.turn()
     for store in "bc":
         led.ack(store, led.local.log.last.index)
     assert [*led.local.state.leases] == [7]

@@ -1,0 +1,103 @@
+"""A node with a slow disk, whose saves stay in flight while it serves reads (protocol.md, L5)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from typing import TYPE_CHECKING
+
+from food.core import iteration
+from food.core.raft.ready import Save
+from simulator.node import Node
+
+if TYPE_CHECKING:
+    from simulator.simulation import Simulation
+
+SYNCS_MS = (1, 3, 5, 10, 20, 40)
+STALL_MS_MAX, STALL_SHARE = 300, 0.02  # of the saves while there are faults
+INLINE_SHARE = 0.1  # of the iterations, as after a checkpoint
+
+
+class SlowDiskNode(Node):
+    """A node whose loop follows food/core/iteration.py through an open save. A crash keeps that save, or loses it."""
+
+    def __init__(self, sim: Simulation, name: str) -> None:
+        super().__init__(sim, name)
+        self._rng = Random(f"saves {sim.seed} {name}")
+        self._in_flight: Save | None = None
+        self._controls: list[Callable[[], None]] = []  # they wait for the save
+
+    def control(self, action: Callable[[], None]) -> None:
+        if self._in_flight:
+            self._controls.append(action)
+        else:
+            action()
+
+    def stop(self) -> None:
+        if self._in_flight and not self.frozen:
+            self._survives(self._end_save)
+        super().stop()
+
+    def crash(self) -> None:
+        if self._in_flight:
+            is_kept = self._rng.random() < 0.5
+            self.sim.count("crash keeps an open save" if is_kept else "crash loses an open save")
+            if is_kept:
+                self.disk.save(self._in_flight)
+        self._in_flight = None
+        self._controls = []
+        super().crash()
+
+    def run_iteration(self) -> None:
+        if not self._in_flight:
+            super().run_iteration()
+        elif self.running.accepts_input(self.now):
+            self._survives(self._read_iteration)
+
+    def _handle_inbox(self) -> None:
+        if not self._in_flight:
+            self.running.replay_waiting(self.now)
+            while self._controls:
+                self._controls.pop(0)()
+        super()._handle_inbox()
+
+    def _finish_iteration(self) -> None:
+        iteration.finish_iteration(self.running, self, self.now, self._rng.random() >= INLINE_SHARE)
+
+    def _on_iteration_end(self) -> None:
+        if self._in_flight:
+            self.sim.invariants.on_read_iteration_end(self)
+        else:
+            super()._on_iteration_end()
+
+    def _read_iteration(self) -> None:
+        self._handle_inbox()
+        iteration.finish_read_iteration(self.running, self, self.now)
+        self.sim.invariants.on_read_iteration_end(self)
+
+    def begin_save(self, save: Save) -> None:
+        self.sim.invariants.on_save(self, save)
+        self.sim.invariants.on_save_opened(self)
+        self._in_flight = save
+        is_stalled = self.sim.chaos and self._rng.random() < STALL_SHARE
+        sync_ms = self._rng.randrange(STALL_MS_MAX) if is_stalled else self._rng.choice(SYNCS_MS)
+        self.sim.after(sync_ms, self._on_synced, self.incarnation)
+
+    def _on_synced(self, incarnation: int) -> None:
+        if incarnation != self.incarnation:
+            return
+        if self.frozen or self.paused_until_ms > self.sim.now:
+            self.sim.after(max(SYNCS_MS), self._on_synced, incarnation)
+        elif self._survives(self._end_save):
+            self._on_iteration_end()
+            if incarnation == self.incarnation:
+                self.run_iteration()
+
+    def _end_save(self) -> None:
+        assert self._in_flight
+        self._point("save")
+        self.disk.save(self._in_flight)
+        self._in_flight = None
+        self.sim.invariants.on_save_ended(self)
+        self._point("saved")
+        iteration.end_open_save(self.running, self, self.now)
