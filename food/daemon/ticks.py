@@ -34,7 +34,7 @@ class TickScheduler:
         self.watchdog_ms = LIMIT_MS_MIN
         self.idle = False  # as of the last tick, unless `wake` was called since
         self._replica = replica
-        self._started_ms = self._now_ms = self._checked_ms = self._tick_ms = now_ms
+        self._started_ms = self._began_ms = self._now_ms = self._checked_ms = self._tick_ms = now_ms
         self._awake_until_ms = now_ms + IDLE_AFTER_MS
         self._immediate_ticks = 0
         self._poll_ms = self._heartbeat_ms = now_ms  # when the next ones are due; in the past if this node sends none
@@ -50,6 +50,10 @@ class TickScheduler:
         return (wake_ms - self._now_ms) / 1000 if wake_ms > self._now_ms else 0
 
     def begin_iteration(self, now_ms: int) -> None:
+        self._began_ms = self._now_ms = now_ms
+
+    def advance(self, now_ms: int) -> None:
+        """Let time pass within an iteration, as it does during an open save."""
         self._now_ms = now_ms
 
     def is_due(self) -> bool:
@@ -86,7 +90,8 @@ class TickScheduler:
     def on_tick(self) -> None:
         """Schedule the next tick. Call this at the end of a loop iteration that ticked the core."""
         self.idle, self._checked_ms = self._is_idle(), self._now_ms
-        self._tick_ms = self._now_ms + (IDLE_TICK_MS if self.idle else TICK_MS)
+        # Counted from the end of an open save, ticks would be two slow syncs apart, which the core takes for a stall.
+        self._tick_ms = self._began_ms + (IDLE_TICK_MS if self.idle else TICK_MS)
         if self._now_ms < self._poll_ms < self._tick_ms:
             self._tick_ms = self._poll_ms
         if self._immediate_ticks:

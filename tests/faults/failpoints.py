@@ -297,7 +297,7 @@ EXTERNAL = [
 # Not tested on their own: provocations.py needs them to reach other failpoints.
 STEPS = [
     Point("daemon", "lose-append", DAEMON + "publish", "", "Append", "before", "skip"),
-    Point("daemon", "whole-save", STORE + "save", "", "", "after"),  # "commit" may trigger within a transaction
+    Point("daemon", "whole-save", STORE + "_on_durable", "", "", "after"),  # "commit" may trigger within a transaction
     Point("daemon", "first-part", SEND_PART, "", ", 3, {", "after", "pass"),
     Point("daemon", "half-snapshot", STORE + "save", "", r"staged=\[StagedChunk.*snapshot=None", "after"),
 ]

@@ -508,10 +508,13 @@ class Transport:
             return ready - self.authenticator.handle(ready)
         return ready
 
-    def wait_for_peers(self, wait_ms: int) -> bool:
-        """Wait up to `wait_ms` for a message on `peers` alone, and return whether there is one."""
-        self._maybe_readable.add(self.peers)
-        return bool(self.peers.poll(wait_ms))
+    def wait_for_requests(self, descriptor: int, wait_ms: int) -> set[zmq.Socket[bytes] | int]:
+        """Wait like `wait`, but only for the peers, the clients and `descriptor`. All other input stays unread."""
+        polled = self.published, self.peers, self.clients, self.local_clients
+        self._maybe_readable.update(polled)  # polling a socket may consume its signal
+        sources: Any = (*polled, *self.gateway.by_descriptor, descriptor)  # pyzmq's types omit plain descriptors
+        events: Any = zmq.zmq_poll([(source, _READABLE) for source in sources], wait_ms)
+        return {source for source, _ in events}
 
     def receive(self, socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> Iterator[list[bytes]]:
         """Yield a bounded batch of the multipart messages waiting on a socket, without blocking.

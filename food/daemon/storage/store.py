@@ -110,6 +110,14 @@ class Space(NamedTuple):
     disk_bytes: int = 0  # free space of the file system itself
 
 
+class StartedSave(NamedTuple):
+    """A save, with the time and the size of the write-ahead log at its start."""
+
+    save: Save
+    at_s: float
+    uncheckpointed_bytes: int
+
+
 class Store:
     """The node's log and state on disk, opened exclusively. `recovered` is what it contained when it was opened."""
 
@@ -426,13 +434,8 @@ class Store:
 
         Raises StoreBroken, after which the process must exit.
         """
-        started_s = time.monotonic()
-        if save.history:
-            self.history.save(save.history, self.budget.history, self._watermark.saved)
-        former_bytes = self._db.uncheckpointed_bytes
-        try:
-            if self.history.unlogged_warning:  # a moved directory's state must not pass its history's last mark
-                self._db.check_files()
+        started = self._start_save(save)
+        with self._failing_fatally():
             if save.is_lone_command and not self._staging.has_obsolete_tables:
                 self._db.empty_cache()  # as `begin` does. The one statement that follows is a transaction of its own
                 commit_started_s = time.monotonic()
@@ -444,14 +447,52 @@ class Store:
                 commit_started_s = time.monotonic()
                 with self._db.committing():
                     self._db.execute("COMMIT")
+        self._on_durable(started, time.monotonic() - commit_started_s)
+
+    def begin_save(self, save: Save) -> StartedSave:
+        """Write like `save`, but leave the commit to a thread. Until `end_save`, the store must not be used.
+
+        Call this only if `database.may_commit_in_background`. Raises StoreBroken, after which the process must exit.
+        """
+        started = self._start_save(save)
+        with self._failing_fatally():
+            self._db.begin()
+            self._write(save)
+        self._db.begin_commit()
+        return started
+
+    def end_save(self, started: StartedSave) -> None:
+        """Wait until a save that `begin_save` has started is durable. Raises StoreBroken, like that."""
+        with self._failing_fatally():
+            commit_s = self._db.end_commit()
+        self._on_durable(started, commit_s)
+
+    @contextlib.contextmanager
+    def _failing_fatally(self) -> Iterator[None]:
+        """Turn the errors of a save into StoreBroken. Handle no input in the block: a ValueError counts as damage."""
+        try:
+            yield
         except (sqlite3.Error, OSError, OverflowError) as error:
             raise self._db.fatal_error("saving", error) from error
         except ValueError as error:
             raise classify(self.path, error) from error
-        self.sync_time.observe(time.monotonic() - commit_started_s, self._db.uncheckpointed_bytes - former_bytes)
-        self._watermark.on_saved(save)
+
+    def _start_save(self, save: Save) -> StartedSave:
+        """Do what precedes the transaction."""
+        started = StartedSave(save, time.monotonic(), self._db.uncheckpointed_bytes)
+        if save.history:
+            self.history.save(save.history, self.budget.history, self._watermark.saved)
+        if self.history.unlogged_warning:  # a moved directory's state must not pass its history's last mark
+            with self._failing_fatally():
+                self._db.check_files()
+        return started
+
+    def _on_durable(self, started: StartedSave, commit_s: float) -> None:
+        """Record a committed save in the statistics and in the watermark, which must precede its acknowledgment."""
+        self.sync_time.observe(commit_s, self._db.uncheckpointed_bytes - started.uncheckpointed_bytes)
+        self._watermark.on_saved(started.save)
         self._db.uncheckpointed_bytes += SAVE_BYTES_MIN
-        self.save_latency.observe(time.monotonic() - started_s)
+        self.save_latency.observe(time.monotonic() - started.at_s)
 
     def _write(self, save: Save) -> None:
         """Write each part of `save` to its table, within the caller's transaction."""

@@ -27,6 +27,7 @@
 /* Kinds of calls: STAT opens a file or reads its attributes; NAME creates, moves or removes one. */
 enum { STAT = 1, READ = 2, NAME = 4, WRITE = 8, SYNC = 16 };
 enum { SHORT = -1, HANG = -2 };  /* faults that are no errno: half of a write is done; the call waits */
+enum { DELAY_MS_MIN = 3 };       /* any lower fault delays the call by that many milliseconds */
 enum { FILES_MAX = 65536, HANG_POLL_US = 10000 };
 
 struct entry {  /* of the recording; `size` bytes of data follow */
@@ -103,6 +104,7 @@ static int fault_of(int kind) {
             usleep(HANG_POLL_US);
             read_switch();
         }
+        if (kinds & kind && fault <= -DELAY_MS_MIN) return usleep(-fault * 1000), 0;
     }
     if (!(kinds & kind)) return 0;
     count++;

@@ -52,6 +52,12 @@ def environment(library: Path, root: Path, switch: Path) -> dict[str, str]:
     return {"LD_PRELOAD": str(library), "SHIM_ROOT": str(root), "SHIM_SWITCH": str(switch)}
 
 
+def slow(delay_ms: int) -> int:
+    """Return the fault that only delays a call."""
+    assert -delay_ms < HANG
+    return -delay_ms
+
+
 def fail(switch: Path, kinds: int, fault: int) -> None:
     """Give these kinds of calls a fault, until `switch` is removed."""
     switch.with_suffix(".new").write_text(f"{kinds} {fault}\n")

@@ -150,3 +150,12 @@ def test_heartbeats_and_polls_leave_on_time():
         now_ms += sleep_ms(ticks)
     assert heartbeats[1:] == [*range(began_ms, began_ms + 5_000, HEARTBEAT_MS)]
     assert questions[1:] == [*range(began_ms, began_ms + 5_000, POLL_INTERVAL_MS)]
+
+
+def test_the_time_of_an_open_save_does_not_delay_the_next_tick():
+    sim = bootstrapped(2)
+    ticks = TickScheduler(sim.replica("n1"), sim.now)
+    ticks.begin_iteration(sim.now)
+    ticks.advance(sim.now + TICK_MS)
+    ticks.on_tick()
+    assert ticks.sleep_s == 0 and ticks.is_due()

@@ -11,6 +11,7 @@ from support.blank import blank
 from support.commands import put
 
 from food.core.environment import Environment
+from food.core.open_save import WAITING_BYTES_MAX
 from food.core.raft.messages import Epoch, Heartbeat, Member, MemberList, Position
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
@@ -215,6 +216,7 @@ def daemon_with_100_requests(node: Node, beats: list[int]) -> Daemon:
     vars(daemon).update(
         _pipe=SimpleNamespace(fileno=lambda: -1, feed_watchdog=beats.append),
         _transport=SimpleNamespace(published=None, peers=None, agent=None, reply_backlog=None, **sockets),
+        replica=node.replica,
         _client_requests=node.requests,
         _control_sources=set(),
         _needs_upkeep=False,
@@ -244,6 +246,12 @@ def test_slow_requests_are_received_over_several_iterations(node: Node, monkeypa
     monkeypatch.setattr(daemon_module, "monotonic_ms", lambda: len(replies) * daemon_module.RECEIVE_MS_MAX // 10)
     daemon_with_100_requests(node, [])._receive({node.clients}, 0)
     assert len(replies) == 10
+
+
+def test_no_further_request_is_read_once_the_queue_of_an_open_save_is_full(node: Node) -> None:
+    node.replica.waiting.add(lambda now_ms: None, WAITING_BYTES_MAX)
+    daemon_with_100_requests(node, [])._receive({node.clients}, 0)
+    assert len(node.replica.local.outbox.ready.replies) == 1
 
 
 def test_a_result_that_watches_share_is_encoded_once(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
