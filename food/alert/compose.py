@@ -97,7 +97,7 @@ def about_problems(view: View, due: Sequence[Due], resolved: Sequence[str]) -> M
         fields = [("Time", _format_time(noticed_s))]
     fields += _failure_fields(view, facts)
     if DEGRADED in resolved and (event := view.last_time_alone()):
-        since = f"{describe_duration(event.alone_ms)}, from {_format_time(event.at_ms / 1000)}"
+        since = f"{describe_duration(event.alone_ms)}, from {_format_time(event.resumed_ms / 1000)}"
         fields.append(("One disk", f"for {since} ({describe_cause(event)})"))
     if keys := [fact.key for fact in facts if fact.value == OPEN] + [*resolved]:
         fields += [("Code", key.replace("@", " on ")) for key in keys if key != DEGRADED]

@@ -72,12 +72,14 @@ class View:
         return next((name for name in (*interim, self.primary) if name and self.nodes[name].would_serve), "")
 
     def recent_events(self) -> list[Event]:
-        return [event for event in self.events if self.now_s - event.at_ms / 1000 <= RECENT_S]
+        return [event for event in self.events if self.now_s - event.resumed_ms / 1000 <= RECENT_S]
 
     def last_time_alone(self) -> Event | None:
         """Return the row of a time on one disk that has ended recently, if there is one."""
         ended = [event for event in self.events if event.alone_ms > 0]
-        return ended[-1] if ended and self.now_s - (ended[-1].at_ms + ended[-1].alone_ms) / 1000 <= RECENT_S else None
+        return (
+            ended[-1] if ended and self.now_s - (ended[-1].resumed_ms + ended[-1].alone_ms) / 1000 <= RECENT_S else None
+        )
 
 
 def build_view(cib: Cib, resource: Resource, fencing: FencingHistory, now_s: float) -> View:
