@@ -1,7 +1,11 @@
 """Tests for the table of users and roles: etcd's rules, limits, and persistence in the state."""
 
+import random
+from unittest import mock
+
 import msgpack
 import pytest
+from support.long import SEED
 from support.users import ALICE, ALICES_KEY, WITH_ALICE, MachineWithAuth
 
 from food.core.state import users
@@ -99,6 +103,35 @@ def test_a_loaded_table_voids_all_logins(machine):
     assert other.state.query("auth", ["login", "alice"]).value == (True, (b"hash", other.state.applied))
     assert other.state.query("auth", ["login", "bob"]).value == (True, None)
     assert other.by(ALICE, "put", b"app/k", b"").status == 0 and other.by(ALICE, "put", b"k", b"").status == "denied"
+
+
+def test_a_change_packs_only_what_it_touches():
+    machine = MachineWithAuth([*WITH_ALICE, *(("add_role", f"role{number}") for number in range(100))])
+    with mock.patch.object(Table, "_role_to_wire", autospec=True, side_effect=Table._role_to_wire) as packed:
+        assert machine.auth("grant", "role7", b"k", b"", READ).status == 0
+    assert [call.args[1] for call in packed.call_args_list] == ["role7"] * 2  # as it is now, and as it was
+
+
+def test_random_changes_leave_former_tables_alone_and_are_packed_as_from_scratch(machine):
+    r, tables = random.Random(SEED), [machine.state.access]
+    values = {
+        str: lambda: r.choice(["root", "shared", "alice", "app", "both"]),
+        bytes: lambda: r.choice([b"a", b"b", b"", ALICES_KEY, r.choice(tables).packed]),
+        int: lambda: r.randrange(3),
+    }
+    for _ in range(2_000):
+        change = r.choice([*users.CHANGES])
+        if machine.auth(change, *(values[kind]() for kind in users.CHANGES[change])).status == 0:
+            tables.append(machine.state.access)
+    assert len({table.hash for table in tables}) > 100
+    assert all(table.is_intact and Table.unpack(table.packed) == table.table for table in tables)
+    assert not machine.state.damaged_record
+
+
+@pytest.mark.parametrize("change", [("delete_user", "alice"), ("delete_role", "app"), ("load", Table().pack())])
+def test_a_change_does_not_hide_damage_to_what_it_replaces(machine, change):
+    machine.state.access.table.users["alice"].generation ^= 1
+    assert machine.auth(*change).status == 0 and machine.state.damaged_record
 
 
 USER = ["a", b"", 1, [], [ALICES_KEY]]
