@@ -90,12 +90,17 @@ async def convert_response(convert: Callable[[Schema, Message], bytes], schema: 
 
     The guardian (the gateway's supervisor) kills a gateway whose event loop stalls.
     """
-    keys = len(response.get("kvs", ()))
-    for found in response.get("responses", ()):
-        keys += len(found.get("response_range", {}).get("kvs", ()))
-    if keys < LARGE_KEYS:
+    if _count_keys(response) < LARGE_KEYS:
         return convert(schema, response)
     return await asyncio.to_thread(convert, schema, response)
+
+
+def _count_keys(response: Message) -> int:
+    """Return the number of keys in a response, including those in its nested responses."""
+    count = len(response.get("kvs") or response.get("prev_kvs") or ())
+    for op in response.get("responses", ()):
+        count += sum(map(_count_keys, op.values()))
+    return count
 
 
 class Services:

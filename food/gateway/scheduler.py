@@ -200,7 +200,7 @@ class Scheduler:
 class Slot:
     """One call's place among the running calls. Create it in the call's task, and `release` it when the call ends."""
 
-    __slots__ = ("_cohort", "_count", "_name", "_weight", "scheduler", "source")
+    __slots__ = ("_cohort", "_count", "_name", "_weight", "arrival", "scheduler", "source")
 
     def __init__(self, scheduler: Scheduler, name: str, source: Hashable, count: Callable[[int, float], None] | None):
         """Prepare for a call of the method `name` on the connection that `source` identifies.
@@ -210,6 +210,7 @@ class Slot:
         self.scheduler, self._name, self.source, self._count = scheduler, name, source, count
         self._cohort: Cohort | None = None
         self._weight = 0
+        self.arrival: object = None  # see `current_arrival`
         _SLOT.set(self)
 
     async def admit(self, request_bytes: int, decode: Callable[[], Decoded]) -> Decoded:
@@ -271,6 +272,15 @@ def current_source() -> Hashable:
     """Return what identifies the current call's connection."""
     slot = _SLOT.get()
     return slot.source if slot else 0
+
+
+def current_arrival() -> object:
+    """Return an object that a stream's current request shares with those that arrived with it, or None if unknown.
+
+    All of them had arrived before the first one was handled. So they can share a query that the first one has sent.
+    """
+    slot = _SLOT.get()
+    return slot.arrival if slot else None
 
 
 async def yield_if_busy(source: Hashable) -> None:

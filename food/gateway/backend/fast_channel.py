@@ -12,6 +12,8 @@ import os
 import select
 import socket
 import time
+from collections.abc import Sequence
+from typing import Any
 
 from food.aio.channels import POLL_S, Channels
 from food.client.channels import Settings
@@ -19,10 +21,28 @@ from food.client.retry import Request, Requester, parse_reply
 from food.gateway.backend.subscription import Subscription
 from food.shared.wire import credentials
 from food.shared.wire.codec import PACKETS_MAX, REPLY_PACKET_BYTES_MAX
-from food.shared.wire.queries import SUBSCRIPTION_REPLIES_MAX
+from food.shared.wire.queries import SUBSCRIPTION_REPLIES_MAX, WATCH_START
 
 BUSY_S = 0.1  # how long to use ZeroMQ after more than PACKETS_MAX requests overlapped: its batches are then faster
 CONNECT_EVERY_S = 1.0  # while the daemon restarts, nothing listens on the socket
+COMMAND_BYTES_MAX = 16 * 1024
+SMALL_OPS = ("renew", "revoke", "may")  # their arguments and their replies are always short
+
+
+def _fits_packet(requester: Requester, request: Request) -> bool:
+    """Return whether both a request and its reply are sure to fit into a packet."""
+    if request.kind == "e":
+        return request.args == WATCH_START
+    if request.kind == "w" and request.op in ("put", "txn"):
+        is_short = requester.call is not None and len(requester.call.body) <= COMMAND_BYTES_MAX
+        return is_short and (request.op == "put" or not _has_get(request.args))
+    return request.op in SMALL_OPS
+
+
+def _has_get(txn: Sequence[Any]) -> bool:
+    """Return whether a transaction has a get at any depth. Nothing else can make its reply longer than itself."""
+    _compares, then, otherwise = txn
+    return any(op[0] == "get" or (op[0] == "txn" and _has_get(op[1:])) for op in (*then, *otherwise))
 
 
 class FastChannel(Channels):
@@ -47,7 +67,8 @@ class FastChannel(Channels):
 
     def _send_soon(self, requester: Requester) -> None:
         request = requester.request
-        if not (request and request.small and self._has_room(requester) and self._send_now(requester, request)):
+        is_small = request and (request.small or _fits_packet(requester, request))
+        if not (request and is_small and self._has_room(requester) and self._send_now(requester, request)):
             super()._send_soon(requester)
 
     def _has_room(self, requester: Requester) -> bool:
@@ -65,7 +86,8 @@ class FastChannel(Channels):
         This applies only to a first attempt that has a credential, and whose retry logic chose the local daemon.
         """
         now = time.monotonic()
-        if not request.credential or not requester.can_batch or requester.due(now) != self._own:
+        is_first_attempt = requester.call is not None and not requester.call.attempts
+        if not request.credential or not is_first_attempt or requester.due(now) != self._own:
             return False
         if not self._send_packet(request.credential, requester.frame(), now):
             return False

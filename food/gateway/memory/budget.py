@@ -1,8 +1,8 @@
-"""The gateway's memory budget, shared by all clients' large requests and responses. Small ones are not counted.
+"""The gateway's memory budget, shared by all clients' large requests and responses. Small calls are not counted.
 
-A call is charged for the data that it holds until its response has been sent. If the budget is exhausted, the call is
-refused, because a waiting call would keep holding its request. A range must be returned whole, so one call at a time
-may exceed the budget, as far as the node actually has the memory.
+A call is charged for the data that it holds until its response has been sent. It is small as long as the sum of its
+charges is. If the budget is exhausted, the call is refused, because a waiting call would keep holding its request. A
+range must be returned whole, so one call at a time may exceed the budget, as far as the node actually has the memory.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ PART, BYTES_MIN = 8, 16 * MIB  # the budget is 1/PART of the memory, like the sp
 FREE_BYTES = 32 * 1024
 ROW_BYTES = 100  # overhead per row, on top of its key and value
 GRPC_COPIES, JSON_COPIES = 4, 6  # copies of the data in memory while a response is built and sent
+OVERDRAFT_FACTOR_MAX = 2  # times the budget, which the responses to executed writes can exceed
 STUCK_S = 60.0  # a call that holds memory this long is disconnected when another call needs memory
 CONNECTIONS_MAX = 20_000
 
@@ -83,6 +84,12 @@ class Budget:
         elif refusable:  # one copy is already allocated
             refuse_if(share.bytes * (copies - 1) // copies + self.bytes > self._available_bytes(), TOO_LARGE)
 
+    def check_overdraft(self, now: float) -> None:
+        """Raise EtcdError if charges that could not be refused have taken far more than the budget."""
+        if self.bytes > OVERDRAFT_FACTOR_MAX * self.bytes_max:
+            self._abort_stuck(now)
+            raise EtcdError(*BUSY)
+
     @property
     def is_exceeded(self) -> bool:
         return self._over_budget is not None
@@ -121,8 +128,17 @@ class Account:
             abort()
 
 
-# The task owns its context, so a strong reference to the task would be a cycle.
-_CALL: ContextVar[tuple[Account, weakref.ref[asyncio.Task[Any]], int] | None] = ContextVar("charged call", default=None)
+@dataclass(slots=True)
+class Call:
+    """An API call whose memory is counted."""
+
+    account: Account
+    task: weakref.ref[asyncio.Task[Any]]  # the task owns its context, so a strong reference would be a cycle
+    copies: int
+    uncounted_bytes: int = 0  # at most FREE_BYTES
+
+
+_CALL: ContextVar[Call | None] = ContextVar("charged call", default=None)
 STREAM_ACCOUNT: ContextVar[Account | None] = ContextVar("stream account", default=None)  # set in a streaming call
 
 
@@ -133,7 +149,7 @@ def begin_call(account: Account | None, copies: int) -> None:
     only for unary calls.
     """
     if account and (task := asyncio.current_task()):
-        _CALL.set((account, weakref.ref(task), copies))
+        _CALL.set(Call(account, weakref.ref(task), copies))
 
 
 async def run_charged(read: Callable[[], Awaitable[Result]]) -> Result:
@@ -155,18 +171,31 @@ def stop_charging() -> None:
 def charge(size: int, refusable: bool = True) -> None:
     """Count `size` more bytes of the current API call against the gateway's memory budget.
 
-    Small sizes are not counted. Raises EtcdError if memory is short and `refusable` is true.
+    Small sizes are added up, and counted once they exceed FREE_BYTES. Raises EtcdError if memory is short and
+    `refusable` is true.
     """
-    if size > FREE_BYTES and (call := _CALL.get()):
-        account, task_reference, copies = call
-        if task := task_reference():
-            account.budget.charge(task, account, size, copies, refusable)
+    call = _CALL.get()
+    if call is None:
+        return
+    call.uncounted_bytes += size
+    if call.uncounted_bytes > FREE_BYTES and (task := call.task()):
+        size, call.uncounted_bytes = call.uncounted_bytes, 0
+        call.account.budget.charge(task, call.account, size, call.copies, refusable)
+
+
+def check_room_for_result() -> None:
+    """Raise EtcdError if there is no memory for the data that a write would return.
+
+    Call this before the write. Afterward it cannot be refused, however large its result is.
+    """
+    if call := _CALL.get():
+        call.account.budget.check_overdraft(asyncio.get_running_loop().time())
 
 
 def is_memory_short() -> bool:
     """Return whether any call exceeds the budget that the current API call uses."""
     call = _CALL.get()
-    return call is not None and call[0].budget.is_exceeded
+    return call is not None and call.account.budget.is_exceeded
 
 
 def rows_bytes(rows: list[Any]) -> int:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from binascii import Error as Base64Error
 from binascii import a2b_base64, b2a_base64
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import lru_cache, partial
@@ -405,31 +405,54 @@ def encode_event(row: Row, previous: Row | None) -> bytes:
 def encode(schema: Schema, message: Message) -> bytes:
     """Encode a message as protobuf."""
     parts: list[bytes] = []
+    _encode(schema, message, parts)
+    return b"".join(parts)
+
+
+def _encode(schema: Schema, message: Message, parts: list[bytes]) -> int:
+    """Append the encoding of a message to `parts`, and return its size.
+
+    Nested messages are not joined, because that would copy their data once for each level.
+    """
+    size = 0
     by_name = schema.by_name
     for name, value in message.items():
         kind = type(value)
-        if not value and kind is not dict:
+        if kind is not dict and not value:
             continue  # defaults are not sent
         field = by_name[name]
-        if kind is int:
-            parts += field.tag, _varint(value)
-        elif kind is bytes:
-            parts += field.tag, _varint(len(value)), value
+        if kind is int or kind is bool:
+            encoded = field.tag + _varint(value)
         elif kind is KeyValues or kind is LongList:
-            parts += value.encoded(field.tag)
+            key_values = value.encoded(field.tag)
+            parts += key_values
+            size += sum(map(len, key_values))
+            continue
         elif name == "header":
             header = _header(**value)
-            parts += field.tag, SMALL[len(header)], header
-        else:
+            encoded = field.tag + SMALL[len(header)] + header
+        elif field.schema:
             for one in value if field.repeated else (value,):
-                if field.schema:
-                    one = encode(field.schema, one)
-                elif field.kind == "string":
-                    one = one.encode()
-                if type(one) is bytes:
-                    parts += field.tag, _varint(len(one)), one
-                else:
-                    parts += field.tag, _varint(one)
+                at = len(parts)
+                parts.append(b"")  # for the tag and the length, which is not known yet
+                inner_size = _encode(field.schema, one, parts)
+                parts[at] = prefix = field.tag + _varint(inner_size)
+                size += len(prefix) + inner_size
+            continue
+        else:
+            encoded = _encode_scalars(field, value if field.repeated else (value,))
+        parts.append(encoded)
+        size += len(encoded)
+    return size
+
+
+def _encode_scalars(field: Field, values: Iterable[Any]) -> bytes:
+    parts: list[bytes] = []
+    for value in map(str.encode, values) if field.kind == "string" else values:
+        if isinstance(value, bytes):
+            parts += field.tag, _varint(len(value)), value
+        else:
+            parts += field.tag, _varint(value)
     return b"".join(parts)
 
 

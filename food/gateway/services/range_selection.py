@@ -7,7 +7,7 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import TypeVar
 
-from food.gateway.memory.budget import FREE_BYTES, charge, rows_bytes
+from food.gateway.memory.budget import charge, rows_bytes
 from food.gateway.proto.key_values import KeyValues
 from food.gateway.proto.messages import Message
 from food.shared.wire.queries import ROW_CREATED, ROW_KEY, ROW_REVISION, ROW_VALUE, ROW_VERSION, Row
@@ -108,7 +108,7 @@ class Selection:
         self._append(page)
         if self._limit and len(self._rows) > 2 * (self._limit + 1):
             await self._trim()
-        if self._bytes - self._charged_bytes > FREE_BYTES:
+        if self._bytes > self._charged_bytes:
             charge(self._bytes - self._charged_bytes)
             self._charged_bytes = self._bytes
 

@@ -379,8 +379,13 @@ class GrpcCalls:
 
     async def _requests(self, stream: Stream, slot: Slot) -> AsyncGenerator[Message, None]:
         """Yield the stream's decoded requests as they arrive. Raises EtcdError."""
+        arrived_count = 0  # of the remaining requests that belong to `slot.arrival`
         while True:
             while stream.requests:
+                if not arrived_count:
+                    arrived_count = len(stream.requests)
+                    slot.arrival = object()
+                arrived_count -= 1
                 yield await self._next_request(stream, slot)
             if stream.ended:
                 return

@@ -38,6 +38,12 @@ from food.gateway.transport.streamed_responses import PIECE_BYTES_MAX, PIECE_BYT
 MESSAGE_BYTES_MAX = 4 * 1024 * 1024  # limit for one gRPC message
 WINDOW_BYTES = MESSAGE_BYTES_MAX + 1024  # per stream, so that a whole message fits without a WINDOW_UPDATE
 FLUSH_BYTES = 256 * 1024  # response bytes to coalesce into one write
+# A small request can produce a large response of these types.
+LARGE_READS = (
+    *("RangeResponse", "LeaderResponse", "LeaseTimeToLiveResponse", "LeaseLeasesResponse"),
+    *("UsersResponse", "RolesResponse", "RoleResponse"),
+)
+LARGE_WRITES = "TxnResponse", "DeleteRangeResponse", "PutResponse"
 DROPPED_KEPT = 1_000
 # Delay before RST_STREAM if the response is complete before the request. If the reset follows at once, curl and haproxy
 # discard the response.
@@ -97,8 +103,7 @@ class Streams:
         self.writable.set()
         self.receiving = True  # if true, `flush` is called after the received data is processed
         reads, writes = ResponseMemory(READS_MAX), ResponseMemory(WRITES_MAX)
-        # A small request can produce an arbitrarily large response of these types.
-        self.response_memory = {"RangeResponse": reads, "TxnResponse": writes, "DeleteRangeResponse": writes}
+        self.response_memory = dict.fromkeys(LARGE_READS, reads) | dict.fromkeys(LARGE_WRITES, writes)
         self._transport = transport
         self._request_buffers = request_buffers
         self._written: list[bytes | memoryview] = []  # frames written in one loop iteration are sent together

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable
 from contextlib import aclosing
 from decimal import Decimal
@@ -16,7 +17,7 @@ from food.gateway.memory.streams import StreamMemory
 from food.gateway.proto.deadlines import DEADLINE_ERROR, INVALID_TIMEOUT, LATE_AT, late_from, parse_timeout
 from food.gateway.proto.errors import INVALID_ARGUMENT, NOT_FOUND, EtcdError, error_for_client, refuse_if
 from food.gateway.proto.headers import RequestHeaders
-from food.gateway.proto.messages import InvalidMessage, Message, Schema, from_json, to_json
+from food.gateway.proto.messages import InvalidMessage, ItemLimit, Message, Schema, from_json, to_json
 from food.gateway.proto.responses import JSON, STATUS, Response, encode_json, error_fields, error_response
 from food.gateway.scheduler import Slot
 from food.gateway.services.watch.events import EventsResponse
@@ -26,6 +27,7 @@ from food.gateway.transport.peer import Peer
 from food.gateway.transport.streamed_responses import WHOLE_BYTES_MAX, Outlet, Parts, Sender
 
 MESSAGES_MAX = 1_000  # in one body
+OBJECT_BYTES = 150  # of each decoded JSON object, besides its text; a stream is charged twice that
 ONLY_MONITORING = NOT_FOUND, "food: metrics_port serves only /metrics and the health endpoints: use etcd_port"
 DECODER = json.JSONDecoder(parse_float=Decimal)  # a float would round 7.000000000000000001 to a whole number
 
@@ -55,15 +57,13 @@ class WholeBody:
     """The parsed body of a streaming call that had arrived before the call began (implements StreamedBody)."""
 
     def __init__(self, messages: list[Message]):
-        self._messages = messages
+        self._messages = deque(messages)
+        self.is_single = len(messages) == 1
 
     async def messages(self, method: Method, slot: Slot) -> AsyncGenerator[Message, None]:
-        for message in self._messages:
-            yield message
-
-    @property
-    def is_single(self) -> bool:
-        return len(self._messages) == 1
+        slot.arrival = object()
+        while self._messages:  # an idle stream must not retain them
+            yield self._messages.popleft()
 
 
 async def handle_request(
@@ -132,7 +132,7 @@ async def _stream(
         return bool(is_over) and requests.is_single
 
     try:
-        with memory.admit_stream(slot.source, len(body) if isinstance(body, bytes) else 0):
+        with memory.admit_stream(slot.source, _decoded_bytes(body) if isinstance(body, bytes) else 0):
             async with asyncio.timeout(left_s or None):
                 requests = WholeBody(await parse_in_turn(method, body, slot)) if isinstance(body, bytes) else body
                 async with method.scope(), aclosing(method.streaming(requests.messages(method, slot))) as responses:
@@ -144,6 +144,11 @@ async def _stream(
     if not begun:
         reply.begin()
     return reply.end()
+
+
+def _decoded_bytes(body: bytes) -> int:
+    """Estimate the size of a body's messages, which a stream holds for as long as its client does not read."""
+    return len(body) + OBJECT_BYTES * min(body.count(b"{"), 2 * MESSAGES_MAX)
 
 
 def interrupt(reply: Reply, has_begun: bool, error: EtcdError) -> None:
@@ -190,6 +195,7 @@ def parse_in_turn(method: Method, body: bytes, slot: Slot) -> Awaitable[list[Mes
 def parse_body(method: Method, body: bytes) -> list[Message]:
     """Parse a JSON body into one message, or several for a client-streaming call. Raises InvalidMessage."""
     found: list[Message] = []
+    limit = ItemLimit()  # for all messages together
     messages_max = MESSAGES_MAX if method.streaming and not method.server_streaming else 1
     try:
         text, at = body.decode(json.detect_encoding(body)).strip() or "{}", 0
@@ -197,7 +203,7 @@ def parse_body(method: Method, body: bytes) -> list[Message]:
             given, at = DECODER.raw_decode(text, at)
             if len(found) >= messages_max:
                 raise InvalidMessage(f"the request body has more messages than the {messages_max} that this call takes")
-            found.append(from_json(method.request, given))
+            found.append(from_json(method.request, given, limit))
             while text[at : at + 1].isspace():
                 at += 1
     except InvalidMessage:

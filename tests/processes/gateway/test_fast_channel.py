@@ -25,7 +25,8 @@ from food.gateway.backend.batched_gets import VALUE_BYTES_MAX
 from food.gateway.backend.caller import CALLER, Caller
 from food.gateway.backend.fast_channel import FastChannel
 from food.shared.wire import credentials
-from food.shared.wire.codec import PACKET_BYTES_MAX, PACKETS_MAX
+from food.shared.wire.codec import PACKET_BYTES_MAX, PACKETS_MAX, pack
+from food.shared.wire.queries import WATCH_START
 
 
 @pytest.fixture(scope="module")
@@ -98,6 +99,22 @@ async def test_the_largest_small_request_fits_and_the_rest_of_a_burst_goes_in_a_
     await asyncio.sleep(0)
     assert way.sent == 2 + PACKETS_MAX
     await asyncio.gather(*burst)
+
+
+@connected
+async def test_the_type_of_a_request_decides_whether_it_takes_the_socket(cluster, way):
+    put, get = ["put", b"k", pack("get"), 0], ["get", b"k"]
+    for kind, op, args, is_small in (
+        ("r", "renew", (7,), True),
+        ("e", "", WATCH_START, True),
+        ("w", "txn", ([], [put], []), True),
+        ("w", "txn", ([], [put], [["txn", [], [], [get]]]), False),
+        ("w", "txn", ([], [["put", b"k", bytes(PACKET_BYTES_MAX), 0]], []), False),
+        ("r", "lease", (7,), False),
+    ):
+        way.sent = 0
+        await way.run(Request(kind, op, args, None, credentials.ROOT), HANG_TIMEOUT_S)
+        assert way.sent == is_small, op
 
 
 @connected

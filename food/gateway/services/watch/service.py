@@ -11,13 +11,15 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 
+from food.client.errors import Refused
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.memory.streams import TOO_MANY, StreamMemory
-from food.gateway.proto.errors import COMPACTED, STOPPED, EtcdError, error_for_client
+from food.gateway.proto.errors import COMPACTED, STOPPED, EtcdError, error_for_client, to_etcd_error
 from food.gateway.proto.messages import Message
-from food.gateway.scheduler import release_slot
+from food.gateway.scheduler import current_arrival, release_slot
 from food.gateway.services.kv import TO_END, Span, span
+from food.gateway.services.watch.events import DELETE, PUT
 from food.gateway.services.watch.feed import Feed
 from food.gateway.services.watch.history import History
 from food.gateway.services.watch.permissions import Denial, Permissions
@@ -25,6 +27,7 @@ from food.gateway.services.watch.stream import NO_ID, Stream, Watcher
 
 WATCH_BYTES = 1_200  # the memory of a watch, with its entries in the index
 KEY_COPIES = 4  # as the bounds of its range, in the index, and in its queries of the history
+FILTERS = frozenset({PUT, DELETE})  # as in etcd, any other filter has no effect
 NO_ROOM = Denial(TOO_MANY[1])
 
 
@@ -53,12 +56,15 @@ class Watches:
             stream.discard_queue()
 
     async def _read(self, stream: Stream, requests: AsyncIterator[Message]) -> None:
+        queried_for = None  # the arrival of the requests for which a daemon was last asked for its revision
         try:
             async for request in requests:
                 if create := request["create_request"]:
-                    revision = await self.history.start_revision(resumed=bool(create["start_revision"]))
-                    denied = await self.permissions.check(stream.caller, _keys(create))
-                    self._create(stream, create, revision, denied)
+                    arrival = current_arrival()
+                    if arrival is None or arrival is not queried_for:
+                        queried_for = arrival if await self._refresh_revision(create) else None
+                    denied = await self.permissions.check(stream.caller, _keys(create), arrival)
+                    self._create(stream, create, denied)
                 elif cancel := request["cancel_request"]:
                     if watcher := stream.watchers.get(cancel["watch_id"]):
                         self.feed.cancel(watcher, {})
@@ -71,20 +77,37 @@ class Watches:
         except Exception as error:
             self.feed.end(stream, error_for_client(error))
 
-    def _create(self, stream: Stream, request: Message, revision: int, denied: str) -> None:
+    async def _refresh_revision(self, request: Message) -> bool:
+        """Learn the store's current revision if a create request needs it, and return whether it was learned.
+
+        The feed's revision would not do for a watch that names none: it would get writes that were acknowledged before
+        it was requested. While a restore is in progress, such a watch is refused. One that names a start revision
+        waits, and gets "compacted" when the import ends.
+        """
+        is_resumed = bool(request["start_revision"])
+        if is_resumed and self.feed.is_current:
+            return False
+        try:
+            self._identity.header(await self.history.start_revision())
+        except Refused as error:
+            if is_resumed:
+                return False
+            raise to_etcd_error(error) from None
+        return True
+
+    def _create(self, stream: Stream, request: Message, denied: str) -> None:
         if stream.error:
             return
-        # Writes have continued during the permission check. A watch that began before them would need the history.
-        revision = max(revision, self.feed.after, self._identity.revision)
+        # Writes have continued since the query. A watch that began before them would need the history.
+        revision = max(self.feed.after, self._identity.revision)
         created = {"header": self._identity.header(revision), "created": True}
         refused = created | {"watch_id": NO_ID, "canceled": True}
         if reason := denied or _refusal(stream, request):
             stream.put(refused | {"cancel_reason": reason})
             return
+        first, end = keys = _keys(request)
         try:
-            charge = self.memory.admit(
-                stream.client, WATCH_BYTES + KEY_COPIES * len(request["key"] + request["range_end"])
-            )
+            charge = self.memory.admit(stream.client, WATCH_BYTES + KEY_COPIES * max(len(first), len(end or b"")))
         except EtcdError:  # the stream's other watches continue
             stream.put(refused | {"cancel_reason": NO_ROOM})
             return
@@ -92,10 +115,10 @@ class Watches:
         stream.watchers[number] = Watcher(
             stream=stream,
             id=number,
-            keys=_keys(request),
+            keys=keys,
             after=request["start_revision"] - 1 if request["start_revision"] else revision,
             prev_kv=request["prev_kv"],
-            filters=frozenset(request["filters"]),
+            filters=FILTERS.intersection(request["filters"]),
             fragment=request["fragment"],
             progress=request["progress_notify"],
             charge=charge,
@@ -105,7 +128,7 @@ class Watches:
 
 
 def _keys(request: Message) -> Span:
-    return span(request | {"key": request["key"] or b"\0"})
+    return span(request if request["key"] else request | {"key": b"\0"})
 
 
 def _refusal(stream: Stream, request: Message) -> str:

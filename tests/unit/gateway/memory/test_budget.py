@@ -58,6 +58,12 @@ async def test_calls_share_budget_one_may_exceed_it_and_small_ones_are_free(shar
 
 
 @virtually
+async def test_small_charges_of_one_call_add_up(shared):
+    await holding(shared, *[1_000] * 1_000)
+    assert 4 * (1_000_000 - budget.FREE_BYTES) <= shared.bytes <= 4 * 1_000_000
+
+
+@virtually
 async def test_connection_that_never_reads_its_response_is_aborted(shared):
     connection = Connection()
     await holding(shared, 20 * MIB, connection=connection)

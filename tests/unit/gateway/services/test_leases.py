@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 from support.etcd_requests import only
+from support.virtual_time import until
 from unit.gateway.state_daemons import StateDaemons, served
 
 from food.gateway.api import Services
+from food.gateway.proto.errors import NO_LEADER, EtcdError
 from food.gateway.proto.messages import InvalidMessage
 from food.gateway.services import leases
 
@@ -67,6 +69,16 @@ async def test_a_grant_reports_the_revision_of_a_write_through_another_gateway(s
     revision = await state.write("put", b"key", b"value")
     assert revision > services.identity.revision
     assert (await services.leases.grant({"TTL": 60, "ID": 0}))["header"]["revision"] == revision
+
+
+@served
+async def test_a_grant_does_not_wait_for_its_read_or_fail_with_it(services, state):
+    async def fail_after_grant(*args, stale):
+        await until(lambda: state.state.leases)
+        raise EtcdError(*NO_LEADER)
+
+    state.read = fail_after_grant
+    assert (await services.leases.grant({"TTL": 60, "ID": 7}))["ID"] == 7
 
 
 @served

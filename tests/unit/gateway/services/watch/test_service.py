@@ -481,7 +481,7 @@ async def test_a_watch_that_resumes_at_a_node_that_lags_misses_nothing(on: Watch
     await settled()  # until the feed waits for changes after this revision
     await first.aclose()
 
-    async def now(resumed: bool) -> int:
+    async def now() -> int:
         return revision - 1
 
     on.history.start_revision = now  # type: ignore[method-assign]  # replaced
@@ -492,7 +492,7 @@ async def test_a_watch_that_resumes_at_a_node_that_lags_misses_nothing(on: Watch
 async def test_a_stream_that_ends_while_a_watch_is_created_keeps_no_watch(on, state):
     ended = []
 
-    async def start_revision(resumed):
+    async def start_revision():
         ended.extend(on.feed.streams)
         on.feed.end_all(EtcdError(*STOPPED))
         return 1
@@ -567,7 +567,7 @@ async def test_concurrent_replies_with_the_same_users_cause_one_recheck(on, stat
 
     state.read = allow
     await asyncio.gather(on.permissions.on_users(1), on.permissions.on_users(1))
-    assert len(asked) == 1
+    assert len(asked) == 2  # whether authentication is enabled, and for the watch
 
 
 def test_unrelated_watches_are_not_scanned(monkeypatch):
