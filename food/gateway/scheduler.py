@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Hashable, Iterator
 from contextvars import Context, ContextVar
-from functools import partial
 from itertools import islice
 from time import monotonic
 from typing import TypeVar
@@ -223,8 +222,10 @@ class Slot:
         if lane.queues or not lane.has_capacity() or not self.scheduler.has_time():
             await self._wait(lane, request_bytes)
         decoded = decode()
-        requests = decoded if isinstance(decoded, list) else (decoded,)
-        self._weight = sum(map(partial(weight_of, self._name), requests))
+        if isinstance(decoded, list):
+            self._weight = sum(weight_of(self._name, request) for request in decoded)
+        else:
+            self._weight = weight_of(self._name, decoded)
         self._cohort = lane.cohort
         self._cohort.weight += self._weight
         return decoded

@@ -26,6 +26,7 @@ from food.gateway.proto.messages import Message
 BODY_BYTES_MAX = 6 * 1024 * 1024  # limit for a request body; base64 expands the data by a third
 BODY_TOO_LARGE = 413, f"the body exceeds the limit of {BODY_BYTES_MAX} bytes"
 PACKED_KEYS_MAX = 1_000  # keys per call of the JSON encoder
+SHORT_LIST_KEYS_MAX = 10  # a longer list gets calls of its own; a transaction can have thousands of lists
 # HTTP status by gRPC status code. All other codes map to 500.
 STATUS = {INVALID_ARGUMENT: 400, NOT_FOUND: 404, RESOURCE_EXHAUSTED: 429, FAILED_PRECONDITION: 400}
 STATUS |= {OUT_OF_RANGE: 400, UNIMPLEMENTED: 501, UNAVAILABLE: 503, PERMISSION_DENIED: 403, UNAUTHENTICATED: 401}
@@ -56,13 +57,30 @@ def error_fields(error: EtcdError) -> Message:
 
 def encode_json(message: Message) -> bytes:
     """Serialize a response as compact JSON."""
-    keys = message.get("kvs", ())
-    if len(keys) <= PACKED_KEYS_MAX:
-        return ENCODER.encode(message).encode()
+    long_lists: list[list[Message]] = []
+    outline = ENCODER.encode(_without_long_lists(message, long_lists)).encode()
+    if not long_lists:
+        return outline
     # Encode in parts: the encoder holds the GIL, and the guardian kills a gateway whose event loop stalls.
-    parts = [keys[at : at + PACKED_KEYS_MAX] for at in range(0, len(keys), PACKED_KEYS_MAX)]
-    listed = b",".join(ENCODER.encode(part).encode()[1:-1] for part in parts)
-    return encode_json({**message, "kvs": []}).replace(b'"kvs":[]', b'"kvs":[%b]' % listed, 1)
+    first, *others = outline.split(b"[]")  # such a response has no other empty list, and its strings are base64
+    parts = [first]
+    for keys, after in zip(long_lists, others, strict=True):
+        for at in range(0, len(keys), PACKED_KEYS_MAX):
+            parts += b"," if at else b"[", ENCODER.encode(keys[at : at + PACKED_KEYS_MAX]).encode()[1:-1]
+        parts += b"]", after
+    return b"".join(parts)
+
+
+def _without_long_lists(response: Message, long_lists: list[list[Message]]) -> Message:
+    """Return a response whose long lists of keys are empty, at any depth, and append those lists to `long_lists`."""
+    if "responses" in response:
+        ops = [{name: _without_long_lists(op[name], long_lists)} for op in response["responses"] for name in op]
+        return response | {"responses": ops}
+    name = "kvs" if "kvs" in response else "prev_kvs"
+    if len(response.get(name, ())) <= SHORT_LIST_KEYS_MAX:
+        return response
+    long_lists.append(response[name])
+    return response | {name: []}
 
 
 _date_of = lru_cache(1)(format_date_time)
