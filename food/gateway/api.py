@@ -56,7 +56,7 @@ ALTERNATIVES = {
 BY_DAEMONS, ANYBODY, USER, ROOT = "", "anybody", "log in", "administer"
 REQUIRED_ACCESS = {
     **dict.fromkeys(("KV", "Watch", "Lease", "Lock", "Election", "Auth"), BY_DAEMONS),
-    **dict.fromkeys(("Cluster/MemberList", "Maintenance/Alarm", "Lease/LeaseTimeToLive"), USER),
+    **dict.fromkeys(("Cluster/MemberList", "Maintenance/Alarm"), USER),
     **dict.fromkeys(("Auth/Authenticate", "Maintenance/Status"), ANYBODY),
     **dict.fromkeys(("Maintenance/Hash", "Maintenance/Defragment"), ROOT),
     **dict.fromkeys(("Maintenance/HashKV", "Maintenance/Snapshot"), BY_DAEMONS),

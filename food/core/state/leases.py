@@ -220,11 +220,11 @@ class LeaseClock:
             self._leases, key=lambda lease_id: self._countdown(lease_id, self._leases[lease_id], now_ms).expires_ms
         )
 
-    def describe(self, lease_id: int, requested_ms: int, now_ms: int) -> queries.Lease | None:
+    def describe(self, lease_id: int, requested_ms: int, now_ms: int, with_keys: bool = True) -> queries.Lease | None:
         """Return a lease's remaining time, TTL and keys, or None if it has expired or does not exist."""
         ttl_ms = self.renewed(lease_id, requested_ms, now_ms)
         if not ttl_ms:
             return None
         lease = self._leases[lease_id]
         remaining_ms = min(ttl_ms, self._countdown(lease_id, lease, requested_ms).expires_ms - requested_ms)
-        return remaining_ms, ttl_ms, sorted(lease.keys)
+        return remaining_ms, ttl_ms, sorted(lease.keys) if with_keys else []

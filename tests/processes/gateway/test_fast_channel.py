@@ -24,9 +24,10 @@ from food.gateway.backend import daemons
 from food.gateway.backend.batched_gets import VALUE_BYTES_MAX
 from food.gateway.backend.caller import CALLER, Caller
 from food.gateway.backend.fast_channel import FastChannel
+from food.gateway.backend.identity import Identity
 from food.shared.wire import credentials
 from food.shared.wire.codec import PACKET_BYTES_MAX, PACKETS_MAX, pack
-from food.shared.wire.queries import WATCH_START
+from food.shared.wire.queries import WATCH_START, WITHOUT_KEYS
 
 
 @pytest.fixture(scope="module")
@@ -115,6 +116,28 @@ async def test_the_type_of_a_request_decides_whether_it_takes_the_socket(cluster
         way.sent = 0
         await way.run(Request(kind, op, args, None, credentials.ROOT), HANG_TIMEOUT_S)
         assert way.sent == is_small, op
+
+
+@connected
+async def test_a_lease_can_be_read_without_its_keys(cluster, way):
+    await way.ask("w", "grant", 8, 600_000)
+    await way.ask("w", "txn", [], [["put", b"leased", b"", 8]], [])
+    assert (await way.ask("r", "lease", 8))[1:] == [600_000, [b"leased"]]
+    assert (await way.ask("r", "lease", 8, WITHOUT_KEYS))[1:] == [600_000, []]
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"])
+def test_the_brief_status_agrees_with_the_whole(cluster, node):
+    async def play():
+        real = daemons.Daemons([cluster[node].socket_path])
+        identity = Identity(real)
+        async with aclosing(real._channels), asyncio.timeout(HANG_TIMEOUT_S):
+            while True:  # until neither a write nor a poll of the peers comes between them
+                await identity.refresh()
+                if identity.status.last and await identity._updated_status() == identity.status:
+                    return
+
+    asyncio.run(play())
 
 
 @connected

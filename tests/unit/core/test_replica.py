@@ -728,8 +728,9 @@ def test_primary_renews_a_lease_on_request_and_then_expires_it(log_version: int)
     for _ in range(2):
         sim.run(800)
         renewed, described = sim.read("n1", "renew", 7), sim.read("n1", "lease", 7)
-        malformed = sim.read("n1", "renew", [7])
+        malformed, without_keys = sim.read("n1", "renew", [7]), sim.read("n1", "lease", 7, "without keys")
         sim.flow()
+        assert sim.result(without_keys) == sim.result(described)
         assert sim.result(renewed) == (0, 1_000) and sim.result(described) == (0, (1_000, 1_000, []))
         assert sim.result(malformed).status == "bad_request"
     sim.run(1_700)

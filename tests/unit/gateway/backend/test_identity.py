@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from unittest import mock
 
 import pytest
 from unit.gateway.state_daemons import StateDaemons, served
@@ -11,6 +12,7 @@ from unit.gateway.state_daemons import StateDaemons, served
 from food.client.status import parse
 from food.gateway.api import Services
 from food.gateway.proto.errors import EtcdError
+from food.shared.wire.queries import BriefStatus
 
 
 @served
@@ -47,6 +49,23 @@ async def test_size_and_index_do_not_fall_while_the_daemon_does_not_answer(servi
         assert [found[name] for name in ("dbSize", "dbSizeInUse", "raftIndex", "raftAppliedIndex")] == [500, 500, 7, 7]
         assert found["dbSizeQuota"] == 1000
     assert after["errors"] == ["etcdserver: no leader"]
+
+
+@pytest.mark.parametrize(
+    "change", [{}, {"epoch": 2}, {"member_list": 2}, {"primary_node": None}, {"roles": {}}, {"roles": {"": "backup"}}]
+)
+def test_the_whole_status_is_read_only_if_the_members_or_the_primary_have_changed(change):
+    async def test(services, state):
+        brief = BriefStatus(1, 0, "n1", {"": "primary"}, 7, 500, 1000, True, None)._replace(**change)
+        state.brief_status = mock.AsyncMock(return_value=brief)
+        state.status = mock.AsyncMock(wraps=state.status)
+        found = await services.identity.describe({})
+        assert state.status.called == bool(change)
+        if not change:
+            assert [found[name] for name in ("raftIndex", "dbSize", "dbSizeQuota")] == [7, 500, 1000]
+            assert found["leader"] and "NOSPACE" in found["errors"][0]
+
+    served(test)()
 
 
 @served
