@@ -148,7 +148,7 @@ class Waiter:
 
     def __init__(self):
         self.begun = self.cancelled = 0
-        self.method = Method(PUT, SCHEMAS["PutResponse"], unary=self._wait)
+        self.method = Method(PUT, SCHEMAS["LockResponse"], unary=self._wait)
         self.stream = Method(PUT, EVENTS, streaming=self._respond_once)
 
     async def _wait(self, request):
