@@ -26,7 +26,7 @@ from food.shared.wire.queries import SUBSCRIPTION_REPLIES_MAX, WATCH_START, WITH
 BUSY_S = 0.1  # how long to use ZeroMQ after more than PACKETS_MAX requests overlapped: its batches are then faster
 CONNECT_EVERY_S = 1.0  # while the daemon restarts, nothing listens on the socket
 COMMAND_BYTES_MAX = 16 * 1024
-SMALL_OPS = ("renew", "revoke", "may", "brief")  # their arguments and their replies are always short
+SMALL_OPS = ("renew", "revoke", "may", "brief", "short_gets")  # their arguments and their replies are always short
 
 
 def _fits_packet(requester: Requester, request: Request) -> bool:

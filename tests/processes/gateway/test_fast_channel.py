@@ -25,9 +25,10 @@ from food.gateway.backend.batched_gets import VALUE_BYTES_MAX
 from food.gateway.backend.caller import CALLER, Caller
 from food.gateway.backend.fast_channel import FastChannel
 from food.gateway.backend.identity import Identity
+from food.gateway.services.kv import BOUND_BYTES_MAX
 from food.shared.wire import credentials
 from food.shared.wire.codec import PACKET_BYTES_MAX, PACKETS_MAX, pack
-from food.shared.wire.queries import WATCH_START, WITHOUT_KEYS
+from food.shared.wire.queries import SHORT_GETS_MAX, WATCH_START, WITHOUT_KEYS
 
 
 @pytest.fixture(scope="module")
@@ -119,6 +120,12 @@ async def test_the_type_of_a_request_decides_whether_it_takes_the_socket(cluster
 
 
 @connected
+async def test_the_longest_short_gets_fit(cluster, way):
+    keys = [b"%*d" % (BOUND_BYTES_MAX, number) for number in range(SHORT_GETS_MAX)]
+    assert (await way.ask("r", "short_gets", *keys))[1] == [None] * len(keys) and way.sent == 1
+
+
+@connected
 async def test_a_lease_can_be_read_without_its_keys(cluster, way):
     await way.ask("w", "grant", 8, 600_000)
     await way.ask("w", "txn", [], [["put", b"leased", b"", 8]], [])
@@ -127,7 +134,7 @@ async def test_a_lease_can_be_read_without_its_keys(cluster, way):
 
 
 @pytest.mark.parametrize("node", ["n1", "n2"])
-def test_the_brief_status_agrees_with_the_whole(cluster, node):
+def test_the_brief_status_agrees_with_the_whole(cluster, node, monkeypatch):
     async def play():
         real = daemons.Daemons([cluster[node].socket_path])
         identity = Identity(real)
@@ -137,6 +144,7 @@ def test_the_brief_status_agrees_with_the_whole(cluster, node):
                 if identity.status.last and await identity._updated_status() == identity.status:
                     return
 
+    monkeypatch.setattr(daemons, "FastChannel", Watched)
     asyncio.run(play())
 
 

@@ -14,7 +14,9 @@ from support.users import WITH_ALICE
 from support.virtual_time import settled, until
 from unit.gateway.state_daemons import message, refusal, served
 
+from food import __version__
 from food.client.retry import KEY_BYTES_MAX
+from food.client.status import parse
 from food.core.state import access, callers
 from food.gateway import api
 from food.gateway.backend.batched_gets import KEYS_MAX, VALUE_BYTES_MAX
@@ -28,6 +30,7 @@ from food.gateway.services.watch.permissions import BATCH_RANGES_MAX
 from food.gateway.transport import frames, json_api
 from food.shared.wire import credentials
 from food.shared.wire.codec import pack
+from food.shared.wire.queries import SHORT_GETS_MAX
 
 PREFIX = {"key": b"k/", "range_end": b"k0"}
 
@@ -74,6 +77,22 @@ async def test_a_transaction_of_gets_takes_one_query_for_many_keys(services, sta
     counts = count_queries(state)
     assert values_of(await services.kv.txn(gets([*keys, b"absent"]))) == [[b"v"]] * len(keys) + [[]]
     assert counts == {"gets": 3}
+
+
+@pytest.mark.parametrize(
+    ("value_bytes", "is_known", "ops"),
+    [(900, True, ["short_gets"]), (1_100, True, ["short_gets", "gets"]), (900, False, ["unknown", "gets"])],
+)
+def test_a_few_gets_beside_the_primary_take_the_short_query_if_it_can_serve_them(value_bytes, is_known, ops):
+    async def test(services, state):
+        keys, counts = await fill(state, SHORT_GETS_MAX, bytes(value_bytes)), count_queries(state)
+        services.identity.status, read = parse({"role": "primary", "self": {"version": __version__}}), state.read
+        if not is_known:
+            state.read = lambda op, *args, **more: read(op.replace("short_gets", "unknown"), *args, **more)
+        assert values_of(await services.kv.txn(gets(keys))) == [[bytes(value_bytes)]] * len(keys)
+        assert [*counts.elements()] == ops
+
+    served(test)()
 
 
 @served
