@@ -275,8 +275,7 @@ class Reconciler:
 
     def cib_update_error(self) -> str:
         """Return the persistent error that keeps what a takeover needs out of Pacemaker, or ""."""
-        score_error = self.score.persistent_error or self.refresh.persistent_error
-        return score_error or self.attributes.persistent_error(essential=True)
+        return self.score.persistent_error or self.attributes.persistent_error(essential=True)
 
     # Adoption, release and stop
 

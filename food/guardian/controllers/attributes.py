@@ -92,7 +92,7 @@ class AttributeController(Controller):
         backoff = self._essential_backoff if essential else self._informative_backoff
         if backoff in map(self._backoff_of, self._unrecorded) and self._persist_backoff.persistent_error:
             return self._persist_backoff.persistent_error
-        return backoff.persistent_error
+        return backoff.persistent_error or self._refresh.persistent_error(essential=essential)
 
     def daemon_died(self, now: float) -> None:
         """Schedule urgent writes of the node attributes that announce the daemon's death, which the peer may await."""
@@ -227,4 +227,4 @@ class AttributeController(Controller):
             text = f"node attribute {job.name} was {desired!r}, and is {result.value!r} in the CIB: restoring it"
             self._outbox.log("warning", text)
             self._observed[job.name] = UNKNOWN  # attrd may have lost it as well
-            self._refresh.request()
+            self._refresh.request(essential=job.name.endswith(ESSENTIAL_SUFFIXES))

@@ -24,19 +24,21 @@ class RefreshController(Controller):
         super().__init__(outbox)
         self._backoff = Backoff("refreshing the node attributes", outbox)
         self._is_needed = False
+        self._is_essential = False  # a takeover needs one of the lost attributes
         self._ended_at = -CALM_S
         self._pause_s = 0.0
 
-    def request(self) -> None:
+    def request(self, *, essential: bool) -> None:
         self._is_needed = True
+        self._is_essential |= essential
 
     def clear(self) -> None:
-        self._is_needed = False
+        self._is_needed = self._is_essential = False
         self._backoff.reset()
 
-    @property
-    def persistent_error(self) -> str:
-        return self._backoff.persistent_error
+    def persistent_error(self, *, essential: bool) -> str:
+        """Return the error that keeps the essential attributes, or only the others, from being restored."""
+        return self._backoff.persistent_error if essential == self._is_essential else ""
 
     def jobs(self, now: float) -> Iterator[Job]:
         if self._is_needed and now >= self._ended_at + self._pause_s:
@@ -56,4 +58,4 @@ class RefreshController(Controller):
             self._backoff.on_failure(now, result.error)
             return
         self._backoff.on_success()
-        self._is_needed = False
+        self.clear()

@@ -248,7 +248,7 @@ class ScoreController(Controller):
             self._attributes.schedule_check(now)  # whatever lost the score has probably lost the attributes, too
         # Writing the score helps only if attrd has another value. If somebody has changed it, that is the likely case.
         if is_missing or self._mismatches:
-            self._refresh.request()
+            self._refresh.request(essential=True)
         self.observed = result.value
         self._mismatches += 1
 

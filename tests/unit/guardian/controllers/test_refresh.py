@@ -72,9 +72,20 @@ def test_a_failing_refresh_is_reported_and_repeated(guardians):
     assert guardians.run(8.0).scores == {"n1": 1000} and not guardians.of["n1"].cib_update_error()
 
 
+@pytest.mark.parametrize(("name", "is_essential"), [("food-state", False), ("food-store", True)])
+def test_a_failing_refresh_blocks_a_takeover_only_if_that_needs_the_lost_attribute(guardians, name, is_essential):
+    reconciler = guardians.of["n1"]
+    reconciler.request_attributes(3, {"food-state": "primary"})
+    guardians.run(3.0).failing = {"refresh_attributes"}
+    del guardians.cib["n1"].attributes[name]
+    guardians.run(CHECK_S + 8)
+    assert bool(reconciler.cib_update_error()) == is_essential
+    assert "refreshing" in reconciler.attributes.persistent_error(essential=is_essential)
+
+
 def test_no_refresh_runs_beside_the_deletions_of_a_stop(guardians):
     reconciler = guardians.of["n1"]
-    reconciler.refresh.request()
+    reconciler.refresh.request(essential=True)
     while (job := reconciler.next_job(guardians.now)).kind != "refresh_attributes":
         pass
     reconciler.stop(guardians.now)
