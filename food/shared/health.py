@@ -59,7 +59,7 @@ def takeover_problem(primary: NodeStatus) -> Condition | None:
     """Return why no backup node would take over from this primary, unless a failover blocker already says so."""
     if not primary.takeover_blocker or not primary.failover:
         return None
-    if primary.node in primary.blockers_except(Trait.ALLOWS_TAKEOVER):
+    if primary.node in primary.blockers_except(Trait.ALLOWS_TAKEOVER | Trait.WITNESS_OUTAGE):
         return None
     has_new_role = any(one.voting and one.since_s is not None and one.since_s < NEW_ROLE_S for one in primary.stores)
     is_planned = primary.planned or has_new_role  # an offer of the role discards the scheduler's last answer

@@ -91,6 +91,7 @@ class FailoverAssessment:
             self.loss_blocker(lost),
             stall.why if stall.has_specific_cause else None,
             self.silent_peer_blocker(lost),
+            self.score_blocker(lost),
             self.witness_host_blocker(lost),
             *self.fencing_blockers(lost),
             self.follower_blocker(lost),
@@ -125,6 +126,20 @@ class FailoverAssessment:
         is_silent_peer = len(self._members.members) == 2 and lost.store != self._own_store and self._is_silent(lost)
         return self._silence_blocker(self.name(lost)) if is_silent_peer else None
 
+    def score_blocker(self, lost: Member) -> Condition | None:
+        """Return a failover blocker if `lost` is this primary, and no backup node that votes has a promotion score.
+
+        A backup node names only one reason. That may be an outage of the witness, which some commands tolerate.
+        """
+        peers = self._voting_peers()
+        if lost.store != self._own_store or not peers or any(peer.reply.score is not None for peer in peers):
+            return None
+        return Code.BLOCKED_NO_SCORE(node=peers[0].member.node)
+
+    def _voting_peers(self) -> list[Peer]:
+        others = (member for member in self._members.members if member.store != self._own_store)
+        return [self._replica.peers.known[member.store] for member in others if not self._vote_blocker(member)]
+
     def fencing_blockers(self, lost: Member) -> Iterator[Condition]:
         """Yield each known fault of this member's fencing, if writes would wait for that fencing."""
         if lost.store != self._own_store and len(self._members.members) > 2:
@@ -149,9 +164,7 @@ class FailoverAssessment:
         """
         if lost.store != self._own_store:
             return None
-        voters = (one for one in self._members.members if one != lost and not self._vote_blocker(one))
-        peers = (self._replica.peers.known[voter.store] for voter in voters)
-        successors = [peer for peer in peers if not _promotion_blocker(peer)]
+        successors = [peer for peer in self._voting_peers() if not _promotion_blocker(peer)]
         if not successors or not all(peer.reply.stranded for peer in successors):
             return None
         first = successors[0]

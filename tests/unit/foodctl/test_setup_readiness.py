@@ -119,8 +119,9 @@ def test_a_witness_from_an_earlier_run_must_be_in_use(wait, monkeypatch):
     assert wait(["food2"], 60, health=health_of_pair()).level == OK
 
 
-@pytest.mark.parametrize("beside", [{}, {"failover": {"n1": "x"}, "failover_codes": {"n1": STRANDED}}])
-def test_a_takeover_from_an_earlier_run_must_work(wait, monkeypatch, beside):
+@pytest.mark.parametrize("tolerated", [None, STRANDED, "witness_unreachable"])
+def test_a_takeover_from_an_earlier_run_must_work(wait, monkeypatch, tolerated):
+    beside = {"failover": {"n1": "x"}, "failover_codes": {"n1": tolerated}} if tolerated else {}
     monkeypatch.setattr(readiness, "FAULT_S", 0)
     parameters = {"witness": "/etc/food/witness", "takeover_ms": "1000"}
     blocked = health_of_pair(

@@ -82,6 +82,15 @@ def test_the_check_warns_without_a_takeover_unless_a_node_has_had_no_time_to_ask
     assert health.allows_restart == (level == WARNING) and not health.only_witness
 
 
+def test_a_witness_outage_does_not_hide_that_the_takeover_is_not_in_effect():
+    blocker = Code.TAKEOVER_NOT_ENABLED(nodes="n2")
+    fields = blocked(Code.WITNESS_UNREACHABLE) | {"takeover_ms": 1_000}
+    assert evaluate_status(Status("n1:1", {"n1:1": to_wire(NodeStatus(**PRIMARY | fields))})).only_witness
+    fields |= {"takeover_blocker": blocker.text, "takeover_blocker_code": str(blocker.code)}
+    health = evaluate_status(Status("n1:1", {"n1:1": to_wire(NodeStatus(**PRIMARY | fields))}))
+    assert blocker.text in health.text and not health.only_witness
+
+
 def test_the_check_does_not_wait_for_a_promotion_if_a_node_hears_the_primary():
     primary = MemberStatus(node="n1", store="s1", voting=True, answers=True, role="primary")
     backup = NodeStatus(node="n2", role="backup", why="in sync", why_code=Code.IN_SYNC, members=(primary,))

@@ -174,6 +174,17 @@ def test_a_peer_without_a_score_blocks_the_failover_even_if_it_names_no_reason()
     assert blocked(sim) == {"n1": Code.BLOCKED_NO_SCORE(node="n2").text}
 
 
+def test_a_witness_outage_does_not_hide_that_the_peer_has_no_score() -> None:
+    sim = witnessed_pair()
+    sim.cut_from_witness.add("n2")
+    sim.run(7_000)
+    primary = sim.node("n1")
+    peers = primary.running.peers.known
+    peers["n2.1"] = peers["n2.1"]._replace(reply=peers["n2.1"].reply._replace(score=None))
+    found = failover_blockers(primary.replica, primary.health, primary.now)["n1"]
+    assert [blocker.code for blocker in found] == [Code.WITNESS_UNREACHABLE, Code.BLOCKED_NO_SCORE]
+
+
 def test_each_of_two_must_be_able_to_prove_the_peers_termination() -> None:
     sim = bootstrapped(2)
     sim.run(1_500)
