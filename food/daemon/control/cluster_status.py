@@ -126,8 +126,8 @@ class ClusterStatusPoller:
     def on_result(self, status: ClusterStatus | None, now_ms: int) -> None:
         """Update the reasons why Pacemaker would not promote this node, from a newly polled cluster status.
 
-        `status` is None if the poll failed. That counts as no reason, since the previous one may no longer be true.
-        `promotion_blocker` follows each poll, but `unpromoted` (why no node is promoted) only two equal ones in a row.
+        `status` is None if the poll failed. `promotion_blocker` then stays, or a failing tool would make a failover
+        look ready. It follows each other poll, but `unpromoted` (why no node is promoted) only two equal ones in a row.
         """
         node = self._replica.local.member.node
         self._polled_ms = now_ms
@@ -142,8 +142,9 @@ class ClusterStatusPoller:
             tuple(sorted(unreachable & self._last_unreachable)),
             unreachable,
         )
-        self.promotion_blocker = _promotion_blocker(status, node) if status else None
-        if not self.promotion_blocker and self.outlook.is_refused(now_ms):
+        if status:
+            self.promotion_blocker = _promotion_blocker(status, node)
+        if not self.promotion_blocker and self.outlook.is_refused:
             self.promotion_blocker = Code.BLOCKED_BY_SCHEDULER(node=node)
         # Require two equal results: no fencing is pending between two attempts, either.
         unfenced = status.get("unfenced", {}) if status else {}

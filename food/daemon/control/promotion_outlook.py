@@ -198,9 +198,10 @@ class PromotionOutlook:
             return Promotability.REFUSED
         return Promotability.UNKNOWN
 
-    def is_refused(self, now_ms: int) -> bool:
-        """Return whether the scheduler's last answer was that it would not promote this node."""
-        return self._recent_answer(now_ms) is False
+    @property
+    def is_refused(self) -> bool:
+        """Whether the scheduler's last answer was that it would not promote this node. Only a permission expires."""
+        return self._is_promoted is False
 
     def stranded_followers(self, now_ms: int) -> tuple[str, ...]:
         """Return the resources that would stay stopped if this node replaced the primary."""

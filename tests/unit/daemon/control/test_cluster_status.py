@@ -140,14 +140,13 @@ def test_text_does_not_flap_and_polls_slow_down() -> None:
 
 
 @pytest.mark.parametrize(("survey", "why"), [(BANNED, BAN), (IDLE | {"managed": False}, UNMANAGED)])
-@pytest.mark.parametrize("later", [IDLE, None])
-def test_a_backup_knows_beforehand_that_it_would_not_be_promoted(
-    survey: ClusterStatus, why: Condition, later: ClusterStatus | None
-) -> None:
+def test_a_backup_knows_beforehand_that_it_would_not_be_promoted(survey: ClusterStatus, why: Condition) -> None:
     watched = Watched(bootstrapped(3))
     assert watched.run(IDLE_INTERVAL_MS, survey | {"promoted": True}) == 1
     assert watched.surveys.promotion_blocker == why and watched.said == {None}
-    watched.run(FAST_INTERVAL_MS, later)
+    assert watched.run(FAST_INTERVAL_MS, None) == 1
+    assert watched.surveys.promotion_blocker == why, "a failing crm_mon must not make a failover look ready"
+    watched.run(FAST_INTERVAL_MS, IDLE)
     assert watched.surveys.promotion_blocker is None
 
 
@@ -228,6 +227,13 @@ def test_without_the_takeover_the_real_score_decides_whether_a_failover_is_ready
     assert watched.surveys.promotion_blocker == Code.BLOCKED_BY_SCHEDULER(node="n2")
     watched.run(FAST_INTERVAL_MS, PROMOTES)
     assert watched.surveys.promotion_blocker is None
+
+
+def test_a_failing_scheduler_does_not_end_its_refusal() -> None:
+    watched = Watched(bootstrapped(3))
+    watched.run(IDLE_INTERVAL_MS, REFUSES)
+    watched.surveys.on_result(FAILS | {"question": watched.surveys.question}, watched.node.now + ANSWER_AGE_MS_MAX + 1)
+    assert watched.surveys.promotion_blocker == Code.BLOCKED_BY_SCHEDULER(node="n2")
 
 
 def test_a_stranded_follower_is_reported_from_an_idle_cluster_and_permits_a_takeover() -> None:
