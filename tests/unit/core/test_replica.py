@@ -728,13 +728,22 @@ def test_primary_renews_a_lease_on_request_and_then_expires_it(log_version: int)
     for _ in range(2):
         sim.run(800)
         renewed, described = sim.read("n1", "renew", 7), sim.read("n1", "lease", 7)
-        malformed, without_keys = sim.read("n1", "renew", [7]), sim.read("n1", "lease", 7, "without keys")
+        malformed = sim.read("n1", "renew", [7])
         sim.flow()
-        assert sim.result(without_keys) == sim.result(described)
         assert sim.result(renewed) == (0, 1_000) and sim.result(described) == (0, (1_000, 1_000, []))
         assert sim.result(malformed).status == "bad_request"
     sim.run(1_700)
     assert not any(node.running.local.state.leases for node in sim.nodes)
+
+
+def test_a_lease_is_described_with_or_without_its_keys() -> None:
+    sim = bootstrapped(3, LOG_VERSION)
+    sim.send("n1", "grant", 7, 60_000)
+    sim.send("n1", "txn", [], [["put", b"key", b"", 7]], [])
+    sim.flow()
+    reads = sim.read("n1", "lease", 7), sim.read("n1", "lease", 7, "without keys")
+    sim.flow()
+    assert [sim.result(read) for read in reads] == [(0, (60_000, 60_000, [b"key"])), (0, (60_000, 60_000, []))]
 
 
 def test_any_node_answers_a_watch_unless_its_state_diverged() -> None:
