@@ -354,3 +354,11 @@ def test_the_primary_announces_a_commit_on_request():
     primary.finish()
     sim.flow()
     assert backup.local.commit == 4
+
+
+def test_an_export_learns_of_the_load_during_a_save():
+    _, primary, _ = drivers(2)
+    primary.write(b"new")
+    export = primary.local.exports.running["name"] = Mock()
+    primary.finish()
+    export.throttle.on_iteration.assert_called_once_with(primary.local.state.work)
