@@ -12,7 +12,7 @@ from food.alert import compose, mailer
 from food.alert.compose import Message
 from food.alert.record import SharedRecord
 from food.alert.view import View, build_view
-from food.alert.watch import Watch
+from food.alert.watch import Record, Watch, seen_row
 from food.pacemaker import cli, instances, mail_alert
 from food.pacemaker.cib import Cib
 from food.pacemaker.fencing_history import HISTORY_COMMAND, FencingHistory
@@ -89,7 +89,7 @@ class Alert:
         cib = Cib(ElementTree.fromstring(cli.run("cibadmin", "--query")))
         if not instances.has_dc(cib) or not instances.is_online(cib, self._local):  # the status is out of date
             return False
-        view = self._read_view(cib)
+        view = self._read_view(cib, stored)
         if view is None:
             return True
         self._failure = cib.attributes(self._local).get(self._failure_name, "")
@@ -110,12 +110,13 @@ class Alert:
             self._send(compose.about_repair(view, self._local))
         return True
 
-    def _read_view(self, cib: Cib) -> View | None:
+    def _read_view(self, cib: Cib, stored: Record | None) -> View | None:
         """Return the cluster's state, or None if the resource does not exist."""
         resource = next((one for one in cib.resources if one.id == self._resource), None)
         if resource is None:
             return None
-        return build_view(cib, resource, FencingHistory(ElementTree.fromstring(cli.run(*HISTORY_COMMAND))), time.time())
+        fencing = FencingHistory(ElementTree.fromstring(cli.run(*HISTORY_COMMAND)))
+        return build_view(cib, resource, fencing, time.time(), seen_row(stored))
 
     def _may_send(self, now: float) -> bool:
         """Claim the sending if it is time to, and return whether this node is the sender."""

@@ -14,7 +14,7 @@ from food.pacemaker.fencing_history import FencingHistory, completed_at
 from food.pacemaker.mail_alert import TEST_ATTRIBUTE
 from food.pacemaker.tools import Fields
 
-RECENT_S = 300  # an older row of the timeline explains nothing that happens now
+RECENT_S = 300  # an older row of the timeline explains nothing that happens now, unless it is new to the alert
 # A node that Pacemaker has promoted accepts no writes with one of these.
 NOT_SERVING = {
     Code.IMPORT_UNFINISHED,
@@ -60,6 +60,7 @@ class View:
     nodes: dict[str, NodeView]
     events: list[Event]  # the timeline's newest row of each kind, oldest first
     test: str  # identifies the request for a test mail, if there is one
+    seen_row: tuple[int, ...]  # the key of the newest row when the last watch ended; empty before that
 
     @property
     def online(self) -> list[str]:
@@ -71,8 +72,15 @@ class View:
         interim = [name for name, node in self.nodes.items() if Code.INTERIM_PRIMARY in node.known_codes]
         return next((name for name in (*interim, self.primary) if name and self.nodes[name].would_serve), "")
 
+    def is_since(self, event: Event, unix_s: float) -> bool:
+        """Return whether a row is dated `unix_s` or later, or has appeared since the last watch.
+
+        The primary dates its rows. If only the date counted, a clock that is behind would hide them all.
+        """
+        return event.resumed_ms / 1000 >= unix_s or (bool(self.seen_row) and event.key > self.seen_row)
+
     def recent_events(self) -> list[Event]:
-        return [event for event in self.events if self.now_s - event.resumed_ms / 1000 <= RECENT_S]
+        return [event for event in self.events if self.is_since(event, self.now_s - RECENT_S)]
 
     def last_time_alone(self) -> Event | None:
         """Return the row of a time on one disk that has ended recently, if there is one."""
@@ -82,7 +90,7 @@ class View:
         )
 
 
-def build_view(cib: Cib, resource: Resource, fencing: FencingHistory, now_s: float) -> View:
+def build_view(cib: Cib, resource: Resource, fencing: FencingHistory, now_s: float, seen_row: tuple[int, ...]) -> View:
     names = sorted({*cib.names.values()} - cib.remote_nodes())
     promoted = [name for name in names if instances.instance(cib, resource, name) is instances.Instance.PROMOTED]
     nodes = {name: _node_view(cib, resource, fencing, name) for name in names}
@@ -97,6 +105,7 @@ def build_view(cib: Cib, resource: Resource, fencing: FencingHistory, now_s: flo
         nodes=nodes,
         events=timeline.merge_events({event.kind: event for event in events}.values()),
         test=max((one.get(f"{resource.id}-{TEST_ATTRIBUTE}", "") for one in attributes), default=""),
+        seen_row=seen_row,
     )
 
 

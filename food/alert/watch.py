@@ -36,6 +36,7 @@ RESOLVED_S = 30  # a problem that returns sooner has not ended
 SAME_FENCING_S = 10  # each node's history has the time at which that node learned of a fencing
 PROMOTE_S = 60  # no alert follows the end of a promote, which may come this long after the last change of an attribute
 EXPLAINED = "explained"  # the record's key for the row that the last mail about the primary has quoted
+SEEN = "seen"  # the record's key for the timeline's newest row when the last watch ended
 
 Record = dict[str, str]  # the value that was last mailed for each fact's key
 
@@ -87,6 +88,10 @@ class Watch:
             self._gathering_since = None
         elif self._gathering_since is None:
             self._gathering_since = now
+        if self.is_idle and view.events:
+            record[SEEN] = event_id(view.events[-1])
+        elif self.is_idle and view.writer:
+            record.setdefault(SEEN, "0.0")  # a new cluster has no row yet
         return record
 
     def _find_facts(self, view: View, record: Record) -> dict[str, Fact]:
@@ -156,6 +161,11 @@ class Watch:
             return GATHER_S_MAX
         reasons = [node.failure_reason for name, node in view.nodes.items() if f"failed@{name}" in self._due]
         return GATHER_S if all(reasons) else GATHER_S_MAX
+
+
+def seen_row(record: Record | None) -> tuple[int, ...]:
+    """Return the key of the timeline's newest row when the last watch ended, or () if none has."""
+    return tuple(map(int, record[SEEN].split("."))) if record and SEEN in record else ()
 
 
 def _explanation(view: View, record: Record, primary: str) -> Event | None:
