@@ -65,7 +65,7 @@ def about_primary(view: View, due: Sequence[Due], former: str, event: Event | No
         fields.append(("Before", f"{former} was primary"))
     if event:
         headlines[-1] += f" after a pause of {describe_pause(event)} ({describe_cause(event)})"
-    if not view.writer or Code.ALONE in view.nodes[view.writer].known_codes:
+    if (event and event.is_failure) or _effect(view) in (STOPPED, ONE_DISK):
         headlines.append(_effect(view))
     if not view.writer:
         return _message(view, CRITICAL, headlines, fields, _advice(view, []))
@@ -132,10 +132,12 @@ def _advice(view: View, facts: Sequence[Fact]) -> Advice:
         return Advice("Find the cause and its remedy, as root on a node that is up:", "doctor")
     if lost := [fact.node for fact in facts if fact.is_node_fault and fact.node not in view.online]:
         return Advice(f"See that {lost[0]} boots and starts the cluster. food then rejoins by itself:", "status")
-    if any(fact.is_node_fault for fact in facts):
+    if failed := [fact.node for fact in facts if fact.is_node_fault]:
+        if view.nodes[failed[0]].health == "ok":
+            return Advice(f"food runs on {failed[0]} again. To find the cause, save the logs there:", "collect")
         return Advice("Pacemaker restarts food by itself. Check that it has:", "status")
-    if any(fact.event for fact in facts):
-        return Advice("Check that node's disk, load and network. See whether this repeats:", "history")
+    if suspects := [fact.event.subject for fact in facts if fact.event]:
+        return Advice(f"Check the disk, load and network of {suspects[0]}. See whether this repeats:", "history")
     if facts:
         return Advice("See the remedy, as root on a node:", "doctor")
     if all(node.health == "ok" for node in view.nodes.values()):
@@ -151,7 +153,9 @@ def _event_fields(event: Event) -> list[tuple[str, str]]:
         ("Pause", f"writes waited {pause}"),
     ]
     if event.alone_ms:
-        length = "since then" if event.alone_ms == ONGOING_MS else f"for {describe_duration(event.alone_ms)} after that"
+        length = f"for {describe_duration(event.alone_ms)} after the pause, new writes had no second copy"
+        if event.alone_ms == ONGOING_MS:
+            length = "since the pause, new writes have no second copy"
         fields.append(("One disk", length))
     return fields
 

@@ -187,7 +187,9 @@ def _with_silent_changes(stored: Record | None, view: View) -> Record:
         is_recorded = abs(node.fenced_s - int(record.get(f"fenced@{name}", 0))) <= SAME_FENCING_S
         if node.fenced_s and (is_history or is_recorded or f"lost@{name}" in record):
             record[f"fenced@{name}"] = str(node.fenced_s)
-    if DEGRADED in record:  # the operator knows of a fault, and has not heard of its end yet
+    # The operator knows of a fault that has not ended yet. Or the record is new, as after a restart of all nodes, and
+    # the rows may have been mailed before that.
+    if DEGRADED in record or PRIMARY not in record:
         record |= {fact.key: fact.value for fact in event_facts(view.recent_events())}
     # The next loss of a node that is back needs another mail. A removed node never comes back.
     offline = {f"lost@{name}" for name, node in view.nodes.items() if not node.is_online}
