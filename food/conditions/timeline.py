@@ -88,7 +88,7 @@ class Event(NamedTuple):
     subject: str = ""  # the node that the cause speaks of, or several, separated by spaces
     detail: str = ""  # a resource's name or a condition's code, for the causes whose words have one
     pause_ms: int = UNKNOWN_MS  # for how long no write could be acknowledged
-    is_upper_bound: bool = False  # no daemon saw the pause begin, so `pause_ms` counts from the last write
+    is_upper_bound: bool = False  # `node` did not see the pause begin, and counts from the last write that it knows
     alone_ms: int = 0  # for how long after the pause the writes went to one disk; 0 if they did not
     resumed_after_ms: int = 0  # of a promotion: from `at_ms` until the writes resumed
 

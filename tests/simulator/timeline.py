@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 from unittest.mock import patch
 
-from food.conditions.timeline import ONGOING_MS, Cause, Event, merge_events
+from food.conditions.timeline import ONGOING_MS, UNKNOWN_MS, Cause, Event, merge_events
 from food.core.raft.messages import LastRun
 from food.core.replica import Replica
 from simulator.invariants import Invariants
@@ -20,8 +21,12 @@ SLACK_MS = 400  # two ticks, and a heartbeat that is on its way
 
 
 @contextmanager
-def recording() -> Iterator[None]:
-    """Tick each node's recorder as the daemon does. Its real time and its Unix time are the simulation's."""
+def recording() -> Iterator[dict[str, int]]:
+    """Tick each node's recorder as the daemon does, and provide the error of each node's wall clock, for changing it.
+
+    Its real time and its Unix time are the simulation's.
+    """
+    clock_errors_ms: dict[str, int] = {}
     run_iteration = Node.run_iteration
     tick = Replica.tick
     running: list[Node] = []
@@ -32,12 +37,12 @@ def recording() -> Iterator[None]:
 
     def tick_and_record(replica: Replica, now_ms: int) -> None:
         (node,) = running
-        replica.primary_tracker.wall_clock_offset_ms = node.sim.now - now_ms
+        replica.primary_tracker.wall_clock_offset_ms = node.sim.now - now_ms + clock_errors_ms.get(node.name, 0)
         tick(replica, now_ms)
         node.health.timeline.tick(now_ms, node.sim.now)
 
     with patch.object(Node, "run_iteration", iterate), patch.object(Replica, "tick", tick_and_record):
-        yield
+        yield clock_errors_ms
 
 
 def restart_after(node: Node, end: Cause, served_at_ms: int) -> None:
@@ -74,8 +79,11 @@ def check_run(seed: int) -> list[Event]:
         assert outcome.broken is None, f"seed {seed}: {outcome.broken}"
     rows = rows_of(sim.nodes)
     for row in rows:
+        assert row.pause_ms >= UNKNOWN_MS, f"seed {seed}: {row}"
         within = range(row.began_ms + SLACK_MS, row.resumed_ms - SLACK_MS) if row.number else ()
         assert not [at for at, node in acknowledged if node == row.node and at in within], f"seed {seed}: {row}"
+    for former, row in pairwise(rows):
+        assert row.epoch != former.epoch or row.began_ms > former.resumed_ms - SLACK_MS, f"seed {seed}: {row}"
     for node in sim.nodes:
         if node.up and node.running.serves_clients and len(node.running.local.voters) > 1:
             ongoing = [row for row in node.running.local.promotion_history if row.alone_ms == ONGOING_MS]

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import NamedTuple
 
 from food.conditions.entry import Kind
-from food.conditions.timeline import Cause
+from food.conditions.timeline import PAUSE_MS_MIN, Cause
 from food.core.raft.messages import LastRun, PollReply, TakeoverFlag
 from food.core.raft.peers import POLL_INTERVAL_MS, Peer
 from food.core.replica import Replica
@@ -81,16 +80,22 @@ def unfit_code_of(reply: PollReply) -> str:
     return next((code for (kind, _), code in conditions if kind in kinds), "")
 
 
-def of_restart(runs: Mapping[str, LastRun]) -> tuple[Reason, int]:
-    """Return why no primary has served since this daemon's start, and the Unix time at which one last did, or 0.
+def of_restart(replica: Replica, own_run: LastRun) -> tuple[Reason, int]:
+    """Return why no primary has served since this daemon's start, and the last Unix time at which one did, or 0.
 
-    `runs` has each node's last run. Those that ended last are the reason.
+    The daemons that ended last are the reason, unless the primary may have gone on without them.
     """
+    local = replica.local
+    runs = {peer.member: peer.reply.last_run for peer in replica.peers.known.values()} | {local.member: own_run}
     last = max(runs.values(), key=lambda run: run.served_at_ms)
     if not last.end or not last.served_at_ms:
         return Reason(), 0
-    together = (node for node, run in runs.items() if last.served_at_ms - run.served_at_ms < TOGETHER_MS)
-    nodes = sorted(node for node in together if runs[node].end == last.end)
+    together = [member for member, run in runs.items() if last.served_at_ms - run.served_at_ms < TOGETHER_MS]
+    others = {*local.voters} - {member.store for member in together}
+    former_starts = local.log.epoch_starts(local.log.last.index)[:-1]
+    if local.is_quorum(others) and former_starts and former_starts[-1].epoch.candidate in others:
+        return Reason(), last.served_at_ms
+    nodes = sorted(member.node for member in together if runs[member].end == last.end)
     return Reason(last.end, " ".join(nodes)), last.served_at_ms
 
 
@@ -104,15 +109,18 @@ class Wait:
         self._silent_ms = 0  # the longest time without a reply from any of `awaited`
         self.awaited: list[Peer] = []  # the voters that lagged, as of the last tick in which any did
         self.was_demoted = False
+        self.was_cut_off = False  # from a majority, which may have served meanwhile
 
-    def on_tick_gap(self, gap_ms: int) -> None:
-        if gap_ms >= STALL_MS:
+    def on_tick_gap(self, gap_ms: int, *, is_applying: bool) -> None:
+        if gap_ms >= STALL_MS or is_applying:  # one large command can take many iterations
             self._stalled_ms += gap_ms
 
     def observe(self, replica: Replica, now_ms: int) -> None:
         state = replica.leadership.state
         self._was_suspended |= state.is_suspended
         self.was_demoted |= not state.is_promoted and not state.is_interim
+        answering = {replica.local.store, *replica.peers.recent(now_ms, PAUSE_MS_MIN)}
+        self.was_cut_off |= replica.local.is_quorum({*replica.local.voters} - answering)
         if replica.primary and (lagging := _lagging_voters(replica, replica.primary)):
             first = {peer.member: peer for peer in self.awaited}  # a later reply may be from another process
             self.awaited = [first.get(peer.member, peer) for peer in lagging]
@@ -132,7 +140,10 @@ class Wait:
         ends = {end_of(replica, peer) for peer in self.awaited}
         if len(ends) == 1 and (end := ends.pop()):
             return Reason(end, nodes)
-        return Reason(Cause.SILENT if self._silent_ms >= (pause_ms - self._stalled_ms) * 0.6 else Cause.SLOW, nodes)
+        answering = [peer for peer in self.awaited if latest_from_node(replica, peer).polled_ms > self._began_ms]
+        if not answering or self._silent_ms >= (pause_ms - self._stalled_ms) * 0.6:
+            return Reason(Cause.SILENT, nodes)
+        return Reason(Cause.SLOW, " ".join(sorted(peer.member.node for peer in answering)))
 
 
 def _lagging_voters(replica: Replica, primary: Primary) -> list[Peer]:

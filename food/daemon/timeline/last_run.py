@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+from collections.abc import Iterator
 from pathlib import Path
 
 from food.conditions.timeline import AT_MS_MAX, Cause
@@ -59,13 +60,22 @@ class LastRunFile:
         if since_ms == self._outage_since_ms:
             return
         self._outage_since_ms = since_ms
-        with contextlib.suppress(OSError):
+        with self._removing_on_error():
             self._temporary.write_bytes(_encode(LastRun(RUNNING, since_ms)))
             self._temporary.replace(self._path)
 
     def save(self, run: LastRun) -> None:
-        with contextlib.suppress(OSError):
+        with self._removing_on_error():
             replace_file(self._path, _encode(run), 0o600, str(self._temporary))
+
+    @contextlib.contextmanager
+    def _removing_on_error(self) -> Iterator[None]:
+        """Remove the file if it cannot be updated. On a full disk, a stop would otherwise be taken for a crash."""
+        try:
+            yield
+        except OSError:
+            with contextlib.suppress(OSError):
+                self._path.unlink()
 
 
 def _encode(run: LastRun) -> bytes:

@@ -19,7 +19,7 @@ from food.conditions.timeline import (
     format_attribute,
     merge_events,
 )
-from food.core.raft.messages import LastRun
+from food.core.raft.messages import Epoch, LastRun
 from food.core.raft.peers import Peer
 from food.core.raft.promotions import pack_event
 from food.core.replica import Replica
@@ -30,8 +30,10 @@ from food.daemon.timeline import causes
 from food.daemon.timeline.causes import Reason, Wait
 from food.shared.wire.roles import DEMOTED, Role
 
-# On a slow disk, saving a row is itself a pause. So until a client writes, pauses this close together get one row.
+# On a slow disk, saving a row is itself a pause. So until a client writes, a series of similar pauses that are this
+# close together gets only a few rows.
 IDLE_PAUSES_APART_MS = 60_000
+IDLE_ROWS_MAX = 3
 OUTAGE_MS_MIN = 2_000
 ANSWER_MS_MAX = 10_000  # what Pacemaker shows this long before or after a row does not explain that row
 DEMOTIONS = (Cause.MOVED, Cause.UNFIT)
@@ -71,6 +73,7 @@ class TimelineRecorder:
         self._members = replica.local.committed_members
         self._removed: list[Peer] | None = None  # set from a change to one member until that has its row
         self._rejoined_at_ms = 0  # the Unix time at which this process last saw a second member committed
+        self._alone_since: Service | None = None  # if this process has written the row of the current such time
         self._must_check_alone = False
         self._number = 0  # of this epoch's last row
         self._unwritten: dict[tuple[int, int], Event] = {}
@@ -78,6 +81,7 @@ class TimelineRecorder:
         self._written_index = 0  # of the last row's entry
         self._idle_index = 0  # while the log ends here, it has only rows since the last pause
         self._paused_ms = 0  # when that pause ended
+        self._idle_pauses_ms: list[int] = []  # the pauses of the current series that have a row
         self._inquiries: list[Inquiry] = []
         self._is_question_due = False
         self._answer: tuple[int, Mapping[str, Sequence[str]]] | None = None  # its time, and each node's reason
@@ -111,7 +115,7 @@ class TimelineRecorder:
     def tick(self, now_ms: int, real_ms: int) -> None:
         """Observe the replica after its tick at `now_ms`. Unlike that time, `real_ms` includes this daemon's stalls."""
         if self._service:
-            self._wait.on_tick_gap(real_ms - self._real_ms)
+            self._wait.on_tick_gap(real_ms - self._real_ms, is_applying=self._local.has_entries_to_apply)
         self._now_ms = now_ms
         self._real_ms = real_ms
         self._track_members()
@@ -152,14 +156,25 @@ class TimelineRecorder:
     def _followed_service(self) -> Service | None:
         backup = self._replica.backup
         peer = self._replica.peers.known.get(backup.primary.store) if backup else None
-        if backup is None or peer is None or peer.reply.role != Role.PRIMARY:
+        if backup is None or peer is None:
             return None
-        self._unfit_code = causes.unfit_code_of(peer.reply)
-        if not peer.accepts_writes:
+        if peer.reply.role == Role.PRIMARY:
+            self._unfit_code = causes.unfit_code_of(peer.reply)
+            if not peer.accepts_writes:
+                return None
+        elif self._is_first_commit_of(backup.epoch):  # it may be lost before a reply shows its role
+            self._unfit_code = ""
+        else:
             return None
         if self._commit == self._local.commit < self._local.log.last.index:
             return None  # a primary that cannot commit still sends heartbeats
         return self._service_at(backup.received_ms, backup.epoch.number, peer)
+
+    def _is_first_commit_of(self, epoch: Epoch) -> bool:
+        """Return whether the epoch has committed an entry, and this node has not noted its service yet."""
+        if self._service and self._service.epoch == epoch.number:
+            return False
+        return self._local.log.position(self._local.commit).epoch == epoch
 
     def _service_at(self, core_ms: int, epoch: int, primary: Peer | None) -> Service:
         age_ms = self._now_ms - core_ms
@@ -174,7 +189,9 @@ class TimelineRecorder:
         if len(members.members) > 1:
             self._removed = None
             if len(former.members) == 1:
-                self._rejoined_at_ms = self._unix_ms
+                since = self._alone_since  # the wall clock may have been set since
+                self._rejoined_at_ms = since.unix_ms + self._real_ms - since.real_ms if since else self._unix_ms
+            self._alone_since = None
         elif len(former.members) > 1 and members.stores == (self._local.store,):
             self.alone_count += 1
             self._removed = [peer for peer in self._replica.peers.known.values() if peer.member in former.members]
@@ -185,25 +202,31 @@ class TimelineRecorder:
         """Write the row for whatever has happened since the last service."""
         last = self._service
         is_new_epoch = last is None or last.epoch != service.epoch
-        pause_ms = service.real_ms - last.real_ms if last else UNKNOWN_MS
+        pause_ms = max(0, service.real_ms - last.real_ms) if last else UNKNOWN_MS
         is_newly_alone = (is_new_epoch or self._must_check_alone) and self._update_time_alone()
+        if is_newly_alone:
+            self._alone_since = service
         if is_new_epoch:
             self._number = 0
-            self._complete_promotion(service.epoch, pause_ms, is_newly_alone)
+            self._complete_promotion(service, pause_ms, is_newly_alone)
         elif is_newly_alone:
             reason, peer = self._reason_for_being_alone(pause_ms)
-            self._add_row(service.epoch, EventKind.ALONE, reason, peer, pause_ms)
-        elif pause_ms >= PAUSE_MS_MIN and self._deserves_row():
+            self._add_row(service, EventKind.ALONE, reason, peer, pause_ms)
+        elif pause_ms >= PAUSE_MS_MIN and self._deserves_row(pause_ms):
             reason = self._wait.reason(self._replica, pause_ms)
-            self._add_row(service.epoch, EventKind.PAUSE, reason, None, pause_ms)
+            self._add_row(service, EventKind.PAUSE, reason, None, pause_ms)
 
-    def _deserves_row(self) -> bool:
-        """Note a pause, and return whether it is more than the effect of saving the last one's row."""
+    def _deserves_row(self, pause_ms: int) -> bool:
+        """Note a pause, and return False if it continues a series that saving the rows may keep going."""
         last_index = self._local.log.last.index
-        is_echo = last_index == self._idle_index and self._real_ms - self._paused_ms < IDLE_PAUSES_APART_MS
+        if last_index != self._idle_index or self._real_ms - self._paused_ms >= IDLE_PAUSES_APART_MS:
+            self._idle_pauses_ms.clear()
         self._idle_index = last_index
         self._paused_ms = self._real_ms
-        return not is_echo
+        if len(self._idle_pauses_ms) >= IDLE_ROWS_MAX and pause_ms < 2 * max(self._idle_pauses_ms):
+            return False
+        self._idle_pauses_ms.append(pause_ms)
+        return True
 
     def _update_time_alone(self) -> bool:
         """End the rows whose time on one disk is over, and return whether a new such time needs a row."""
@@ -225,8 +248,8 @@ class TimelineRecorder:
                 )
         return needs_row
 
-    def _complete_promotion(self, epoch: int, pause_ms: int, is_alone: bool) -> None:
-        row = self._promotion(epoch)
+    def _complete_promotion(self, service: Service, pause_ms: int, is_alone: bool) -> None:
+        row = self._promotion(service.epoch)
         self._removed = None
         if row is None:  # a new cluster's first primary
             return
@@ -235,24 +258,26 @@ class TimelineRecorder:
         is_upper_bound = False
         if peer:
             reason = causes.of_former_primary(self._replica, peer, row.why, self._unfit_code, self._now_ms)
+            is_upper_bound = self._wait.was_cut_off
         elif last and self._wait.was_demoted:
             reason = Reason(Cause.MOVED, row.node)
         elif last:
             reason = self._wait.reason(self._replica, pause_ms)
         else:
-            runs = {peer.member.node: peer.reply.last_run for peer in self._replica.peers.known.values()}
-            reason, served_at_ms = causes.of_restart(runs | {row.node: self.last_run})
-            pause_ms = max(0, self._unix_ms - served_at_ms) if served_at_ms else UNKNOWN_MS
-            is_upper_bound = bool(served_at_ms) and reason.cause != Cause.STOPPED
-        if abandoned := self._abandoned_nodes(epoch):
+            reason, served_at_ms = causes.of_restart(self._replica, self.last_run)
+            # After a boot, the wall clock may be behind.
+            pause_ms = service.unix_ms - served_at_ms if 0 < served_at_ms <= service.unix_ms else UNKNOWN_MS
+            is_upper_bound = reason.cause != Cause.STOPPED
+        if abandoned := self._abandoned_nodes(service.epoch):
             reason = Reason(Cause.ABANDONED, abandoned)
+            is_upper_bound = True  # they may have served without this node
         self._revise(
             row,
             **reason._asdict(),
             pause_ms=pause_ms,
-            is_upper_bound=is_upper_bound,
+            is_upper_bound=is_upper_bound and pause_ms != UNKNOWN_MS,
             alone_ms=ONGOING_MS if is_alone else 0,
-            resumed_after_ms=max(0, self._unix_ms - row.at_ms),
+            resumed_after_ms=max(0, service.unix_ms - row.at_ms),
         )
         if last:
             self._inquire(row.key, reason, None if row.why == DEMOTED else peer)
@@ -282,9 +307,10 @@ class TimelineRecorder:
         reason = self._wait.reason(self._replica, pause_ms)
         return reason if reason.subject else Reason(Cause.SILENT, node), peer
 
-    def _add_row(self, epoch: int, kind: EventKind, reason: Reason, peer: Peer | None, pause_ms: int) -> None:
+    def _add_row(self, service: Service, kind: EventKind, reason: Reason, peer: Peer | None, pause_ms: int) -> None:
         self._number += 1
-        row = Event(epoch, self._local.member.node, "", "", self._unix_ms, UNKNOWN_MS, self._number, kind=kind)
+        node = self._local.member.node
+        row = Event(service.epoch, node, "", "", service.unix_ms, UNKNOWN_MS, self._number, kind=kind)
         self._revise(row, **reason._asdict(), pause_ms=pause_ms, alone_ms=ONGOING_MS if kind is EventKind.ALONE else 0)
         if peer:
             self._inquire(row.key, reason, peer)

@@ -1,6 +1,8 @@
 """How a daemon's end is remembered across a restart."""
 
+import errno
 import os
+from unittest.mock import Mock
 
 import pytest
 
@@ -46,3 +48,13 @@ def test_a_damaged_file_says_nothing(tmp_path, data):
 
 def test_a_directory_that_cannot_be_written_prevents_no_start(tmp_path):
     assert start(tmp_path / "missing") == LastRun()
+
+
+def test_a_full_disk_leaves_no_outdated_record(tmp_path, monkeypatch):
+    """Otherwise a stop would be called a crash, or a crash a stop."""
+    file = LastRunFile(tmp_path, tmp_path)
+    file.on_start()
+    with monkeypatch.context() as full:
+        full.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+        file.save(LastRun(Cause.STOPPED, 5_000))
+    assert start(tmp_path) == LastRun()

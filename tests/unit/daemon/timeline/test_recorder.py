@@ -1,5 +1,7 @@
 """Scripted and random runs in which the nodes write the timeline."""
 
+from unittest.mock import patch
+
 import pytest
 from simulator.scripted import bootstrapped, paired
 from simulator.timeline import recording, restart_after, rows_of
@@ -8,15 +10,17 @@ from simulator.witness import witnessed_pair
 from food.conditions.catalog import Code
 from food.conditions.timeline import ONGOING_MS, Cause, describe_cause, describe_pause, parse_attribute
 from food.core.environment import Promotability
-from food.core.raft.messages import Append, FetchReply
+from food.core.raft.messages import Append, FetchReply, PollReply
 from food.core.state.commands import TIMELINE_VERSION
+from food.core.state.deletion import Unprepared
 from food.core.two_nodes.proof import ProcessId
+from food.daemon.timeline.recorder import IDLE_ROWS_MAX
 
 
 @pytest.fixture(autouse=True)
-def _record():
-    with recording():
-        yield
+def clock_errors_ms():
+    with recording() as errors_ms:
+        yield errors_ms
 
 
 def default_pair():
@@ -146,14 +150,15 @@ def test_a_pause_without_any_change_has_a_row_from_a_second_on(cut_ms, expected)
     assert all(cut_ms <= row.pause_ms <= cut_ms + 500 for row in rows_of(sim.nodes))
 
 
-def test_saving_a_row_on_a_slow_disk_causes_no_further_row():
+def test_saving_a_row_on_a_slow_disk_causes_no_endless_series_of_rows():
     sim = bootstrapped(1)
-    for _ in range(5):
+    for _ in range(50):
         sim.tick(ms=1_500)
-    assert summary(sim) == [("pause", "n1", "stalled", "n1")]
+    assert summary(sim) == [("pause", "n1", "stalled", "n1")] * IDLE_ROWS_MAX
+    sim.tick(ms=20_000)
     sim.propose("n1", b"value")
     sim.tick(ms=1_500)
-    assert len(summary(sim)) == 2
+    assert [row.pause_ms for row in rows_of(sim.nodes)[IDLE_ROWS_MAX:]] == [20_000, 1_500]
 
 
 @pytest.mark.parametrize(
@@ -230,3 +235,120 @@ def test_an_older_log_version_gets_only_the_short_rows():
     sim.run(500)
     (row,) = rows_of(sim.nodes)
     assert not row.revision and describe_cause(row) == "n1: demoted"
+
+
+def test_each_brief_cut_of_an_idle_cluster_has_a_row():
+    sim = paired()
+    for cut_ms in (2_000, 2_000, 1_500):
+        sim.run(cut_ms, "n1")
+        sim.run(600)
+    assert summary(sim) == [("pause", "n1", "silent", "n2")] * 3
+
+
+def test_a_node_that_is_down_is_not_said_to_have_answered():
+    sim = bootstrapped(3)
+    sim.node("n3").crash()
+    sim.run(1_000)
+    sim.propose("n1", b"value")
+    for _ in range(30):
+        sim.drop(kind=Append | FetchReply)
+        sim.tick()
+        sim.flow_except(kind=Append | FetchReply)
+    sim.run(1_500)
+    assert summary(sim) == [("pause", "n1", "slow", "n2")]
+
+
+def test_a_command_that_takes_long_to_apply_is_no_fault_of_a_peer():
+    sim = bootstrapped(3)
+    sim.node("n3").stop()
+    sim.run(500)
+    with patch.object(sim.replica("n1").local.state, "apply", side_effect=Unprepared):
+        sim.propose("n1", b"value")
+        sim.run(1_500)
+    sim.run(200)
+    assert summary(sim) == [("pause", "n1", "stalled", "n1")]
+
+
+def test_the_stop_of_a_backup_node_does_not_explain_a_later_outage(clock_errors_ms):
+    sim = bootstrapped(3)
+    clock_errors_ms |= dict.fromkeys(sim.names, 100_000)
+    stopped_ms = sim.now + 100_000
+    sim.node("n3").stop()
+    sim.run(500)
+    sim.node("n1").crash()
+    restart_after(sim.node("n3"), Cause.STOPPED, stopped_ms)
+    sim.run(1_000)
+    sim.promote("n3")
+    sim.run(500)
+    row = rows_of(sim.nodes)[-1]
+    assert (row.node, row.cause, row.is_upper_bound) == ("n3", "unknown", True)
+
+
+@pytest.mark.parametrize("cut_ms", [0, 3_000])
+def test_a_node_that_was_cut_off_does_not_know_when_the_pause_began(cut_ms):
+    sim = bootstrapped(3)
+    sim.run(cut_ms, "n1", "n2")
+    sim.run(cut_ms, "n3")
+    sim.node("n1").crash()
+    sim.run(1_500)
+    sim.promote("n3")
+    sim.run(500)
+    assert rows_of(sim.nodes)[-1].is_upper_bound == bool(cut_ms)
+
+
+def test_a_primary_that_has_served_only_briefly_does_not_repeat_the_last_cause():
+    sim = bootstrapped(5)
+    sim.run(300)
+    sim.node("n1").stop()
+    sim.run(3_000)
+    sim.promote("n2")
+    for _ in range(3):
+        sim.tick()
+        sim.flow_except(source="n2", kind=PollReply)
+    sim.node("n2").crash()
+    sim.run(1_000)
+    sim.promote("n3")
+    sim.run(1_500)
+    first, second = rows_of(sim.nodes)
+    assert (first.subject, second.subject) == ("n1", "n2") and second.began_ms >= first.resumed_ms
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_a_survivor_does_not_know_for_how_long_its_peer_has_served(has_restarted):
+    sim = paired()
+    stopped_ms = sim.now
+    if has_restarted:
+        sim.node("n2").stop()
+    sim.run(3_000, "n1")
+    sim.node("n1").crash()
+    if has_restarted:
+        restart_after(sim.node("n2"), Cause.STOPPED, stopped_ms)
+    sim.run(6_000)
+    sim.replica("n2").survive("survive", sim.now)
+    sim.promote("n2")
+    sim.run(500)
+    assert summary(sim) == [("promotion", "n2", "abandoned", "n1")]
+    (row,) = rows_of(sim.nodes)
+    assert row.is_upper_bound and row.alone_ms == ONGOING_MS
+
+
+@pytest.mark.parametrize("step_ms", [-3_600_000, 3_600_000])
+def test_a_step_of_the_clock_does_not_change_a_time_on_one_disk(clock_errors_ms, step_ms):
+    clock_errors_ms["n1"] = 7_200_000
+    sim = paired()
+    sim.power_off("n2", "n1")
+    clock_errors_ms["n1"] += step_ms
+    sim.run(1_000)
+    sim.power_on("n2", "n1")
+    (row,) = rows_of(sim.nodes)
+    assert 1_000 <= row.alone_ms <= 2_500
+
+
+def test_a_clock_that_is_behind_after_a_boot_does_not_hide_the_pause():
+    sim = bootstrapped(1)
+    sim.node("n1").crash()
+    restart_after(sim.node("n1"), Cause.STOPPED, sim.now + 3_600_000)
+    sim.run(600)
+    sim.promote("n1")
+    sim.run(200)
+    assert [*map(describe_pause, rows_of(sim.nodes))] == ["unknown"]
