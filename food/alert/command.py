@@ -12,7 +12,7 @@ from food.alert import compose, mailer
 from food.alert.compose import Message
 from food.alert.record import SharedRecord
 from food.alert.view import View, build_view
-from food.alert.watch import Record, Watch, seen_row
+from food.alert.watch import Mail, Record, Watch, seen_row
 from food.pacemaker import cli, instances, mail_alert
 from food.pacemaker.cib import Cib
 from food.pacemaker.fencing_history import HISTORY_COMMAND, FencingHistory
@@ -24,6 +24,7 @@ EXIT_USAGE = 2
 CONTROLLER = b"pacemaker-contr\n"  # as /proc/PID/comm abbreviates it
 POLL_S = 1.0
 CLAIM_S = 2.0  # the node that was the sender until this one's claim may be about to record a mail
+SENDING_S_MAX = mailer.TIMEOUT_S + CLAIM_S
 RETRY_S = 30.0
 RECLAIM_S = 2 * mailer.TIMEOUT_S  # the node with the latest claim may have lost its watch
 FAILED_LOOKS_MAX = 30  # in a row
@@ -66,6 +67,7 @@ class Alert:
         self._watch = Watch(time.monotonic())
         self._send_at = 0.0
         self._claim_at = 0.0
+        self._waiting_since: float | None = None  # for another node's mailer
 
     def run(self) -> None:
         """Watch until nothing is left to mail. Raises Unavailable if Pacemaker's tools keep failing."""
@@ -95,14 +97,13 @@ class Alert:
         self._failure = cib.attributes(self._local).get(self._failure_name, "")
         now = time.monotonic()
         record = self._watch.update(view, stored, now)
-        if not self._may_send(now):
+        if not self._may_send(now) or self._awaits_other_mailer(now):
             return False
         if self._shared.read() != stored:  # the former sender has recorded a mail, and has withdrawn since
             return False
         self._shared.write(record, view.online)
-        mail = self._watch.next_mail(view, record, now)
-        if mail and self._send(mail.message):
-            self._shared.write(mail.record, view.online)
+        if mail := self._watch.next_mail(view, record, now):
+            self._send_and_record(mail, view)
         if not self._watch.is_idle or not self._shared.is_delivered:  # the next alert would not know what this one sent
             return False
         if self._failure and not self._has_tried:  # otherwise the condition would outlast the repair
@@ -125,6 +126,25 @@ class Alert:
             self._claim_at = now + RECLAIM_S
             self._send_at = now + CLAIM_S
         return now >= self._send_at and self._shared.is_sender()
+
+    def _awaits_other_mailer(self, now: float) -> bool:
+        """Return whether the former sender's mailer still runs. With a slow relay, this node would repeat its mail."""
+        nodes = self._shared.other_sending_nodes()
+        if not nodes:
+            self._waiting_since = None
+        elif self._waiting_since is None:
+            self._waiting_since = now
+        elif now - self._waiting_since >= SENDING_S_MAX:  # that alert was killed
+            for node in nodes:
+                self._shared.end_sending(node)
+        return bool(nodes)
+
+    def _send_and_record(self, mail: Mail, view: View) -> None:
+        if not self._failure:  # a mailer that has hung before must not hold up the other nodes
+            self._shared.begin_sending()
+        if self._send(mail.message):
+            self._shared.write(mail.record, view.online)
+        self._shared.end_sending(self._local)
 
     def _send(self, message: Message) -> bool:
         """Run the mailer, tell the other nodes whether it works, and return whether it has accepted the mail."""

@@ -23,6 +23,7 @@ class SharedRecord:
     def __init__(self, resource: str, recipient: str, local: str) -> None:
         self._record_name = attribute_name(resource, "mailed", recipient)  # VERSION KEY=VALUE,KEY=VALUE
         self._claim_name = attribute_name(resource, "mailer", recipient)  # a number, while the node offers to send
+        self._sending_name = attribute_name(resource, "mailing", recipient)  # set while the node's mailer runs
         self._local = local
         self._copies: dict[str, str] = {}  # by node, as last read or written
         self._version = 0
@@ -70,6 +71,15 @@ class SharedRecord:
         """Return whether no other node has a later claim."""
         claims = _query(self._claim_name)
         return max(claims, key=lambda node: (int(claims[node]), node), default=self._local) == self._local
+
+    def begin_sending(self) -> None:
+        _change(self._sending_name, self._local, "--update=1")
+
+    def end_sending(self, node: str) -> None:
+        _change(self._sending_name, node, "--delete")
+
+    def other_sending_nodes(self) -> list[str]:
+        return [node for node in _query(self._sending_name) if node != self._local]
 
 
 def _split(copy: str) -> tuple[int, str]:

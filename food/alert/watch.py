@@ -26,7 +26,7 @@ from food.alert.facts import (
     find_facts,
     is_hidden,
 )
-from food.alert.view import View
+from food.alert.view import RECENT_S, View
 from food.conditions.timeline import Event, EventKind
 
 GATHER_S = 5  # whatever becomes due within this time shares a mail
@@ -53,6 +53,7 @@ class Watch:
         self._new_since: dict[tuple[str, str], float] = {}  # by key and value, of the facts that the record lacks
         self._gone_since: dict[str, float] = {}  # of the recorded problems that no node reports
         self._due: dict[str, Due] = {}  # they stay until they are mailed, even if they end while the mailer fails
+        self._record: Record = {}  # as of the last update
         self._resolved: list[str] = []
         self._gathering_since: float | None = None
         self._degraded_at = now  # when a member was last out of service, as far as this watch knows
@@ -72,13 +73,20 @@ class Watch:
             self._degraded_at = now
         self._awaits_promote = not view.primary and now - self._began_at < PROMOTE_S
 
+        # Any change of a key's value means that it was mailed. A silent change may have replaced the mailed value
+        # since, so waiting for that value would repeat the mail at every look.
+        self._due = {
+            key: due
+            for key, due in self._due.items()
+            if self._record.get(key) == (stored or {}).get(key) == record.get(key)
+        }
+        self._record = record
         new = {(key, fact.value): fact for key, fact in facts.items() if record.get(key) != fact.value}
         self._new_since = {pair: self._new_since.get(pair, now) for pair in new}
         for pair, fact in new.items():
             lasted_s = now - self._new_since[pair]
             if lasted_s >= fact.lasting_s:
                 self._due[fact.key] = Due(fact, view.now_s - lasted_s, view)
-        self._due = {key: due for key, due in self._due.items() if record.get(key) != due.fact.value}
 
         gone = [key for key, value in record.items() if value == OPEN and key not in facts and not is_hidden(key, view)]
         self._gone_since = {key: self._gone_since.get(key, now) for key in gone}
@@ -183,10 +191,13 @@ def _explanation(view: View, record: Record, primary: str) -> Event | None:
 def _with_silent_changes(stored: Record | None, view: View) -> Record:
     record = dict(stored or {})
     for name, node in view.nodes.items():
-        is_history = stored is None and node.is_online  # it was fenced before the first watch, and is back
+        is_history = stored is None and node.is_online  # its fault was before the first watch, and it is back
         is_recorded = abs(node.fenced_s - int(record.get(f"fenced@{name}", 0))) <= SAME_FENCING_S
         if node.fenced_s and (is_history or is_recorded or f"lost@{name}" in record):
             record[f"fenced@{name}"] = str(node.fenced_s)
+        has_failed_long_ago = node.failure_id.isdecimal() and view.now_s - int(node.failure_id) > RECENT_S
+        if is_history and node.health and has_failed_long_ago:
+            record[f"failed@{name}"] = node.failure_id
     # The operator knows of a fault that has not ended yet. Or the record is new, as after a restart of all nodes, and
     # the rows may have been mailed before that.
     if DEGRADED in record or PRIMARY not in record:

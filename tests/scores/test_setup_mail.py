@@ -25,7 +25,7 @@ def cluster(tmp_path, monkeypatch):
     return cluster
 
 
-@pytest.mark.parametrize("address", ["", "-f", "a b", "a@x,b@x", "|sh", "gr\u00fcn@x", "a\n", "a" * 255])
+@pytest.mark.parametrize("address", ["", "-f", "a b", "a@x,b@x", "|sh", "/var/x", "gr\u00fcn@x", "a\n", "a" * 255])
 def test_an_address_that_mail_would_misread_is_rejected(address):
     with pytest.raises(ValueError, match="--mail is"):
         mail.parse_recipients(["root", address])

@@ -34,7 +34,7 @@ def parse_recipients(addresses: Sequence[str]) -> tuple[str, ...]:
     """Return the values of --mail without repetitions. Raise ValueError for one that `mail` would misread."""
     for address in addresses:
         is_plain = address.isascii() and address.isprintable() and not {*address} & {*' ,;<>"|'}
-        if not is_plain or not 0 < len(address) <= ADDRESS_CHARS_MAX or address.startswith("-"):
+        if not is_plain or not 0 < len(address) <= ADDRESS_CHARS_MAX or address.startswith(("-", "/", "./")):
             raise ValueError(
                 f"--mail is {address!r}: expected one address of at most {ADDRESS_CHARS_MAX} ASCII characters, such as "
                 "ops@example.com. Repeat the option for several addresses"

@@ -84,3 +84,14 @@ def test_each_change_of_health_is_mailed_if_food_is_too_old_or_broken(tmp_path):
         assert run_agent("ops") == 1
     assert [line.split("|")[2] for line in (tmp_path / "mails").read_text().splitlines()] == ["ok", "warning"]
     assert "|food: [main] WARNING: " in (tmp_path / "mails").read_text()
+
+
+def test_the_mail_of_a_broken_food_has_no_second_header_and_no_tilde_escape(tmp_path):
+    """Some mailers run a line that begins with ~! as a command, and end the text at a line with only a dot."""
+    install(tmp_path / "food", "printf '~!touch ran\\n.\\n'; exit 2")
+    install(tmp_path / "crm_attribute", "printf 'gr\\303\\274n\\nBcc: other\\n'")
+    install(tmp_path / "mail", 'printf %s "$2" >subject; cat >text')
+    (tmp_path / "health").write_text("ok")
+    assert run_agent("ops") == 1
+    assert (tmp_path / "subject").read_text().startswith("food: [gr??n?Bcc: other] WARNING")
+    assert not [line for line in (tmp_path / "text").read_text().splitlines() if line.startswith(("~", "."))]
