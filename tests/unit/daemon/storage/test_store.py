@@ -27,10 +27,10 @@ from support.stores import (
     save_and_reopen,
 )
 
-from food.conditions.timeline import Event
+from food.conditions.timeline import Event, EventKind
 from food.core.raft.log import pack_version
 from food.core.raft.messages import NO_EPOCH, START, Entry, Kind, Member, Position
-from food.core.raft.promotions import stored_history
+from food.core.raft.promotions import ROWS_MAX, stored_history
 from food.core.raft.ready import Save
 from food.core.state.commands import CONFINEMENT_VERSION
 from food.core.state.machine import State
@@ -67,6 +67,12 @@ def test_the_history_of_promotions_comes_back(tmp_path: Path) -> None:
     history = Event(3, "n1", "", "", 1, -1), Event(4, "n2", "n1", "demoted", 2, 130, revision=1, cause="standby")
     save = Save(promotions=stored_history(history), promise=ONE)
     assert save_and_reopen(tmp_path, save, Save(commit=0)).promotions == history
+
+
+def test_a_full_history_comes_back(tmp_path: Path) -> None:
+    kinds = enumerate([*EventKind] * ROWS_MAX)
+    history = tuple(Event(1, "n" * 255, "", "", 2, -1, number, 1, kind) for number, kind in kinds)
+    assert save_and_reopen(tmp_path, Save(promotions=stored_history(history), promise=ONE)).promotions == history
 
 
 def test_the_commit_index_travels_with_the_entries(tmp_path: Path) -> None:
