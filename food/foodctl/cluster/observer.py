@@ -88,7 +88,14 @@ class Observer:
         is_known_idle = asks_dc and is_idle(cib)
         return ClusterView(replace(self._facts, cib=cib), resource, is_known_idle, self.client.status(everybody=True))
 
-    def wait(self, why_wait: Callable[[ClusterView], str], wait_s: float, *, asks_dc: bool = False) -> ClusterView:
+    def wait(
+        self,
+        why_wait: Callable[[ClusterView], str],
+        wait_s: float,
+        *,
+        asks_dc: bool = False,
+        hint: str = " (--timeout)",
+    ) -> ClusterView:
         """Return the first view for which `why_wait` returns "". Raise Refused with its reason when the time is up."""
         view: ClusterView
 
@@ -97,7 +104,7 @@ class Observer:
             view = self.read(asks_dc=asks_dc)
             return why_wait(view)
 
-        wait_until(read_and_judge, wait_s, " (--timeout)")
+        wait_until(read_and_judge, wait_s, hint)
         return view
 
     def why_not_ready(self, view: ClusterView, nodes: Collection[str] = ()) -> str:

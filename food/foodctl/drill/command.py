@@ -161,7 +161,7 @@ def _inspect(client: Client, resource: Resource) -> Cluster:
     if not fence_devices.usable(facts, node) and not fence_devices.is_fenced_by_watchdog(facts, node):
         raise Refused(f"no other node can fence {node}: see foodctl doctor")
     observer = Observer(client, facts, resource)
-    view = observer.wait(observer.why_not_ready, READY_S, asks_dc=True)
+    view = observer.wait(observer.why_not_ready, READY_S, asks_dc=True, hint="")
     primary = view.status.primary
     assert primary
     # A restart can do without a usable witness, but a drill cannot.
