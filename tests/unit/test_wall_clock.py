@@ -67,6 +67,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("drain.py", "asyncio.get_running_loop().time"),
         ("port_handover.py", "asyncio.get_running_loop().time"),
         ("budget.py", "task.get_loop().time"),
+        ("budget.py", "asyncio.get_running_loop().time"),
         ("responses.py", "time.time"),  # HTTP's header Date
         ("temporary_constraints.py", "time.time"),  # the expiry of a constraint, like the next four
         ("lingering.py", "time.gmtime"),
