@@ -6,12 +6,22 @@ Otherwise all of them would wake up and write, and all but one in vain.
 from __future__ import annotations
 
 from collections.abc import Callable
+from hashlib import blake2b
 from typing import NamedTuple
 
 from food.core.state.transaction import Span
 
 TURN_MS = 250  # if no further change follows this soon, the chosen client may be dead, so others get the change too
 TURN_SYNCS = 4  # the chosen client's write also waits for the disks
+
+
+def draw_waiter(count: int, revision: int) -> int:
+    """Return which of `count` waiters gets the changes up to `revision`. Each has the same chance.
+
+    Any fixed order could starve a waiter: among clients that lock in a rhythm, it would only ever be woken to learn
+    that another has taken the lock.
+    """
+    return int.from_bytes(blake2b(b"%d" % revision, digest_size=8).digest(), "big") % count
 
 
 class Turn(NamedTuple):
