@@ -70,6 +70,7 @@ class Faults:
         self.cluster = cluster
         self.lab = cluster.lab
         self.notes: list[str] = []  # text about this round for the report
+        self.injected: list[tuple[str, str]] = []  # the kind and victim of each fault of this round
         self.excuses: list[Limit] = []  # one for each time that an operator has helped in this round
         self.failed_commands: list[str] = []  # of this round
         self.limp: Limp | None = None  # the latest slow disk or bad link
@@ -89,6 +90,7 @@ class Faults:
         rng = fault.rng()
         node = self._victim(fault.victim, rng)
         self.notes.append(f"{fault.description} on {node}")
+        self.injected.append((fault.kind, node))
         self._hold_s = fault.hold_s
         begun: Fault = getattr(self, fault.kind)(node, rng)
         next(begun)
@@ -492,6 +494,7 @@ class Faults:
         if self._may_shorten_probation:
             (node,) = self.cluster.backups()
             self.notes.append(f"the probation of {node} ended by a restart")
+            self.injected.append(("kill", node))
             self.lab.signal_pids(node, "KILL", self.cluster.daemon(node))
         elif elapsed_s > LONG_PROBATION_S:
             self._has_seen_long_probation = True
@@ -530,6 +533,7 @@ class Faults:
                 self._offline_since.pop(node, None)
             elif now - self._offline_since.setdefault(node, now) > STUCK_S:
                 self._note_help(Limit.STUCK_NODE, f"{node} stayed offline: power-cycled")
+                self.injected.append(("power_off", node))
                 self.lab.kill(node)
                 del self._offline_since[node]
 

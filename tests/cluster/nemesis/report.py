@@ -44,6 +44,7 @@ class RoundResult:
     limit_s: float | None = None  # of the write gap, if one is promised
     outages: list[str] = field(default_factory=list)  # the broken promises
     excuses: list[Limit] = field(default_factory=list)  # for a pause longer than a takeover, or for an operator's help
+    injected: list[tuple[str, str]] = field(default_factory=list)  # the kind and victim of each fault
     log: list[str] = field(default_factory=list)  # what food has logged on all nodes
 
     @property
@@ -71,6 +72,8 @@ class Report:
     keys: int = 0
     operations: int = 0
     not_linearizable: str = ""  # the reason, if the check failed
+    timeline: str = ""  # what was compared with `foodctl history`
+    mismatches: list[str] = field(default_factory=list)  # between that and what happened
     state: str = ""
     clients: Clients = FULL_LOAD
 
@@ -91,7 +94,7 @@ class Report:
         found, observed = self.verdict, self.observed
         if found is None or observed is None or not observed.clean:
             return False
-        if self.etcd and not self.etcd.clean:
+        if self.mismatches or (self.etcd and not self.etcd.clean):
             return False
         return not (found.lost or found.duplicated or found.stale or self.not_linearizable or self.outages)
 
@@ -191,6 +194,8 @@ def text(report: Report) -> str:
             f"{report.operations} operations: "
             + (f"NOT linearizable: {report.not_linearizable}" if report.not_linearizable else "linearizable"),
         ]
+    if report.timeline:
+        lines += [f"{report.timeline}; mismatches {len(report.mismatches)}", *report.mismatches]
     if report.etcd:
         lines.append(str(report.etcd))
     return "\n".join([*lines, report.state, ""])

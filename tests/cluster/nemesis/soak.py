@@ -6,6 +6,7 @@ between two acknowledgements to one writer, from the round's first fault to its 
 After each round, the cluster must serve again, and the address must be on the node that serves. If a single fault hits
 a cluster that is ready for it, writes must resume within a takeover, and the other nodes must serve before a fenced one
 boots. During a seamless change, every etcd call must get its answer. limits.py has every exception.
+At the end, timeline.py compares `foodctl history` with what happened.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ import subprocess
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 
 from cluster import recipes, takeovers
 from cluster.deployment import ETCD_PORT, TAKEOVER_S, Deployment, Hindrance, draw_hindrance
-from cluster.nemesis import applications, neighbors, plan, service
+from cluster.nemesis import applications, neighbors, plan, service, timeline
 from cluster.nemesis.faults import Fault, Faults, named
 from cluster.nemesis.limits import Limit
 from cluster.nemesis.report import FULL_LOAD, Clients, Report, RoundResult, pluralize
@@ -137,6 +138,7 @@ class Soak:
         self.stop = False  # if set, the present round is the last
         self.keep_going = False  # after a broken promise, if the cluster has recovered
         self._samples: list[service.Sample] = []  # of this round
+        self._rows: dict[tuple[int, int], timeline.Row] = {}  # of `foodctl history`, which keeps only the last ones
         self._logs = [Tail(cluster.lab.path(node, FOOD_LOG), end=True) for node in cluster.hosts]
 
     def run(
@@ -181,6 +183,8 @@ class Soak:
             for wanted in rounds:
                 self._round(wanted, gaps)
                 number = wanted.number + 1
+                if not wanted.hasty:
+                    self._read_timeline()
                 if self.report.outages and not self.keep_going:
                     break
             self._power_cycle_all(number, gaps)
@@ -250,6 +254,7 @@ class Soak:
     def _round(self, wanted: plan.Round, gaps: Gaps) -> None:
         done = RoundResult(wanted, time.monotonic(), [])
         self.faults.notes = done.notes
+        self.faults.injected = done.injected
         self.faults.excuses = done.excuses
         self.faults.failed_commands = []
         self.faults.limp = None
@@ -542,6 +547,26 @@ class Soak:
             report.not_linearizable = f"not decided: {error}"
         self.faults.recover()
         report.state = self.cluster.assert_converged()
+        self._check_timeline(found)
+
+    def _read_timeline(self) -> None:
+        result = self.cluster.foodctl("--output", "json", "history", "--all", "--stale")
+        for fields in json.loads(result.out) if result.code == 0 else ():
+            self._rows[fields["epoch"], fields["number"]] = timeline.Row(fields)
+
+    def _check_timeline(self, found: History) -> None:
+        self._read_timeline()
+        offset = time.time() - time.monotonic()
+        changes = [*found.writes, *(touch for touch in found.touches if touch.changes)]
+        writes = [(one.start + offset, one.end + offset) for one in changes if one.outcome == "ack"]
+        lines: list[timeline.Line] = []
+        for node, log in product(self.cluster.hosts, (FOOD_LOG, PACEMAKER_LOG)):
+            lines += timeline.read_lines(node, self.cluster.lab.path(node, log).read_text(errors="replace"))
+        rows = [row for _, row in sorted(self._rows.items())]
+        checker = timeline.Judge(rows, writes, periods(self.report.rounds, offset), lines)
+        self.report.mismatches = checker.mismatches()
+        counts = f"{checker.pause_count} pauses of over a second, {checker.alone_count} times on one disk"
+        self.report.timeline = f"the timeline has {len(rows)} rows for {counts}"
 
     def _check_etcd(self, history: EtcdHistory) -> None:
         rounds = self.report.rounds
@@ -557,11 +582,28 @@ class Soak:
         directory.mkdir(parents=True, exist_ok=True)
         if self.history:
             shutil.copy(self.history, directory / "history.jsonl")
+        (directory / "timeline.txt").write_text("".join(f"{row}\n" for _, row in sorted(self._rows.items())))
         for node in self.cluster.lab.nodes:
             for log in (FOOD_LOG, PACEMAKER_LOG, COROSYNC_LOG):
                 path = self.cluster.lab.path(node, log)
                 if path.exists():
                     shutil.copy(path, directory / f"{node}-{path.name}")
+
+
+def periods(rounds: Sequence[RoundResult], offset: float) -> list[timeline.Period]:
+    """Return each round's time until the next, and its faults with those of the hasty rounds just before it.
+
+    `offset` converts monotonic time to Unix time.
+    """
+    found = []
+    lingering: list[tuple[str, str]] = []
+    ends = [*(done.at for done in rounds[1:]), rounds[-1].at + rounds[-1].took_s]
+    for done, end in zip(rounds, ends, strict=True):
+        faults = [*lingering, *done.injected]
+        name = f"round {done.round.number} ({', '.join(f'{kind} on {node}' for kind, node in faults)})"
+        found.append(timeline.Period(name, (done.at + offset, end + offset), faults))
+        lingering = faults if done.round.hasty else []
+    return found
 
 
 def changed(history: History) -> Iterator[tuple[int, applications.Changes]]:
