@@ -105,7 +105,7 @@ class Event(NamedTuple):
     @property
     def began_ms(self) -> int:
         """When the pause began, in Unix time."""
-        return max(0, self.resumed_ms - max(0, self.pause_ms))
+        return max(0, self.resumed_ms - max(0, self.pause_ms if self.revision else self.unserved_ms))
 
     @property
     def is_planned(self) -> bool:

@@ -198,6 +198,7 @@ class NodeHealth:
             condition_codes=tuple(str(problem.code) for problem in self.problems),
             stranded=self.stranded_followers,
             last_run=self.timeline.last_run,
+            last_service=self.timeline.last_service,
         )
 
 

@@ -88,15 +88,21 @@ def of_restart(replica: Replica, own_run: LastRun) -> tuple[Reason, int]:
     local = replica.local
     runs = {peer.member: peer.reply.last_run for peer in replica.peers.known.values()} | {local.member: own_run}
     last = max(runs.values(), key=lambda run: run.served_at_ms)
+    # A daemon that has run all along may have seen a primary serve after those had ended.
+    seen = [(peer.reply.last_service, peer.member.node) for peer in replica.peers.known.values()]
+    for service, node in seen:
+        if service.end and service.served_at_ms > last.served_at_ms:
+            return Reason(service.end, node), service.served_at_ms
+    served_at_ms = max([last.served_at_ms, *(service.served_at_ms for service, _ in seen)])
     if not last.end or not last.served_at_ms:
-        return Reason(), 0
+        return Reason(), served_at_ms
     together = [member for member, run in runs.items() if last.served_at_ms - run.served_at_ms < TOGETHER_MS]
     others = {*local.voters} - {member.store for member in together}
     former_starts = local.log.epoch_starts(local.log.last.index)[:-1]
     if local.is_quorum(others) and former_starts and former_starts[-1].epoch.candidate in others:
-        return Reason(), last.served_at_ms
+        return Reason(), served_at_ms
     nodes = sorted(member.node for member in together if runs[member].end == last.end)
-    return Reason(last.end, " ".join(nodes)), last.served_at_ms
+    return Reason(last.end, " ".join(nodes)), served_at_ms
 
 
 class Wait:

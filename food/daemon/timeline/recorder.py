@@ -48,6 +48,7 @@ class Service(NamedTuple):
     unix_ms: int
     epoch: int
     primary: Peer | None  # with its last reply; None if it was this node
+    was_promoted: bool  # this node
 
 
 class Inquiry(NamedTuple):
@@ -106,6 +107,14 @@ class TimelineRecorder:
             return self.last_run.served_at_ms
         return self._service.unix_ms if self._real_ms - self._service.real_ms >= OUTAGE_MS_MIN else 0
 
+    @property
+    def last_service(self) -> LastRun:
+        """When this process last saw a primary serve, if that is over, for a successor that was away at the time."""
+        last = self._service
+        if last is None or self._real_ms - last.real_ms < causes.STALL_MS:
+            return LastRun()
+        return LastRun(Cause.MOVED if last.was_promoted and self._wait.was_demoted else "", last.unix_ms)
+
     def stopped_run(self) -> LastRun:
         """Return what the next daemon should know of this one, which is being stopped."""
         if self._service is None:  # the outage that it found at its start continues
@@ -162,6 +171,8 @@ class TimelineRecorder:
             self._unfit_code = causes.unfit_code_of(peer.reply)
             if not peer.accepts_writes:
                 return None
+        elif not self._local.is_voter or (peer.reply.role == Role.BACKUP and peer.reply.promise == backup.epoch):
+            return None  # it may lead, or have led, only to let this node rejoin
         elif self._is_first_commit_of(backup.epoch):  # it may be lost before a reply shows its role
             self._unfit_code = ""
         else:
@@ -178,7 +189,8 @@ class TimelineRecorder:
 
     def _service_at(self, core_ms: int, epoch: int, primary: Peer | None) -> Service:
         age_ms = self._now_ms - core_ms
-        return Service(core_ms, self._real_ms - age_ms, self._unix_ms - age_ms, epoch, primary)
+        is_promoted = self._replica.leadership.promoted
+        return Service(core_ms, self._real_ms - age_ms, self._unix_ms - age_ms, epoch, primary, is_promoted)
 
     def _track_members(self) -> None:
         former = self._members

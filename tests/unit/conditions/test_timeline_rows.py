@@ -34,6 +34,10 @@ def test_a_cause_of_a_later_release_is_shown_as_it_is():
     assert describe_cause(ROW._replace(cause="flooded")) == "n1: flooded"
 
 
+def test_a_row_that_was_never_revised_begins_with_its_outage():
+    assert (ROW.began_ms, Event(*ROW[:6]).began_ms) == (7_400, 7_500)
+
+
 def test_durations():
     durations = map(describe_duration, (UNKNOWN_MS, ONGOING_MS, 840, 190_000, 7_500_000))
     assert [*durations] == ["unknown", "ongoing", "0.8 s", "3 min 10 s", "2 h 5 min"]

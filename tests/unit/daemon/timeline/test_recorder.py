@@ -228,6 +228,42 @@ def test_the_beginning_of_an_outage_is_known_while_it_lasts():
     assert crashed_ms - 200 <= timeline.outage_since_ms == timeline.stopped_run().served_at_ms <= crashed_ms
 
 
+def test_a_restarted_successor_learns_how_long_the_last_primary_has_served():
+    sim = bootstrapped(3)
+    crashed_ms = sim.now
+    sim.node("n2").crash()
+    sim.run(5_000)
+    sim.demote("n1")
+    sim.run(2_000)
+    restart_after(sim.node("n2"), Cause.NODE_DOWN, crashed_ms)
+    sim.run(600)
+    sim.promote("n2")
+    sim.run(200)
+    assert summary(sim) == [("promotion", "n2", "moved", "n1")]
+    assert 2_600 <= rows_of(sim.nodes)[0].pause_ms <= 2_900
+
+
+def test_a_readmission_does_not_end_the_pause():
+    sim = paired()
+    sim.power_off("n2", "n1")
+    sim.run(3_000)
+    sim.demote("n1")
+    demoted_ms = sim.now
+    sim.run(2_000)
+    restart_after(sim.node("n2"), Cause.NODE_DOWN, demoted_ms - 4_000)
+    for _ in range(300):
+        if sim.replica("n1").leadership.state.is_suspended:
+            sim.node("n1").health.problems = (Code.INTERIM_SUSPENDED(),)
+        sim.run(100)
+        if len(sim.replica("n1").local.voters) == 2 and sim.role("n1") == "backup":
+            break
+    sim.run(600)
+    sim.promote("n2")
+    sim.run(200)
+    row = rows_of(sim.nodes)[-1]
+    assert (row.node, row.cause, row.subject) == ("n2", "moved", "n1") and abs(row.began_ms - demoted_ms) <= 200
+
+
 def test_an_older_log_version_gets_only_the_short_rows():
     sim = bootstrapped(3, TIMELINE_VERSION - 1)
     switch_over(sim)
