@@ -9,5 +9,5 @@ from simulator.timeline import check_run
 
 @only_long
 def test_the_timeline_agrees_with_random_runs() -> None:
-    rows = [row for seed in range(size(0, 40, 400)) for row in check_run(seed)]
+    rows = [row for seed in range(size(100, 100, 400)) for row in check_run(seed)]
     assert {row.kind for row in rows} == {*EventKind}
