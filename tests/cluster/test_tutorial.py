@@ -85,6 +85,7 @@ def test_the_tutorial_leads_through_two_failovers() -> None:
         assert cluster.primary() != first_primary
         reader.follow(PAGE, power_off)
         assert cluster.wait_primary_not("n2") == "n1"
+        cluster.sh("n1", "crm_resource --wait")  # the page says to repeat crm_mon, which first shows a pending monitor
         reader.follow(PAGE, power_on)
         assert not cluster.failures()
     finally:

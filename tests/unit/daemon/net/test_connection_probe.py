@@ -30,7 +30,8 @@ def fail_until_warned(probe):
 
 
 @pytest.mark.parametrize("keys", [KEYS, None], ids=["encrypted", "plaintext"])
-def test_three_failures_warn_and_one_success_ends_that_without_a_refusal(run_dir, keys):
+def test_three_failures_warn_and_one_success_ends_that_without_a_refusal(run_dir, keys, monkeypatch):
+    monkeypatch.setattr("food.daemon.net.transport.SPARE_RECONNECT_MS", 10)
     with opened(BACKUP, run_dir / "backup", keys) as backup:
         backup.set_peers({"n1": PRIMARY})
         fail_until_warned(probe := ConnectionProbe(backup))
@@ -38,7 +39,7 @@ def test_three_failures_warn_and_one_success_ends_that_without_a_refusal(run_dir
 
             def is_cleared():
                 primary.wait(0)
-                return not probe.poll("n1", WARNED_MS + INTERVAL_MS)
+                return not probe.poll("n1", WARNED_MS)  # at a later time, another probe would begin, and stay open
 
             eventually("a probe succeeds", is_cleared)
             eventually("the probe is closed", lambda: [primary.wait(0)] and not primary.client_count)
