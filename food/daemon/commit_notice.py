@@ -1,6 +1,7 @@
 """Tells the backup nodes soon about the last commit of a burst, because their watches wait for it.
 
-Every message of the primary carries the commit index. So a steady writer needs no notice, and pays for none.
+Every message of the primary carries the commit index. So a writer without pauses needs no notice. For any other writer,
+a notice doubles the number of messages, so none is sent unless a peer reports that its clients use watches.
 """
 
 from __future__ import annotations
@@ -17,9 +18,18 @@ class CommitNotice:
         self._replica = replica
         self.announced_commit = 0  # the daemon sets it for each heartbeat
         self.due_ms: int | None = None  # the loop must run by then
+        self._is_wanted = False
+
+    def on_poll_reply(self) -> None:
+        """Update whether any peer wants notices. Call this after the core has handled a poll reply."""
+        self._is_wanted = any(peer.reply.is_watched for peer in self._replica.peers.known.values())
+        if not self._is_wanted:
+            self.due_ms = None
 
     def check(self, now_ms: int) -> None:
         """Start, cancel or fire the timer. Call this before and after an iteration's effects are carried out."""
+        if not self._is_wanted:
+            return
         primary = self._replica.raft.primary
         local = self._replica.local
         if not primary or not self.announced_commit < local.commit == local.log.last.index:
