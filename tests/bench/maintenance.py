@@ -26,9 +26,6 @@ class MaintainedFood(GatewayGrpc):
         if self._backup_file:
             self._foodctl("restore", str(self._backup_file))
 
-    def leader(self) -> str:
-        return self._target()
-
     def pids(self, only_leader: bool = False) -> list[int]:
         nodes = [self._cluster["n1"]] if only_leader else self._cluster
         return [process.pid for node in nodes for process in (node.process, self._opened[node.name].process) if process]

@@ -147,9 +147,12 @@ def _tls(short: bool, directory: Path) -> dict[str, Any]:
 
 def _ordinary_disk(short: bool, directory: Path) -> dict[str, Any]:
     """Measure writes, and a reader beside writers. tests/bench/figures runs this part with delayed syncs."""
+    from bench import latency  # imported late, because it needs hpack
+
     plan = _small_plan(short, directory, rounds=1 if short else 3, systems=(tables.PEER, *tables.ORDINARY_WAYS))
     plan = replace(plan, clients=(1, 64), kinds=("writes", throughput.BUSY_READS))
-    return {"sync_ms": slow_sync.ORDINARY_SYNC_MS, **_rates_of(plan)}
+    rates = _rates_of(plan)
+    return {"sync_ms": slow_sync.ORDINARY_SYNC_MS, **rates, "latency": latency.measure(plan, 10 if short else 100)}
 
 
 def _limping(short: bool, directory: Path) -> dict[str, Any]:

@@ -75,6 +75,10 @@ class System:
             options += ["--tls", str(self.directory)]
         return [sys.executable, str(GENERATOR), self.protocol, self._target(), *options]
 
+    def leader(self) -> str:
+        """Return the endpoint of the primary or leader."""
+        return self._target()
+
     def _start(self) -> None:
         raise NotImplementedError
 

@@ -258,7 +258,26 @@ def tls(result: Result) -> str:
 
 def ordinary_disk(result: Result) -> str:
     table = _small_table(result, f"Syncs of {result['sync_ms']} ms", ORDINARY_WAYS)
-    return f"{table}\n\n{_rounds_note(result)}"
+    blocks = [table, _rounds_note(result)]
+    if "latency" in result:  # a saved result may be older than this measurement
+        blocks.append(_latency(result["latency"]))
+    return "\n\n".join(blocks)
+
+
+def _latency(latency: Result) -> str:
+    rows = []
+    for call, rounds_ms in latency["medians_ms"].items():
+        row = [call, f"{number(statistics.median(rounds_ms[PEER]))} ms"]
+        for system in ORDINARY_WAYS:
+            ratios = [ours / theirs for ours, theirs in zip(rounds_ms[system], rounds_ms[PEER], strict=True)]
+            row.append(f"**{ratio(statistics.median(ratios))}** · {number(statistics.median(rounds_ms[system]))} ms")
+        rows.append(row)
+    table = _table([f"Latency beside {latency['writers']} writers", "etcd", *ORDINARY_WAYS.values()], rows)
+    note = (
+        f"Medians of {latency['samples']} calls in each round, by one client that pauses at random. The bold number is"
+        " the ratio to etcd's latency, so lower is better."
+    )
+    return f"{table}\n\n{textwrap.fill(note, PAGE_WIDTH)}"
 
 
 def limping(result: Result) -> str:

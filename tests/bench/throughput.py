@@ -87,7 +87,7 @@ def system(name: str, parent: Path) -> Iterator[System]:
 def stage(running: System, number: int, kind: str, clients: int, seconds: float) -> Row:
     argv = running.load(clients, seconds, kind != "writes")
     try:
-        with _writers_beside(running) if kind == BUSY_READS else contextlib.nullcontext():
+        with writers_beside(running) if kind == BUSY_READS else contextlib.nullcontext():
             done = subprocess.run(
                 argv, capture_output=True, text=True, check=False, cwd=ROOT, timeout=seconds + STAGE_EXTRA_S
             )
@@ -101,7 +101,7 @@ def stage(running: System, number: int, kind: str, clients: int, seconds: float)
 
 
 @contextlib.contextmanager
-def _writers_beside(running: System) -> Iterator[None]:
+def writers_beside(running: System) -> Iterator[None]:
     """Let BUSY_WRITERS clients write without a pause during the block."""
     argv = running.load(BUSY_WRITERS, STAGE_EXTRA_S, False)
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL, cwd=ROOT, start_new_session=True) as writers:

@@ -35,6 +35,12 @@ def rates():
     return {"plan": {"rounds": 3, "seconds": 2.0, "clients": [64], "kinds": ["writes"]}, "rows": rows}
 
 
+def latencies():
+    """Return latencies of three nodes whose ratio of medians is 0.3, while the median of the rounds' ratios is 0.2."""
+    rounds_ms = {"etcd-grpc": [5, 10, 20], "gateway-grpc": [1, 3, 4], "gateway-pair": [10, 20, 40]}
+    return {"samples": 100, "writers": 8, "medians_ms": {"lease renewal": rounds_ms}}
+
+
 def costs():
     samples = {"food": dict.fromkeys(tables.STEPS, (900, 300, 330)), "etcd": dict.fromkeys(tables.STEPS, (1.5,))}
     return {"plan": {"keys": 100_000, "prefix_watches": 1_000, "key_watches": 10_000, "rounds": 3}, "samples": samples}
@@ -82,7 +88,7 @@ FOUND = {
     },
     "kubernetes": kubernetes_costs(),
     "small": rates(),
-    tables.ORDINARY_DISK: {"sync_ms": 5, **rates()},
+    tables.ORDINARY_DISK: {"sync_ms": 5, **rates(), "latency": latencies()},
     "limping": {
         "plan": {"seconds": 20.0, "sync_ms": 200, "loss_percent": 20},
         "food": {key: {"per_second": 4.5, "pause_ms": 1200} for key in tables.LIMPING_FAULTS},
@@ -197,6 +203,11 @@ def test_ratios_to_etcd_are_taken_within_each_round():
 def test_requests_with_tls_are_compared_with_the_etcd_that_has_tls():
     row = "| writes, 64 clients | 100 (7.2 ms) | **0.50** · 50 (7.2 ms) | **2.0** · 150 (7.2 ms) |"
     assert tables.block("tls", RESULTS).splitlines()[2] == row
+
+
+def test_latency_beside_writers_is_compared_with_etcd_within_each_round():
+    row = "| lease renewal | 10 ms | **0.20** · 3.0 ms | **2.0** · 20 ms |"
+    assert row in tables.block(tables.ORDINARY_DISK, RESULTS).splitlines()
 
 
 def test_each_fault_of_a_disk_or_link_is_shown_beside_etcd():
