@@ -54,7 +54,7 @@ WORDS: dict[str, str] = {
     Cause.STOPPED: "food was stopped on {subject}",
     Cause.REMOVED: "an operator removed {subject} from the members",
     Cause.MOVED: "Pacemaker demoted {subject}",
-    Cause.INTERIM_ENDED: "the interim primary {subject} gave way to the promoted node",
+    Cause.INTERIM_ENDED: "the interim primary {subject} stepped down",
     Cause.UNKNOWN: "cause unknown",
     Cause.RESOURCE_FAILED: "the resource {detail} failed on {subject}",
     Cause.UNFIT: "{subject} had trouble writing ({detail}), and gave way",

@@ -18,16 +18,29 @@ RECOVERED_FAILURE_S = 10
 BANNING_FAILURE_S = 300  # it keeps its resource off the node, and the demote may have waited for slow stops
 
 
-def demotion_reasons(root: Element, resource: str, now_s: float) -> dict[str, tuple[str, str]]:
-    """Return the cause and its detail for each node that has one, by the node's name in lowercase."""
+def demotion_reasons(root: Element, resource: str, now_s: float) -> dict[str, dict[str, tuple[str, str]]]:
+    """Return the cause and its detail for each node that has one, by the node's name in lowercase.
+
+    The result has one such mapping for a demote (`Cause.MOVED`), and one for a stop (`Cause.STOPPED`). A move explains
+    only the demote: if food is also stopped meanwhile, that has another reason, such as a failed action.
+    """
     cib = Cib(root)
-    reasons = {}
+    demotes = {}
+    stops = {}
     for food in (one for one in cib.resources if one.id == resource):
         related = _related_resources(cib, food)
+        names = {name for resource in related for name in resource.family}
+        constraints = [constraint for constraint in cib.constraints if constraint.get("rsc") in names]
         for node in cib.names.values():
-            if reason := _reason(cib, food, related, node, now_s):
-                reasons[node.lower()] = reason
-    return reasons
+            planned = _planned_stop(cib, food, node)
+            failure = _recent_failure(cib, related, node, now_s)
+            is_moved = any(_is_foodctls(one, food) or _moves_away(one, node) for one in constraints)
+            is_banned = any(_bans_from_running(one, food, node) for one in constraints)
+            if reason := planned or ((Cause.REQUESTED, "") if is_moved else failure):
+                demotes[node.lower()] = reason
+            if reason := planned or ((Cause.STOPPED, "") if is_banned else failure):
+                stops[node.lower()] = reason
+    return {Cause.MOVED: demotes, Cause.STOPPED: stops}
 
 
 def _related_resources(cib: Cib, food: Resource) -> list[Resource]:
@@ -36,16 +49,17 @@ def _related_resources(cib: Cib, food: Resource) -> list[Resource]:
     return [food, *all_followers(cib, food), *(one for one in cib.resources if leaders.intersection(one.family))]
 
 
-def _reason(cib: Cib, food: Resource, related: list[Resource], node: str, now_s: float) -> tuple[str, str] | None:
+def _planned_stop(cib: Cib, food: Resource, node: str) -> tuple[str, str] | None:
     attributes = cib.attributes(node)
     if is_true(attributes.get("standby")) or attributes.get("shutdown", "0") != "0":
         return Cause.STANDBY, ""
     if food.option("target-role").lower() == "stopped":
         return Cause.STOPPED, ""
-    names = {name for resource in related for name in resource.family}
-    constraints = (constraint for constraint in cib.constraints if constraint.get("rsc") in names)
-    if any(_is_foodctls(constraint, food) or _moves_away(constraint, node) for constraint in constraints):
-        return Cause.REQUESTED, ""
+    return None
+
+
+def _recent_failure(cib: Cib, related: list[Resource], node: str, now_s: float) -> tuple[str, str] | None:
+    attributes = cib.attributes(node)
     for resource in related:
         prefixes = (f"last-failure-{resource.id}#", f"last-failure-{resource.id}:")
         times = (value for name, value in attributes.items() if name.startswith(prefixes) and value.isdecimal())
@@ -53,6 +67,17 @@ def _reason(cib: Cib, food: Resource, related: list[Resource], node: str, now_s:
         if any(now_s - int(time) < limit_s for time in times):
             return Cause.RESOURCE_FAILED, resource.id
     return None
+
+
+def _bans_from_running(constraint: Element, food: Resource, node: str) -> bool:
+    """Return whether a foodctl command or an operator's ban keeps food off this node in every role."""
+    if constraint.get("rsc") not in food.family:
+        return False
+    if any(element.get("role", "Started") != "Started" for element in constraint.iter()):
+        return False
+    if _is_foodctls(constraint, food):
+        return any(expression.get("value") == node for expression in constraint.iter("expression"))
+    return _moves_away(constraint, node)
 
 
 def _is_foodctls(constraint: Element, food: Resource) -> bool:

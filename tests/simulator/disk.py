@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import starmap
 
+from food.conditions.timeline import Event
 from food.core.memory_budget import LARGE
 from food.core.raft.log import EpochStarts, Log, unpack_members
 from food.core.raft.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
@@ -17,6 +18,7 @@ from food.core.state.rows import Row, StateBuilder, StateMetadata, is_intact
 
 class Disk:
     def __init__(self, member: Member) -> None:
+        self.promotions: tuple[Event, ...] = ()
         self.member = member
         self.starts = 0
         self.damaged = False  # corrupted in a way that no crash explains; the real store refuses to open
@@ -108,6 +110,8 @@ class Disk:
             self._compact(*save.compact)
             self.epoch_starts = save.epoch_starts
         self.commit = save.commit
+        if save.promotions:
+            self.promotions = tuple(Event(*row) for row in save.promotions)
         if former.epoch == self.promise:  # the real store's watermark would take a shorter log for lost saves
             assert self.last >= former, f"the log's end fell from {former} to {self.last} within the promised epoch"
 
@@ -165,7 +169,10 @@ class Disk:
                 raise
             self.history, self.marks = [], []
         log = Log(self.base, self.base_members, self.entries, self.epoch_starts)
-        return Recovered(self.member, self.starts, self.promise, log, self.commit, state, dict(self.metadata_rows))
+        metadata_rows = dict(self.metadata_rows)
+        return Recovered(
+            self.member, self.starts, self.promise, log, self.commit, state, metadata_rows, self.promotions
+        )
 
 
 def build_staged(chunks: list[StagedChunk]) -> StateBuilder:

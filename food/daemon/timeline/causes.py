@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from food.conditions.entry import Kind
-from food.conditions.timeline import PAUSE_MS_MIN, Cause
+from food.conditions.timeline import PAUSE_MS_MIN, Cause, Event
 from food.core.raft.messages import LastRun, PollReply, TakeoverFlag
 from food.core.raft.peers import POLL_INTERVAL_MS, Peer
 from food.core.replica import Replica
 from food.core.roles.primary import Primary
-from food.shared.wire.roles import DEMOTED, TAKEN_OVER
+from food.shared.wire.roles import DEMOTED, TAKEN_OVER, Role
 
 STALL_MS = 2 * POLL_INTERVAL_MS  # even an idle daemon ticks more often
 TOGETHER_MS = 10_000  # daemons that last saw a primary within this time count as having ended together
@@ -67,9 +67,11 @@ def of_former_primary(replica: Replica, former: Peer, why: str, unfit_code: str,
         return Reason(Cause.UNFIT, node, unfit_code)
     if why == TAKEN_OVER:
         return Reason(Cause.SILENT, node)
-    if former.reply.takeover & TakeoverFlag.INTERIM and replica.leadership.promoted:
+    if former.reply.takeover & TakeoverFlag.INTERIM:
         return Reason(Cause.INTERIM_ENDED, node)
-    return Reason(Cause.MOVED, node)
+    if former.reply.role == Role.BACKUP:  # no reply has shown by what right it led
+        return Reason()
+    return Reason(Cause.MOVED, node)  # it was promoted, and has given its role up although it is running
 
 
 def unfit_code_of(reply: PollReply) -> str:
@@ -80,20 +82,26 @@ def unfit_code_of(reply: PollReply) -> str:
     return next((code for (kind, _), code in conditions if kind in kinds), "")
 
 
-def of_restart(replica: Replica, own_run: LastRun) -> tuple[Reason, int]:
+def of_restart(replica: Replica, own_run: LastRun, last_row: Event | None) -> tuple[Reason, int]:
     """Return why no primary has served since this daemon's start, and the last Unix time at which one did, or 0.
 
-    The daemons that ended last are the reason, unless the primary may have gone on without them.
+    The daemons that ended last are the reason, unless the primary may have gone on without them. `last_row` is the
+    newest row that shows writes resuming.
     """
     local = replica.local
     runs = {peer.member: peer.reply.last_run for peer in replica.peers.known.values()} | {local.member: own_run}
-    last = max(runs.values(), key=lambda run: run.served_at_ms)
+    resumed_ms = last_row.resumed_ms if last_row else 0
+    writer = last_row.node if last_row else ""
+    # What ended before that row is not the cause of this one. After a power loss, the writer's own time can be older.
+    later = {member: run for member, run in runs.items() if run.served_at_ms >= resumed_ms or member.node == writer}
+    last = max(later.values(), key=lambda run: run.served_at_ms, default=LastRun())
+    ended_ms = max(last.served_at_ms, resumed_ms)
     # A daemon that has run all along may have seen a primary serve after those had ended.
     seen = [(peer.reply.last_service, peer.member.node) for peer in replica.peers.known.values()]
     for service, node in seen:
-        if service.end and service.served_at_ms > last.served_at_ms:
+        if service.end and service.served_at_ms > ended_ms:
             return Reason(service.end, node), service.served_at_ms
-    served_at_ms = max([last.served_at_ms, *(service.served_at_ms for service, _ in seen)])
+    served_at_ms = max([ended_ms, *(service.served_at_ms for service, _ in seen)])
     if not last.end or not last.served_at_ms:
         return Reason(), served_at_ms
     together = [member for member, run in runs.items() if last.served_at_ms - run.served_at_ms < TOGETHER_MS]
@@ -101,7 +109,7 @@ def of_restart(replica: Replica, own_run: LastRun) -> tuple[Reason, int]:
     former_starts = local.log.epoch_starts(local.log.last.index)[:-1]
     if local.is_quorum(others) and former_starts and former_starts[-1].epoch.candidate in others:
         return Reason(), served_at_ms
-    nodes = sorted(member.node for member in together if runs[member].end == last.end)
+    nodes = sorted(member.node for member in together if member in later and runs[member].end == last.end)
     return Reason(last.end, " ".join(nodes)), served_at_ms
 
 
@@ -114,7 +122,7 @@ class Wait:
         self._was_suspended = False
         self._silent_ms = 0  # the longest time without a reply from any of `awaited`
         self.awaited: list[Peer] = []  # the voters that lagged, as of the last tick in which any did
-        self.was_demoted = False
+        self.had_no_role = False  # at some point, this node was neither promoted nor an interim primary
         self.was_cut_off = False  # from a majority, which may have served meanwhile
 
     def on_tick_gap(self, gap_ms: int, *, is_applying: bool) -> None:
@@ -124,7 +132,7 @@ class Wait:
     def observe(self, replica: Replica, now_ms: int) -> None:
         state = replica.leadership.state
         self._was_suspended |= state.is_suspended
-        self.was_demoted |= not state.is_promoted and not state.is_interim
+        self.had_no_role |= not state.is_promoted and not state.is_interim
         answering = {replica.local.store, *replica.peers.recent(now_ms, PAUSE_MS_MIN)}
         self.was_cut_off |= replica.local.is_quorum({*replica.local.voters} - answering)
         if replica.primary and (lagging := _lagging_voters(replica, replica.primary)):

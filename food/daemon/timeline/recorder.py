@@ -19,7 +19,7 @@ from food.conditions.timeline import (
     format_attribute,
     merge_events,
 )
-from food.core.raft.messages import Epoch, LastRun
+from food.core.raft.messages import Epoch, LastRun, TakeoverFlag
 from food.core.raft.peers import Peer
 from food.core.raft.promotions import pack_event
 from food.core.replica import Replica
@@ -39,6 +39,8 @@ ANSWER_MS_MAX = 10_000  # what Pacemaker shows this long before or after a row d
 DEMOTIONS = (Cause.MOVED, Cause.UNFIT)
 REVISABLE = (*DEMOTIONS, Cause.SILENT, Cause.STOPPED)
 
+Reasons = Mapping[str, Mapping[str, Sequence[str]]]  # a cause and its detail, by Pacemaker's action and by node
+
 
 class Service(NamedTuple):
     """The last moment at which this node knew that a write could be acknowledged."""
@@ -48,7 +50,7 @@ class Service(NamedTuple):
     unix_ms: int
     epoch: int
     primary: Peer | None  # with its last reply; None if it was this node
-    was_promoted: bool  # this node
+    was_promoted: bool  # this node, at some time while it served in this epoch
 
 
 class Inquiry(NamedTuple):
@@ -85,7 +87,7 @@ class TimelineRecorder:
         self._idle_pauses_ms: list[int] = []  # the pauses of the current series that have a row
         self._inquiries: list[Inquiry] = []
         self._is_question_due = False
-        self._answer: tuple[int, Mapping[str, Sequence[str]]] | None = None  # its time, and each node's reason
+        self._answer: tuple[int, Reasons] | None = None  # with its time
         self._attribute: tuple[object, str] = (None, "")  # the history, and its text
 
     @property
@@ -113,7 +115,15 @@ class TimelineRecorder:
         last = self._service
         if last is None or self._real_ms - last.real_ms < causes.STALL_MS:
             return LastRun()
-        return LastRun(Cause.MOVED if last.was_promoted and self._wait.was_demoted else "", last.unix_ms)
+        return LastRun(self._own_resignation, last.unix_ms)
+
+    @property
+    def _own_resignation(self) -> str:
+        """The cause for which this node has given its role up, if it was the last primary that it saw serve, or ""."""
+        last = self._service
+        if last is None or last.primary or not self._wait.had_no_role:
+            return ""
+        return Cause.MOVED if last.was_promoted else Cause.INTERIM_ENDED
 
     def stopped_run(self) -> LastRun:
         """Return what the next daemon should know of this one, which is being stopped."""
@@ -171,9 +181,13 @@ class TimelineRecorder:
             self._unfit_code = causes.unfit_code_of(peer.reply)
             if not peer.accepts_writes:
                 return None
+            if peer.reply.takeover & TakeoverFlag.INTERIM and not self._has_served(backup.epoch):
+                return None  # it may lead only to let this node rejoin, and its conditions do not show that yet
         elif not self._local.is_voter or (peer.reply.role == Role.BACKUP and peer.reply.promise == backup.epoch):
-            return None  # it may lead, or have led, only to let this node rejoin
-        elif self._is_first_commit_of(backup.epoch):  # it may be lost before a reply shows its role
+            return None  # it may have stopped serving long ago
+        elif self._service and self._service.epoch == backup.epoch.number:
+            return None
+        elif self._has_served(backup.epoch):  # it may be lost before a reply shows its role
             self._unfit_code = ""
         else:
             return None
@@ -181,16 +195,17 @@ class TimelineRecorder:
             return None  # a primary that cannot commit still sends heartbeats
         return self._service_at(backup.received_ms, backup.epoch.number, peer)
 
-    def _is_first_commit_of(self, epoch: Epoch) -> bool:
-        """Return whether the epoch has committed an entry, and this node has not noted its service yet."""
-        if self._service and self._service.epoch == epoch.number:
-            return False
-        return self._local.log.position(self._local.commit).epoch == epoch
+    def _has_served(self, epoch: Epoch) -> bool:
+        """Return whether the epoch's primary has completed its promotion's row, which it does when it first serves."""
+        row = self._promotion(epoch.number)
+        return row is not None and row.revision > 0
 
     def _service_at(self, core_ms: int, epoch: int, primary: Peer | None) -> Service:
         age_ms = self._now_ms - core_ms
-        is_promoted = self._replica.leadership.promoted
-        return Service(core_ms, self._real_ms - age_ms, self._unix_ms - age_ms, epoch, primary, is_promoted)
+        was_promoted = self._replica.leadership.promoted
+        if self._service and self._service.epoch == epoch:  # a demoted primary serves on while it offers its role
+            was_promoted |= self._service.was_promoted
+        return Service(core_ms, self._real_ms - age_ms, self._unix_ms - age_ms, epoch, primary, was_promoted)
 
     def _track_members(self) -> None:
         former = self._members
@@ -266,17 +281,23 @@ class TimelineRecorder:
         if row is None:  # a new cluster's first primary
             return
         last = self._service
+        last_row = next((one for one in reversed(self._local.promotion_history) if one.revision), None)
         peer = last.primary if last else None
         is_upper_bound = False
-        if peer:
+        if last and last_row and last_row.epoch > last.epoch:  # this node has missed a primary that served
+            peer = None
+            reason = Reason()
+            pause_ms = min(pause_ms, max(UNKNOWN_MS, service.unix_ms - last_row.resumed_ms))
+            is_upper_bound = True
+        elif peer:
             reason = causes.of_former_primary(self._replica, peer, row.why, self._unfit_code, self._now_ms)
             is_upper_bound = self._wait.was_cut_off
-        elif last and self._wait.was_demoted:
-            reason = Reason(Cause.MOVED, row.node)
+        elif resignation := self._own_resignation:
+            reason = Reason(resignation, row.node)
         elif last:
             reason = self._wait.reason(self._replica, pause_ms)
         else:
-            reason, served_at_ms = causes.of_restart(self._replica, self.last_run)
+            reason, served_at_ms = causes.of_restart(self._replica, self.last_run, last_row)
             # After a boot, the wall clock may be behind.
             pause_ms = service.unix_ms - served_at_ms if 0 < served_at_ms <= service.unix_ms else UNKNOWN_MS
             is_upper_bound = reason.cause != Cause.STOPPED
@@ -332,7 +353,7 @@ class TimelineRecorder:
     def _inquire(self, key: tuple[int, int], reason: Reason, peer: Peer | None) -> None:
         if reason.cause in REVISABLE:
             self._inquiries.append(Inquiry(key, reason, peer, self._now_ms))
-            self._is_question_due = reason.cause != Cause.SILENT
+            self._is_question_due |= reason.cause != Cause.SILENT
 
     def _pursue(self, inquiry: Inquiry) -> Inquiry | None:
         """Revise the row's cause if more is known by now. Return what remains to be learned, if anything."""
@@ -361,9 +382,8 @@ class TimelineRecorder:
         if self._answer is None or abs(self._answer[0] - inquiry.since_ms) >= ANSWER_MS_MAX:
             return None
         node = inquiry.reason.subject
-        match self._answer[1].get(node.lower()):
-            case [Cause.REQUESTED, _] if inquiry.reason.cause == Cause.STOPPED:
-                return inquiry.reason  # as for `foodctl restart`
+        action = Cause.STOPPED if inquiry.reason.cause == Cause.STOPPED else Cause.MOVED
+        match self._answer[1].get(action, {}).get(node.lower()):
             case [str(cause), str(detail)]:
                 return Reason(cause, node, detail)
         return None
@@ -380,7 +400,7 @@ class TimelineRecorder:
         self._is_question_due = False
         return is_due
 
-    def on_reasons(self, reasons: Mapping[str, Sequence[str]], now_ms: int) -> None:
+    def on_reasons(self, reasons: Reasons, now_ms: int) -> None:
         """Record what the CIB shows against each node (food/pacemaker/demotion.py)."""
         self._answer = (now_ms, reasons)
 

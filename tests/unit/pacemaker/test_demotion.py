@@ -4,7 +4,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from food.foodctl.pacemaker.temporary_constraints import Purpose, preference
+from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, preference
 from food.pacemaker.cib import Cib
 from food.pacemaker.demotion import demotion_reasons
 
@@ -25,6 +25,7 @@ CIB = """<cib><configuration><crm_config/>
   <nvpair id="s2" name="fail-count-web#start_0" value="{fail_count}"/>
 </instance_attributes></transient_attributes></node_state></status></cib>"""
 MOVE = '<rsc_location id="cli-prefer-{0}" rsc="{0}" node="{1}" score="INFINITY"/>'
+BAN = '<rsc_location id="cli-ban-food-clone-on-N1" rsc="food-clone" node="N1" role="{}" score="-INFINITY"/>'
 
 
 def cib(name="unused", value="", constraint="", meta="", fail_count="1"):
@@ -33,9 +34,16 @@ def cib(name="unused", value="", constraint="", meta="", fail_count="1"):
     )
 
 
+def food():
+    return next(one for one in Cib(cib()).resources if one.id == "food")
+
+
 def switchover():
-    food = next(one for one in Cib(cib()).resources if one.id == "food")
-    return ElementTree.tostring(preference(food, Purpose.SWITCHOVER, "n2", 60), "unicode")
+    return ElementTree.tostring(preference(food(), Purpose.SWITCHOVER, "n2", 60), "unicode")
+
+
+def restart(node):
+    return ElementTree.tostring(ban(food(), node, {}, 60), "unicode")
 
 
 @pytest.mark.parametrize(
@@ -61,4 +69,21 @@ def switchover():
     ],
 )
 def test_the_reason_against_a_node(root, expected):
-    assert demotion_reasons(root, "food", NOW_S).get("n1") == expected
+    assert demotion_reasons(root, "food", NOW_S)["moved"].get("n1") == expected
+
+
+@pytest.mark.parametrize(
+    ("constraint", "is_planned"),
+    [
+        ("", False),
+        (switchover(), False),
+        (MOVE.format("apps", "n2"), False),
+        (BAN.format("Promoted"), False),
+        (restart("n2"), False),
+        (restart("N1"), True),
+        (BAN.format("Started"), True),
+    ],
+)
+def test_only_a_ban_from_running_outranks_a_failure_as_the_reason_for_a_stop(constraint, is_planned):
+    stops = demotion_reasons(cib("last-failure-food#demote_0", "999", constraint), "food", NOW_S)["stopped"]
+    assert stops["n1"] == (("stopped", "") if is_planned else ("resource_failed", "food"))

@@ -10,6 +10,7 @@ from simulator.witness import witnessed_pair
 from food.conditions.catalog import Code
 from food.conditions.timeline import ONGOING_MS, Cause, describe_cause, describe_pause, parse_attribute
 from food.core.environment import Promotability
+from food.core.failover.handover import Outlook
 from food.core.raft.messages import Append, FetchReply, PollReply
 from food.core.state.commands import TIMELINE_VERSION
 from food.core.state.deletion import Unprepared
@@ -175,7 +176,7 @@ def test_a_demote_gets_the_reason_that_pacemaker_shows(reasons, text):
     switch_over(sim)
     timeline = sim.node("n2").health.timeline
     assert timeline.start_due_question() and not timeline.start_due_question()
-    timeline.on_reasons(reasons, sim.now)
+    timeline.on_reasons({"moved": reasons}, sim.now)
     sim.run(200)
     assert [*map(describe_cause, rows_of(sim.nodes))] == [text]
 
@@ -243,7 +244,8 @@ def test_a_restarted_successor_learns_how_long_the_last_primary_has_served():
     assert 2_600 <= rows_of(sim.nodes)[0].pause_ms <= 2_900
 
 
-def test_a_readmission_does_not_end_the_pause():
+@pytest.mark.parametrize("has_condition", [True, False])
+def test_a_readmission_does_not_end_the_pause(has_condition):
     sim = paired()
     sim.power_off("n2", "n1")
     sim.run(3_000)
@@ -252,7 +254,7 @@ def test_a_readmission_does_not_end_the_pause():
     sim.run(2_000)
     restart_after(sim.node("n2"), Cause.NODE_DOWN, demoted_ms - 4_000)
     for _ in range(300):
-        if sim.replica("n1").leadership.state.is_suspended:
+        if has_condition and sim.replica("n1").leadership.state.is_suspended:
             sim.node("n1").health.problems = (Code.INTERIM_SUSPENDED(),)
         sim.run(100)
         if len(sim.replica("n1").local.voters) == 2 and sim.role("n1") == "backup":
@@ -388,3 +390,80 @@ def test_a_clock_that_is_behind_after_a_boot_does_not_hide_the_pause():
     sim.promote("n1")
     sim.run(200)
     assert [*map(describe_pause, rows_of(sim.nodes))] == ["unknown"]
+
+
+def offer_role(sim, successor):
+    """Let a node accept the role that its primary offers."""
+    handover = sim.replica(successor).handover
+    for _ in range(20):
+        sim.run(50)
+        if handover.start_due_query():
+            handover.on_outlook(Outlook(sim.now, is_promotable=True))
+    assert sim.role(successor) == "primary"
+
+
+def test_a_move_does_not_explain_a_stop():
+    sim = paired()
+    timeline = sim.node("n1").health.timeline
+    timeline.on_reasons({"moved": {"n2": ["requested", ""]}, "stopped": {}}, sim.now)
+    sim.node("n2").stop()
+    sim.flow()
+    sim.run(500)
+    assert timeline.start_due_question()
+    timeline.on_reasons({"moved": {"n2": ["requested", ""]}, "stopped": {"n2": ["resource_failed", "food"]}}, sim.now)
+    sim.run(200)
+    assert summary(sim) == [("alone", "n1", "resource_failed", "n2")]
+
+
+@pytest.mark.parametrize("successor", ["n1", "n2"])
+def test_an_interim_primary_is_not_said_to_have_been_demoted(successor):
+    sim = default_pair()
+    sim.replica("n1").leadership.demote(sim.now, 200, 10_000)
+    offer_role(sim, "n2")
+    sim.node("n2").change_environment(promotability=Promotability.REFUSED)
+    if successor == "n1":
+        offer_role(sim, "n1")
+    else:
+        sim.run(4_000)
+        sim.promote("n2")
+        sim.run(500)
+    assert summary(sim) == [("promotion", "n2", "moved", "n1"), ("promotion", successor, "interim_ended", "n2")]
+
+
+def test_a_demoted_primary_that_has_offered_its_role_in_vain_was_still_demoted():
+    sim = default_pair()
+    sim.replica("n1").leadership.demote(sim.now, 200, 500)
+    sim.run(2_000)
+    sim.promote("n1")
+    sim.run(500)
+    assert summary(sim) == [("promotion", "n1", "moved", "n1")]
+
+
+def test_a_crash_that_has_its_row_is_not_the_cause_of_the_next():
+    sim = paired()
+    first_ms = sim.now
+    sim.power_off("n2", "n1")
+    sim.run(2_000)
+    sim.node("n1").crash()
+    restart_after(sim.node("n1"), Cause.CRASHED, sim.now)
+    restart_after(sim.node("n2"), Cause.CRASHED, first_ms)
+    sim.run(600)
+    sim.promote("n1")
+    sim.run(1_000)
+    assert summary(sim)[-1] == ("promotion", "n1", "crashed", "n1")
+
+
+def test_a_successor_that_has_missed_a_primary_does_not_repeat_its_row():
+    sim = bootstrapped(5)
+    sim.run(300)
+    sim.node("n1").crash()
+    sim.run(2_000)
+    others = "n2", "n4", "n5"
+    sim.promote("n2", *others)
+    sim.run(3_000, *others)
+    sim.node("n2").crash()
+    sim.run(1_000)
+    sim.promote("n3")
+    sim.run(1_500)
+    first, second = rows_of(sim.nodes)
+    assert (second.cause, second.is_upper_bound) == ("unknown", True) and second.began_ms >= first.resumed_ms
