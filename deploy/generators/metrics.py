@@ -123,6 +123,7 @@ STATUS = NodeStatus(
     failures=0,
     fenced_leases_ended=0,
     alone_count=0,
+    backup_made_s=1,
     damage_findings=0,
     scrubbed_s_ago=0,
     saves=(1, 1.0),

@@ -8,6 +8,8 @@ import subprocess
 import syslog
 from contextlib import suppress
 
+from food.shared.files.memory_file import open_memory_file
+
 TIMEOUT_S = 60.0
 OUTPUT_BYTES_MAX = 500  # of the mailer's, in the log
 COMMAND_NOT_FOUND = 127
@@ -20,7 +22,7 @@ def send(command: str, recipient: str, subject: str, text: str) -> str:
     """
     argv = ["sh", "-c", command, "food-alert", subject, recipient]
     # A pipe would make this wait for a process that the mailer leaves behind. A file would need disk space.
-    with open(os.memfd_create("mailer"), "rb") as output:
+    with open_memory_file() as output:
         with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=output, stderr=output, process_group=0) as process:
             failure = _wait(process, f"{text}\n".encode())
         if failure:

@@ -21,6 +21,7 @@ from food.client.key_file import format_key_file
 from food.client.target import NO_VARIABLES, Target, named_endpoints, named_key_file, resolve_target
 from food.foodctl.messages import warn
 from food.pacemaker.parameters import in_effect, is_external, read_clones
+from food.shared.files.memory_file import open_memory_file
 from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
 from food.shared.net.addresses import is_numeric_address
 from food.shared.net.ip_version import preferred_address
@@ -185,10 +186,5 @@ def memory_file(text: str) -> str:
 
     This keeps encryption keys off the disk.
     """
-    if hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("food-key")
-    else:  # a Python that was built for an old C library, as conda-forge's are
-        descriptor = os.open("/dev/shm", os.O_TMPFILE | os.O_EXCL | os.O_RDWR, 0o600)
-    os.fchmod(descriptor, 0o600)
-    os.write(descriptor, text.encode())
-    return f"/proc/self/fd/{descriptor}"
+    with open_memory_file(text.encode()) as file:
+        return f"/proc/self/fd/{os.dup(file.fileno())}"

@@ -73,6 +73,8 @@ def cib(pair: Cluster) -> str:
         ElementTree.SubElement(root.find(".//cluster_property_set"), "nvpair", id=name, name=name, value=value)
     ban = {"id": "ban", "rsc": "ipmi", "node": "n1", "score": "-INFINITY"}
     ElementTree.SubElement(root.find("configuration/constraints"), "rsc_location", ban)
+    alerts = ElementTree.SubElement(root.find("configuration"), "alerts")
+    ElementTree.SubElement(alerts, "alert", id="food-alert", path="/usr/lib/food/alert-agent")
     topology = ElementTree.SubElement(root.find("configuration"), "fencing-topology")
     ElementTree.SubElement(topology, "fencing-level", id="level", target="n2", index="1", devices="fencing")
     text = ElementTree.tostring(root, "unicode")

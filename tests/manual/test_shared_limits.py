@@ -48,7 +48,8 @@ VERDICTS = {
     },
     "The etcd port": {
         "connections": Limit.ETCD_CONNECTIONS,
-        "requests and responses": Limit.ETCD_MEMORY,
+        "calls whose request and response": Limit.ETCD_MEMORY,
+        "the same, including the unread": Limit.ETCD_MEMORY,
         "requests that are partly": Limit.ETCD_REQUEST_BUFFERS,
         "time for which": OWN,
         "concurrent gets": FALLS_BACK,

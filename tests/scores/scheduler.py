@@ -63,10 +63,11 @@ class Scheduler:
                 return (NO_SUCH if self.root.find(f".{path.partition('[not(')[0]}") is None else 0), ""
             case ["cibadmin", "--query", "--xpath", path] if "self::clone" in path:
                 return 0, ET.tostring(self.root.find(".//primitive[@id='food']/.."), "unicode")
-            case ["crm_resource", "--resource", clone, "--meta", name, "--parameter-value=true"]:
+            case ["crm_resource", "--resource", clone, "--meta", name, value]:
+                value = value.removeprefix("--parameter-value=")
                 name = name.removeprefix("--set-parameter=")
                 pairs = self.root.find(f".//clone[@id='{clone}']/meta_attributes")
-                ET.SubElement(pairs, "nvpair", id=f"{clone}-{name}", name=name, value="true")
+                ET.SubElement(pairs, "nvpair", id=f"{clone}-{name}", name=name, value=value)
             case ["crm_resource", "--fail", "--resource", "food", "--node", node]:
                 self.result(node, "asyncmon", 0, 1)
             case _:

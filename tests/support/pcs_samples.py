@@ -42,6 +42,8 @@ SUBCOMMANDS = {
         Needs.CIB,
         {
             "alert create": "path=/usr/local/bin/alert",
+            "alert delete": "food-alert",
+            "alert update": "food-alert",
             "cluster cib": "",
             "cluster cib-push": SAVED_CIB_FILE,
             "cluster cib-upgrade": "",
@@ -97,7 +99,13 @@ SUBCOMMANDS = {
     ),
     **_all(
         Needs.CLUSTER,
-        {"quorum status": "", "resource describe": "ocf:food:food", "status": "", "stonith status": ""},
+        {
+            "quorum status": "",
+            "resource describe": "ocf:food:food",
+            "status": "",
+            "stonith history": "",
+            "stonith status": "",
+        },
     ),
     **_all(
         Needs.SETTLED_CLUSTER,
@@ -129,7 +137,7 @@ PLACEHOLDERS = {
     "debug-*": "debug-stop",
 }
 # For a variable after `NAME=`.
-VALUES = {"consensus": "600", "monitor_hook": "200", "node": "n2", "pcmk_delay_base": "n1"}
+VALUES = {"consensus": "600", "food_mailer": "text", "monitor_hook": "200", "node": "n2", "pcmk_delay_base": "n1"}
 
 
 class Unclassified(Exception):

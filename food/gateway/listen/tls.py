@@ -6,10 +6,10 @@ import errno
 import os
 import pwd
 import ssl
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from food.shared.files.memory_file import open_memory_file, path_of
 from food.shared.files.text_file import UnreadableFile
 from food.shared.security import x509
 from food.shared.security.pem import CERTIFICATE, PRIVATE_KEY, read_pem
@@ -77,11 +77,8 @@ def expiries(cert: str, ca: str, now: float) -> dict[str, tuple[int, int]]:
 @contextmanager
 def _memory_file(content: bytes) -> Iterator[str]:
     """Yield a path to this content, which never reaches a disk. Python loads a certificate and key only by path."""
-    has_memfd = hasattr(os, "memfd_create")  # not if Python was built for an old glibc, as conda's is
-    with open(os.memfd_create("food-pem"), "wb") if has_memfd else tempfile.TemporaryFile(dir="/dev/shm") as file:
-        file.write(content)
-        file.flush()
-        yield f"/proc/self/fd/{file.fileno()}"
+    with open_memory_file(content) as file:
+        yield path_of(file)
 
 
 def _read(name: str, path: str, kind: str) -> bytes:

@@ -54,9 +54,11 @@ Shutdown.run = lambda *arguments, run=Shutdown.run: hog() or run(*arguments)
 # Freeing these files delays the kernel between closing ports.sock and closing the etcd port.
 SLOW_EXIT = """
 from food.gateway.listen.port_handover import Lingering
+from food.shared.files.memory_file import open_memory_file
 def linger(*arguments, linger=Lingering.__init__):
     for _ in range(32):
-        os.posix_fallocate(os.memfd_create("ballast"), 0, 16 << 20)
+        with open_memory_file() as ballast:
+            os.posix_fallocate(os.dup(ballast.fileno()), 0, 16 << 20)
     linger(*arguments)
 Lingering.__init__ = linger
 """

@@ -1,6 +1,7 @@
 """Tests for the number of password checks that logins cause."""
 
 import asyncio
+import threading
 from unittest import mock
 
 import pytest
@@ -34,6 +35,16 @@ async def test_a_right_password_is_checked_once_and_only_until_it_is_changed(ser
 
 @served
 async def test_unknown_names_share_no_check_and_excess_logins_get_unavailable(services, state):
+    loop, is_full = asyncio.get_running_loop(), threading.Event()
+    services.logins._hasher.submit(is_full.wait)  # a check that ended at once would make room for another
+
+    def release_once_full():
+        if services.logins._waiting < logins.WAITING_MAX:
+            loop.call_soon(release_once_full)
+        else:
+            is_full.set()
+
+    release_once_full()
     answers, made = await burst(services, state, [(f"u{number}", "guess") for number in range(logins.WAITING_MAX + 1)])
     assert made == logins.WAITING_MAX and answers[-1].code == UNAVAILABLE
 
