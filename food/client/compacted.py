@@ -1,6 +1,7 @@
 """Decide when a watch fails with "compacted": only if every responding member reports that.
 
 Each member keeps its own history, and one that has installed a snapshot or lost its files has less than the others.
+A reply that is marked as final concerns a compaction, which all members apply, so it does not get here (retry.py).
 """
 
 from __future__ import annotations

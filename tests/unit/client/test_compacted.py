@@ -85,6 +85,14 @@ def test_cluster_wide_compaction_is_reported_immediately():
     assert watch.ask(0.0) == A and watch.gone(A, 0.0, everywhere=1).everywhere
 
 
+def test_a_final_refusal_waits_for_no_other_node():
+    """It does not count as `everywhere`, which would keep a gateway from continuing a watch of one key."""
+    watch = Watch(PrimaryFinder([A, B]))
+    assert watch.ask(0.0) == A
+    error = watch.gone(A, 0.0, final=1)
+    assert (type(error), error.revision, error.everywhere) == (Compacted, 9, False)
+
+
 def test_a_client_that_was_given_one_node_asks_the_other_members():
     finder = PrimaryFinder([A])
     watch = Watch(finder)
