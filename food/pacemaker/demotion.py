@@ -5,21 +5,31 @@ Only the usual reasons are recognized. Any rule or score can move the role too, 
 
 from __future__ import annotations
 
+from typing import NamedTuple
 from xml.etree.ElementTree import Element
 
-from food.conditions.timeline import Cause
+from food.conditions.timeline import AT_MS_MAX, Cause
 from food.pacemaker.cib import Cib, Resource
 from food.pacemaker.colocations import all_followers, colocations
 from food.pacemaker.instances import has_failed
 from food.shared.cluster.cluster_options import is_true
 
-# An older failure does not count as the reason.
+# A failure is not the reason for a pause that begins this long before or after it.
 RECOVERED_FAILURE_S = 10
 BANNING_FAILURE_S = 300  # it keeps its resource off the node, and the demote may have waited for slow stops
 
 
-def demotion_reasons(root: Element, resource: str, now_s: float) -> dict[str, dict[str, tuple[str, str]]]:
-    """Return the cause and its detail for each node that has one, by the node's name in lowercase.
+class Explanation(NamedTuple):
+    """A reason, and the Unix times between which a pause must have begun to be explained by it."""
+
+    cause: str
+    detail: str = ""
+    from_s: int = 0
+    until_s: int = AT_MS_MAX // 1000
+
+
+def demotion_reasons(root: Element, resource: str) -> dict[str, dict[str, Explanation]]:
+    """Return the reason for each node that has one, by the node's name in lowercase.
 
     The result has one such mapping for a demote (`Cause.MOVED`), and one for a stop (`Cause.STOPPED`). A move explains
     only the demote: if food is also stopped meanwhile, that has another reason, such as a failed action.
@@ -33,12 +43,12 @@ def demotion_reasons(root: Element, resource: str, now_s: float) -> dict[str, di
         constraints = [constraint for constraint in cib.constraints if constraint.get("rsc") in names]
         for node in cib.names.values():
             planned = _planned_stop(cib, food, node)
-            failure = _recent_failure(cib, related, node, now_s)
+            failure = _latest_failure(cib, related, node)
             is_moved = any(_is_foodctls(one, food) or _moves_away(one, node) for one in constraints)
             is_banned = any(_bans_from_running(one, food, node) for one in constraints)
-            if reason := planned or ((Cause.REQUESTED, "") if is_moved else failure):
+            if reason := planned or (Explanation(Cause.REQUESTED) if is_moved else failure):
                 demotes[node.lower()] = reason
-            if reason := planned or ((Cause.STOPPED, "") if is_banned else failure):
+            if reason := planned or (Explanation(Cause.STOPPED) if is_banned else failure):
                 stops[node.lower()] = reason
     return {Cause.MOVED: demotes, Cause.STOPPED: stops}
 
@@ -49,24 +59,25 @@ def _related_resources(cib: Cib, food: Resource) -> list[Resource]:
     return [food, *all_followers(cib, food), *(one for one in cib.resources if leaders.intersection(one.family))]
 
 
-def _planned_stop(cib: Cib, food: Resource, node: str) -> tuple[str, str] | None:
+def _planned_stop(cib: Cib, food: Resource, node: str) -> Explanation | None:
     attributes = cib.attributes(node)
     if is_true(attributes.get("standby")) or attributes.get("shutdown", "0") != "0":
-        return Cause.STANDBY, ""
+        return Explanation(Cause.STANDBY)
     if food.option("target-role").lower() == "stopped":
-        return Cause.STOPPED, ""
+        return Explanation(Cause.STOPPED)
     return None
 
 
-def _recent_failure(cib: Cib, related: list[Resource], node: str, now_s: float) -> tuple[str, str] | None:
+def _latest_failure(cib: Cib, related: list[Resource], node: str) -> Explanation | None:
     attributes = cib.attributes(node)
+    failures = []
     for resource in related:
         prefixes = (f"last-failure-{resource.id}#", f"last-failure-{resource.id}:")
-        times = (value for name, value in attributes.items() if name.startswith(prefixes) and value.isdecimal())
+        times = (int(value) for name, value in attributes.items() if name.startswith(prefixes) and value.isdecimal())
         limit_s = BANNING_FAILURE_S if has_failed(cib, resource, node) else RECOVERED_FAILURE_S
-        if any(now_s - int(time) < limit_s for time in times):
-            return Cause.RESOURCE_FAILED, resource.id
-    return None
+        for at_s in times:
+            failures.append(Explanation(Cause.RESOURCE_FAILED, resource.id, at_s - RECOVERED_FAILURE_S, at_s + limit_s))
+    return max(failures, key=lambda failure: failure.until_s, default=None)
 
 
 def _bans_from_running(constraint: Element, food: Resource, node: str) -> bool:

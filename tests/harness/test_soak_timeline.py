@@ -54,6 +54,17 @@ def test_a_log_confirms_a_cause():
 
 
 def test_the_recovery_from_a_failure_is_no_planned_stop():
-    lines = [Line(10.0, "n1", "food daemon: stopped"), Line(9.0, "n2", "Setting last-failure-food#monitor_0[n1]: 9")]
+    lines = [
+        Line(10.0, "n1", "food daemon: stopped"),
+        Line(9.0, "n2", "Setting last-failure-food#monitor_0[n1]: 1 -> 9"),
+    ]
     assert mismatches(TRUE | {"cause": "stopped"}, fault="fail", lines=lines[:1]) == []
     assert "because of a failure" in mismatches(TRUE | {"cause": "stopped"}, fault="fail", lines=lines)[0]
+
+
+def test_a_failure_that_is_logged_again_keeps_its_time():
+    now = datetime.datetime.now().replace(microsecond=0)
+    failed_s = int(now.timestamp()) - 30
+    prefix = f"{now:%b %d %H:%M:%S}.000 n2 pacemaker-attrd notice: Setting last-failure-food#monitor_0[n1]:"
+    (line,) = read_lines("n2", f"{prefix} (unset) -> {failed_s}\n{prefix} {failed_s} -> (unset)")
+    assert line.at == failed_s + 1

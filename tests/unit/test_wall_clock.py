@@ -38,7 +38,6 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("daemon.py", "time.time_ns"),  # for `foodctl history`, like the next two
         ("history.py", "time.localtime"),
         ("history.py", "time.strftime"),
-        ("__main__.py", "time.time"),  # whether a failure in the CIB is recent enough to be a row's cause
         ("compose.py", "time.localtime"),  # in a mail, like the next one
         ("compose.py", "time.strftime"),
         ("mail.py", "time.time_ns"),  # identifies a request for a first mail

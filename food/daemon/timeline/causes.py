@@ -57,6 +57,8 @@ def of_former_primary(replica: Replica, former: Peer, why: str, unfit_code: str,
     `why` is what the election has shown of it, and `unfit_code` what it had last reported against its own role.
     """
     node = former.member.node
+    if has_restarted(replica, former) and (resignation := latest_from_node(replica, former).reply.last_run.resignation):
+        return Reason(resignation, node)
     if end := end_of(replica, former):
         return Reason(end, node)
     # A majority can elect a node before the former primary's reply arrives.
@@ -110,6 +112,8 @@ def of_restart(replica: Replica, own_run: LastRun, last_row: Event | None) -> tu
     if local.is_quorum(others) and former_starts and former_starts[-1].epoch.candidate in others:
         return Reason(), served_at_ms
     nodes = sorted(member.node for member in together if member in later and runs[member].end == last.end)
+    if last.resignation and len(nodes) == 1:  # the pause had begun before the stop, which left the others running
+        return Reason(last.resignation, nodes[0]), served_at_ms
     return Reason(last.end, " ".join(nodes)), served_at_ms
 
 

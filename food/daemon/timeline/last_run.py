@@ -43,9 +43,9 @@ class LastRunFile:
 
     def _interpret(self, saved: object) -> LastRun:
         match saved:
-            case {"end": str(end), "served_at_ms": int(at_ms)} if 0 <= at_ms < AT_MS_MAX:
+            case {"end": str(end), "served_at_ms": int(at_ms), **others} if 0 <= at_ms < AT_MS_MAX:
                 if end != RUNNING:
-                    return LastRun(end, at_ms)
+                    return LastRun(end, at_ms, str(others.get("resignation", "")))
                 return LastRun(
                     Cause.CRASHED if self._marker.exists() else Cause.NODE_DOWN, at_ms or self._written_at_ms
                 )

@@ -39,7 +39,7 @@ ANSWER_MS_MAX = 10_000  # what Pacemaker shows this long before or after a row d
 DEMOTIONS = (Cause.MOVED, Cause.UNFIT)
 REVISABLE = (*DEMOTIONS, Cause.SILENT, Cause.STOPPED)
 
-Reasons = Mapping[str, Mapping[str, Sequence[str]]]  # a cause and its detail, by Pacemaker's action and by node
+Reasons = Mapping[str, Mapping[str, Sequence[object]]]  # demotion.py's `Explanation`, by Pacemaker's action and by node
 
 
 class Service(NamedTuple):
@@ -129,7 +129,8 @@ class TimelineRecorder:
         """Return what the next daemon should know of this one, which is being stopped."""
         if self._service is None:  # the outage that it found at its start continues
             return self.last_run._replace(end=self.last_run.end or Cause.STOPPED)
-        return LastRun(Cause.STOPPED, self._service.unix_ms)
+        has_paused = self._real_ms - self._service.real_ms >= PAUSE_MS_MIN  # a demote precedes every planned stop
+        return LastRun(Cause.STOPPED, self._service.unix_ms, self._own_resignation if has_paused else "")
 
     def tick(self, now_ms: int, real_ms: int) -> None:
         """Observe the replica after its tick at `now_ms`. Unlike that time, `real_ms` includes this daemon's stalls."""
@@ -312,8 +313,7 @@ class TimelineRecorder:
             alone_ms=ONGOING_MS if is_alone else 0,
             resumed_after_ms=max(0, service.unix_ms - row.at_ms),
         )
-        if last:
-            self._inquire(row.key, reason, None if row.why == DEMOTED else peer)
+        self._inquire(row.key, reason, None if row.why == DEMOTED else peer)
 
     def _abandoned_nodes(self, epoch: int) -> str:
         """Return the nodes that `foodctl member survive` has given up for this epoch."""
@@ -383,8 +383,9 @@ class TimelineRecorder:
             return None
         node = inquiry.reason.subject
         action = Cause.STOPPED if inquiry.reason.cause == Cause.STOPPED else Cause.MOVED
+        began_s = next((row.began_ms // 1000 for row in self._rows() if row.key == inquiry.key), 0)
         match self._answer[1].get(action, {}).get(node.lower()):
-            case [str(cause), str(detail)]:
+            case [str(cause), str(detail), int(from_s), int(until_s)] if from_s < began_s < until_s:
                 return Reason(cause, node, detail)
         return None
 

@@ -38,13 +38,14 @@ PROVEN_BY: dict[str, tuple[set[str], set[str]]] = {
     Cause.REMOVED: (set(), set()),
     Cause.ABANDONED: (set(), set()),
 }
+FAILURE = re.compile(r"Setting last-failure-\S+\[(\S+)\].* -> (?P<at>\d+)")  # the value is in whole seconds
 # The lines of the logs that show such an event, on the node that they name or else on their own.
 LOGGED = (
     (re.compile(r"the daemon exited"), (Cause.CRASHED,)),
     (re.compile(r"food daemon: stopped$"), (Cause.STOPPED,)),
     (re.compile(r"Peer (\S+) was terminated"), (Cause.FENCED, Cause.NODE_DOWN)),
     (re.compile(r"Requesting local execution of demote operation"), (Cause.MOVED,)),
-    (re.compile(r"Setting last-failure-\S+\[(\S+)\]"), (Cause.RESOURCE_FAILED,)),
+    (FAILURE, (Cause.RESOURCE_FAILED,)),
 )
 DROPS, READMITS, UNDOES = "continuing ALONE", "is a member again", "failed to rejoin in time"  # in food's log
 
@@ -100,7 +101,10 @@ def read_lines(node: str, text: str) -> Iterator[Line]:
         if stamp := re.match(r"\d{4}-\S+", line):
             yield Line(datetime.datetime.fromisoformat(stamp[0]).timestamp(), node, line)
         elif stamp := re.match(r"\w{3} \d\d [\d:.]+", line):
-            yield Line(datetime.datetime.strptime(f"{year} {stamp[0]}", "%Y %b %d %H:%M:%S.%f").timestamp(), node, line)
+            at = datetime.datetime.strptime(f"{year} {stamp[0]}", "%Y %b %d %H:%M:%S.%f").timestamp()
+            if failure := FAILURE.search(line):  # a node that joins logs the old failures again
+                at = min(at, int(failure["at"]) + 1)
+            yield Line(at, node, line)
 
 
 def overlap(first: Span, second: Span) -> float:

@@ -8,7 +8,7 @@ from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, preferenc
 from food.pacemaker.cib import Cib
 from food.pacemaker.demotion import demotion_reasons
 
-NOW_S = 1_000
+BEGAN_S = 1_000  # the pause
 CIB = """<cib><configuration><crm_config/>
 <nodes><node id="1" uname="N1"/><node id="2" uname="n2"/></nodes>
 <resources>
@@ -57,6 +57,7 @@ def restart(node):
         (cib("last-failure-web#start_0", "995"), ("resource_failed", "web")),
         (cib("last-failure-food#monitor_10000", "995"), ("resource_failed", "food")),
         (cib("last-failure-web#start_0", "950"), None),
+        (cib("last-failure-web#start_0", "1050"), None),
         (cib("last-failure-web#start_0", "950", fail_count="INFINITY"), ("resource_failed", "web")),
         (cib("last-failure-web#start_0", "100", fail_count="INFINITY"), None),
         (cib("last-failure-other#start_0", "995"), None),
@@ -69,7 +70,8 @@ def restart(node):
     ],
 )
 def test_the_reason_against_a_node(root, expected):
-    assert demotion_reasons(root, "food", NOW_S)["moved"].get("n1") == expected
+    reason = demotion_reasons(root, "food")["moved"].get("n1")
+    assert (reason[:2] if reason and reason.from_s < BEGAN_S < reason.until_s else None) == expected
 
 
 @pytest.mark.parametrize(
@@ -85,5 +87,5 @@ def test_the_reason_against_a_node(root, expected):
     ],
 )
 def test_only_a_ban_from_running_outranks_a_failure_as_the_reason_for_a_stop(constraint, is_planned):
-    stops = demotion_reasons(cib("last-failure-food#demote_0", "999", constraint), "food", NOW_S)["stopped"]
-    assert stops["n1"] == (("stopped", "") if is_planned else ("resource_failed", "food"))
+    stops = demotion_reasons(cib("last-failure-food#demote_0", "999", constraint), "food")["stopped"]
+    assert stops["n1"][:2] == (("stopped", "") if is_planned else ("resource_failed", "food"))

@@ -22,12 +22,12 @@ def write_store(directory, at_s):
 
 def test_a_stop_is_reported_once(tmp_path):
     assert start(tmp_path) == LastRun()
-    LastRunFile(tmp_path, tmp_path).save(LastRun(Cause.STOPPED, 5_000))
+    LastRunFile(tmp_path, tmp_path).save(LastRun(Cause.STOPPED, 5_000, Cause.MOVED))
     file = LastRunFile(tmp_path, tmp_path)
-    assert file.on_start() == (Cause.STOPPED, 5_000)
+    assert file.on_start() == (Cause.STOPPED, 5_000, Cause.MOVED)
     file.note_outage(0)
     write_store(tmp_path, 7)
-    assert start(tmp_path) == (Cause.CRASHED, 7_000)
+    assert start(tmp_path) == LastRun(Cause.CRASHED, 7_000)
 
 
 def test_an_outage_keeps_its_beginning_through_later_writes_and_starts(tmp_path):
@@ -37,7 +37,7 @@ def test_an_outage_keeps_its_beginning_through_later_writes_and_starts(tmp_path)
     for written_s in (7, 60):
         write_store(tmp_path, written_s)
         (tmp_path / MARKER_FILE).unlink()  # as a boot does
-        assert start(tmp_path) == (Cause.NODE_DOWN, 5_000)
+        assert start(tmp_path) == LastRun(Cause.NODE_DOWN, 5_000)
 
 
 @pytest.mark.parametrize("data", [b"", b"\xff", b"[]", b'{"end": "stopped", "served_at_ms": -1}'])

@@ -16,6 +16,7 @@ from food.core.state.commands import TIMELINE_VERSION
 from food.core.state.deletion import Unprepared
 from food.core.two_nodes.proof import ProcessId
 from food.daemon.timeline.recorder import IDLE_ROWS_MAX
+from food.pacemaker.demotion import Explanation
 
 
 @pytest.fixture(autouse=True)
@@ -166,9 +167,9 @@ def test_saving_a_row_on_a_slow_disk_causes_no_endless_series_of_rows():
     ("reasons", "text"),
     [
         ({}, "Pacemaker demoted n1"),
-        ({"n2": ["standby", ""]}, "Pacemaker demoted n1"),
-        ({"n1": ["requested", ""]}, "an operator moved the primary away from n1"),
-        ({"n1": ["resource_failed", "web"]}, "the resource web failed on n1"),
+        ({"n2": Explanation("standby")}, "Pacemaker demoted n1"),
+        ({"n1": Explanation("requested")}, "an operator moved the primary away from n1"),
+        ({"n1": Explanation("resource_failed", "web")}, "the resource web failed on n1"),
     ],
 )
 def test_a_demote_gets_the_reason_that_pacemaker_shows(reasons, text):
@@ -405,12 +406,14 @@ def offer_role(sim, successor):
 def test_a_move_does_not_explain_a_stop():
     sim = paired()
     timeline = sim.node("n1").health.timeline
-    timeline.on_reasons({"moved": {"n2": ["requested", ""]}, "stopped": {}}, sim.now)
+    timeline.on_reasons({"moved": {"n2": Explanation("requested")}, "stopped": {}}, sim.now)
     sim.node("n2").stop()
     sim.flow()
     sim.run(500)
     assert timeline.start_due_question()
-    timeline.on_reasons({"moved": {"n2": ["requested", ""]}, "stopped": {"n2": ["resource_failed", "food"]}}, sim.now)
+    timeline.on_reasons(
+        {"moved": {"n2": Explanation("requested")}, "stopped": {"n2": Explanation("resource_failed", "food")}}, sim.now
+    )
     sim.run(200)
     assert summary(sim) == [("alone", "n1", "resource_failed", "n2")]
 
@@ -467,3 +470,50 @@ def test_a_successor_that_has_missed_a_primary_does_not_repeat_its_row():
     sim.run(1_500)
     first, second = rows_of(sim.nodes)
     assert (second.cause, second.is_upper_bound) == ("unknown", True) and second.began_ms >= first.resumed_ms
+
+
+def stop_and_start(sim, name):
+    last_run = sim.node(name).health.timeline.stopped_run()
+    sim.node(name).stop()
+    sim.flow()
+    sim.node(name).start()
+    sim.node(name).health.timeline.last_run = last_run
+
+
+@pytest.mark.parametrize(
+    ("stopped", "successor", "after_ms", "expected"),
+    [
+        (["n1"], "n1", 200, ("stopped", "n1")),
+        (["n1"], "n1", 2_000, ("moved", "n1")),
+        (["n1"], "n2", 2_000, ("moved", "n1")),
+        (["n1", "n2", "n3"], "n2", 2_000, ("stopped", "n1 n2 n3")),
+    ],
+)
+def test_a_stop_long_after_a_demote_is_the_cause_only_if_all_nodes_stop(stopped, successor, after_ms, expected):
+    sim = bootstrapped(3)
+    sim.demote("n1")
+    sim.run(after_ms)
+    for name in stopped:
+        stop_and_start(sim, name)
+    sim.run(600)
+    sim.promote(successor)
+    sim.run(200)
+    assert summary(sim) == [("promotion", successor, *expected)]
+
+
+@pytest.mark.parametrize(("failed_s", "cause"), [(0, "resource_failed"), (-30, "stopped"), (30, "stopped")])
+def test_a_restarted_primary_learns_of_a_failure_at_the_beginning_of_the_pause(clock_errors_ms, failed_s, cause):
+    sim = bootstrapped(1)
+    clock_errors_ms["n1"] = 100_000
+    sim.run(200)
+    failed_s += 100 + sim.now // 1000
+    stop_and_start(sim, "n1")
+    sim.run(40_000)
+    sim.promote("n1")
+    sim.run(200)
+    timeline = sim.node("n1").health.timeline
+    assert timeline.start_due_question()
+    failure = Explanation("resource_failed", "food", failed_s - 10, failed_s + 10)
+    timeline.on_reasons({"stopped": {"n1": failure}}, sim.node("n1").now)
+    sim.run(200)
+    assert summary(sim) == [("promotion", "n1", cause, "n1")]
