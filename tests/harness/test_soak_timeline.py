@@ -4,6 +4,8 @@ import datetime
 
 import pytest
 from cluster.nemesis.timeline import Judge, Line, Period, Row, read_lines
+from support.etcd_history import Call, Error
+from support.etcd_model import Delete, Put, Range, Result, Txn
 
 WRITES = [(tenths / 10, tenths / 10 + 0.01) for tenths in (*range(100), *range(130, 300))]  # none from 10 to 13 s
 LINES = [Line(12.9, "n2", "continuing ALONE without n1"), Line(20.0, "n2", "n1 is a member again")]
@@ -68,3 +70,18 @@ def test_a_failure_that_is_logged_again_keeps_its_time():
     prefix = f"{now:%b %d %H:%M:%S}.000 n2 pacemaker-attrd notice: Setting last-failure-food#monitor_0[n1]:"
     (line,) = read_lines("n2", f"{prefix} (unset) -> {failed_s}\n{prefix} {failed_s} -> (unset)")
     assert line.at == failed_s + 1
+
+
+@pytest.mark.parametrize(
+    ("request_", "outcome", "has_written"),
+    [
+        (Put(b"k"), Result(2), True),
+        (Put(b"k"), Error(14, "unavailable"), False),
+        (Delete(b"k"), Result(2), False),
+        (Delete(b"k"), Result(2, total=1), True),
+        (Txn(success=[Put(b"k")], failure=[Range(b"k")]), Result(2, succeeded=True, results=(Result(2),)), True),
+        (Txn(success=[Put(b"k")], failure=[Range(b"k")]), Result(2, results=(Result(2, total=1),)), False),
+    ],
+)
+def test_only_an_etcd_call_that_has_changed_a_key_ends_a_pause(request_, outcome, has_written):
+    assert Call(request_, "n1", 0.0, 1.0, outcome).has_written == has_written

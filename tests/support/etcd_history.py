@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from support.etcd_model import Op, Result
+from support.etcd_model import Delete, Op, Put, Result, Txn
 
 from food.gateway.proto import errors
 from food.gateway.proto.messages import Message
@@ -58,6 +58,11 @@ class Call(NamedTuple):
         return isinstance(self.outcome, Result)
 
     @property
+    def has_written(self) -> bool:
+        """Whether the answer shows that the call has changed a key."""
+        return isinstance(self.outcome, Result) and _has_written(self.request, self.outcome)
+
+    @property
     def is_unknown(self) -> bool:
         """Whether the call may or may not have taken effect: it timed out, or gRPC itself reported the error."""
         if self.succeeded or self.outcome in NOT_EXECUTED:
@@ -68,6 +73,12 @@ class Call(NamedTuple):
     def is_answered(self) -> bool:
         """Whether the outcome depends only on the store's contents, so that the model must have the same."""
         return not self.is_unknown and self.outcome not in NOT_EXECUTED
+
+
+def _has_written(request: Request, result: Result) -> bool:
+    if isinstance(request, Txn):
+        return any(map(_has_written, request.success if result.succeeded else request.failure, result.results))
+    return isinstance(request, Put) or (isinstance(request, Delete) and result.total > 0)
 
 
 class Watched(NamedTuple):

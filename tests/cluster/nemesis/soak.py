@@ -138,6 +138,7 @@ class Soak:
         self.stop = False  # if set, the present round is the last
         self.keep_going = False  # after a broken promise, if the cluster has recovered
         self._samples: list[service.Sample] = []  # of this round
+        self._etcd_writes: list[timeline.Span] = []  # the acknowledged ones, in monotonic time
         self._rows: dict[tuple[int, int], timeline.Row] = {}  # of `foodctl history`, which keeps only the last ones
         self._logs = [Tail(cluster.lab.path(node, FOOD_LOG), end=True) for node in cluster.hosts]
 
@@ -559,6 +560,7 @@ class Soak:
         offset = time.time() - time.monotonic()
         changes = [*found.writes, *(touch for touch in found.touches if touch.changes)]
         writes = [(one.start + offset, one.end + offset) for one in changes if one.outcome == "ack"]
+        writes += [(start + offset, end + offset) for start, end in self._etcd_writes]
         lines: list[timeline.Line] = []
         for node, log in product(self.cluster.hosts, (FOOD_LOG, PACEMAKER_LOG)):
             lines += timeline.read_lines(node, self.cluster.lab.path(node, log).read_text(errors="replace"))
@@ -571,6 +573,7 @@ class Soak:
     def _check_etcd(self, history: EtcdHistory) -> None:
         rounds = self.report.rounds
         self.report.etcd = judge(history, [(one.at, one.at + one.took_s) for one in rounds if one.has_lost_history])
+        self._etcd_writes = [(call.start, call.end) for call in history.calls if call.has_written]
         unanswered = [call for call in history.calls if not call.is_answered and not call.has_short_deadline]
         for done in rounds:
             failed = [call for call in unanswered if done.at < call.start and call.end < done.at + done.took_s]
