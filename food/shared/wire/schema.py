@@ -40,6 +40,9 @@ def wire(path: str, parse: Callable[[Any], T], if_empty: IfEmpty = IfEmpty.KEEP)
     """
     *parents, key = path.split(".")
     metadata = {"wire": _Field(parents, key, parse, if_empty)}
+    default = parse(None)
+    if type(default) in SCALARS or default == ():  # instances may share it, which saves two calls for each field
+        return dataclasses.field(default=default, metadata=metadata)
     return dataclasses.field(default_factory=lambda: parse(None), metadata=metadata)
 
 
@@ -84,11 +87,13 @@ def to_wire(record: object) -> dict[str, Any]:
 def _plain(value: Any) -> Any:
     if type(value) in SCALARS:
         return value
+    if isinstance(value, (list, tuple)):  # first, because the test for a Mapping is slow
+        return [*map(_plain, value)]
     if isinstance(value, Enum):
         return str(value)
     if isinstance(value, Mapping):
         return {key: _plain(item) for key, item in value.items()}
-    return [*map(_plain, value)] if isinstance(value, list | tuple) else to_wire(value)
+    return to_wire(value)
 
 
 # --- Parsers ---
