@@ -17,8 +17,8 @@ from functools import lru_cache, partial
 from typing import Any
 
 from food.etcd_snapshot.records import varint
-from food.gateway.proto.key_values import KeyValues, LongList
-from food.shared.wire.queries import Row
+from food.gateway.proto.key_values import KeyValues, LongList, encode_key_values, to_json_key_value
+from food.shared.wire.queries import ROW_KEY, ROW_REVISION, ROW_VALUE, Row
 
 Message = dict[str, Any]
 
@@ -376,8 +376,8 @@ def encode_get(header: Message, rows: list[Row]) -> bytes:
     packed = _header(**header)
     if not rows:
         return b"\x0a%c%b" % (len(packed), packed)
-    prefix, key_value = KeyValues(rows).encoded(b"\x12")
-    return b"\x0a%c%b%b%b\x20\x01" % (len(packed), packed, prefix, key_value)
+    (key_value,) = encode_key_values(rows)
+    return b"\x0a%c%b\x12%b%b\x20\x01" % (len(packed), packed, _varint(len(key_value)), key_value)
 
 
 def encode_header(header: Message) -> bytes:
@@ -391,14 +391,16 @@ def encode_event(row: Row, previous: Row | None) -> bytes:
 
     The bytes equal those from the generic encoder. This is special-cased for speed: every watched write needs it.
     """
-    key, value, revision, *_ = row
-    if value is None:
-        deleted = b"\x0a%b%b\x18%b" % (_varint(len(key)), key, _varint(revision))
+    if row[ROW_VALUE] is None:
+        key = row[ROW_KEY]
+        deleted = b"\x0a%b%b\x18%b" % (_varint(len(key)), key, _varint(row[ROW_REVISION]))
         parts = [b"\x08\x01\x12", _varint(len(deleted)), deleted]
     else:
-        parts = KeyValues([row]).encoded(b"\x12")
+        (written,) = encode_key_values([row])
+        parts = [b"\x12", _varint(len(written)), written]
     if previous:
-        parts += KeyValues([previous]).encoded(b"\x1a")
+        (before,) = encode_key_values([previous])
+        parts += b"\x1a", _varint(len(before)), before
     return b"".join((b"\x5a", _varint(sum(map(len, parts))), *parts))
 
 
@@ -412,7 +414,8 @@ def encode(schema: Schema, message: Message) -> bytes:
 def _encode(schema: Schema, message: Message, parts: list[bytes]) -> int:
     """Append the encoding of a message to `parts`, and return its size.
 
-    Nested messages are not joined, because that would copy their data once for each level.
+    Nested messages are not joined, because that would copy their data once for each level. An object that repeats the
+    one before it in a list is encoded only once: the writes of a transaction mostly have the same response.
     """
     size = 0
     by_name = schema.by_name
@@ -432,12 +435,20 @@ def _encode(schema: Schema, message: Message, parts: list[bytes]) -> int:
             header = _header(**value)
             encoded = field.tag + SMALL[len(header)] + header
         elif field.schema:
+            previous = None
+            at = end = one_size = 0  # of the parts of `previous`
             for one in value if field.repeated else (value,):
-                at = len(parts)
-                parts.append(b"")  # for the tag and the length, which is not known yet
-                inner_size = _encode(field.schema, one, parts)
-                parts[at] = prefix = field.tag + _varint(inner_size)
-                size += len(prefix) + inner_size
+                if one is previous:
+                    parts += parts[at:end]
+                else:
+                    previous = one
+                    at = len(parts)
+                    parts.append(b"")  # for the tag and the length, which is not known yet
+                    one_size = _encode(field.schema, one, parts)
+                    parts[at] = prefix = field.tag + _varint(one_size)
+                    one_size += len(prefix)
+                    end = len(parts)
+                size += one_size
             continue
         else:
             encoded = _encode_scalars(field, value if field.repeated else (value,))
@@ -546,9 +557,41 @@ def to_json(schema: Schema, message: Message) -> Message:
     """Convert a message to a JSON-serializable dict, omitting default values."""
     found: Message = {}
     for name, value in message.items():
-        if value or type(value) is dict:
-            field = schema.by_name[name]
-            found[name] = [*map(field.shape, value)] if field.repeated else field.shape(value)
+        kind = type(value)
+        if kind is not dict and not value:
+            continue
+        field = schema.by_name[name]
+        if not field.repeated:
+            found[name] = field.shape(value)
+        elif kind is KeyValues or kind is LongList:
+            found[name] = value.to_json()
+        else:
+            found[name] = _list_to_json(field, value)
+    return found
+
+
+def _list_to_json(field: Field, values: Iterable[Any]) -> list[Any]:
+    """Convert a repeated field's values. As in `_encode`, a value that repeats the one before is converted once."""
+    found = []
+    previous = converted = None
+    for value in values:
+        if value is not previous:
+            previous = value
+            converted = field.shape(value)
+        found.append(converted)
+    return found
+
+
+def event_to_json(row: Row, previous: Row | None) -> Message:
+    """Return what `to_json` makes of a watch event, but faster. A row without a value stands for a deletion."""
+    found: Message
+    if row[ROW_VALUE] is None:
+        key = b2a_base64(row[ROW_KEY], newline=False).decode()
+        found = {"type": "DELETE", "kv": {"key": key, "mod_revision": str(row[ROW_REVISION])}}
+    else:
+        found = {"kv": to_json_key_value(row)}
+    if previous:
+        found["prev_kv"] = to_json_key_value(previous)
     return found
 
 

@@ -128,6 +128,20 @@ async def test_puts_before_a_range_do_not_multiply_its_cost(services, state):
     assert compared.call_count < 4 * 400
 
 
+@served
+async def test_equal_responses_of_a_transaction_are_encoded_once(services, state):
+    keys = await fill(state, 40)
+    puts = [{"request_put": {"key": key, "prev_kv": key == keys[10]}} for key in keys[:20]]
+    deletions = [{"request_delete_range": {"key": key}} for key in (*keys[20:], b"absent")]
+    response, schema = await services.kv.txn(txn(*puts, *deletions)), SCHEMAS["TxnResponse"]
+    unshared = response | {"responses": [{**one} for one in response["responses"]]}
+    assert encode(schema, response) == encode(schema, unshared)
+    assert messages.to_json(schema, response) == messages.to_json(schema, unshared)
+    with mock.patch.object(messages, "_encode", wraps=messages._encode) as encoder:
+        encode(schema, response)
+    assert encoder.call_count < 15
+
+
 def test_merged_ranges_contain_the_same_keys_and_do_not_overlap():
     r, keys = random.Random(SEED), [bytes([number]) for number in range(1, 12)]
     for _ in range(500):

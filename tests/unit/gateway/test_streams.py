@@ -85,10 +85,10 @@ def watch_count(services):
 
 
 def test_a_large_value_is_encoded_once_and_sent_in_time_slices_as_each_client_reads(monkeypatch):
-    clock, encodings, to_json = count(), [], events.to_json
+    clock, encodings, to_json = count(), [], events.event_to_json
     monkeypatch.setattr(scheduler, "monotonic", lambda: next(clock))  # each look at the clock uses up time
     monkeypatch.setattr(scheduler, "SLICE_S", 5)
-    monkeypatch.setattr(events, "to_json", lambda schema, one: encodings.append(schema) or to_json(schema, one))
+    monkeypatch.setattr(events, "event_to_json", lambda *rows: encodings.append(rows) or to_json(*rows))
 
     @served
     async def test(services, state):
@@ -103,7 +103,7 @@ def test_a_large_value_is_encoded_once_and_sent_in_time_slices_as_each_client_re
         *_, size, line, _ = readers[0].sent.split(b"\r\n")
         assert int(size, 16) == len(line), "a response is one chunk"
         assert b64decode(json.loads(line)["result"]["events"][0]["kv"]["value"]) == VALUE
-        assert encodings.count(events.EVENT) == 1
+        assert len(encodings) == 1
         await until(lambda: len(stopped.sent) > PIECE_BYTES_MAX)
         await run_ready_tasks()
         assert len(stopped.sent) < 2 * PIECE_BYTES_MAX and services.stream_memory.live.bytes < 3 * len(VALUE)

@@ -38,7 +38,7 @@ def test_pages_of_columns_are_encoded_as_their_rows_are():
             quick.encode_new_pages()
             quick.pages.append(to_columns(rows))
         assert len(quick) == len(plain) and encode(RANGE, {"kvs": quick}) == encode(RANGE, {"kvs": [*plain]})
-        assert to_json(RANGE, {"kvs": quick}) == to_json(RANGE, {"kvs": plain}) and len(quick) == len(plain)
+        assert to_json(RANGE, {"kvs": quick}) == to_json(RANGE, {"kvs": [*plain]}) and len(quick) == len(plain)
 
 
 def test_rows_are_encoded_alike_when_the_cache_of_numbers_overflows(monkeypatch):
@@ -49,7 +49,7 @@ def test_rows_are_encoded_alike_when_the_cache_of_numbers_overflows(monkeypatch)
 
 
 def test_rows_are_encoded_alike_when_they_are_joined_in_several_steps(monkeypatch):
-    monkeypatch.setattr(key_values, "PARTS_MAX", 4)
+    monkeypatch.setattr(key_values, "ROWS_PER_JOIN", 2)
     r = Random(SEED)
     for count in range(8):
         rows = KeyValues([some_row(r) for _ in range(count)])

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from food.gateway.proto.messages import encode, to_json
+from food.gateway.proto.messages import SCHEMAS, encode, event_to_json, to_json
 from food.gateway.services.watch.events import RESPONSE, Event, EventsResponse, Header
 
 SMALL, LARGE = [b"k", b"", 2, 2, 1, 0], [b"k" * 200, bytes(20_000), 2**62, 5, 300, -7]
@@ -16,6 +16,7 @@ def test_an_event_is_encoded_as_the_generic_encoder_would(row, previous):
     header, events = {"revision": 7}, [Event(row, previous)]
     expected = encode(RESPONSE, {"header": header, "watch_id": 3, "events": events})
     assert EventsResponse(header=Header(header), watch_id=3, events=events).protobuf() == expected
+    assert json.dumps(event_to_json(row, previous)) == json.dumps(to_json(SCHEMAS["Event"], events[0]))
 
 
 @pytest.mark.parametrize("rows", [[SMALL], [LARGE, SMALL, [b"k", None, 2]]], ids=["one", "three"])
