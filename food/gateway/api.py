@@ -99,7 +99,8 @@ def _count_keys(response: Message) -> int:
     """Return the number of keys in a response, including those in its nested responses."""
     count = len(response.get("kvs") or response.get("prev_kvs") or ())
     for op in response.get("responses", ()):
-        count += sum(map(_count_keys, op.values()))
+        if "response_put" not in op:
+            count += sum(map(_count_keys, op.values()))
     return count
 
 
@@ -200,7 +201,12 @@ class Api:
             "Election/Resign election/resign ResignRequest HeaderOnly": locks.resign,
         }
         fast = services.fast_path
-        starts: dict[str, Start] = {"KV/Range": fast.range, "KV/Put": fast.put, "KV/Txn": fast.txn}
+        starts: dict[str, Start] = {
+            "KV/Range": fast.range,
+            "KV/Put": fast.put,
+            "KV/DeleteRange": fast.delete_range,
+            "KV/Txn": fast.txn,
+        }
 
         def make_method(line: str, handler: Handler) -> Method:
             name, _, request, response = line.split()

@@ -70,7 +70,7 @@ _OPENS, _CLOSES = frame(HEADERS, END_HEADERS, 0, RESPONSE)[:5], frame(HEADERS, E
 
 
 class FastPathCall:
-    """A simple gRPC call (a get or a put) that runs by callbacks, without an asyncio task, for speed.
+    """A simple gRPC call (a get, a put or a deletion) that runs by callbacks, without an asyncio task, for speed.
 
     It takes the task's place in the stream, so that the call can be canceled.
     """
@@ -228,7 +228,7 @@ class GrpcCalls:
     # --- Calls without a task: fast_path.py ---
 
     def _start_fast_path(self, stream: Stream, sent: bytes) -> bool:
-        """Try to start a simple get or put without an asyncio task, and return whether it was started.
+        """Try to start a simple call without an asyncio task, and return whether it was started.
 
         `sent` is the length-prefixed request message. After False, the caller must run the call in a task.
         """

@@ -5,8 +5,10 @@ import time
 from unittest import mock
 
 from support.http2_wire import Wire, run_ready_tasks
+from support.virtual_time import until
 from unit.gateway.state_daemons import StateDaemons, message, served
 
+from food.client.retry import KEY_BYTES_MAX
 from food.gateway.api import Api
 from food.gateway.backend import batched_gets as gets
 from food.gateway.backend import daemons
@@ -87,6 +89,29 @@ async def test_failed_update_returns_key_and_inherits_no_context(services, state
     found = decode(SCHEMAS["TxnResponse"], (await wire.answer())["body"], 5)
     assert not found["succeeded"] and found["responses"][0]["response_range"]["kvs"][0]["value"] == b"old"
     assert patient == [True, False]
+
+
+@served
+async def test_a_put_with_a_lease_needs_a_task_only_if_this_node_could_own_the_lease(services, state):
+    await state.write("grant", 7, 60_000)
+    request, responses = message("PutRequest", key=b"k", lease=7), []
+    assert services.fast_path.put(request, b"", responses.append)
+    await until(lambda: responses)
+    assert state.state.leases[7].keys == {b"k"}
+    assert decode(SCHEMAS["PutResponse"], responses[0])["header"]["revision"] == state.state.revision
+    state.boot_token = lambda: b"boot"
+    assert services.fast_path.put(request, b"", responses.append) is None
+
+
+@served
+async def test_the_deletion_of_one_key_needs_no_task_unless_the_key_is_too_long(services, state):
+    revision, responses = await state.write("put", b"k", b""), []
+    for _ in range(2):
+        assert services.fast_path.delete_range(message("DeleteRangeRequest", key=b"k"), b"", responses.append)
+    await until(lambda: len(responses) == 2)
+    assert [(one["deleted"], one["header"]["revision"]) for one in responses] == [(1, revision + 1), (0, revision + 1)]
+    too_long = message("DeleteRangeRequest", key=bytes(KEY_BYTES_MAX + 1))
+    assert services.fast_path.delete_range(too_long, b"", responses.append) is None
 
 
 def test_get_response_is_encoded_like_any_range_response():
