@@ -21,12 +21,12 @@ from food.client.retry import Request, Requester, parse_reply
 from food.gateway.backend.subscription import Subscription
 from food.shared.wire import credentials
 from food.shared.wire.codec import PACKETS_MAX, REPLY_PACKET_BYTES_MAX
-from food.shared.wire.queries import SUBSCRIPTION_REPLIES_MAX, WATCH_START, WITHOUT_KEYS
+from food.shared.wire.queries import CURRENT_REVISION, SUBSCRIPTION_REPLIES_MAX, WATCH_START, WITHOUT_KEYS
 
 BUSY_S = 0.1  # how long to use ZeroMQ after more than PACKETS_MAX requests overlapped: its batches are then faster
 CONNECT_EVERY_S = 1.0  # while the daemon restarts, nothing listens on the socket
 COMMAND_BYTES_MAX = 16 * 1024
-SMALL_OPS = ("renew", "revoke", "may", "brief", "short_gets")  # their arguments and their replies are always short
+SMALL_OPS = ("grant", "renew", "revoke", "may", "brief", "short_gets")  # their arguments and replies are always short
 
 
 def _fits_packet(requester: Requester, request: Request) -> bool:
@@ -36,7 +36,9 @@ def _fits_packet(requester: Requester, request: Request) -> bool:
     if request.kind == "w" and request.op in ("put", "txn"):
         is_short = requester.call is not None and len(requester.call.body) <= COMMAND_BYTES_MAX
         return is_short and (request.op == "put" or not _has_get(request.args))
-    return request.op in SMALL_OPS or (request.op == "lease" and WITHOUT_KEYS in request.args)
+    if request.op == "lease":
+        return WITHOUT_KEYS in request.args
+    return request.op in SMALL_OPS or (request.op, request.args) == CURRENT_REVISION
 
 
 def _has_get(txn: Sequence[Any]) -> bool:

@@ -4,6 +4,7 @@ import asyncio
 import signal
 import socket
 from contextlib import ExitStack, aclosing
+from operator import attrgetter
 
 import pytest
 from support.daemons import serving
@@ -28,7 +29,7 @@ from food.gateway.backend.identity import Identity
 from food.gateway.services.kv import BOUND_BYTES_MAX
 from food.shared.wire import credentials
 from food.shared.wire.codec import PACKET_BYTES_MAX, PACKETS_MAX, pack
-from food.shared.wire.queries import SHORT_GETS_MAX, WATCH_START, WITHOUT_KEYS
+from food.shared.wire.queries import CURRENT_REVISION, SHORT_GETS_MAX, WATCH_START, WITHOUT_KEYS, BriefStatus
 
 
 @pytest.fixture(scope="module")
@@ -108,6 +109,9 @@ async def test_the_type_of_a_request_decides_whether_it_takes_the_socket(cluster
     put, get = ["put", b"k", pack("get"), 0], ["get", b"k"]
     for kind, op, args, is_small in (
         ("r", "renew", (7,), True),
+        ("w", "grant", (9, 600_000), True),
+        ("r", *CURRENT_REVISION, True),
+        ("r", "rows", (b"k", b"l", 1, True, 0), False),
         ("e", "", WATCH_START, True),
         ("w", "txn", ([], [put], []), True),
         ("w", "txn", ([], [put], [["txn", [], [], [get]]]), False),
@@ -135,13 +139,16 @@ async def test_a_lease_can_be_read_without_its_keys(cluster, way):
 
 @pytest.mark.parametrize("node", ["n1", "n2"])
 def test_the_brief_status_agrees_with_the_whole(cluster, node, monkeypatch):
+    get_figures = attrgetter("last", "size_bytes", "quota_bytes", "full", "no_space")
+
     async def play():
         real = daemons.Daemons([cluster[node].socket_path])
         identity = Identity(real)
         async with aclosing(real._channels), asyncio.timeout(HANG_TIMEOUT_S):
             while True:  # until neither a write nor a poll of the peers comes between them
                 await identity.refresh()
-                if identity.status.last and await identity._updated_status() == identity.status:
+                status, brief = await identity._fresh_status()
+                if status.last and type(brief) is BriefStatus and get_figures(brief) == get_figures(status):
                     return
 
     monkeypatch.setattr(daemons, "FastChannel", Watched)
