@@ -155,11 +155,10 @@ def test_the_other_node_mails_what_a_lost_node_could_not(pair, mailbox):
     pair.wait(lambda: survivor in refusing_nodes(), "a failed mail on the other node")
     pair.sh(survivor, f"rm {BROKEN}")
     mailbox.wait(f"{sender} is lost")
-    faults = [one for one in headlines(mailbox.take()) if "primary" not in one and "mail" not in one]
-    assert faults == [f"food failed on {survivor}", f"{sender} is lost"]
-    pair.boot(sender)
+    pair.boot(sender)  # while a member is out, the alert waits five minutes before it calls the mailer repaired
     mailbox.wait(BACK)
-    assert [one for one in headlines(mailbox.take()) if "mail" not in one] == [BACK]
+    faults = [one for one in headlines(mailbox.take()) if "primary" not in one and "mail" not in one]
+    assert faults == [BACK, f"food failed on {survivor}", f"{sender} is lost"]
 
 
 def test_a_stop_of_the_whole_cluster_is_not_mailed(pair, mailbox):
