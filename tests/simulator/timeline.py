@@ -28,6 +28,7 @@ def recording() -> Iterator[dict[str, int]]:
     """
     clock_errors_ms: dict[str, int] = {}
     run_iteration = Node.run_iteration
+    finish_iteration = Node._finish_iteration
     tick = Replica.tick
     running: list[Node] = []
 
@@ -35,13 +36,26 @@ def recording() -> Iterator[dict[str, int]]:
         running[:] = [node]
         run_iteration(node)
 
+    def set_wall_clock(node: Node) -> None:
+        error_ms = clock_errors_ms.get(node.name, 0)
+        node.running.primary_tracker.wall_clock_offset_ms = node.sim.now - node.now + error_ms
+
+    def record_and_finish(node: Node) -> None:
+        set_wall_clock(node)
+        node.health.timeline.note_commit(node.now, node.sim.now)
+        finish_iteration(node)
+
     def tick_and_record(replica: Replica, now_ms: int) -> None:
         (node,) = running
-        replica.primary_tracker.wall_clock_offset_ms = node.sim.now - now_ms + clock_errors_ms.get(node.name, 0)
+        set_wall_clock(node)
         tick(replica, now_ms)
         node.health.timeline.tick(now_ms, node.sim.now)
 
-    with patch.object(Node, "run_iteration", iterate), patch.object(Replica, "tick", tick_and_record):
+    with (
+        patch.object(Node, "run_iteration", iterate),
+        patch.object(Node, "_finish_iteration", record_and_finish),
+        patch.object(Replica, "tick", tick_and_record),
+    ):
         yield clock_errors_ms
 
 

@@ -35,6 +35,7 @@ from food.shared.wire.roles import DEMOTED, Role
 IDLE_PAUSES_APART_MS = 60_000
 IDLE_ROWS_MAX = 3
 OUTAGE_MS_MIN = 2_000
+COMMIT_PRECISION_MS = 50  # a commit this soon after the last service need not be timed
 ANSWER_MS_MAX = 10_000  # what Pacemaker shows this long before or after a row does not explain that row
 DEMOTIONS = (Cause.MOVED, Cause.UNFIT)
 REVISABLE = (*DEMOTIONS, Cause.SILENT, Cause.STOPPED)
@@ -134,6 +135,34 @@ class TimelineRecorder:
 
     def tick(self, now_ms: int, real_ms: int) -> None:
         """Observe the replica after its tick at `now_ms`. Unlike that time, `real_ms` includes this daemon's stalls."""
+        self._observe(now_ms, real_ms)
+        primary = self._replica.primary
+        if primary is None:
+            self._unwritten.clear()
+            self._unapplied.clear()
+            self._inquiries.clear()
+            return
+        if self._inquiries:
+            self._inquiries = [pending for one in self._inquiries if (pending := self._pursue(one))]
+        if self._unwritten:
+            self._append_rows(primary)
+
+    def note_commit(self, now_ms: int, real_ms: int) -> None:
+        """Time the commit, if any, of an iteration without a tick. This does not change the replica.
+
+        A slow save may come before the next tick, which would take the commit for a sign that writes are served then.
+        """
+        if self._local.commit == self._commit or not self._replica.primary:
+            return
+        last = self._service
+        if last and not last.primary and real_ms - last.real_ms < COMMIT_PRECISION_MS:
+            self._commit = self._local.commit
+        else:
+            self._observe(now_ms, real_ms)
+
+    # --- When writes were possible ---
+
+    def _observe(self, now_ms: int, real_ms: int) -> None:
         if self._service:
             self._wait.on_tick_gap(real_ms - self._real_ms, is_applying=self._local.has_entries_to_apply)
         self._now_ms = now_ms
@@ -149,17 +178,6 @@ class TimelineRecorder:
             self._wait = Wait(service.core_ms)
         else:
             self._wait.observe(self._replica, now_ms)
-        if primary is None:
-            self._unwritten.clear()
-            self._unapplied.clear()
-            self._inquiries.clear()
-            return
-        if self._inquiries:
-            self._inquiries = [pending for one in self._inquiries if (pending := self._pursue(one))]
-        if self._unwritten:
-            self._append_rows(primary)
-
-    # --- When writes were possible ---
 
     def _own_service(self, primary: Primary) -> Service | None:
         local = self._local
@@ -169,7 +187,9 @@ class TimelineRecorder:
             return None  # the epoch began with a membership, and its promotion is not applied yet
         if local.members_pending and len(local.voters) == 1:
             return None  # the pause and the time on one disk share a row
-        if local.commit == self._commit and (primary.pending or local.members_pending):
+        if local.commit != self._commit:  # on a slow disk, the peers may have acknowledged it long ago
+            return self._service_at(self._now_ms, primary.epoch.number, None)
+        if primary.pending or local.members_pending:
             return None
         return self._service_at(primary.quorum_contact_ms(self._now_ms), primary.epoch.number, None)
 

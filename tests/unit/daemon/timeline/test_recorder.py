@@ -517,3 +517,19 @@ def test_a_restarted_primary_learns_of_a_failure_at_the_beginning_of_the_pause(c
     timeline.on_reasons({"stopped": {"n1": failure}}, sim.node("n1").now)
     sim.run(200)
     assert summary(sim) == [("promotion", "n1", cause, "n1")]
+
+
+@pytest.mark.parametrize("commit_after_ms", [10, 200])
+def test_a_commit_between_ticks_does_not_split_the_pause_that_follows(commit_after_ms):
+    sim = paired()
+    sim.propose("n1", b"first")
+    sim.tick(ms=commit_after_ms)
+    sim.flow()
+    assert sim.write_status(b"first") == 0
+    sim.now += 800  # a slow save
+    sim.propose("n1", b"second")
+    sim.now += 800
+    sim.flow()
+    sim.run(200)
+    (row,) = rows_of(sim.nodes)
+    assert row.cause == "stalled" and 1_600 <= row.pause_ms <= 1_650
