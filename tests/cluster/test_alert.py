@@ -189,5 +189,7 @@ def test_a_mail_that_is_due_while_corosync_awaits_a_lost_node_is_sent_once(pair,
     pair.lab.kill(other(pair, sender))
     pair.sh(sender, f"rm {BROKEN}")
     mailbox.wait("is lost")
+    pair.boot(other(pair, sender))  # the alert runs until it has mailed the mailer's repair
+    mailbox.wait(BACK)
     subjects = mailbox.take()
     assert any("is primary" in subject for subject in subjects) and len(subjects) == len({*subjects})
