@@ -14,7 +14,7 @@ from food.shared.security.encryption_keys import derive
 
 PORT = 19_910
 KEYS = derive(bytes(range(32)), "food", "/key")
-BACKUP, PRIMARY = "127.0.2.11", "127.0.2.12"
+BACKUP, PRIMARY, NOBODY = "127.0.2.11", "127.0.2.12", "127.0.2.13"
 WARNING = Code.NO_NEW_CONNECTIONS(primary="n1")
 WARNED_MS = (FAILURES_MAX + 1) * INTERVAL_MS
 
@@ -30,16 +30,16 @@ def fail_until_warned(probe):
 
 
 @pytest.mark.parametrize("keys", [KEYS, None], ids=["encrypted", "plaintext"])
-def test_three_failures_warn_and_one_success_ends_that_without_a_refusal(run_dir, keys, monkeypatch):
-    monkeypatch.setattr("food.daemon.net.transport.SPARE_RECONNECT_MS", 10)
+def test_three_failures_warn_and_one_success_ends_that_without_a_refusal(run_dir, keys):
     with opened(BACKUP, run_dir / "backup", keys) as backup:
-        backup.set_peers({"n1": PRIMARY})
+        backup.set_peers({"n1": NOBODY})  # ZeroMQ closes a socket in the background, and may still connect it
         fail_until_warned(probe := ConnectionProbe(backup))
         with opened(PRIMARY, run_dir / "primary", keys) as primary:
+            backup.set_peers({"n1": PRIMARY})
 
             def is_cleared():
                 primary.wait(0)
-                return not probe.poll("n1", WARNED_MS)  # at a later time, another probe would begin, and stay open
+                return not probe.poll("n1", WARNED_MS + INTERVAL_MS)
 
             eventually("a probe succeeds", is_cleared)
             eventually("the probe is closed", lambda: [primary.wait(0)] and not primary.client_count)
