@@ -37,6 +37,7 @@ IDLE_ROWS_MAX = 3
 OUTAGE_MS_MIN = 2_000
 COMMIT_PRECISION_MS = 50  # a commit this soon after the last service need not be timed
 ANSWER_MS_MAX = 10_000  # what Pacemaker shows this long before or after a row does not explain that row
+ASK_AGAIN_MS = 3_500  # on a busy node, a question to Pacemaker can time out
 DEMOTIONS = (Cause.MOVED, Cause.UNFIT)
 REVISABLE = (*DEMOTIONS, Cause.SILENT, Cause.STOPPED)
 
@@ -52,6 +53,14 @@ class Service(NamedTuple):
     epoch: int
     primary: Peer | None  # with its last reply; None if it was this node
     was_promoted: bool  # this node, at some time while it served in this epoch
+
+
+class Stall(NamedTuple):
+    """A time in which this daemon has read no messages."""
+
+    began_core_ms: int = 0
+    began_real_ms: int = 0
+    ended_core_ms: int = 0
 
 
 class Inquiry(NamedTuple):
@@ -73,6 +82,7 @@ class TimelineRecorder:
         self._commit = replica.local.commit
         self._service: Service | None = None
         self._wait = Wait(0)
+        self._stall = Stall()  # the latest
         self._unfit_code = ""  # from the last reply of the primary that this node has followed
         self._members = replica.local.committed_members
         self._removed: list[Peer] | None = None  # set from a change to one member until that has its row
@@ -88,6 +98,7 @@ class TimelineRecorder:
         self._idle_pauses_ms: list[int] = []  # the pauses of the current series that have a row
         self._inquiries: list[Inquiry] = []
         self._is_question_due = False
+        self._asked_ms = 0
         self._answer: tuple[int, Reasons] | None = None  # with its time
         self._attribute: tuple[object, str] = (None, "")  # the history, and its text
 
@@ -165,6 +176,8 @@ class TimelineRecorder:
     def _observe(self, now_ms: int, real_ms: int) -> None:
         if self._service:
             self._wait.on_tick_gap(real_ms - self._real_ms, is_applying=self._local.has_entries_to_apply)
+            if real_ms - self._real_ms >= causes.STALL_MS:
+                self._stall = Stall(self._now_ms, self._real_ms, now_ms)
         self._now_ms = now_ms
         self._real_ms = real_ms
         self._track_members()
@@ -214,7 +227,12 @@ class TimelineRecorder:
             return None
         if self._commit == self._local.commit < self._local.log.last.index:
             return None  # a primary that cannot commit still sends heartbeats
-        return self._service_at(backup.received_ms, backup.epoch.number, peer)
+        service = self._service_at(backup.received_ms, backup.epoch.number, peer)
+        stall = self._stall
+        if peer.polled_ms < stall.ended_core_ms <= backup.received_ms:  # the messages may have waited all that time
+            unix_ms = self._unix_ms - (self._real_ms - stall.began_real_ms)
+            return service._replace(core_ms=stall.began_core_ms, real_ms=stall.began_real_ms, unix_ms=unix_ms)
+        return service
 
     def _has_served(self, epoch: Epoch) -> bool:
         """Return whether the epoch's primary has completed its promotion's row, which it does when it first serves."""
@@ -395,6 +413,9 @@ class TimelineRecorder:
         if shown := self._pacemakers_reason(inquiry):
             self._set_reason(inquiry, shown)
             return None
+        is_answered = self._answer is not None and self._answer[0] >= inquiry.since_ms
+        if not is_answered and self._now_ms - self._asked_ms >= ASK_AGAIN_MS:
+            self._is_question_due = True
         return inquiry if waited_ms < ANSWER_MS_MAX else None
 
     def _pacemakers_reason(self, inquiry: Inquiry) -> Reason | None:
@@ -419,6 +440,8 @@ class TimelineRecorder:
         """Return whether to ask why Pacemaker has demoted or stopped a node. The answer goes to `on_reasons`."""
         is_due = self._is_question_due and bool(self._inquiries)
         self._is_question_due = False
+        if is_due:
+            self._asked_ms = self._now_ms
         return is_due
 
     def on_reasons(self, reasons: Reasons, now_ms: int) -> None:

@@ -15,7 +15,7 @@ from food.core.raft.messages import Append, FetchReply, PollReply
 from food.core.state.commands import TIMELINE_VERSION
 from food.core.state.deletion import Unprepared
 from food.core.two_nodes.proof import ProcessId
-from food.daemon.timeline.recorder import IDLE_ROWS_MAX
+from food.daemon.timeline.recorder import ASK_AGAIN_MS, IDLE_ROWS_MAX
 from food.pacemaker.demotion import Explanation
 
 
@@ -533,3 +533,30 @@ def test_a_commit_between_ticks_does_not_split_the_pause_that_follows(commit_aft
     sim.run(200)
     (row,) = rows_of(sim.nodes)
     assert row.cause == "stalled" and 1_600 <= row.pause_ms <= 1_650
+
+
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_a_question_without_an_answer_is_repeated(is_answered):
+    sim = paired()
+    switch_over(sim)
+    timeline = sim.node("n2").health.timeline
+    assert timeline.start_due_question()
+    if is_answered:
+        timeline.on_reasons({}, sim.now)
+    sim.run(ASK_AGAIN_MS + 100)
+    assert timeline.start_due_question() != is_answered
+
+
+def test_a_heartbeat_that_has_waited_for_a_stalled_successor_does_not_shorten_the_pause():
+    sim = paired()
+    sim.tick("n1", ms=200)
+    heartbeats = [*sim.wire]
+    sim.demote("n1")
+    demoted_ms = sim.now
+    sim.run(4_000, "n1")
+    for in_flight in heartbeats:
+        sim.deliver_late(in_flight)
+    sim.run(500)
+    sim.promote("n2")
+    sim.run(200)
+    assert abs(rows_of(sim.nodes)[-1].began_ms - demoted_ms) <= 400
