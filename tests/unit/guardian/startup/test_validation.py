@@ -197,7 +197,7 @@ def test_the_certificates_are_checked_as_the_user_that_loads_them(given, monkeyp
         issue(directory, "127.0.0.1")
         # The user nobody may be unable to reach this checkout and this Python, so it changes user after the imports.
         code = "from food.gateway.listen import local_users, revocation, tls; import food.gateway.__main__ as m, os"
-        code += "; m.find_spec = bool; os.setuid(65534)"
+        code += "; m.options(); m.find_spec = bool; os.setuid(65534)"  # argparse imports modules late
         start_child = validation.start_child
 
         def late_change(argv, owner, stderr, prepare):
