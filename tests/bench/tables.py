@@ -36,14 +36,22 @@ PAGES = {
 END = "<!-- end of figures -->"
 PAGE_WIDTH = 120
 
+DEFAULT_PAUSES = "recommended-witness-takeover"
 # In the order in which they are measured: the most important first, in case the run is cut short.
-README_PARTS = (setups.ETCD_PAUSES, *setups.README_PAUSES, "small", "large", ORDINARY_DISK)
+README_PARTS = (setups.ETCD_PAUSES, DEFAULT_PAUSES, ORDINARY_DISK, "small", "large")
 PAUSE_COLUMNS = {
     "power_off": "Node loses power",
     "kill": "Daemon is killed",
     "move": "Planned move",
     "restart": "Rolling restart",
 }
+README_EVENTS = {
+    "power_off": "when a node loses power",
+    "kill": "when the daemon is killed",
+    "move": "in a planned move",
+    "restart": "in a rolling restart",
+}
+README_SYSTEMS = ("gateway-pair", "etcd-grpc")  # in the order of the columns
 TOPICS = {  # by the prefix of their parts
     "recommended": "failovers",
     "patroni": "failovers of Patroni",
@@ -353,7 +361,7 @@ def pictures(results: Results) -> dict[str, str]:
 
 
 def _power_loss_strips(results: Results) -> list[plot.Pause]:
-    """Return a strip for each of the README's setups that has a trace, or none unless food and etcd both have one."""
+    """Return a strip for each plotted setup that has a trace, or none unless food and etcd both have one."""
     strips = []
     for label, _, result in _stores(results, setups.README_PAUSES, setups.ETCD_PAUSES):
         if not (trace := result.get("trace")):
@@ -433,62 +441,70 @@ def kubernetes(result: Result) -> str:
 
 
 def headline(results: Results) -> str:
-    """Return the README's figures. Whatever has no result is left out."""
+    """Return the README's table, its sentence on where food is slower, and a line about what has no result."""
     shown = {part: results[part] for part in README_PARTS if part in results}
     if not shown:
         return NOT_MEASURED.format("readme")
-    paragraphs = list(_headline_pauses(shown))
-    if sentences := list(_headline_speed(shown)):
-        paragraphs.append(textwrap.fill(" ".join(sentences), PAGE_WIDTH))
-    return "\n\n".join([*paragraphs, f"Measured by `tests/bench/figures` on {'; '.join(_grouped(shown, _hardware))}."])
+    paragraphs = []
+    if rows := [*_headline_pauses(shown), *_headline_latencies(shown)]:
+        paragraphs.append(_table(["Median", "food, two nodes", "etcd, three members"], rows))
+    if tasks := list(_slower_tasks(shown)):
+        paragraphs.append(textwrap.fill(f"food is slower than etcd at {', and at '.join(tasks)}.", PAGE_WIDTH))
+    paragraphs.append(textwrap.fill(_headline_source(shown), PAGE_WIDTH))
+    complete = {part: result for part, result in shown.items() if part != ORDINARY_DISK or "latency" in result}
+    return "\n\n".join(paragraphs + _not_measured(complete, README_PARTS))
 
 
-def _headline_pauses(results: Results) -> Iterator[str]:
-    """Yield the plot of a power loss, and the table of the default setup's pauses beside etcd's."""
-    if _power_loss_strips(results):
-        yield f"![{POWER_LOSS_TITLE}, on food and on etcd](deploy/handbook/images/{POWER_LOSS_PICTURE})"
-    default = {part: setup for part, setup in setups.README_PAUSES.items() if setup == setups.WITNESSED_PAIR}
-    stores = _stores(results, default, setups.ETCD_PAUSES)
-    rows, columns = [], _pause_columns(stores)
-    for label, _, result in stores:
-        gaps_ms = _gaps_ms(result)
-        rows.append([label, *(_seconds(gaps_ms[event]) if event in gaps_ms else "" for event in columns)])
-    if rows:
-        yield _table(["Pause in writes", *columns.values()], rows)
+def _headline_pauses(results: Results) -> Iterator[list[str]]:
+    """Yield a row for each event, with the pause of the default setup and that of etcd, if both were measured."""
+    if DEFAULT_PAUSES not in results or setups.ETCD_PAUSES not in results:
+        return
+    for event, label in README_EVENTS.items():
+        cells = [_seconds(_gaps_ms(results[part])[event]) for part in (DEFAULT_PAUSES, setups.ETCD_PAUSES)]
+        yield [f"Pause in writes {label}", *cells]
 
 
-def _headline_speed(results: Results) -> Iterator[str]:
-    """Yield a sentence each on small requests, an ordinary disk, and large requests, with the range of the ratios."""
+def _headline_latencies(results: Results) -> Iterator[list[str]]:
+    """Yield a row for each call on an ordinary disk, with the latency of two nodes and that of etcd."""
+    result = results.get(ORDINARY_DISK)
+    if not result:
+        return
+    cells = [_milliseconds(_of(result, system, "writes", 1, "p50_ms")) for system in README_SYSTEMS]
+    yield ["Latency of a write, with one writer", *cells]
+    if latency := result.get("latency"):  # a saved result may be older than this measurement
+        for call, rounds_ms in latency["medians_ms"].items():
+            cells = [_milliseconds(rounds_ms[system]) for system in README_SYSTEMS]
+            yield [f"Latency of a {call}, beside {latency['writers']} writers", *cells]
+
+
+def _slower_tasks(results: Results) -> Iterator[str]:
+    """Yield a phrase each for small requests and for bulk work, with food's worst ratio, if it is above 1."""
     if found := results.get("small"):
-        sentence = (
-            f"For small reads and writes, three nodes of {_version(found, 'food')} reach"
-            f" {_rate_range(found, ('food', 'gateway-grpc'))} times the throughput of {_version(found, 'etcd')}"
-        )
-        if _has_pair(found):
-            sentence += f", and two nodes {_rate_range(found, PAIR_WAYS)} times"
-        yield f"{sentence}, depending on the number and kind of clients."
-    if found := results.get(ORDINARY_DISK):
-        yield (
-            f"On an ordinary disk, which takes {found['sync_ms']} ms to sync, {_version(found, 'food')} reaches"
-            f" {_rate_range(found, ORDINARY_WAYS)} times the rate of {_version(found, 'etcd')}."
-        )
+        systems = ["food", "gateway-grpc", *(PAIR_WAYS if _has_pair(found) else ())]
+        rates = [_beside_etcd(found, system, kind, clients) for system in systems for kind, clients in _stages(found)]
+        worst = 1 / min(rates)  # each client has one request outstanding, so its time is the inverse of the rate
+        if worst > 1:
+            yield f"small requests on a fast disk, which take up to {ratio(worst)} times as long"
     if found := results.get("large"):
-        medians = (_medians(found, step) for step in ("range_ms", "backup_s", "restore_s", "start_s"))
-        costs = _ratio_range([ours / theirs for ours, theirs in medians])
-        yield (
-            f"With {found['plan']['keys']:,} keys, reading them all, a backup, a restore or a restart costs"
-            f" {costs} times as much on {_version(found, 'food')} as on {_version(found, 'etcd')}."
-        )
+        medians = [_medians(found, step) for step in ("range_ms", "backup_s", "restore_s", "start_s")]
+        worst = max(ours / theirs for ours, theirs in medians)
+        if worst > 1:
+            work = f"bulk work such as a backup or a restore of {found['plan']['keys']:,} keys"
+            yield f"{work}, which takes up to {ratio(worst)} times as long"
 
 
-def _rate_range(result: Result, systems: Iterable[str]) -> str:
-    """Return the range of these systems' throughput ratios, over all kinds of request and numbers of clients."""
-    stages = _stages(result)
-    return _ratio_range([_beside_etcd(result, system, kind, clients) for system in systems for kind, clients in stages])
+def _headline_source(results: Results) -> str:
+    """Return a sentence with every version and machine that the README's figures come from."""
+    software = "; ".join(result["software"] for result in results.values())
+    versions = sorted({*re.findall(r"\b(?:food|etcd) [^ ;]+", software)}, reverse=True)
+    text = f"Measured with {' and '.join(versions)} on {'; '.join(_grouped(results, _hardware))}."
+    if found := results.get(ORDINARY_DISK):
+        text += f" The latencies are those of an ordinary disk: each sync is delayed by {found['sync_ms']} ms."
+    return text
 
 
-def _ratio_range(ratios: Sequence[float]) -> str:
-    return f"{ratio(min(ratios))} to {ratio(max(ratios))}"
+def _milliseconds(samples_ms: Sequence[float]) -> str:
+    return f"{number(statistics.median(samples_ms))} ms"
 
 
 def _seconds(samples_ms: Sequence[float]) -> str:

@@ -35,6 +35,13 @@ def rates():
     return {"plan": {"rounds": 3, "seconds": 2.0, "clients": [64], "kinds": ["writes"]}, "rows": rows}
 
 
+def ordinary_disk():
+    """Return rates with a stage of one client, whose median latency is 38 ms for two nodes and 30 ms for etcd."""
+    found = rates()
+    lone = [row | {"clients": 1, "p50_ms": 3_000 / row["per_second"]} for row in found["rows"]]
+    return found | {"sync_ms": 5, "rows": found["rows"] + lone, "latency": latencies()}
+
+
 def latencies():
     """Return latencies of three nodes whose ratio of medians is 0.3, while the median of the rounds' ratios is 0.2."""
     rounds_ms = {"etcd-grpc": [5, 10, 20], "gateway-grpc": [1, 3, 4], "gateway-pair": [10, 20, 40]}
@@ -88,7 +95,7 @@ FOUND = {
     },
     "kubernetes": kubernetes_costs(),
     "small": rates(),
-    tables.ORDINARY_DISK: {"sync_ms": 5, **rates(), "latency": latencies()},
+    tables.ORDINARY_DISK: ordinary_disk(),
     "limping": {
         "plan": {"seconds": 20.0, "sync_ms": 200, "loss_percent": 20},
         "food": {key: {"per_second": 4.5, "pause_ms": 1200} for key in tables.LIMPING_FAULTS},
@@ -138,30 +145,58 @@ def test_a_recommended_setup_without_a_result_or_an_estimate_shows_no_figure():
     assert "| 180 | not measured |" in text and "--only recommended-etcd" in text and "three nodes" not in text
 
 
-def test_the_readme_compares_the_default_setup_with_etcd_and_names_each_version():
-    old = {"large": RESULTS["large"] | {"software": "food 1.0; etcd 3.5.1"}}
-    text = tables.block("headline", RESULTS | old)
-    assert [line for line in text.splitlines() if line.startswith("| ")][1:] == [
-        "| food 2.0, two nodes and a witness | 1.7 s | 0.26 s | 0.15 s | 0.18 s |",
-        "| etcd 3.5.9, three members | 1.3 s | 1.2 s | 0.020 s | 0.060 s |",
+def headline(results):
+    return " ".join(tables.block("headline", results).split())
+
+
+def test_the_readme_has_one_table_with_the_default_setup_beside_etcd():
+    assert [line for line in tables.block("headline", RESULTS).splitlines() if line.startswith("| ")] == [
+        "| Median | food, two nodes | etcd, three members |",
+        "| Pause in writes when a node loses power | 1.7 s | 1.3 s |",
+        "| Pause in writes when the daemon is killed | 0.26 s | 1.2 s |",
+        "| Pause in writes in a planned move | 0.15 s | 0.020 s |",
+        "| Pause in writes in a rolling restart | 0.18 s | 0.060 s |",
+        "| Latency of a write, with one writer | 38 ms | 30 ms |",
+        "| Latency of a lease renewal, beside 8 writers | 20 ms | 10 ms |",
     ]
-    for phrase in (
-        "three nodes of food 2.0 reach 0.50 to 2.0 times the throughput of etcd 3.5.9",
-        "two nodes 0.80 to 3.0 times",
-        "takes 5 ms to sync, food 2.0 reaches 0.50 to 0.80 times the rate of etcd 3.5.9",
-        "220 to 220 times as much on food 1.0 as on etcd 3.5.1",
-    ):
-        assert phrase in " ".join(text.split())
 
 
-@pytest.mark.parametrize("count", range(len(tables.README_PARTS) + 1))
+def test_the_readme_names_each_version():
+    old = {"large": RESULTS["large"] | {"software": "food 1.0; etcd 3.5.9"}}
+    assert "Measured with food 2.0 and etcd 3.5.9 on 2 cores" in headline(RESULTS)
+    assert "Measured with food 2.0 and food 1.0 and etcd 3.5.9 on 2 cores" in headline(RESULTS | old)
+
+
+def test_the_readme_calls_food_slower_only_where_it_is():
+    small = "small requests on a fast disk, which take up to 2.0 times as long"
+    bulk = "bulk work such as a backup or a restore of 100,000 keys, which takes up to 220 times as long"
+    assert f"food is slower than etcd at {small}, and at {bulk}." in headline(RESULTS)
+
+    samples = RESULTS["large"]["samples"]
+    fast = {"large": RESULTS["large"] | {"samples": {"food": samples["etcd"], "etcd": samples["food"]}}}
+    assert f"food is slower than etcd at {small}." in headline(RESULTS | fast)
+
+    rows = [row | {"per_second": 1} if row["system"] == tables.PEER else row for row in RESULTS["small"]["rows"]]
+    fast["small"] = RESULTS["small"] | {"rows": rows}
+    assert "slower" not in headline(RESULTS | fast)
+
+
+@pytest.mark.parametrize("count", range(1, len(tables.README_PARTS) + 1))
 def test_the_readme_shows_only_what_an_interrupted_run_has_measured(count):
     results = only(*tables.README_PARTS[:count], "recommended-three-nodes")
-    text = tables.block("headline", results)
-    assert (tables.POWER_LOSS_PICTURE in text) == (tables.POWER_LOSS_PICTURE in tables.pictures(results)) == (count > 1)
-    assert text.count("| food 2.0, ") == ("recommended-witness-takeover" in results)
-    assert ("throughput" in text) == ("small" in results)
+    text = headline(results)
+    assert ("Pause in writes" in text) == (tables.DEFAULT_PAUSES in results)
+    assert ("Latency" in text) == (tables.ORDINARY_DISK in results)
+    assert ("small requests" in text) == ("small" in results)
     assert ("backup" in text) == ("large" in results)
+    assert [part for part in tables.README_PARTS if f"--only {part}" in text] == list(tables.README_PARTS[count:])
+
+
+def test_the_readme_asks_for_a_new_run_if_a_result_lacks_the_latencies_beside_writers():
+    old = {name: value for name, value in RESULTS[tables.ORDINARY_DISK].items() if name != "latency"}
+    text = headline(RESULTS | {tables.ORDINARY_DISK: old})
+    assert "Latency of a write" in text and "lease renewal" not in text
+    assert text.endswith("Not measured: run `tests/bench/figures --only ordinary-disk`.")
 
 
 def test_the_plot_of_a_power_loss_has_the_medians_of_the_table():
