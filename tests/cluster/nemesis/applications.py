@@ -27,6 +27,7 @@ TTL_S = 3.0
 WRITES, PAUSE_S = 20, 0.05  # per lock term
 LAST_S = 60.0  # for the watch to reach the last event
 LOCK, FENCED, END = "applications/lock", "applications/fenced", "applications/end"
+LOCAL_WRITES = "applications/local"  # the key of local_writers.py
 ETCD_LOAD = "etcd-"  # the beginning of its keys
 REPEATING = "applications/", ETCD_LOAD  # these keys may get a value twice
 SHOWN_MAX = 10

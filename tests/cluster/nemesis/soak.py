@@ -28,6 +28,7 @@ from cluster.deployment import ETCD_PORT, TAKEOVER_S, Deployment, Hindrance, dra
 from cluster.nemesis import applications, neighbors, plan, service, timeline
 from cluster.nemesis.faults import Fault, Faults, named
 from cluster.nemesis.limits import Limit
+from cluster.nemesis.local_writers import local_writers
 from cluster.nemesis.report import FULL_LOAD, Clients, Report, RoundResult, pluralize
 from cluster.nemesis.service import Outage, Stopwatch
 from cluster.operations import CLONE, FOOD_LOG, PACEMAKER_LOG, Cluster, Load, check_loads
@@ -138,7 +139,7 @@ class Soak:
         self.stop = False  # if set, the present round is the last
         self.keep_going = False  # after a broken promise, if the cluster has recovered
         self._samples: list[service.Sample] = []  # of this round
-        self._etcd_writes: list[timeline.Span] = []  # the acknowledged ones, in monotonic time
+        self._other_writes: list[timeline.Span] = []  # acknowledged to etcd's load or a local writer, in monotonic time
         self._rows: dict[tuple[int, int], timeline.Row] = {}  # of `foodctl history`, which keeps only the last ones
         self._logs = [Tail(cluster.lab.path(node, FOOD_LOG), end=True) for node in cluster.hosts]
 
@@ -177,6 +178,7 @@ class Soak:
             self.cluster.load(*load_options, writers=writers, readers=READERS, rate=rate) as running,
             self._etcd_load(),  # its first compaction must not overtake the applications' watch
             self._applications() as observed,
+            local_writers(self.cluster.lab, self.cluster.hosts, self._other_writes),
         ):
             self.history = running.path
             gaps = Gaps(Tail(running.path).lines)
@@ -560,7 +562,7 @@ class Soak:
         offset = time.time() - time.monotonic()
         changes = [*found.writes, *(touch for touch in found.touches if touch.changes)]
         writes = [(one.start + offset, one.end + offset) for one in changes if one.outcome == "ack"]
-        writes += [(start + offset, end + offset) for start, end in self._etcd_writes]
+        writes += [(start + offset, end + offset) for start, end in self._other_writes]
         lines: list[timeline.Line] = []
         for node, log in product(self.cluster.hosts, (FOOD_LOG, PACEMAKER_LOG)):
             lines += timeline.read_lines(node, self.cluster.lab.path(node, log).read_text(errors="replace"))
@@ -573,7 +575,7 @@ class Soak:
     def _check_etcd(self, history: EtcdHistory) -> None:
         rounds = self.report.rounds
         self.report.etcd = judge(history, [(one.at, one.at + one.took_s) for one in rounds if one.has_lost_history])
-        self._etcd_writes = [(call.start, call.end) for call in history.calls if call.has_written]
+        self._other_writes += [(call.start, call.end) for call in history.calls if call.has_written]
         unanswered = [call for call in history.calls if not call.is_answered and not call.has_short_deadline]
         for done in rounds:
             failed = [call for call in unanswered if done.at < call.start and call.end < done.at + done.took_s]
@@ -586,6 +588,7 @@ class Soak:
         if self.history:
             shutil.copy(self.history, directory / "history.jsonl")
         (directory / "timeline.txt").write_text("".join(f"{row}\n" for _, row in sorted(self._rows.items())))
+        (directory / "other-writes.json").write_text(json.dumps(sorted(self._other_writes)))
         for node in self.cluster.lab.nodes:
             for log in (FOOD_LOG, PACEMAKER_LOG, COROSYNC_LOG):
                 path = self.cluster.lab.path(node, log)
