@@ -62,7 +62,7 @@ def recording() -> Iterator[dict[str, int]]:
 def restart_after(node: Node, end: Cause, served_at_ms: int) -> None:
     """Start a node whose last daemon has left this record."""
     node.start()
-    node.health.timeline.last_run = LastRun(end, served_at_ms)
+    node.health.timeline.services.last_run = LastRun(end, served_at_ms)
 
 
 def rows_of(nodes: list[Node]) -> list[Event]:

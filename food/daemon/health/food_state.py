@@ -197,8 +197,8 @@ class NodeHealth:
             conditions=tuple((problem.kind, problem.text) for problem in self.problems),
             condition_codes=tuple(str(problem.code) for problem in self.problems),
             stranded=self.stranded_followers,
-            last_run=self.timeline.last_run,
-            last_service=self.timeline.last_service,
+            last_run=self.timeline.services.last_run,
+            last_service=self.timeline.services.last_service,
         )
 
 

@@ -1,7 +1,6 @@
-"""Measure the pauses of writes and the times on one disk, and append their rows to the log.
+"""Append a row to the log for each promotion, each pause of writes, and each time on one disk.
 
-Every node tracks when a write could last be acknowledged, because any may become the primary. Only the primary writes
-rows. It revises those of its epoch when it learns more, and ends any node's time on one disk.
+Only the primary writes rows. It revises those of its epoch when it learns more, and ends any node's time on one disk.
 """
 
 from __future__ import annotations
@@ -19,7 +18,6 @@ from food.conditions.timeline import (
     format_attribute,
     merge_events,
 )
-from food.core.raft.messages import Epoch, LastRun, TakeoverFlag
 from food.core.raft.peers import Peer
 from food.core.raft.promotions import pack_event
 from food.core.replica import Replica
@@ -27,40 +25,20 @@ from food.core.roles.primary import Primary
 from food.core.roles.transitions import Phase
 from food.core.state.commands import TIMELINE_VERSION
 from food.daemon.timeline import causes
-from food.daemon.timeline.causes import Reason, Wait
-from food.shared.wire.roles import DEMOTED, Role
+from food.daemon.timeline.causes import Reason
+from food.daemon.timeline.service import Service, ServiceTracker
+from food.shared.wire.roles import DEMOTED
 
 # On a slow disk, saving a row is itself a pause. So until a client writes, a series of similar pauses that are this
 # close together gets only a few rows.
 IDLE_PAUSES_APART_MS = 60_000
 IDLE_ROWS_MAX = 3
-OUTAGE_MS_MIN = 2_000
-COMMIT_PRECISION_MS = 50  # a commit this soon after the last service need not be timed
 ANSWER_MS_MAX = 10_000  # what Pacemaker shows this long before or after a row does not explain that row
 ASK_AGAIN_MS = 3_500  # on a busy node, a question to Pacemaker can time out
 DEMOTIONS = (Cause.MOVED, Cause.UNFIT)
 REVISABLE = (*DEMOTIONS, Cause.SILENT, Cause.STOPPED)
 
 Reasons = Mapping[str, Mapping[str, Sequence[object]]]  # demotion.py's `Explanation`, by Pacemaker's action and by node
-
-
-class Service(NamedTuple):
-    """The last moment at which this node knew that a write could be acknowledged."""
-
-    core_ms: int
-    real_ms: int  # the core's clock skips this daemon's stalls, and this one does not
-    unix_ms: int
-    epoch: int
-    primary: Peer | None  # with its last reply; None if it was this node
-    was_promoted: bool  # this node, at some time while it served in this epoch
-
-
-class Stall(NamedTuple):
-    """A time in which this daemon has read no messages."""
-
-    began_core_ms: int = 0
-    began_real_ms: int = 0
-    ended_core_ms: int = 0
 
 
 class Inquiry(NamedTuple):
@@ -74,16 +52,10 @@ class Inquiry(NamedTuple):
 
 class TimelineRecorder:
     def __init__(self, replica: Replica):
-        self.last_run = LastRun()  # of the daemon before this one
+        self.services = ServiceTracker(replica)
         self.alone_count = 0  # how often this process has begun to write to one disk
         self._replica = replica
         self._local = replica.local
-        self._now_ms = self._real_ms = 0  # as of the last tick
-        self._commit = replica.local.commit
-        self._service: Service | None = None
-        self._wait = Wait(0)
-        self._stall = Stall()  # the latest
-        self._unfit_code = ""  # from the last reply of the primary that this node has followed
         self._members = replica.local.committed_members
         self._removed: list[Peer] | None = None  # set from a change to one member until that has its row
         self._rejoined_at_ms = 0  # the Unix time at which this process last saw a second member committed
@@ -103,46 +75,12 @@ class TimelineRecorder:
         self._attribute: tuple[object, str] = (None, "")  # the history, and its text
 
     @property
-    def _unix_ms(self) -> int:
-        return self._now_ms + self._replica.primary_tracker.wall_clock_offset_ms
-
-    @property
     def attribute(self) -> str:
         """The value of the node attribute from which the alert learns the newest rows; empty on a backup node."""
         history = self._local.promotion_history
         if history is not self._attribute[0]:
             self._attribute = (history, format_attribute(history))
         return self._attribute[1] if self._replica.serves_clients else ""
-
-    @property
-    def outage_since_ms(self) -> int:
-        """The Unix time since which no primary has served, or 0 unless that is known and longer ago than a takeover."""
-        if self._service is None:
-            return self.last_run.served_at_ms
-        return self._service.unix_ms if self._real_ms - self._service.real_ms >= OUTAGE_MS_MIN else 0
-
-    @property
-    def last_service(self) -> LastRun:
-        """When this process last saw a primary serve, if that is over, for a successor that was away at the time."""
-        last = self._service
-        if last is None or self._real_ms - last.real_ms < causes.STALL_MS:
-            return LastRun()
-        return LastRun(self._own_resignation, last.unix_ms)
-
-    @property
-    def _own_resignation(self) -> str:
-        """The cause for which this node has given its role up, if it was the last primary that it saw serve, or ""."""
-        last = self._service
-        if last is None or last.primary or not self._wait.had_no_role:
-            return ""
-        return Cause.MOVED if last.was_promoted else Cause.INTERIM_ENDED
-
-    def stopped_run(self) -> LastRun:
-        """Return what the next daemon should know of this one, which is being stopped."""
-        if self._service is None:  # the outage that it found at its start continues
-            return self.last_run._replace(end=self.last_run.end or Cause.STOPPED)
-        has_paused = self._real_ms - self._service.real_ms >= PAUSE_MS_MIN  # a demote precedes every planned stop
-        return LastRun(Cause.STOPPED, self._service.unix_ms, self._own_resignation if has_paused else "")
 
     def tick(self, now_ms: int, real_ms: int) -> None:
         """Observe the replica after its tick at `now_ms`. Unlike that time, `real_ms` includes this daemon's stalls."""
@@ -163,88 +101,16 @@ class TimelineRecorder:
 
         A slow save may come before the next tick, which would take the commit for a sign that writes are served then.
         """
-        if self._local.commit == self._commit or not self._replica.primary:
-            return
-        last = self._service
-        if last and not last.primary and real_ms - last.real_ms < COMMIT_PRECISION_MS:
-            self._commit = self._local.commit
-        else:
+        if self.services.must_time_commit(real_ms):
             self._observe(now_ms, real_ms)
 
-    # --- When writes were possible ---
-
     def _observe(self, now_ms: int, real_ms: int) -> None:
-        if self._service:
-            self._wait.on_tick_gap(real_ms - self._real_ms, is_applying=self._local.has_entries_to_apply)
-            if real_ms - self._real_ms >= causes.STALL_MS:
-                self._stall = Stall(self._now_ms, self._real_ms, now_ms)
-        self._now_ms = now_ms
-        self._real_ms = real_ms
+        self.services.advance(now_ms, real_ms)
         self._track_members()
-        primary = self._replica.primary
-        service = self._own_service(primary) if primary else self._followed_service()
-        self._commit = self._local.commit
-        if service and (self._service is None or service.core_ms > self._service.core_ms):
-            if primary:
-                self._on_own_service(service)
-            self._service = service
-            self._wait = Wait(service.core_ms)
-        else:
-            self._wait.observe(self._replica, now_ms)
-
-    def _own_service(self, primary: Primary) -> Service | None:
-        local = self._local
-        if not self._replica.serves_clients or primary.draining:
-            return None
-        if local.commit == primary.barrier < local.log.last.index and not self._promotion(primary.epoch.number):
-            return None  # the epoch began with a membership, and its promotion is not applied yet
-        if local.members_pending and len(local.voters) == 1:
-            return None  # the pause and the time on one disk share a row
-        if local.commit != self._commit:  # on a slow disk, the peers may have acknowledged it long ago
-            return self._service_at(self._now_ms, primary.epoch.number, None)
-        if primary.pending or local.members_pending:
-            return None
-        return self._service_at(primary.quorum_contact_ms(self._now_ms), primary.epoch.number, None)
-
-    def _followed_service(self) -> Service | None:
-        backup = self._replica.backup
-        peer = self._replica.peers.known.get(backup.primary.store) if backup else None
-        if backup is None or peer is None:
-            return None
-        if peer.reply.role == Role.PRIMARY:
-            self._unfit_code = causes.unfit_code_of(peer.reply)
-            if not peer.accepts_writes:
-                return None
-            if peer.reply.takeover & TakeoverFlag.INTERIM and not self._has_served(backup.epoch):
-                return None  # it may lead only to let this node rejoin, and its conditions do not show that yet
-        elif not self._local.is_voter or (peer.reply.role == Role.BACKUP and peer.reply.promise == backup.epoch):
-            return None  # it may have stopped serving long ago
-        elif self._service and self._service.epoch == backup.epoch.number:
-            return None
-        elif self._has_served(backup.epoch):  # it may be lost before a reply shows its role
-            self._unfit_code = ""
-        else:
-            return None
-        if self._commit == self._local.commit < self._local.log.last.index:
-            return None  # a primary that cannot commit still sends heartbeats
-        service = self._service_at(backup.received_ms, backup.epoch.number, peer)
-        stall = self._stall
-        if peer.polled_ms < stall.ended_core_ms <= backup.received_ms:  # the messages may have waited all that time
-            unix_ms = self._unix_ms - (self._real_ms - stall.began_real_ms)
-            return service._replace(core_ms=stall.began_core_ms, real_ms=stall.began_real_ms, unix_ms=unix_ms)
-        return service
-
-    def _has_served(self, epoch: Epoch) -> bool:
-        """Return whether the epoch's primary has completed its promotion's row, which it does when it first serves."""
-        row = self._promotion(epoch.number)
-        return row is not None and row.revision > 0
-
-    def _service_at(self, core_ms: int, epoch: int, primary: Peer | None) -> Service:
-        age_ms = self._now_ms - core_ms
-        was_promoted = self._replica.leadership.promoted
-        if self._service and self._service.epoch == epoch:  # a demoted primary serves on while it offers its role
-            was_promoted |= self._service.was_promoted
-        return Service(core_ms, self._real_ms - age_ms, self._unix_ms - age_ms, epoch, primary, was_promoted)
+        service = self.services.find_newer()
+        if service and self._replica.primary:
+            self._on_own_service(service)
+        self.services.record(service)
 
     def _track_members(self) -> None:
         former = self._members
@@ -255,8 +121,9 @@ class TimelineRecorder:
         if len(members.members) > 1:
             self._removed = None
             if len(former.members) == 1:
-                since = self._alone_since  # the wall clock may have been set since
-                self._rejoined_at_ms = since.unix_ms + self._real_ms - since.real_ms if since else self._unix_ms
+                self._rejoined_at_ms = self.services.unix_ms
+                if since := self._alone_since:  # the wall clock may have been set since
+                    self._rejoined_at_ms = since.unix_ms + self.services.real_ms - since.real_ms
             self._alone_since = None
         elif len(former.members) > 1 and members.stores == (self._local.store,):
             self.alone_count += 1
@@ -266,7 +133,7 @@ class TimelineRecorder:
 
     def _on_own_service(self, service: Service) -> None:
         """Write the row for whatever has happened since the last service."""
-        last = self._service
+        last = self.services.last
         is_new_epoch = last is None or last.epoch != service.epoch
         pause_ms = max(0, service.real_ms - last.real_ms) if last else UNKNOWN_MS
         is_newly_alone = (is_new_epoch or self._must_check_alone) and self._update_time_alone()
@@ -279,16 +146,16 @@ class TimelineRecorder:
             reason, peer = self._reason_for_being_alone(pause_ms)
             self._add_row(service, EventKind.ALONE, reason, peer, pause_ms)
         elif pause_ms >= PAUSE_MS_MIN and self._deserves_row(pause_ms):
-            reason = self._wait.reason(self._replica, pause_ms)
+            reason = self.services.wait.reason(self._replica, pause_ms)
             self._add_row(service, EventKind.PAUSE, reason, None, pause_ms)
 
     def _deserves_row(self, pause_ms: int) -> bool:
         """Note a pause, and return False if it continues a series that saving the rows may keep going."""
         last_index = self._local.log.last.index
-        if last_index != self._idle_index or self._real_ms - self._paused_ms >= IDLE_PAUSES_APART_MS:
+        if last_index != self._idle_index or self.services.real_ms - self._paused_ms >= IDLE_PAUSES_APART_MS:
             self._idle_pauses_ms.clear()
         self._idle_index = last_index
-        self._paused_ms = self._real_ms
+        self._paused_ms = self.services.real_ms
         if len(self._idle_pauses_ms) >= IDLE_ROWS_MAX and pause_ms < 2 * max(self._idle_pauses_ms):
             return False
         self._idle_pauses_ms.append(pause_ms)
@@ -315,11 +182,11 @@ class TimelineRecorder:
         return needs_row
 
     def _complete_promotion(self, service: Service, pause_ms: int, is_alone: bool) -> None:
-        row = self._promotion(service.epoch)
+        row = self.services.promotion(service.epoch)
         self._removed = None
         if row is None:  # a new cluster's first primary
             return
-        last = self._service
+        last = self.services.last
         last_row = next((one for one in reversed(self._local.promotion_history) if one.revision), None)
         peer = last.primary if last else None
         is_upper_bound = False
@@ -329,14 +196,16 @@ class TimelineRecorder:
             pause_ms = min(pause_ms, max(UNKNOWN_MS, service.unix_ms - last_row.resumed_ms))
             is_upper_bound = True
         elif peer:
-            reason = causes.of_former_primary(self._replica, peer, row.why, self._unfit_code, self._now_ms)
-            is_upper_bound = self._wait.was_cut_off
-        elif resignation := self._own_resignation:
+            reason = causes.of_former_primary(
+                self._replica, peer, row.why, self.services.unfit_code, self.services.now_ms
+            )
+            is_upper_bound = self.services.wait.was_cut_off
+        elif resignation := self.services.own_resignation:
             reason = Reason(resignation, row.node)
         elif last:
-            reason = self._wait.reason(self._replica, pause_ms)
+            reason = self.services.wait.reason(self._replica, pause_ms)
         else:
-            reason, served_at_ms = causes.of_restart(self._replica, self.last_run, last_row)
+            reason, served_at_ms = causes.of_restart(self._replica, self.services.last_run, last_row)
             # After a boot, the wall clock may be behind.
             pause_ms = service.unix_ms - served_at_ms if 0 < served_at_ms <= service.unix_ms else UNKNOWN_MS
             is_upper_bound = reason.cause != Cause.STOPPED
@@ -372,10 +241,10 @@ class TimelineRecorder:
         if not self._members.away:
             return Reason(Cause.REMOVED, node), None
         # The wait has the last reply of the process that was dropped, even if another has started since.
-        peer = self._wait.awaited[0] if self._wait.awaited else peer
+        peer = self.services.wait.awaited[0] if self.services.wait.awaited else peer
         if peer and (end := causes.end_of(self._replica, peer)):
             return Reason(end, node), peer
-        reason = self._wait.reason(self._replica, pause_ms)
+        reason = self.services.wait.reason(self._replica, pause_ms)
         return reason if reason.subject else Reason(Cause.SILENT, node), peer
 
     def _add_row(self, service: Service, kind: EventKind, reason: Reason, peer: Peer | None, pause_ms: int) -> None:
@@ -390,13 +259,13 @@ class TimelineRecorder:
 
     def _inquire(self, key: tuple[int, int], reason: Reason, peer: Peer | None) -> None:
         if reason.cause in REVISABLE:
-            self._inquiries.append(Inquiry(key, reason, peer, self._now_ms))
+            self._inquiries.append(Inquiry(key, reason, peer, self.services.now_ms))
             self._is_question_due |= reason.cause != Cause.SILENT
 
     def _pursue(self, inquiry: Inquiry) -> Inquiry | None:
         """Revise the row's cause if more is known by now. Return what remains to be learned, if anything."""
         reason = inquiry.reason
-        waited_ms = self._now_ms - inquiry.since_ms
+        waited_ms = self.services.now_ms - inquiry.since_ms
         if peer := inquiry.peer:
             end = causes.end_of(self._replica, peer)
             if end and end != Cause.STOPPED:
@@ -414,7 +283,7 @@ class TimelineRecorder:
             self._set_reason(inquiry, shown)
             return None
         is_answered = self._answer is not None and self._answer[0] >= inquiry.since_ms
-        if not is_answered and self._now_ms - self._asked_ms >= ASK_AGAIN_MS:
+        if not is_answered and self.services.now_ms - self._asked_ms >= ASK_AGAIN_MS:
             self._is_question_due = True
         return inquiry if waited_ms < ANSWER_MS_MAX else None
 
@@ -441,7 +310,7 @@ class TimelineRecorder:
         is_due = self._is_question_due and bool(self._inquiries)
         self._is_question_due = False
         if is_due:
-            self._asked_ms = self._now_ms
+            self._asked_ms = self.services.now_ms
         return is_due
 
     def on_reasons(self, reasons: Reasons, now_ms: int) -> None:
@@ -452,9 +321,6 @@ class TimelineRecorder:
 
     def _rows(self) -> list[Event]:
         return merge_events([*self._local.promotion_history, *self._unapplied, *self._unwritten.values()])
-
-    def _promotion(self, epoch: int) -> Event | None:
-        return next((row for row in reversed(self._local.promotion_history) if row.key == (epoch, 0)), None)
 
     def _revise(self, row: Event, **changes: Any) -> None:
         self._unwritten[row.key] = row._replace(revision=row.revision + 1, **changes)

@@ -225,9 +225,10 @@ def test_the_beginning_of_an_outage_is_known_while_it_lasts():
     crashed_ms = sim.now
     sim.node("n1").crash()
     sim.run(1_500)
-    assert timeline.outage_since_ms == 0
+    assert timeline.services.outage_since_ms == 0
     sim.run(1_000)
-    assert crashed_ms - 200 <= timeline.outage_since_ms == timeline.stopped_run().served_at_ms <= crashed_ms
+    services = timeline.services
+    assert crashed_ms - 200 <= services.outage_since_ms == services.stopped_run().served_at_ms <= crashed_ms
 
 
 def test_a_restarted_successor_learns_how_long_the_last_primary_has_served():
@@ -473,11 +474,11 @@ def test_a_successor_that_has_missed_a_primary_does_not_repeat_its_row():
 
 
 def stop_and_start(sim, name):
-    last_run = sim.node(name).health.timeline.stopped_run()
+    last_run = sim.node(name).health.timeline.services.stopped_run()
     sim.node(name).stop()
     sim.flow()
     sim.node(name).start()
-    sim.node(name).health.timeline.last_run = last_run
+    sim.node(name).health.timeline.services.last_run = last_run
 
 
 @pytest.mark.parametrize(
