@@ -37,6 +37,7 @@ NO_NEXT_RECEIVER = ("", -RECEIVER_TIMEOUT_MS)
 class Donor:
     def __init__(self, local: ReplicaState, peers: Peers):
         self._local, self._peers = local, peers
+        self.sent_snapshot_index = 0  # of the last snapshot whose final chunk was sent
         self._snapshot: SnapshotSender | None = None  # the snapshot being sent
         self._receiver = ""  # the store ID of the node that it is for
         self._opened_ms = self._chunk_requested_ms = 0
@@ -195,6 +196,8 @@ class Donor:
         # The limit on the log's growth applies only after the receiver has installed the snapshot.
         self._appended_bytes_max = None
         self._installing_index = chunk.at.index if chunk.final else None
+        if chunk.final:
+            self.sent_snapshot_index = chunk.at.index
         self._record_progress((chunk.at, chunk.number), now_ms)
         self.send_throttle.spend(snapshot.chunk_cost_bytes)
         link.on_sent(fetch, snapshot.chunk_cost_bytes, self._peers.round, now_ms)

@@ -65,6 +65,7 @@ class TimelineRecorder:
         self._unwritten: dict[tuple[int, int], Event] = {}
         self._unapplied: list[Event] = []
         self._written_index = 0  # of the last row's entry
+        self._repeated_for_index = 0  # of the last snapshot after which the rows were appended again
         self._idle_index = 0  # while the log ends here, it has only rows since the last pause
         self._paused_ms = 0  # when that pause ended
         self._idle_pauses_ms: list[int] = []  # the pauses of the current series that have a row
@@ -93,6 +94,7 @@ class TimelineRecorder:
             return
         if self._inquiries:
             self._inquiries = [pending for one in self._inquiries if (pending := self._pursue(one))]
+        self._repeat_rows_after_snapshot()
         if self._unwritten:
             self._append_rows(primary)
 
@@ -324,6 +326,13 @@ class TimelineRecorder:
 
     def _revise(self, row: Event, **changes: Any) -> None:
         self._unwritten[row.key] = row._replace(revision=row.revision + 1, **changes)
+
+    def _repeat_rows_after_snapshot(self) -> None:
+        """Append all rows again once a peer was sent a snapshot, which has none. The other nodes skip known rows."""
+        snapshot_index = self._replica.raft.donor.sent_snapshot_index
+        if snapshot_index != self._repeated_for_index:
+            self._repeated_for_index = snapshot_index
+            self._unwritten = {row.key: row for row in self._rows() if row.revision}
 
     def _append_rows(self, primary: Primary) -> None:
         if self._replica.leadership.state.phase is not Phase.LEADING:

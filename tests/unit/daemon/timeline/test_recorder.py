@@ -3,6 +3,7 @@
 from unittest.mock import patch
 
 import pytest
+from simulator.limits import limited
 from simulator.scripted import bootstrapped, paired
 from simulator.timeline import recording, restart_after, rows_of
 from simulator.witness import witnessed_pair
@@ -78,6 +79,28 @@ def test_a_stopped_backup_node_leaves_a_row_until_its_return():
     assert row.pause_ms < 300 and 2_000 <= row.alone_ms <= sim.now - stopped_ms
     assert [node.health.timeline.alone_count for node in sim.nodes] == [1, 0]
     assert not sim.node("n2").health.timeline.attribute
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_a_node_that_catches_up_by_snapshot_gets_the_rows_that_it_has_missed(size):
+    with limited(small=True):
+        sim = paired() if size == 2 else bootstrapped(3)
+        away = sim.nodes[-1]
+        sim.power_off(away.name, "n1")
+        for _ in range(2):
+            sim.demote("n1")
+            sim.run(1_500)
+            sim.promote("n1")
+            sim.run(300)
+        missed = {row.key for row in rows_of(sim.nodes)}
+        for number in range(40):
+            sim.propose("n1", b"%d" % number)
+            sim.run(50)
+        assert len(missed) >= 2 and sim.replica("n1").local.log.base.index > away.disk.commit
+        sim.power_on(away.name, "n1")
+        sim.run(2_000)
+    history = away.running.local.promotion_history
+    assert history == sim.replica("n1").local.promotion_history and missed <= {row.key for row in history}
 
 
 def test_a_takeover_learns_of_the_fencing_later():
