@@ -503,8 +503,10 @@ async def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = No
     """
     claim = Claim(lease)
     try:
-        term = await claim.acquire(as_key("lock", key), name, wait_s)
-        assert term
+        key = as_key("lock", key)
+        term = await claim.acquire(key, name, wait_s, give_up=lambda: not lease.held)
+        if term is None:
+            raise LeaseLost(f"{display_text(key)}: lock not acquired: the lease was lost meanwhile")
         return term
     except BaseException:
         claim.abandon()

@@ -504,8 +504,10 @@ def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = None) ->
     """
     claim = Claim(lease)
     try:
-        term = claim.acquire(as_key("lock", key), name, wait_s)
-        assert term
+        key = as_key("lock", key)
+        term = claim.acquire(key, name, wait_s, give_up=lambda: not lease.held)
+        if term is None:
+            raise LeaseLost(f"{display_text(key)}: lock not acquired: the lease was lost meanwhile")
         return term
     except BaseException:
         claim.abandon()

@@ -260,6 +260,22 @@ def test_waiting_candidate_stops_when_lease_ends(client: Client, monkeypatch: py
         assert waiting.result(HANG_TIMEOUT_S) == []
 
 
+def test_a_waiter_for_a_lock_stops_when_its_lease_is_lost(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It must not wait for the holder, only to learn then that it cannot have the lock (etcd issue 19597)."""
+
+    def lose_lease(first: bytes, stop: bytes, after: int, cluster: str) -> Changes:
+        assert lease.held, "it waits on without a lease"
+        client.revoke(lease.number)
+        with pytest.raises(LeaseLost):
+            lease.take(b"other", "")
+        return Changes(revision=after, events=[], cluster=cluster)
+
+    client.put("backup", "another holder")
+    monkeypatch.setattr(client, "_wait_for_turn", lose_lease)
+    with client.lease(HOUR_S) as lease, pytest.raises(LeaseLost), client.lock("backup", lease):
+        pass
+
+
 def test_an_election_ends_with_its_lease(client: Client) -> None:
     lease, terms = client.lease(ttl_s=60), list[Term]()
     for term in client.elect("leader", "me", lease):
