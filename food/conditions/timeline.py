@@ -11,6 +11,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 PAUSE_MS_MIN = 1_000  # a shorter pause gets no row of its own
+FAILURE_LAG_S = 10  # Pacemaker may record a failure this long after the pause has begun
 UNKNOWN_MS = -1
 ONGOING_MS = -2  # in `alone_ms`: the writes still go to one disk
 AT_MS_MAX = 253_402_300_800_000  # the year 10000: no calendar goes beyond

@@ -8,14 +8,13 @@ from __future__ import annotations
 from typing import NamedTuple
 from xml.etree.ElementTree import Element
 
-from food.conditions.timeline import AT_MS_MAX, Cause
+from food.conditions.timeline import AT_MS_MAX, FAILURE_LAG_S, Cause
 from food.pacemaker.cib import Cib, Resource
 from food.pacemaker.colocations import all_followers, colocations
 from food.pacemaker.instances import has_failed
 from food.shared.cluster.cluster_options import is_true
 
-# A failure is not the reason for a pause that begins this long before or after it.
-RECOVERED_FAILURE_S = 10
+RECOVERED_FAILURE_S = 10  # a failure is not the reason for a pause that begins this long after it
 BANNING_FAILURE_S = 300  # it keeps its resource off the node, and the demote may have waited for slow stops
 
 
@@ -76,7 +75,7 @@ def _latest_failure(cib: Cib, related: list[Resource], node: str) -> Explanation
         times = (int(value) for name, value in attributes.items() if name.startswith(prefixes) and value.isdecimal())
         limit_s = BANNING_FAILURE_S if has_failed(cib, resource, node) else RECOVERED_FAILURE_S
         for at_s in times:
-            failures.append(Explanation(Cause.RESOURCE_FAILED, resource.id, at_s - RECOVERED_FAILURE_S, at_s + limit_s))
+            failures.append(Explanation(Cause.RESOURCE_FAILED, resource.id, at_s - FAILURE_LAG_S, at_s + limit_s))
     return max(failures, key=lambda failure: failure.until_s, default=None)
 
 

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from food.conditions.timeline import (
+    FAILURE_LAG_S,
     ONGOING_MS,
     PAUSE_MS_MIN,
     UNKNOWN_MS,
@@ -34,6 +35,7 @@ from food.shared.wire.roles import DEMOTED
 IDLE_PAUSES_APART_MS = 60_000
 IDLE_ROWS_MAX = 3
 ANSWER_MS_MAX = 10_000  # what Pacemaker shows this long before or after a row does not explain that row
+LATE_ANSWER_MS_MAX = 30_000  # except for a failure that preceded the row, because Pacemaker keeps its time
 ASK_AGAIN_MS = 3_500  # on a busy node, a question to Pacemaker can time out
 DEMOTIONS = (Cause.MOVED, Cause.UNFIT)
 REVISABLE = (*DEMOTIONS, Cause.SILENT, Cause.STOPPED)
@@ -48,6 +50,7 @@ class Inquiry(NamedTuple):
     reason: Reason
     peer: Peer | None  # the process that the cause speaks of, until it has answered again or its end is known
     since_ms: int
+    is_inherited: bool = False  # from a former primary, so every answer is late
 
 
 class TimelineRecorder:
@@ -143,6 +146,7 @@ class TimelineRecorder:
             self._alone_since = service
         if is_new_epoch:
             self._number = 0
+            self._inherit_inquiries(service)
             self._complete_promotion(service, pause_ms, is_newly_alone)
         elif is_newly_alone:
             reason, peer = self._reason_for_being_alone(pause_ms)
@@ -264,6 +268,14 @@ class TimelineRecorder:
             self._inquiries.append(Inquiry(key, reason, peer, self.services.now_ms))
             self._is_question_due |= reason.cause != Cause.SILENT
 
+    def _inherit_inquiries(self, service: Service) -> None:
+        """Inquire about the recent stops and demotes, whose writer may have lost its role before Pacemaker answered."""
+        for row in self._local.promotion_history:
+            if row.cause in (Cause.STOPPED, Cause.MOVED) and service.unix_ms - row.resumed_ms < LATE_ANSWER_MS_MAX:
+                reason = Reason(row.cause, row.subject)
+                self._inquiries.append(Inquiry(row.key, reason, None, service.core_ms, is_inherited=True))
+                self._is_question_due = True
+
     def _pursue(self, inquiry: Inquiry) -> Inquiry | None:
         """Revise the row's cause if more is known by now. Return what remains to be learned, if anything."""
         reason = inquiry.reason
@@ -287,18 +299,21 @@ class TimelineRecorder:
         is_answered = self._answer is not None and self._answer[0] >= inquiry.since_ms
         if not is_answered and self.services.now_ms - self._asked_ms >= ASK_AGAIN_MS:
             self._is_question_due = True
-        return inquiry if waited_ms < ANSWER_MS_MAX else None
+        return inquiry if waited_ms < (ANSWER_MS_MAX if is_answered else LATE_ANSWER_MS_MAX) else None
 
     def _pacemakers_reason(self, inquiry: Inquiry) -> Reason | None:
         """Return why Pacemaker has demoted or stopped the node that a row speaks of, if its last answer shows that."""
-        if self._answer is None or abs(self._answer[0] - inquiry.since_ms) >= ANSWER_MS_MAX:
+        if self._answer is None:
             return None
+        is_late = inquiry.is_inherited or abs(self._answer[0] - inquiry.since_ms) >= ANSWER_MS_MAX
         node = inquiry.reason.subject
         action = Cause.STOPPED if inquiry.reason.cause == Cause.STOPPED else Cause.MOVED
         began_s = next((row.began_ms // 1000 for row in self._rows() if row.key == inquiry.key), 0)
         match self._answer[1].get(action, {}).get(node.lower()):
             case [str(cause), str(detail), int(from_s), int(until_s)] if from_s < began_s < until_s:
-                return Reason(cause, node, detail)
+                failed_s = from_s + FAILURE_LAG_S
+                if not is_late or (cause == Cause.RESOURCE_FAILED and failed_s <= began_s + 1):
+                    return Reason(cause, node, detail)
         return None
 
     def _set_reason(self, inquiry: Inquiry, reason: Reason) -> Inquiry:

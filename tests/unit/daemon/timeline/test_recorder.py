@@ -9,14 +9,14 @@ from simulator.timeline import recording, restart_after, rows_of
 from simulator.witness import witnessed_pair
 
 from food.conditions.catalog import Code
-from food.conditions.timeline import ONGOING_MS, Cause, describe_cause, describe_pause, parse_attribute
+from food.conditions.timeline import FAILURE_LAG_S, ONGOING_MS, Cause, describe_cause, describe_pause, parse_attribute
 from food.core.environment import Promotability
 from food.core.failover.handover import Outlook
 from food.core.raft.messages import Append, FetchReply, PollReply
 from food.core.state.commands import TIMELINE_VERSION
 from food.core.state.deletion import Unprepared
 from food.core.two_nodes.proof import ProcessId
-from food.daemon.timeline.recorder import ASK_AGAIN_MS, IDLE_ROWS_MAX
+from food.daemon.timeline.recorder import ANSWER_MS_MAX, ASK_AGAIN_MS, IDLE_ROWS_MAX
 from food.pacemaker.demotion import Explanation
 
 
@@ -541,6 +541,31 @@ def test_a_restarted_primary_learns_of_a_failure_at_the_beginning_of_the_pause(c
     timeline.on_reasons({"stopped": {"n1": failure}}, sim.node("n1").now)
     sim.run(200)
     assert summary(sim) == [("promotion", "n1", cause, "n1")]
+
+
+@pytest.mark.parametrize("learner", ["n1", "n2"])
+@pytest.mark.parametrize(
+    ("shown", "after_s", "cause"),
+    [("resource_failed", 0, "resource_failed"), ("resource_failed", 4, "stopped"), ("standby", 0, "stopped")],
+)
+def test_a_late_answer_or_a_successor_still_finds_the_failure_before_a_stop(learner, shown, after_s, cause):
+    sim = paired()
+    from_s = sim.now // 1000 + after_s - FAILURE_LAG_S
+    stopped_ms = sim.now
+    sim.node("n2").stop()
+    sim.flow()
+    sim.run(500)
+    restart_after(sim.node("n2"), Cause.STOPPED, stopped_ms)
+    sim.power_on("n2", "n1")
+    if learner == "n2":
+        switch_over(sim)
+    else:
+        sim.run(ANSWER_MS_MAX + 1_000)
+    timeline = sim.node(learner).health.timeline
+    assert timeline.start_due_question()
+    timeline.on_reasons({"stopped": {"n2": Explanation(shown, "", from_s, from_s + 20)}}, sim.node(learner).now)
+    sim.run(200)
+    assert summary(sim)[0] == ("alone", "n1", cause, "n2")
 
 
 @pytest.mark.parametrize("commit_after_ms", [10, 200])
