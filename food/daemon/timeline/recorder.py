@@ -302,18 +302,21 @@ class TimelineRecorder:
         return inquiry if waited_ms < (ANSWER_MS_MAX if is_answered else LATE_ANSWER_MS_MAX) else None
 
     def _pacemakers_reason(self, inquiry: Inquiry) -> Reason | None:
-        """Return why Pacemaker has demoted or stopped the node that a row speaks of, if its last answer shows that."""
+        """Return why Pacemaker has demoted or stopped a node that a row speaks of, if its last answer shows that."""
         if self._answer is None:
             return None
-        is_late = inquiry.is_inherited or abs(self._answer[0] - inquiry.since_ms) >= ANSWER_MS_MAX
-        node = inquiry.reason.subject
+        answered_ms, reasons = self._answer
+        nodes = inquiry.reason.subject.split()
+        is_late = inquiry.is_inherited or abs(answered_ms - inquiry.since_ms) >= ANSWER_MS_MAX
+        needs_failure = is_late or len(nodes) > 1  # one node's standby does not explain the stop of several
         action = Cause.STOPPED if inquiry.reason.cause == Cause.STOPPED else Cause.MOVED
         began_s = next((row.began_ms // 1000 for row in self._rows() if row.key == inquiry.key), 0)
-        match self._answer[1].get(action, {}).get(node.lower()):
-            case [str(cause), str(detail), int(from_s), int(until_s)] if from_s < began_s < until_s:
-                failed_s = from_s + FAILURE_LAG_S
-                if not is_late or (cause == Cause.RESOURCE_FAILED and failed_s <= began_s + 1):
-                    return Reason(cause, node, detail)
+        for node in nodes:
+            match reasons.get(action, {}).get(node.lower()):
+                case [str(cause), str(detail), int(from_s), int(until_s)] if from_s < began_s < until_s:
+                    is_earlier_failure = cause == Cause.RESOURCE_FAILED and from_s + FAILURE_LAG_S <= began_s + 1
+                    if is_earlier_failure or not needs_failure:
+                        return Reason(cause, node, detail)
         return None
 
     def _set_reason(self, inquiry: Inquiry, reason: Reason) -> Inquiry:

@@ -568,6 +568,24 @@ def test_a_late_answer_or_a_successor_still_finds_the_failure_before_a_stop(lear
     assert summary(sim)[0] == ("alone", "n1", cause, "n2")
 
 
+@pytest.mark.parametrize(
+    ("shown", "expected"), [("resource_failed", ("resource_failed", "n2")), ("standby", ("stopped", "n1 n2 n3"))]
+)
+def test_a_failure_on_one_node_explains_a_stop_of_all(shown, expected):
+    sim = bootstrapped(3)
+    from_s = sim.now // 1000 - FAILURE_LAG_S
+    for node in sim.nodes:
+        stop_and_start(sim, node.name)
+    sim.run(2_000)
+    sim.promote("n1")
+    sim.run(200)
+    timeline = sim.node("n1").health.timeline
+    assert timeline.start_due_question()
+    timeline.on_reasons({"stopped": {"n2": Explanation(shown, "", from_s, from_s + 20)}}, sim.node("n1").now)
+    sim.run(200)
+    assert summary(sim) == [("promotion", "n1", *expected)]
+
+
 @pytest.mark.parametrize("commit_after_ms", [10, 200])
 def test_a_commit_between_ticks_does_not_split_the_pause_that_follows(commit_after_ms):
     sim = paired()
